@@ -11,10 +11,20 @@ use crate::settings::Settings;
 use crate::{instance, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 9] =
-    ["store", "pki", "images", "agent", "runtime", "corten.json", "corten.tmp", "corten.lock", ".writable"];
-const RUN_DIR_ENTRIES: [&str; 9] =
-    ["runtime", "agent", "api.sock", "cni.sock", "corten.log", "corten.log.1", "corten.pid", "corten.tmp", ".writable"];
+const DATA_DIR_ENTRIES: [&str; 10] =
+    ["store", "pki", "images", "agent", "runtime", "docker", "corten.json", "corten.tmp", "corten.lock", ".writable"];
+const RUN_DIR_ENTRIES: [&str; 10] = [
+    "runtime",
+    "agent",
+    "api.sock",
+    "cni.sock",
+    "docker.sock",
+    "corten.log",
+    "corten.log.1",
+    "corten.pid",
+    "corten.tmp",
+    ".writable",
+];
 
 /// An existing cluster, running or not.
 pub(crate) struct ExistingCluster {
@@ -154,6 +164,12 @@ fn purge_runtime(settings: &Settings) -> anyhow::Result<()> {
         }
         // Remove these first: they are nested below the agent's pods.
         remove_cri_pods(settings).await?;
+        let docker = settings.docker();
+        for engine in [docker.engine, docker.build_engine] {
+            corten_runtime::purge(&engine).await.context("cannot remove the Docker containers")?;
+            remove(&engine.data_dir)?;
+            remove(&engine.run_dir)?;
+        }
         corten_runtime::purge(&settings.engine()).await.context("cannot remove the containers")
     })
 }

@@ -83,6 +83,7 @@ fn runtime_config(settings: &Settings, clock: &Clock) -> anyhow::Result<RuntimeC
         return Ok(RuntimeConfig::Builtin(BuiltinRuntime {
             engine: settings.engine(),
             cri_engine: settings.cri_engine(),
+            docker: settings.docker(),
             images_dir: settings.images_dir(),
             load_registries: Arc::new(move || registries::load(file.as_deref())),
         }));

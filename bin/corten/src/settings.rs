@@ -261,6 +261,16 @@ impl Settings {
         self.engine().nested(CRI_SUBDIR)
     }
 
+    /// Returns the configuration of the Docker API. Its engines are nested like the CRI socket's.
+    pub(crate) fn docker(&self) -> corten_roles::DockerConfig {
+        corten_roles::DockerConfig {
+            socket: docker_socket(&self.run_dir),
+            data_dir: self.data_dir.join("docker"),
+            engine: self.engine().nested("docker"),
+            build_engine: self.engine().nested("build"),
+        }
+    }
+
     /// Loads the settings of the cluster in `data_dir`, if there is one.
     pub(crate) fn load(data_dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = data_dir.join(FILE);
@@ -303,7 +313,8 @@ impl Settings {
         let has_any = |engine: corten_runtime::EngineConfig| {
             fs::read_dir(engine.run_dir.join("pods")).is_ok_and(|mut entries| entries.next().is_some())
         };
-        let has_pods = pods > 0 || has_any(before.engine()) || has_any(before.cri_engine());
+        let has_pods =
+            pods > 0 || [before.engine(), before.cri_engine(), before.docker().engine].into_iter().any(has_any);
         if has_pods && (old.0, old.1) != (new.0, new.1) {
             anyhow::bail!(
                 "pods of the cluster in {} still run below --run-dir {} and --cgroup-root {}: \
@@ -370,6 +381,11 @@ impl Settings {
             file_options: Values::default(),
         }
     }
+}
+
+/// Returns the path of the Docker socket in the run directory.
+pub(crate) fn docker_socket(run_dir: &Path) -> PathBuf {
+    run_dir.join("docker.sock")
 }
 
 #[cfg(test)]

@@ -10,4 +10,4 @@ pub mod sockets;
 
 pub use control_plane::{ControlPlane, ControlPlaneConfig};
 pub use node::resolver::{HOST_RESOLV_CONF, dns_process};
-pub use node::{BuiltinRuntime, Node, NodeConfig, NodeConnection, OpeningNode, RuntimeConfig};
+pub use node::{BuiltinRuntime, DockerConfig, Node, NodeConfig, NodeConnection, OpeningNode, RuntimeConfig};

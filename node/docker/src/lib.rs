@@ -1,1 +1,59 @@
-//! The Docker Engine API and the BuildKit endpoints.
+//! The Docker Engine API and the BuildKit endpoints, on the node's runtime, image store and network.
+//!
+//! ```text
+//! <data-dir>/containers/<id>/   record, writable layer, log, hosts, hostname and resolv.conf of a container
+//! <data-dir>/volumes/<name>/    record and files of a volume
+//! <data-dir>/networks/          network definitions
+//! <data-dir>/build/             build cache
+//! ```
+//!
+//! Spec: Docker Engine API 1.51. Architecture invariant: nothing is opened before the first request, unless containers
+//! exist.
+
+mod build;
+mod containers;
+mod daemon;
+mod error;
+mod events;
+mod filters;
+mod http;
+mod ids;
+mod images;
+mod networks;
+mod records;
+mod router;
+mod server;
+mod system;
+mod time;
+mod volumes;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corten_base::{Clock, Random};
+use corten_image::{ImageStore, Registries};
+use corten_runtime::EngineConfig;
+
+pub use server::Server;
+
+/// Configuration of the Docker API.
+pub struct Config {
+    /// Directory for persistent state.
+    pub data_dir: PathBuf,
+    /// The engine for containers.
+    pub engine: EngineConfig,
+    /// The engine for build steps.
+    pub build_engine: EngineConfig,
+    /// The engines that run pods, whose images must not be removed.
+    pub pod_engines: Vec<EngineConfig>,
+    /// The node's image store.
+    pub store: ImageStore,
+    /// Called before every request to a registry, so that edits apply without a restart.
+    pub load_registries: Arc<dyn Fn() -> corten_image::Result<Registries> + Send + Sync>,
+    /// The node's network.
+    pub network: Arc<corten_network::Network>,
+    /// Source of time.
+    pub clock: Clock,
+    /// Source of randomness.
+    pub random: Random,
+}

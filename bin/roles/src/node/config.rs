@@ -73,10 +73,24 @@ pub struct BuiltinRuntime {
     pub engine: EngineConfig,
     /// The engine for pods created through the CRI socket.
     pub cri_engine: EngineConfig,
+    /// The Docker API.
+    pub docker: DockerConfig,
     /// Directory of the image store.
     pub images_dir: PathBuf,
     /// Called before every pull, so that edits apply without a restart.
     pub load_registries: Arc<LoadRegistries>,
+}
+
+/// Configuration of the Docker API.
+pub struct DockerConfig {
+    /// Path of its socket.
+    pub socket: PathBuf,
+    /// Directory for its persistent state.
+    pub data_dir: PathBuf,
+    /// The engine for its containers.
+    pub engine: EngineConfig,
+    /// The engine for build steps.
+    pub build_engine: EngineConfig,
 }
 
 /// Everything that a node uses of the control plane.

@@ -1,6 +1,7 @@
 //! The node role: container runtime, image store, pod network, agent and CRI server.
 
 mod config;
+mod docker;
 mod peers;
 mod ports;
 pub(crate) mod resolver;
@@ -21,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use crate::sockets;
-pub use config::{BuiltinRuntime, NodeConfig, NodeConnection, RuntimeConfig};
+pub use config::{BuiltinRuntime, DockerConfig, NodeConfig, NodeConnection, RuntimeConfig};
 use peers::Peers;
 use ports::Containers;
 
@@ -39,6 +40,8 @@ pub struct Node {
     engine: Option<Arc<Engine>>,
     /// Sandboxes created through the CRI socket, if that is supported.
     cri_sandboxes: Option<Arc<CriSandboxes>>,
+    /// The Docker API, if the runtime is the built-in one.
+    docker: Option<Arc<corten_docker::Server>>,
 }
 
 impl OpeningNode {
@@ -90,7 +93,13 @@ impl OpeningNode {
                 recreate_node,
                 shutdown: config.shutdown.clone(),
             });
-            let mut node = Node { agent, network, engine: containers.engine.clone(), cri_sandboxes: None };
+            let docker = match (&config.runtime, &containers.builtin_images) {
+                (RuntimeConfig::Builtin(builtin), Some(images)) => {
+                    docker::serve(config, builtin, images.store.clone(), Arc::clone(&network), tasks)
+                }
+                _ => None,
+            };
+            let mut node = Node { agent, network, engine: containers.engine.clone(), cri_sandboxes: None, docker };
 
             let (network, cancel) = (Arc::clone(&node.network), tasks.cancelled());
             tasks.spawn("network", async move {
@@ -140,13 +149,13 @@ impl Node {
     /// Graceful node shutdown: terminates all pods in priority order.
     pub async fn shut_down(&self) {
         tracing::info!("the node is shutting down; terminating all pods");
-        tokio::join!(self.agent.shut_down(), self.stop_cri_pods());
+        tokio::join!(self.agent.shut_down(), self.stop_cri_pods(), self.stop_docker_containers());
     }
 
     /// Stops all containers gracefully. They restart with the node.
     pub async fn stop_pods(&self) {
         tracing::info!("stopping all containers");
-        tokio::join!(self.agent.suspend(), self.stop_cri_pods());
+        tokio::join!(self.agent.suspend(), self.stop_cri_pods(), self.stop_docker_containers());
     }
 
     /// Ensures that no process which outlives this one keeps the binary busy.
@@ -160,6 +169,12 @@ impl Node {
     async fn stop_cri_pods(&self) {
         if let Some(cri_sandboxes) = &self.cri_sandboxes {
             cri_sandboxes.shut_down().await;
+        }
+    }
+
+    async fn stop_docker_containers(&self) {
+        if let Some(docker) = &self.docker {
+            docker.stop_containers().await;
         }
     }
 

@@ -1,0 +1,38 @@
+//! Starts the Docker API on the built-in runtime.
+
+use std::sync::Arc;
+
+use corten_base::Tasks;
+use corten_docker::{Config, Server};
+use corten_image::ImageStore;
+use corten_network::Network;
+
+use super::{BuiltinRuntime, DockerConfig, NodeConfig};
+use crate::sockets;
+
+/// Serves the Docker socket. Pods do not depend on it, so a failure is only logged.
+pub(super) fn serve(
+    node: &NodeConfig,
+    builtin: &BuiltinRuntime,
+    store: ImageStore,
+    network: Arc<Network>,
+    tasks: &Tasks,
+) -> Option<Arc<Server>> {
+    let DockerConfig { socket, data_dir, engine, build_engine } = &builtin.docker;
+    let failed = |error: &anyhow::Error| tracing::warn!(error = format!("{error:#}"), "the Docker API is unavailable");
+    let listener = sockets::bind(socket).inspect_err(failed).ok()?;
+    let config = Config {
+        data_dir: data_dir.clone(),
+        engine: engine.clone(),
+        build_engine: build_engine.clone(),
+        pod_engines: vec![builtin.engine.clone(), builtin.cri_engine.clone()],
+        store,
+        load_registries: Arc::clone(&builtin.load_registries),
+        network,
+        clock: node.clock.clone(),
+        random: node.random.clone(),
+    };
+    let server = Server::new(config, tasks.cancelled());
+    tasks.spawn("docker", Arc::clone(&server).serve(listener));
+    Some(server)
+}

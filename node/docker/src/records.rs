@@ -1,0 +1,55 @@
+//! JSON files that describe containers, volumes and networks.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{Error, Result};
+
+/// Replaces a file atomically. With `sync`, it is also complete after a power loss. Blocks.
+pub(crate) fn save(path: &Path, record: &impl Serialize, sync: bool) -> Result<()> {
+    let write = || {
+        let temporary = path.with_extension("tmp");
+        let mut file = File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec(record)?)?;
+        if sync {
+            file.sync_data()?;
+        }
+        fs::rename(temporary, path)
+    };
+    write().map_err(Error::io(format_args!("write {}", path.display())))
+}
+
+/// Reads a file; `None` if it does not exist.
+pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    match fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(Error::io(format_args!("read {}", path.display()))),
+    }
+}
+
+/// Removes a directory with its content. Idempotent. Blocks.
+pub(crate) fn remove_dir(path: &Path) -> Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result.map_err(Error::io(format_args!("remove {}", path.display()))),
+    }
+}
+
+/// Returns the total size of the files below a directory. Blocks.
+pub(crate) fn size_of_dir(path: &Path) -> u64 {
+    let (mut pending, mut total) = (vec![path.to_owned()], 0);
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(metadata) if metadata.is_dir() => pending.push(entry.path()),
+                Ok(metadata) => total += metadata.len(),
+                Err(_) => {}
+            }
+        }
+    }
+    total
+}

@@ -1,0 +1,81 @@
+//! Serves the API on a Unix socket, and opens the daemon's state on first use.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::UnixListener;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+use crate::daemon::Daemon;
+use crate::error::Result;
+use crate::http::{Request, Response, response};
+use crate::{Config, containers, router, system};
+
+/// The Docker API of a node.
+pub struct Server {
+    config: Arc<Config>,
+    daemon: OnceCell<Arc<Daemon>>,
+    cancel: CancellationToken,
+}
+
+impl Server {
+    /// Creates the server. Its background tasks end when `cancel` fires; containers keep running.
+    #[must_use]
+    pub fn new(config: Config, cancel: CancellationToken) -> Arc<Self> {
+        Arc::new(Self { config: Arc::new(config), daemon: OnceCell::new(), cancel })
+    }
+
+    /// Adopts or restarts the existing containers, and serves requests until cancelled.
+    pub fn serve(self: Arc<Self>, listener: UnixListener) -> futures::future::BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if containers::any_exist(&self.config)
+                && let Err(error) = self.daemon().await
+            {
+                tracing::error!(%error, "cannot load the Docker containers");
+            }
+            corten_base::accept(&listener, "the Docker socket", &self.cancel, |stream| {
+                let (server, cancel) = (Arc::clone(&self), self.cancel.clone());
+                let service = service_fn(move |request| {
+                    let server = Arc::clone(&server);
+                    async move { Ok::<_, Infallible>(server.respond(request).await) }
+                });
+                let connection = hyper::server::conn::http1::Builder::new()
+                    .title_case_headers(true)
+                    .serve_connection(TokioIo::new(stream), service)
+                    .with_upgrades();
+                tokio::spawn(cancel.run_until_cancelled_owned(connection));
+            })
+            .await;
+        })
+    }
+
+    /// Stops all containers gracefully. Their restart policies apply at the next start.
+    pub async fn stop_containers(&self) {
+        if let Some(daemon) = self.daemon.get() {
+            containers::stop_all(daemon).await;
+        }
+    }
+
+    async fn daemon(&self) -> Result<&Arc<Daemon>> {
+        self.daemon.get_or_try_init(|| Box::pin(Daemon::open(Arc::clone(&self.config), self.cancel.clone()))).await
+    }
+
+    async fn respond(self: Arc<Self>, request: http::Request<hyper::body::Incoming>) -> Response {
+        // A request runs to its end even if the client disconnects, so that it leaves nothing half-made. Long operations
+        // stream their response, and notice the disconnection there.
+        let handled = tokio::spawn(async move {
+            let request = Request::new(request)?;
+            if request.path == "_ping" {
+                return Ok(system::ping(&request));
+            }
+            router::route(self.daemon().await?, request).await
+        });
+        let result = handled.await.unwrap_or_else(|panic| Err(panic.into()));
+        let mut response = result.unwrap_or_else(|error| response::error(&error));
+        system::add_version_headers(&mut response);
+        response
+    }
+}

@@ -1,0 +1,162 @@
+//! Ping, version, system information and disk usage.
+
+use std::sync::Arc;
+
+use http::{HeaderValue, Method, StatusCode};
+use serde_json::{Value, json};
+
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::http::{Request, Response, Version, response};
+use crate::{build, containers, images, time, volumes};
+
+/// The Docker release that has API 1.51. Clients enable features by it.
+const ENGINE_VERSION: &str = "28.5.2";
+
+pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+    match (&request.method, request.path.as_str()) {
+        (&Method::GET, "version") => Ok(response::json(&version())),
+        (&Method::GET, "info") => Ok(response::json(&info(daemon).await?)),
+        (&Method::GET, "events") => daemon.events.handle(&request),
+        (&Method::GET, "system/df") => Ok(response::json(&disk_usage(daemon, &request).await?)),
+        _ => Err(Error::no_route()),
+    }
+}
+
+pub(crate) fn ping(request: &Request) -> Response {
+    let body = if request.method == Method::HEAD { "" } else { "OK" };
+    let mut response = response::bytes(StatusCode::OK, "text/plain; charset=utf-8", body);
+    let no_cache = [("cache-control", "no-cache, no-store, must-revalidate"), ("pragma", "no-cache")];
+    for (name, value) in [("builder-version", "2"), ("swarm", "inactive")].into_iter().chain(no_cache) {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+pub(crate) fn add_version_headers(response: &mut Response) {
+    let headers = [
+        ("api-version", Version::MAX.to_string()),
+        ("docker-experimental", "false".to_owned()),
+        ("ostype", "linux".to_owned()),
+        ("server", format!("Docker/{ENGINE_VERSION} (linux)")),
+    ];
+    for (name, value) in headers {
+        response
+            .headers_mut()
+            .extend(HeaderValue::try_from(value).map(|value| (http::HeaderName::from_static(name), value)));
+    }
+}
+
+/// The host's architecture as Go names it.
+pub(crate) fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+fn version() -> Value {
+    let details = json!({
+        "ApiVersion": Version::MAX.to_string(),
+        "MinAPIVersion": Version::MIN.to_string(),
+        "Os": "linux",
+        "Arch": architecture(),
+        "KernelVersion": rustix::system::uname().release().to_string_lossy(),
+        "GitCommit": "",
+        "GoVersion": "",
+        "BuildTime": "",
+    });
+    let mut document = details.clone();
+    document["Platform"] = json!({"Name": concat!("Corten ", env!("CARGO_PKG_VERSION"))});
+    document["Version"] = json!(ENGINE_VERSION);
+    document["Components"] = json!([
+        {"Name": "Engine", "Version": ENGINE_VERSION, "Details": details},
+        {"Name": "Corten", "Version": env!("CARGO_PKG_VERSION")},
+    ]);
+    document
+}
+
+async fn info(daemon: &Arc<Daemon>) -> Result<Value> {
+    let (store, engine) = (daemon.config.store.clone(), &daemon.containers.engine);
+    let images = corten_base::blocking(move || store.list()).await??.len();
+    let (machine, uname) = (engine.machine().await?, rustix::system::uname());
+    let [running, paused, stopped] = daemon.containers.count_by_state();
+    let os_release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
+    let os = |key: &str| {
+        let value = os_release.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+        value.unwrap_or_default().trim_matches('"').to_owned()
+    };
+    let mut document = json!({
+        "ID": std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim(),
+        "Name": uname.nodename().to_string_lossy(),
+        "Containers": running + paused + stopped,
+        "ContainersRunning": running,
+        "ContainersPaused": paused,
+        "ContainersStopped": stopped,
+        "Images": images,
+        "NCPU": machine.processors,
+        "MemTotal": machine.memory,
+        "SystemTime": time::format(Some(daemon.now())),
+        "KernelVersion": uname.release().to_string_lossy(),
+        "Architecture": uname.machine().to_string_lossy(),
+        "OperatingSystem": os("PRETTY_NAME"),
+        "OSVersion": os("VERSION_ID"),
+        "CgroupVersion": if engine.has_cgroup_v2() { "2" } else { "1" },
+        "OomKillDisable": !engine.has_cgroup_v2(),
+        "DockerRootDir": daemon.config.data_dir,
+        "ServerVersion": ENGINE_VERSION,
+    });
+    let constant = json!({
+        "OSType": "linux",
+        "Driver": "overlay2",
+        "DriverStatus": [],
+        "CgroupDriver": "cgroupfs",
+        "LoggingDriver": "json-file",
+        "Plugins": {"Volume": ["local"], "Network": ["bridge", "host", "null"], "Authorization": null, "Log": containers::LOG_DRIVERS},
+        "IndexServerAddress": "https://index.docker.io/v1/",
+        "RegistryConfig": {"IndexConfigs": {}, "InsecureRegistryCIDRs": [], "Mirrors": []},
+        "Runtimes": {"runc": {"path": "corten"}},
+        "DefaultRuntime": "runc",
+        "InitBinary": "docker-init",
+        "Swarm": {"NodeID": "", "NodeAddr": "", "LocalNodeState": "inactive", "ControlAvailable": false, "Error": ""},
+        "SecurityOptions": ["name=seccomp,profile=builtin", "name=cgroupns"],
+        "Labels": [],
+        "Warnings": null,
+        "Debug": false,
+        "ExperimentalBuild": false,
+    });
+    for (key, value) in constant.as_object().into_iter().flatten() {
+        document[key] = value.clone();
+    }
+    let features = ["MemoryLimit", "SwapLimit", "CpuCfsPeriod", "CpuCfsQuota", "CPUShares", "CPUSet", "PidsLimit"];
+    for key in features.into_iter().chain(["IPv4Forwarding", "LiveRestoreEnabled"]) {
+        document[key] = json!(true);
+    }
+    Ok(document)
+}
+
+async fn disk_usage(daemon: &Arc<Daemon>, request: &Request) -> Result<Value> {
+    const TYPES: [&str; 4] = ["container", "image", "volume", "build-cache"];
+    let requested: Vec<&str> = request.params("type").collect();
+    if let Some(unknown) = requested.iter().find(|kind| !TYPES.contains(kind)) {
+        return Err(Error::bad_request(format!("unknown object type: {unknown}")));
+    }
+    let wants = |kind| requested.is_empty() || requested.contains(&kind);
+    let mut document =
+        json!({"LayersSize": 0, "Images": null, "Containers": null, "Volumes": null, "BuildCache": null});
+    if wants("image") {
+        let (size, list) = images::disk_usage(daemon).await?;
+        (document["LayersSize"], document["Images"]) = (json!(size), json!(list));
+    }
+    if wants("container") {
+        document["Containers"] = json!(containers::disk_usage(daemon).await?);
+    }
+    if wants("volume") {
+        document["Volumes"] = json!(volumes::disk_usage(daemon).await?);
+    }
+    if wants("build-cache") {
+        document["BuildCache"] = json!(build::disk_usage(daemon).await?);
+    }
+    Ok(document)
+}
