@@ -316,7 +316,7 @@ impl Engine {
             app_armor,
             unmasked: spec.unmasked,
             log_path: spec.log_path,
-            log_limits: self.logs,
+            log_limits: options.log_limits.unwrap_or(self.logs),
             tty: spec.tty,
             stdin: spec.stdin,
             stdin_once: spec.stdin_once,

@@ -45,6 +45,6 @@ pub use corten_spec::{
 pub use engine::Engine;
 pub use pod_cgroups::{PodCgroups, move_to_auxiliary_cgroup};
 pub use purge::{purge, running_pods};
-pub use rootfs::{BindMount, in_root, mount_root, mount_root_with};
+pub use rootfs::{BindMount, clone_root_of, in_root, mount_root, mount_root_with};
 pub use types::{EngineConfig, Error, ImageLayers, Result, Session};
 pub use used_images::used_images;

@@ -6,16 +6,16 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use corten_shim::WritableLayer;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::mount::{
-    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change, mount_remount, move_mount,
-    open_tree,
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount, mount_change, mount_remount,
+    move_mount, open_tree, unmount,
 };
-use rustix::thread::UnshareFlags;
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
 
 /// A host path to mount in a root file system.
 #[derive(Clone, Debug)]
@@ -53,6 +53,21 @@ pub fn mount_root_with(
     })
 }
 
+/// Returns a detached copy of a running container's mounts, without `/proc`, `/sys` and `/dev`: the links in `/proc` can
+/// lead to the host while a command is entering the container. Blocks.
+pub fn clone_root_of(pid: i32) -> io::Result<OwnedFd> {
+    let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
+    on_private_thread(UnshareFlags::FS, || {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
+        unshare(UnshareFlags::NEWNS)?;
+        mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)?;
+        for path in ["/proc", "/sys", "/dev"] {
+            while unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
+        }
+        clone_tree(Path::new("/"))
+    })
+}
+
 /// Runs `work` on a thread whose root directory is `root`, so that no path or symbolic link leads outside. The thread
 /// has no `/proc`, and its umask is 0. Blocks.
 pub fn in_root<T: Send>(root: BorrowedFd<'_>, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
@@ -65,11 +80,15 @@ pub fn in_root<T: Send>(root: BorrowedFd<'_>, work: impl FnOnce() -> io::Result<
 }
 
 #[expect(unsafe_code, reason = "rustix marks unshare as unsafe because of CLONE_FILES")]
+fn unshare(flags: UnshareFlags) -> io::Result<()> {
+    // SAFETY: the descriptor table stays shared.
+    Ok(unsafe { rustix::thread::unshare_unsafe(flags.difference(UnshareFlags::FILES)) }?)
+}
+
 fn on_private_thread<T: Send>(flags: UnshareFlags, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("rootfs".to_owned()).spawn_scoped(scope, || {
-            // SAFETY: the descriptor table stays shared.
-            unsafe { rustix::thread::unshare_unsafe(flags) }?;
+            unshare(flags)?;
             work()
         })?;
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -104,7 +123,7 @@ fn attach(source: &OwnedFd, root: &Path, bind: &BindMount) -> io::Result<()> {
     let open = || openat2(&root, &bind.target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::IN_ROOT);
     if open().is_err() {
         let is_dir = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(source)?.st_mode).is_dir();
-        in_root(std::os::fd::AsFd::as_fd(&root), || {
+        in_root(root.as_fd(), || {
             rustix::process::umask(Mode::from_raw_mode(0o022));
             std::fs::create_dir_all(if is_dir { &bind.target } else { bind.target.parent().unwrap_or(&bind.target) })?;
             if is_dir { Ok(()) } else { File::create(&bind.target).map(drop) }

@@ -289,6 +289,11 @@ pub enum Request {
         /// Signal number.
         signal: i32,
     },
+    /// Close the shim's end of a container's stdin. Since version 5.
+    CloseStdin {
+        /// Container ID.
+        id: String,
+    },
     /// Kill this connection's command.
     Kill,
     /// Reopen the log file at the same path.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Limit, User};
+use crate::{Limit, LogLimits, User};
 
 /// Additional settings of a pod sandbox.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +38,9 @@ pub struct ContainerOptions {
     pub exact_output: bool,
     /// Joins the PID namespace of this host process.
     pub pid_namespace_of: Option<i32>,
+    /// Log rotation limits, in place of the engine's.
+    #[serde(skip)]
+    pub log_limits: Option<LogLimits>,
     /// Cgroup limits as the `linux.resources` object of the OCI runtime specification, in JSON. The engine applies
     /// them, and fails if the kernel rejects one.
     #[serde(skip)]

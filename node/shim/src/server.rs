@@ -215,6 +215,10 @@ impl Server {
                 None
             }
             Request::Signal { id: container, signal } => Some(self.signal(&container, signal)),
+            Request::CloseStdin { id: container } => {
+                drop(self.find(&container).and_then(|entry| entry.stdin.take()));
+                Some(Reply::Done)
+            }
             Request::ReopenLog { id: container } => Some(self.reopen(&container)),
             Request::Remove { id: container } => {
                 self.reap();

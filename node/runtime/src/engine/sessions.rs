@@ -29,6 +29,11 @@ impl Engine {
         self.request_session(pod_uid, &Request::Attach { id: id.to_owned() }, None).await
     }
 
+    /// Lets a container read the end of its stdin, once all sessions have closed theirs.
+    pub async fn close_stdin(&self, pod_uid: &str, id: &str) -> Result<()> {
+        shim::call(&self.dirs.pod(pod_uid), &Request::CloseStdin { id: id.to_owned() }).await.map(drop)
+    }
+
     async fn request_session(&self, pod_uid: &str, request: &Request, on_abandon: Option<Request>) -> Result<Session> {
         let mut connection = Connection::open(&self.dirs.pod(pod_uid)).await.map_err(shim::connection_error)?;
         let reply = connection.call(request).await?;
