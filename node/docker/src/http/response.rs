@@ -55,11 +55,17 @@ pub(crate) fn error(error: &Error) -> Response {
 
 /// A response with status 200 whose headers are sent at once. Its body ends when the sender is dropped.
 pub(crate) fn stream(content_type: &'static str) -> (Response, Sender) {
-    let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(QUEUE_LENGTH);
+    let (sender, receiver) = channel();
     let frames = stream::unfold(receiver, |mut receiver| async move {
         receiver.recv().await.map(|chunk| (chunk.map(Frame::data), receiver))
     });
-    (bytes(StatusCode::OK, content_type, "").map(|_| StreamBody::new(frames).boxed_unsync()), Sender(sender))
+    (bytes(StatusCode::OK, content_type, "").map(|_| StreamBody::new(frames).boxed_unsync()), sender)
+}
+
+/// The queue of a streamed response, for callers that write it to a hijacked connection.
+pub(crate) fn channel() -> (Sender, mpsc::Receiver<io::Result<Bytes>>) {
+    let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
+    (Sender(sender), receiver)
 }
 
 /// The writing end of a streamed response.
@@ -85,6 +91,10 @@ impl Sender {
     /// Returns when the client has disconnected.
     pub(crate) async fn closed(&self) {
         self.0.closed().await;
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.is_closed()
     }
 
     /// Returns a buffered writer for a blocking thread. Flush it at the end.

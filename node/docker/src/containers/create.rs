@@ -1,0 +1,166 @@
+//! `POST /containers/create`.
+
+use std::fs;
+use std::sync::Arc;
+
+use corten_base::try_blocking;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::config::{Config, HostConfig, items};
+use super::container::Container;
+use super::mounts::{self, MountPoint, Planned, Source};
+use super::record::{self, Record, State};
+use super::{lease_name, names, remove, rootfs, spec, validate};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::http::{Request, Response, go_json, response};
+use crate::networks::{Mode, Requested};
+use crate::{ids, images, records, system};
+
+/// The parts of the request body that are not in [`Config`].
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Body {
+    host_config: HostConfig,
+    networking_config: Value,
+}
+
+pub(super) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+    let document: Value = request.json().await?;
+    let invalid = |error| Error::bad_request(format!("invalid JSON: {error}"));
+    let config: Config = go_json::from_value(document.clone()).map_err(invalid)?;
+    let mut body: Body = go_json::from_value(document).map_err(invalid)?;
+    if config.image.is_empty() {
+        return Err(Error::bad_request("config cannot be empty in order to create a container: Image is missing"));
+    }
+    check_platform(request.param("platform"))?;
+    let mut warnings = Vec::new();
+    if body.host_config.memory_swap > 0 && !spec::has_swap_accounting() {
+        warnings.push("Your kernel does not support swap limit capabilities. Memory limited without swap.");
+    }
+    validate::host_config(&mut body.host_config, daemon.containers.engine.has_cgroup_v2())?;
+    let image_id = images::resolve(daemon, &config.image).await?;
+    let (containers, id) = (&daemon.containers, ids::generate(&daemon.config.random));
+    let name = match request.param("name") {
+        Some(name) => containers.reserve_name(name, &id)?,
+        None => (0..)
+            .find_map(|attempt| containers.reserve_name(&names::generate(&daemon.config.random, attempt), &id).ok())
+            .unwrap_or_default(),
+    };
+    let (shared, identity) = (Arc::clone(daemon), Identity { id: id.clone(), name: name.clone(), image_id });
+    let created = try_blocking(move || {
+        let mut anonymous_volumes = Vec::new();
+        create(&shared, &identity, config, body, &mut anonymous_volumes).inspect_err(|_| {
+            if let Err(error) = remove::delete_files(&shared, &identity.id, &anonymous_volumes) {
+                tracing::warn!(%error, "cannot clean up a partly created container");
+            }
+        })
+    });
+    let record = created.await.inspect_err(|_| containers.release_name(&name))?;
+    let container = Container::new(record, containers.dir.join(&id));
+    containers.index.lock().by_id.insert(id.clone(), Arc::clone(&container));
+    container.emit(daemon, "create", &[]);
+    Ok(response::created(&json!({"Id": id, "Warnings": warnings})))
+}
+
+struct Identity {
+    id: String,
+    name: String,
+    image_id: String,
+}
+
+fn check_platform(platform: Option<&str>) -> Result<()> {
+    let Some(platform) = platform else { return Ok(()) };
+    let native = ["linux", system::architecture(), std::env::consts::ARCH];
+    if platform.split('/').take(2).all(|part| native.contains(&part)) {
+        return Ok(());
+    }
+    Err(Error::unsupported(format_args!("the platform {platform} on a linux/{} host", system::architecture())))
+}
+
+/// Creates the files. The record comes last, so a directory without one is a leftover. Blocks.
+fn create(
+    daemon: &Daemon,
+    Identity { id, name, image_id }: &Identity,
+    mut config: Config,
+    Body { mut host_config, networking_config }: Body,
+    anonymous_volumes: &mut Vec<String>,
+) -> Result<Record> {
+    let dir = daemon.containers.dir.join(id);
+    fs::create_dir(&dir).map_err(Error::io(format_args!("create {}", dir.display())))?;
+    let lease = daemon.config.store.persistent_lease(&lease_name(id))?;
+    lease.pin_image(image_id)?;
+    let image =
+        lease.add_image(image_id)?.ok_or_else(|| Error::not_found(format!("No such image: {}", config.image)))?;
+    let defaults = go_json::from_value(image.config["config"].clone());
+    config
+        .merge(defaults.map_err(|error| {
+            Error::bad_request(format!("the config of image {} is invalid: {error}", config.image))
+        })?);
+    validate::config(&config)?;
+    let attachments = daemon.networks.prepare(Requested {
+        host_config: &json!(host_config),
+        networking_config,
+        exposed_ports: config.exposed_ports.keys().cloned().collect(),
+        mac_address: &config.mac_address,
+        network_disabled: config.network_disabled,
+    })?;
+    if let Some(other) = host_config.pid_mode.strip_prefix("container:") {
+        host_config.pid_mode = format!("container:{}", daemon.containers.find(other)?.id);
+    }
+    if config.hostname.is_empty() {
+        config.hostname = match attachments.mode() {
+            Mode::Container(other) => daemon.containers.find(other)?.record.lock().config.hostname.clone(),
+            Mode::Private if host_config.uts_mode != "host" => ids::short(id).to_owned(),
+            _ => rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        };
+    }
+    let planned = mounts::plan(&config, &host_config, inherited_mounts(daemon, &host_config)?)?;
+    let layers = lease.add_layers(&image.layers)?;
+    rootfs::create(&dir, &layers, &config.hostname).map_err(Error::io("create the container's file system"))?;
+    let mut mounts = Vec::new();
+    for Planned { mut mount, volume, populate } in planned {
+        if let Source::Volume { name, .. } = &mut mount.source {
+            let is_new = name.is_empty();
+            *name = daemon.volumes.create(volume, Some(id))?;
+            anonymous_volumes.extend(is_new.then(|| name.clone()));
+            if populate {
+                let copied = rootfs::populate_volume(&layers, &mount.destination, &daemon.volumes.source(name));
+                copied.map_err(Error::io(format_args!("copy {} into volume {name}", mount.destination.display())))?;
+            }
+        }
+        mounts.push(mount);
+    }
+    let record = Record {
+        version: record::VERSION,
+        id: id.clone(),
+        name: name.clone(),
+        created: daemon.now(),
+        image_id: image.id,
+        layers: image.layers,
+        config,
+        host_config,
+        mounts,
+        attachments,
+        state: State::default(),
+    };
+    records::save(&dir.join(record::FILE), &record, record.is_durable())?;
+    Ok(record)
+}
+
+/// Returns the mounts of the containers in `VolumesFrom`, whose entries are `NAME[:ro|:rw]`.
+fn inherited_mounts(daemon: &Daemon, host: &HostConfig) -> Result<Vec<MountPoint>> {
+    let mut all = Vec::new();
+    for entry in items(&host.volumes_from) {
+        let (name, mode) = entry.split_once(':').unwrap_or((entry, "rw"));
+        if !["ro", "rw", "z", "Z"].contains(&mode) {
+            return Err(Error::bad_request(format!("invalid mode: {mode}")));
+        }
+        for mut mount in daemon.containers.find(name)?.snapshot().mounts {
+            mount.read_only |= mode == "ro";
+            all.extend(mount.tmpfs().is_none().then_some(mount));
+        }
+    }
+    Ok(all)
+}

@@ -1,0 +1,283 @@
+//! Exec instances: commands in a running container.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_runtime::{ContainerSpec, ExecOptions, ExecSpec, Session, User};
+use http::StatusCode;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::container::Container;
+use super::streams::{self, Client, STDOUT, Selection};
+use super::{attach, spec, start, validate};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::http::{Request, Response, response};
+use crate::ids;
+
+/// Memory for the instances that are not running. The oldest ones are forgotten first.
+const MAX_IDLE_BYTES: usize = 4 << 20;
+/// Time after a command's exit in which its background processes may still write to its output.
+const OUTPUT_GRACE: Duration = Duration::from_secs(2);
+/// Time that a resize request waits for the start.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// All exec instances, oldest first.
+#[derive(Default)]
+pub(super) struct Execs(Mutex<VecDeque<Arc<Exec>>>);
+
+struct Exec {
+    id: String,
+    container: Arc<Container>,
+    config: ExecConfig,
+    state: watch::Sender<State>,
+}
+
+#[derive(Clone, Default)]
+enum State {
+    #[default]
+    Created,
+    Starting,
+    Running {
+        pid: i32,
+        resize: mpsc::Sender<(u16, u16)>,
+    },
+    Exited {
+        pid: i32,
+        code: i32,
+    },
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ExecConfig {
+    attach_stdin: bool,
+    attach_stdout: bool,
+    attach_stderr: bool,
+    console_size: [u16; 2],
+    detach_keys: String,
+    tty: bool,
+    env: Vec<String>,
+    cmd: Vec<String>,
+    privileged: bool,
+    user: String,
+    working_dir: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct StartOptions {
+    detach: bool,
+    tty: bool,
+    console_size: [u16; 2],
+}
+
+impl Execs {
+    fn insert(&self, exec: Exec) {
+        let mut all = self.0.lock();
+        let mut idle_bytes: usize = all.iter().filter(|exec| !exec.is_running()).map(|exec| exec.size()).sum();
+        all.retain(|exec| {
+            let is_evicted = idle_bytes > MAX_IDLE_BYTES && !exec.is_running();
+            idle_bytes -= if is_evicted { exec.size().min(idle_bytes) } else { 0 };
+            !is_evicted
+        });
+        all.push_back(Arc::new(exec));
+    }
+
+    fn find(&self, id: &str) -> Result<Arc<Exec>> {
+        let found = self.0.lock().iter().rev().find(|exec| exec.id == id).cloned();
+        found.ok_or_else(|| Error::not_found(format!("No such exec instance: {id}")))
+    }
+
+    /// Returns the IDs of a container's instances that have not exited.
+    pub(super) fn ids_of(&self, container: &str) -> Vec<String> {
+        let is_listed =
+            |exec: &&Arc<Exec>| exec.container.id == container && !matches!(*exec.state.borrow(), State::Exited { .. });
+        self.0.lock().iter().filter(is_listed).map(|exec| exec.id.clone()).collect()
+    }
+
+    pub(super) fn remove_all_of(&self, container: &str) {
+        self.0.lock().retain(|exec| exec.container.id != container);
+    }
+}
+
+impl Exec {
+    fn is_running(&self) -> bool {
+        matches!(*self.state.borrow(), State::Starting | State::Running { .. })
+    }
+
+    fn size(&self) -> usize {
+        let ExecConfig { env, cmd, user, working_dir, .. } = &self.config;
+        1024 + env
+            .iter()
+            .chain(cmd)
+            .chain([user, working_dir])
+            .map(|text| size_of::<String>() + text.len())
+            .sum::<usize>()
+    }
+
+    fn emit(&self, daemon: &Daemon, action: &str) {
+        self.container.emit(daemon, &format!("{action}: {}", self.config.cmd.join(" ")), &[("execID", &self.id)]);
+    }
+
+    fn finish(&self, daemon: &Daemon, pid: i32, code: i32) {
+        self.state.send_replace(State::Exited { pid, code });
+        self.container.emit(daemon, "exec_die", &[("execID", &self.id), ("exitCode", &code.to_string())]);
+    }
+}
+
+/// Returns the current run of a container that can take a command.
+fn require_unpaused(container: &Container) -> Result<String> {
+    if container.status().is_paused() {
+        return Err(Error::conflict(format!(
+            "Container {} is paused, unpause the container before exec",
+            container.id
+        )));
+    }
+    container.require_running()
+}
+
+pub(super) async fn create(daemon: &Arc<Daemon>, container: Arc<Container>, mut request: Request) -> Result<Response> {
+    let config: ExecConfig = request.json().await?;
+    if config.cmd.is_empty() {
+        return Err(Error::bad_request("No exec command specified"));
+    }
+    require_unpaused(&container)?;
+    validate::environment(&config.env)?;
+    streams::detach_keys(&config.detach_keys)?;
+    let id = ids::generate(&daemon.config.random);
+    let exec = Exec { id: id.clone(), container, config, state: watch::Sender::default() };
+    exec.emit(daemon, "exec_create");
+    daemon.containers.execs.insert(exec);
+    Ok(response::created(&json!({"Id": id})))
+}
+
+pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) -> Result<Response> {
+    let (options, exec): (StartOptions, _) = (request.json().await?, daemon.containers.execs.find(id)?);
+    let (config, run) = (&exec.config, require_unpaused(&exec.container)?);
+    let is_first = exec.state.send_if_modified(|state| {
+        let is_created = matches!(state, State::Created);
+        if is_created {
+            *state = State::Starting;
+        }
+        is_created
+    });
+    if !is_first {
+        return Err(Error::conflict(format!("exec command {id} has already run")));
+    }
+    exec.emit(daemon, "exec_start");
+    let stdin = config.attach_stdin && !options.detach;
+    let spec = ExecSpec { args: config.cmd.clone(), tty: config.tty, stdin, live: true };
+    let window = spec::window(options.console_size).or(spec::window(config.console_size));
+    let started =
+        daemon.containers.engine.exec_with(&run, &run, spec, ExecOptions { window, ..overrides(&exec) }).await;
+    let started = match started {
+        Ok(session) => {
+            exec.state.send_replace(State::Running { pid: session.pid, resize: session.resize.clone() });
+            Ok(session)
+        }
+        Err(failure) => {
+            let error = Error::bad_request(format!("exec failed: unable to start container process: {failure}"));
+            exec.finish(daemon, 0, if start::exit_code_of(&error) == 127 { 127 } else { 126 });
+            // Clients show the reason that a program cannot run as its output.
+            if options.detach || failure.reason != "StartError" {
+                return Err(Error::bad_request(failure.message));
+            }
+            Err(error)
+        }
+    };
+    let (response, clients) = if options.detach {
+        (response::empty(StatusCode::OK), Vec::new())
+    } else {
+        let selection =
+            Selection { stdin, stdout: config.attach_stdout, stderr: config.attach_stderr, tty: options.tty };
+        let (response, client) = streams::connect(&mut request, selection, streams::detach_keys(&config.detach_keys)?);
+        (response, vec![client])
+    };
+    match started {
+        Ok(session) => drop(tokio::spawn(serve(Arc::clone(daemon), Arc::clone(&exec), session, clients))),
+        Err(error) => {
+            for client in clients {
+                let mut frame = Vec::new();
+                client.selection.encode(&mut frame, STDOUT, &[error.message.as_bytes(), b"\r\n"]);
+                client.output.send(frame).await;
+            }
+        }
+    }
+    Ok(response)
+}
+
+fn overrides(exec: &Exec) -> ExecOptions {
+    let config = &exec.config;
+    let privileged = ContainerSpec { privileged: true, ..ContainerSpec::default() };
+    ExecOptions {
+        env: Some(spec::environment(&exec.container.record.lock().config, config.tty, &config.env)),
+        cwd: (!config.working_dir.is_empty()).then(|| config.working_dir.clone().into()),
+        user: (!config.user.is_empty()).then(|| User { name: config.user.clone(), ..User::default() }),
+        capabilities: config.privileged.then(|| corten_runtime::container_capabilities(&privileged).ok()).flatten(),
+        window: None,
+    }
+}
+
+/// Copies the streams until the command has exited. It keeps running if its client leaves.
+async fn serve(daemon: Arc<Daemon>, exec: Arc<Exec>, session: Session, mut clients: Vec<Client>) {
+    let Session { pid, stdin, stdout, stderr, exit, .. } = session;
+    let input = tokio::spawn(streams::copy_input(stdin, &mut clients));
+    let finish = CancellationToken::new();
+    let mut output = std::pin::pin!(streams::copy_output([stdout, stderr], &clients, &finish));
+    let mut exit = std::pin::pin!(exit);
+    let (code, has_ended) = tokio::select! {
+        code = &mut exit => (code, false),
+        () = &mut output => (exit.await, true),
+    };
+    // Recorded before the connection closes, because the client then asks for it.
+    exec.finish(&daemon, pid, code.unwrap_or(128 + libc::SIGKILL));
+    input.abort();
+    if !has_ended && tokio::time::timeout(OUTPUT_GRACE, &mut output).await.is_err() {
+        finish.cancel();
+        output.await;
+    }
+}
+
+pub(super) async fn resize(daemon: &Arc<Daemon>, id: &str, request: Request) -> Result<Response> {
+    let (size, exec) = (attach::requested_size(&request)?, daemon.containers.execs.find(id)?);
+    let mut state = exec.state.subscribe();
+    let started = state.wait_for(|state| !matches!(state, State::Created | State::Starting));
+    let state = tokio::time::timeout(START_TIMEOUT, started).await.ok().and_then(|state| Some(state.ok()?.clone()));
+    match state {
+        Some(State::Running { resize, .. }) if resize.send(size).await.is_ok() => Ok(response::empty(StatusCode::OK)),
+        _ => Err(Error::conflict(format!("exec command {id} is not running"))),
+    }
+}
+
+pub(super) fn inspect(daemon: &Daemon, id: &str) -> Result<Response> {
+    let exec = daemon.containers.execs.find(id)?;
+    let (pid, code) = match *exec.state.borrow() {
+        State::Created | State::Starting => (0, None),
+        State::Running { pid, .. } => (pid, None),
+        State::Exited { pid, code } => (pid, Some(code)),
+    };
+    let config = &exec.config;
+    let mut process = json!({"tty": config.tty, "entrypoint": config.cmd[0], "arguments": config.cmd[1..], "privileged": config.privileged});
+    if !config.user.is_empty() {
+        process["user"] = json!(config.user);
+    }
+    Ok(response::json(&json!({
+        "ID": exec.id,
+        "Running": exec.is_running(),
+        "ExitCode": code,
+        "ProcessConfig": process,
+        "OpenStdin": config.attach_stdin,
+        "OpenStderr": config.attach_stderr,
+        "OpenStdout": config.attach_stdout,
+        "CanRemove": false,
+        "ContainerID": exec.container.id,
+        "DetachKeys": "",
+        "Pid": pid,
+    })))
+}

@@ -1,0 +1,241 @@
+//! Describes and lists containers.
+
+use std::sync::Arc;
+
+use corten_base::{Timestamp, blocking};
+use serde_json::{Value, json};
+
+use super::container::Container;
+use super::record::{Record, State, Status};
+use super::{rootfs, spec};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::filters::Filters;
+use crate::http::{Request, Response, response};
+use crate::{images, records, time};
+
+const FILTERS: [&str; 15] = [
+    "ancestor",
+    "before",
+    "exited",
+    "expose",
+    "health",
+    "id",
+    "is-task",
+    "isolation",
+    "label",
+    "name",
+    "network",
+    "publish",
+    "since",
+    "status",
+    "volume",
+];
+const STATUSES: [&str; 7] = ["created", "restarting", "running", "removing", "paused", "exited", "dead"];
+const HEALTH_STATUSES: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
+
+pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
+    let record = container.snapshot();
+    let (command, exec_ids) = (record.config.command(), daemon.containers.execs.ids_of(&record.id));
+    let file = |name: &str| record.state.started_at.map(|_| container.dir.join(name)).unwrap_or_default();
+    let mut document = json!({
+        "Id": record.id,
+        "Created": record.created,
+        "Path": command.first(),
+        "Args": command.get(1..),
+        "State": describe_state(&record.state),
+        "Image": record.image_id,
+        "ResolvConfPath": file("resolv.conf"),
+        "HostnamePath": file("hostname"),
+        "HostsPath": file("hosts"),
+        "LogPath": record.state.started_at.and(spec::log_path(&record.host_config, &container.dir)).unwrap_or_default(),
+        "Name": format!("/{}", record.name),
+        "RestartCount": record.state.restart_count,
+        "Driver": "overlay2",
+        "Platform": "linux",
+        "MountLabel": "",
+        "ProcessLabel": "",
+        "AppArmorProfile": "",
+        "ExecIDs": (!exec_ids.is_empty()).then_some(exec_ids),
+        "HostConfig": record.host_config,
+        "GraphDriver": {"Name": "overlay2", "Data": {"ID": record.id, "UpperDir": rootfs::upper_dir(&container.dir)}},
+        "Mounts": mounts(daemon, &record),
+        "Config": record.config,
+        "NetworkSettings": record.attachments.inspect(),
+    });
+    if request.flag("size") {
+        add_sizes(daemon, &record, &mut document).await?;
+    }
+    Ok(response::json(&document))
+}
+
+fn describe_state(state: &State) -> Value {
+    let mut document = json!({
+        "Status": state.status.name(),
+        "Running": state.status.is_active(),
+        "Paused": state.status.is_paused(),
+        "Restarting": state.status == Status::Restarting,
+        "OOMKilled": state.oom_killed,
+        "Dead": false,
+        "Pid": state.status.pid().unwrap_or(0),
+        "ExitCode": state.exit_code,
+        "Error": state.error,
+        "StartedAt": time::format(state.started_at),
+        "FinishedAt": time::format(state.finished_at),
+    });
+    if let Some(health) = &state.health {
+        document["Health"] = json!(health);
+    }
+    document
+}
+
+fn mounts(daemon: &Daemon, record: &Record) -> Vec<Value> {
+    record.mounts.iter().filter_map(|mount| mount.describe(&daemon.volumes)).collect()
+}
+
+async fn add_sizes(daemon: &Arc<Daemon>, record: &Record, document: &mut Value) -> Result<()> {
+    let (daemon, record) = (Arc::clone(daemon), record.clone());
+    let sizes = blocking(move || {
+        let dir = daemon.containers.dir.join(&record.id);
+        let lower = rootfs::lower_dirs(&daemon, &record, &dir).unwrap_or_default();
+        (
+            records::size_of_dir(&rootfs::upper_dir(&dir)),
+            lower.iter().map(|layer| records::size_of_dir(layer)).sum::<u64>(),
+        )
+    });
+    let (written, image) = sizes.await?;
+    (document["SizeRw"], document["SizeRootFs"]) = (json!(written), json!(written + image));
+    Ok(())
+}
+
+pub(super) async fn list(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+    let filters = request.filters(&FILTERS)?;
+    for (name, valid) in [("status", &STATUSES[..]), ("health", &HEALTH_STATUSES)] {
+        if let Some(value) = filters.values(name).iter().find(|value| !valid.contains(&value.as_str())) {
+            return Err(Error::bad_request(format!("invalid filter '{name}={value}'")));
+        }
+    }
+    if let Some(value) = filters.values("exited").iter().find(|value| value.parse::<i32>().is_err()) {
+        return Err(Error::bad_request(format!("invalid filter 'exited={value}'")));
+    }
+    let limit =
+        request.number::<i64>("limit")?.and_then(|limit| usize::try_from(limit).ok()).filter(|limit| *limit > 0);
+    let all = request.flag("all") || limit.is_some() || !filters.values("status").is_empty();
+    let created = |name: &str| {
+        let value = filters.values(name).first().map(String::as_str).or(request.param(name));
+        value.map(|value| Ok::<_, Error>(daemon.containers.find(value)?.record.lock().created)).transpose()
+    };
+    let (before, since, is_task) = (created("before")?, created("since")?, filters.boolean("is-task")?);
+    let mut ancestors = Vec::new();
+    for name in filters.values("ancestor") {
+        let Ok(id) = images::resolve(daemon, name).await else { continue };
+        let store = daemon.config.store.clone();
+        ancestors.extend(blocking(move || store.details(&id)).await??);
+    }
+    let mut found: Vec<Record> = daemon.containers.all().iter().map(|container| container.snapshot()).collect();
+    found.retain(|record| {
+        let descends = |image: &corten_image::ImageDetails| {
+            record.image_id == image.id
+                || (record.layers.len() > image.layers.len() && record.layers.starts_with(&image.layers))
+        };
+        (all || record.state.status.is_active())
+            && before.is_none_or(|before| record.created < before)
+            && since.is_none_or(|since| record.created > since)
+            && is_task != Some(true)
+            && (filters.values("ancestor").is_empty() || ancestors.iter().any(descends))
+            && matches(record, &filters)
+    });
+    found.sort_by_key(|record| std::cmp::Reverse(record.created));
+    found.truncate(limit.unwrap_or(usize::MAX));
+    Ok(response::json(&json!(summarize(daemon, &found, request.flag("size")).await?)))
+}
+
+/// Returns the entries for `GET /system/df`.
+pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
+    let all: Vec<Record> = daemon.containers.all().iter().map(|container| container.snapshot()).collect();
+    summarize(daemon, &all, true).await
+}
+
+/// Applies the filters that need only the container itself.
+fn matches(record: &Record, filters: &Filters) -> bool {
+    let state = &record.state;
+    let has_volume = |value: &str| {
+        record.mounts.iter().any(|mount| mount.volume() == Some(value) || mount.destination.as_os_str() == value)
+    };
+    let has_network = |value: &str| {
+        let settings = record.attachments.inspect();
+        let mut networks = settings["Networks"].as_object().into_iter().flatten();
+        networks.any(|(name, endpoint)| {
+            name == value || endpoint["NetworkID"].as_str().is_some_and(|id| id.starts_with(value))
+        })
+    };
+    let has_port =
+        |field: &str, value: &str| {
+            let (range, protocol) = value.split_once('/').unwrap_or((value, "tcp"));
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            let range = first.parse().unwrap_or(u64::MAX)..=last.parse().unwrap_or(0);
+            record.attachments.ports().iter().any(|port| {
+                port["Type"] == protocol && port[field].as_u64().is_some_and(|number| range.contains(&number))
+            })
+        };
+    filters.matches_labels(&record.config.labels)
+        && (filters.matches("name", &record.name) || filters.matches("name", &format!("/{}", record.name)))
+        && filters.any("id", |value| record.id.starts_with(value))
+        && filters.equals("status", state.status.name())
+        && filters.equals("isolation", "default")
+        && filters.equals("health", state.health.as_ref().map_or("none", |health| &health.status))
+        && filters.any("exited", |value| state.status == Status::Exited && value.parse() == Ok(state.exit_code))
+        && filters.any("volume", has_volume)
+        && filters.any("network", has_network)
+        && filters.any("publish", |value| has_port("PublicPort", value))
+        && filters.any("expose", |value| has_port("PrivatePort", value))
+}
+
+async fn summarize(daemon: &Arc<Daemon>, records: &[Record], with_sizes: bool) -> Result<Vec<Value>> {
+    let (mut all, mut resolved) = (Vec::new(), std::collections::BTreeMap::new());
+    for record in records {
+        let name = &record.config.image;
+        if !resolved.contains_key(name) {
+            resolved.insert(name, images::resolve(daemon, name).await.ok());
+        }
+        // The name may refer to another image by now.
+        let image = if resolved[name].as_ref() == Some(&record.image_id) { name } else { &record.image_id };
+        let quote = |word: String| if word.contains(' ') { format!("'{word}'") } else { word };
+        let mut document = json!({
+            "Id": record.id,
+            "Names": [format!("/{}", record.name)],
+            "Image": image,
+            "ImageID": record.image_id,
+            "Command": record.config.command().into_iter().map(quote).collect::<Vec<_>>().join(" "),
+            "Created": record.created.as_second(),
+            "Ports": record.attachments.ports(),
+            "Labels": record.config.labels,
+            "State": record.state.status.name(),
+            "Status": status_text(&record.state, daemon.now()),
+            "HostConfig": {"NetworkMode": record.host_config.network_mode},
+            "NetworkSettings": {"Networks": record.attachments.inspect()["Networks"]},
+            "Mounts": mounts(daemon, record),
+        });
+        if with_sizes {
+            add_sizes(daemon, record, &mut document).await?;
+        }
+        all.push(document);
+    }
+    Ok(all)
+}
+
+/// The STATUS column of `docker ps`.
+fn status_text(state: &State, now: Timestamp) -> String {
+    let since = |time: Option<Timestamp>| time::describe(now.duration_since(time.unwrap_or(now)));
+    let (up, ago, code) = (since(state.started_at), since(state.finished_at), state.exit_code);
+    match (&state.status, state.health.as_ref().map(|health| health.status.as_str())) {
+        (Status::Created, _) => "Created".to_owned(),
+        (Status::Running { paused: true, .. }, _) => format!("Up {up} (Paused)"),
+        (Status::Running { .. }, None) => format!("Up {up}"),
+        (Status::Running { .. }, Some("starting")) => format!("Up {up} (health: starting)"),
+        (Status::Running { .. }, Some(health)) => format!("Up {up} ({health})"),
+        (Status::Restarting, _) => format!("Restarting ({code}) {ago} ago"),
+        (Status::Exited, _) => format!("Exited ({code}) {ago} ago"),
+        (Status::Removing, _) => "Removal In Progress".to_owned(),
+    }
+}

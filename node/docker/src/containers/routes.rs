@@ -1,0 +1,104 @@
+//! The routes of containers and exec instances.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::StatusCode;
+use serde_json::json;
+
+use super::container::{Condition, Container};
+use super::{archive, attach, create, exec, inspect, lifecycle, logs, remove, spec, start, stats, update, validate};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::http::{Request, Response, response};
+
+pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+    let (method, path) = (request.method.clone(), request.path.clone());
+    // A container name may have its leading slash.
+    let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+    match (method.as_str(), &segments[..]) {
+        ("GET", ["containers", "json"]) => inspect::list(daemon, request).boxed(),
+        ("POST", ["containers", "create"]) => create::handle(daemon, request).boxed(),
+        ("POST", ["containers", "prune"]) => remove::prune(daemon, request).boxed(),
+        ("DELETE", ["containers", name]) => remove::handle(daemon, daemon.containers.find(name)?, request).boxed(),
+        (_, ["containers", _, "attach", "ws"]) => return Err(Error::unsupported("attaching over a WebSocket")),
+        (_, ["containers", _, "checkpoints", ..]) => return Err(Error::unsupported("checkpointing")),
+        (method, ["containers", name, action]) => {
+            route(daemon, daemon.containers.find(name)?, (method, action), request)?
+        }
+        ("POST", ["exec", id, "start"]) => exec::start(daemon, id, request).boxed(),
+        ("POST", ["exec", id, "resize"]) => exec::resize(daemon, id, request).boxed(),
+        ("GET", ["exec", id, "json"]) => return exec::inspect(daemon, id),
+        _ => return Err(Error::no_route()),
+    }
+    .await
+}
+
+fn route<'a>(
+    daemon: &'a Arc<Daemon>,
+    container: Arc<Container>,
+    route: (&str, &str),
+    request: Request,
+) -> Result<BoxFuture<'a, Result<Response>>> {
+    Ok(match route {
+        ("GET", "json") => inspect::handle(daemon, container, request).boxed(),
+        ("GET", "logs") => std::future::ready(logs::handle(&container, &request)).boxed(),
+        ("GET", "stats") => stats::handle(daemon, container, request).boxed(),
+        ("GET", "top") => stats::top(daemon, container, request).boxed(),
+        ("GET", "changes") => archive::changes(daemon, container).boxed(),
+        ("GET", "export") => archive::export(daemon, container).boxed(),
+        ("GET" | "HEAD", "archive") => archive::get(daemon, container, request).boxed(),
+        ("PUT", "archive") => archive::put(daemon, container, request).boxed(),
+        ("POST", "attach") => attach::handle(daemon, container, request).boxed(),
+        ("POST", "resize") => attach::resize(daemon, container, request).boxed(),
+        ("POST", "exec") => exec::create(daemon, container, request).boxed(),
+        ("POST", "update") => update::handle(daemon, container, request).boxed(),
+        ("POST", "rename") => update::rename(daemon, container, request).boxed(),
+        ("POST", "wait") => std::future::ready(wait(&container, &request)).boxed(),
+        ("POST", action) => change_state(daemon, container, action.to_owned(), request).boxed(),
+        _ => return Err(Error::no_route()),
+    })
+}
+
+async fn change_state(
+    daemon: &Arc<Daemon>,
+    container: Arc<Container>,
+    action: String,
+    mut request: Request,
+) -> Result<Response> {
+    let (signal, timeout) = (request.param("signal").map(spec::signal).transpose()?, request.number("t")?);
+    let is_changed = match action.as_str() {
+        "start" if request.param("checkpoint").is_some() => return Err(Error::unsupported("checkpointing")),
+        "start" if validate::is_set(&request.json().await?) => {
+            return Err(Error::bad_request(
+                "starting a container with a non-empty request body was removed in API 1.24",
+            ));
+        }
+        "start" => start::by_user(daemon, &container).await?,
+        "stop" => lifecycle::stop(daemon, &container, signal, timeout).await?,
+        "restart" => lifecycle::restart(daemon, &container, signal, timeout).await.map(|()| true)?,
+        "kill" => lifecycle::kill(daemon, &container, signal.unwrap_or(libc::SIGKILL)).await.map(|()| true)?,
+        "pause" | "unpause" => lifecycle::set_paused(daemon, &container, action == "pause").await.map(|()| true)?,
+        _ => return Err(Error::no_route()),
+    };
+    Ok(response::empty(if is_changed { StatusCode::NO_CONTENT } else { StatusCode::NOT_MODIFIED }))
+}
+
+/// Sends the headers at once: clients start the container only when they know that the wait is registered.
+fn wait(container: &Container, request: &Request) -> Result<Response> {
+    let exit = container.wait(match request.param("condition") {
+        None | Some("not-running") => Condition::NotRunning,
+        Some("next-exit") => Condition::NextExit,
+        Some("removed") => Condition::Removed,
+        Some(other) => return Err(Error::bad_request(format!("invalid condition: {other:?}"))),
+    });
+    let (response, body) = response::stream(response::JSON);
+    tokio::spawn(async move {
+        tokio::select! {
+            Ok(code) = exit => drop(body.send_json(&json!({"StatusCode": code})).await),
+            () = body.closed() => {}
+        }
+    });
+    Ok(response)
+}

@@ -1,0 +1,168 @@
+//! Starts a container: a new pod, its network, then the process.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use corten_base::try_blocking;
+use corten_runtime::{ContainerOptions, ContainerSpec, ImageLayers, Mount};
+
+use super::container::{Container, Run};
+use super::record::{Record, Status};
+use super::{attach, health, remove, rootfs, spec};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::networks::Mode;
+use crate::time;
+
+/// Starts a container and resets its restart policy. Returns false if it is running already.
+pub(super) async fn by_user(daemon: &Arc<Daemon>, container: &Arc<Container>) -> Result<bool> {
+    let _guard = container.lock().await?;
+    match container.status() {
+        status if status.is_paused() => {
+            return Err(Error::conflict("cannot start a paused container, try unpause instead"));
+        }
+        status if status.is_active() => return Ok(false),
+        _ => {}
+    }
+    {
+        let state = &mut container.record.lock().state;
+        (state.restart_count, state.short_runs, state.stopped_by_user) = (0, 0, false);
+    }
+    start_locked(daemon, container).await.map(|()| true)
+}
+
+/// Starts a container whose operation lock the caller holds. A failure is recorded in its state.
+pub(super) async fn start_locked(daemon: &Arc<Daemon>, container: &Arc<Container>) -> Result<()> {
+    let run = format!("{}-{}", container.id, daemon.config.random.suffix(6));
+    let Err(error) = Box::pin(launch(daemon, container, &run)).await else { return Ok(()) };
+    if let Err(error) = daemon.containers.engine.remove_pod(&run).await {
+        tracing::warn!(container = container.id, %error, "cannot clean up after a failed start");
+    }
+    release_resources(daemon, container).await;
+    let auto_remove = {
+        let mut record = container.record.lock();
+        (record.state.exit_code, record.state.error) = (exit_code_of(&error), error.message.clone());
+        if record.state.status == Status::Restarting {
+            record.state.status = Status::Exited;
+        }
+        record.host_config.auto_remove
+    };
+    container.pending.lock().clear();
+    container.save_or_log().await;
+    if auto_remove {
+        remove::remove_or_log(daemon, container).await;
+    }
+    Err(error)
+}
+
+/// Returns the container that a run belongs to.
+pub(super) fn container_of(run: &str) -> &str {
+    run.split_once('-').map_or(run, |(id, _)| id)
+}
+
+/// Releases the network of a container that has exited or failed to start.
+pub(super) async fn release_resources(daemon: &Daemon, container: &Container) {
+    let mut attachments = container.record.lock().attachments.clone();
+    daemon.networks.stop(&container.id, &mut attachments).await;
+    container.record.lock().attachments = attachments;
+}
+
+/// The shell's exit codes for a program that cannot be found or run.
+pub(super) fn exit_code_of(error: &Error) -> i32 {
+    let has = |texts: &[&str]| texts.iter().any(|text| error.message.to_lowercase().contains(text));
+    if has(&["executable file not found", "no such file or directory", "not a directory"]) {
+        127
+    } else if has(&["permission denied", "is a directory"]) {
+        126
+    } else {
+        128
+    }
+}
+
+async fn launch(daemon: &Arc<Daemon>, container: &Arc<Container>, run: &str) -> Result<()> {
+    let (engine, record) = (&daemon.containers.engine, container.snapshot());
+    let _files = container.files.write().await;
+    let (pod, mut pod_options) = spec::pod(&record, run);
+    let mut network_dir = container.dir.clone();
+    if let Mode::Container(name) = record.attachments.mode() {
+        let (other, pid) = running_peer(daemon, name, "network")?;
+        pod_options.network_namespace = Some(format!("/proc/{pid}/ns/net").into());
+        network_dir.clone_from(&other.dir);
+    }
+    let pid_peer = record.host_config.pid_mode.strip_prefix("container:").map(|name| running_peer(daemon, name, "PID"));
+    let pid_namespace_of = pid_peer.transpose()?.map(|(_, pid)| pid);
+    let (shared, copy, dir, id) = (Arc::clone(daemon), record.clone(), container.dir.clone(), run.to_owned());
+    let translated = try_blocking(move || translate(&shared, &copy, &id, &dir, &network_dir));
+    let (translated, pod) = tokio::join!(translated, engine.create_pod_with(pod, pod_options));
+    let ((spec, mut options, layers), netns) = (translated?, pod?.netns);
+    if !matches!(record.attachments.mode(), Mode::Container(_)) {
+        let mut attachments = record.attachments.clone();
+        daemon.networks.start(record.member(&container.dir, netns.as_deref()), &mut attachments).await?;
+        container.record.lock().attachments = attachments;
+    }
+    let clients = std::mem::take(&mut *container.pending.lock());
+    (options.attach, options.pid_namespace_of) = (!clients.is_empty(), pid_namespace_of);
+    let layers = ImageLayers::from([(record.image_id.clone(), layers)]);
+    let (started, session) =
+        engine.start_with(spec, &layers, options).await.map_err(|error| match error.reason.as_str() {
+            "StartError" => Error::bad_request(format!("unable to start container process: {error}")),
+            _ => error.into(),
+        })?;
+    *container.run.lock() = Run { netns, ..Run::default() };
+    {
+        let state = &mut container.record.lock().state;
+        state.status = Status::Running { run: run.to_owned(), pid: started.pid.unwrap_or(0), paused: false };
+        (state.exit_code, state.oom_killed, state.error) = (0, false, String::new());
+        state.started_at = Some(time::from_nanos(started.started_at));
+        state.health = health::initial(&record);
+    }
+    if let Some(session) = session {
+        attach::serve(daemon, container, run, session, clients);
+    }
+    container.save_or_log().await;
+    for (mount, name) in record.mounts.iter().filter_map(|mount| Some((mount, mount.volume()?))) {
+        let (destination, writable) = (mount.destination.to_string_lossy(), (!mount.read_only).to_string());
+        let attributes =
+            [("container", &*record.id), ("destination", &destination), ("propagation", ""), ("read/write", &writable)];
+        daemon.volumes.emit("mount", name, attributes);
+    }
+    container.emit(daemon, "start", &[]);
+    health::monitor(daemon, container);
+    Ok(())
+}
+
+/// Finds the running container whose namespace is joined, and its PID.
+fn running_peer(daemon: &Daemon, name: &str, namespace: &str) -> Result<(Arc<Container>, i32)> {
+    let other = daemon.containers.find(name)?;
+    let stopped = || Error::conflict(format!("cannot join {namespace} namespace of a non running container: {name}"));
+    let pid = other.status().pid().ok_or_else(stopped)?;
+    Ok((other, pid))
+}
+
+/// Returns the runtime's settings and the lower directories. `network_dir` has `hosts` and `resolv.conf`. Blocks.
+fn translate(
+    daemon: &Daemon,
+    record: &Record,
+    run: &str,
+    dir: &Path,
+    network_dir: &Path,
+) -> Result<(ContainerSpec, ContainerOptions, Vec<PathBuf>)> {
+    let (mut spec, mut options) = spec::container(record, run, dir, daemon.config.engine.logs)?;
+    let layers = rootfs::lower_dirs(daemon, record, dir)?;
+    spec.user.groups = rootfs::additional_groups(record, dir, &layers)?;
+    let mut defaults = vec![(dir.join("hostname"), "/etc/hostname")];
+    defaults.extend([(network_dir.join("hosts"), "/etc/hosts"), (network_dir.join("resolv.conf"), "/etc/resolv.conf")]);
+    defaults.extend((record.host_config.ipc_mode == "host").then(|| (PathBuf::from("/dev/shm"), "/dev/shm")));
+    let is_replaced = |target: &Path| record.mounts.iter().any(|mount| mount.destination == target);
+    options.tmpfs.retain(|tmpfs| !is_replaced(&tmpfs.target));
+    for (source, target) in defaults.into_iter().filter(|(_, target)| !is_replaced(Path::new(target))) {
+        let read_only = record.host_config.readonly_rootfs && target.starts_with("/etc");
+        spec.mounts.push(Mount { source, target: target.into(), read_only, ..Mount::default() });
+    }
+    for mount in &record.mounts {
+        spec.mounts.extend(mount.bind(&daemon.volumes)?);
+        options.tmpfs.extend(mount.tmpfs());
+    }
+    spec.mounts.sort_by_key(|mount| mount.target.components().count());
+    Ok((spec, options, layers))
+}

@@ -1,0 +1,99 @@
+//! The volume endpoints.
+
+use std::sync::Arc;
+
+use corten_base::{blocking, try_blocking};
+use http::Method;
+use serde_json::{Value, json};
+
+use super::{ANONYMOUS_LABEL, DRIVER, NewVolume, Volume, Volumes};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::filters::Labels;
+use crate::http::{Request, Response, Version, response};
+use crate::records;
+
+pub(crate) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+    let name = request.path.split_once('/').map(|(_, name)| name.to_owned());
+    let is_create = request.method == Method::POST && name.as_deref() == Some("create");
+    let new: NewVolume = if is_create { request.json().await? } else { NewVolume::default() };
+    let daemon = Arc::clone(daemon);
+    try_blocking(move || {
+        let volumes = &daemon.volumes;
+        match (&request.method, name.as_deref()) {
+            _ if is_create => Ok(response::created(&describe(volumes, &volumes.get(&volumes.create(new, None)?)?))),
+            (&Method::GET, None) => list(volumes, &request),
+            (&Method::POST, Some("prune")) => prune(volumes, &request),
+            (&Method::GET, Some(name)) => Ok(response::json(&describe(volumes, &volumes.get(name)?))),
+            (&Method::DELETE, Some(name)) if request.flag("force") && volumes.get(name).is_err() => {
+                Ok(response::no_content())
+            }
+            (&Method::DELETE, Some(name)) => volumes.remove(name).map(|()| response::no_content()),
+            _ => Err(Error::no_route()),
+        }
+    })
+    .await
+}
+
+/// Returns the entries for `GET /system/df`.
+pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
+    let daemon = Arc::clone(daemon);
+    let with_usage = move |volumes: &Volumes, volume: &Volume| {
+        let mut document = describe(volumes, volume);
+        let size = records::size_of_dir(&volumes.mount_point(&volume.name));
+        document["UsageData"] = json!({"RefCount": volume.users.len(), "Size": size});
+        document
+    };
+    Ok(blocking(move || daemon.volumes.list().iter().map(|volume| with_usage(&daemon.volumes, volume)).collect())
+        .await?)
+}
+
+fn describe(volumes: &Volumes, volume: &Volume) -> Value {
+    json!({
+        "CreatedAt": format!("{:.0}", volume.created),
+        "Driver": DRIVER,
+        "Labels": volume.labels,
+        "Mountpoint": volumes.mount_point(&volume.name),
+        "Name": volume.name,
+        "Options": volume.options,
+        "Scope": "local",
+    })
+}
+
+fn list(volumes: &Volumes, request: &Request) -> Result<Response> {
+    let filters = request.filters(&["dangling", "driver", "label", "name"])?;
+    let dangling = filters.boolean("dangling")?;
+    let mut found = volumes.list();
+    found.retain(|volume| {
+        dangling.is_none_or(|dangling| dangling == volume.users.is_empty())
+            && filters.equals("driver", DRIVER)
+            && filters.matches("name", &volume.name)
+            && filters.matches_labels(&volume.labels.clone().unwrap_or_default())
+    });
+    let found: Vec<Value> = found.iter().map(|volume| describe(volumes, volume)).collect();
+    Ok(response::json(&json!({"Volumes": found, "Warnings": null})))
+}
+
+fn prune(volumes: &Volumes, request: &Request) -> Result<Response> {
+    let filters = request.filters(&["all", "label", "label!"])?;
+    let includes_named = filters.boolean("all")?.unwrap_or(request.version < Version(1, 42));
+    let (mut deleted, mut reclaimed) = (Vec::new(), 0);
+    for volume in volumes.list() {
+        let labels: Labels = volume.labels.unwrap_or_default();
+        let is_selected = (includes_named || labels.contains_key(ANONYMOUS_LABEL)) && filters.matches_labels(&labels);
+        if is_selected && volume.users.is_empty() && volume.options.is_none() {
+            let size = records::size_of_dir(&volumes.mount_point(&volume.name));
+            match volumes.remove(&volume.name) {
+                Ok(()) => {
+                    reclaimed += size;
+                    deleted.push(volume.name);
+                }
+                Err(error) if error.status.is_server_error() => return Err(error),
+                // Removed or taken into use meanwhile.
+                Err(_) => {}
+            }
+        }
+    }
+    volumes.events.emit("volume", "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
+    Ok(response::json(&json!({"VolumesDeleted": deleted, "SpaceReclaimed": reclaimed})))
+}
