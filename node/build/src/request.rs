@@ -1,0 +1,111 @@
+//! The options of one build.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use corten_image::ImageRef;
+use corten_runtime::Resources;
+
+use crate::Built;
+
+/// Name of the main build context in [`crate::ContextRequest`].
+pub const MAIN_CONTEXT: &str = "context";
+/// Maximum size of a Dockerfile or an ignore file.
+pub const MAX_DOCKERFILE_BYTES: usize = 4 << 20;
+
+/// A build request.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// Content of the Dockerfile.
+    pub dockerfile: Vec<u8>,
+    /// Name of the Dockerfile in messages; empty for `Dockerfile`.
+    pub dockerfile_name: String,
+    /// Content of `<Dockerfile>.dockerignore`, if that exists. It replaces the main context's `.dockerignore`.
+    pub dockerignore: Option<Vec<u8>>,
+    /// Names of the image. It may have none.
+    pub tags: Vec<ImageRef>,
+    /// The stage to build; the last one by default.
+    pub target: Option<String>,
+    /// Values of `ARG`s, including `SOURCE_DATE_EPOCH` and the proxy variables.
+    pub build_args: BTreeMap<String, String>,
+    /// Labels to add to the image.
+    pub labels: BTreeMap<String, String>,
+    /// Stages that ignore the cache.
+    pub no_cache: NoCache,
+    /// Pulls base images even if they are in the store.
+    pub pull: bool,
+    /// Network of `RUN` steps without `--network`.
+    pub network: NetworkMode,
+    /// Additional entries of /etc/hosts.
+    pub extra_hosts: Vec<(String, IpAddr)>,
+    /// Size of /dev/shm in bytes.
+    pub shm_size: Option<u64>,
+    /// Process limits of `RUN` steps.
+    pub ulimits: Vec<Ulimit>,
+    /// Memory and CPU limits of each `RUN` step.
+    pub resources: Resources,
+    /// Target platform, such as `linux/amd64`. Any other than the host's is an error.
+    pub platform: Option<String>,
+    /// Named contexts, which replace images and stages of the same name.
+    pub contexts: BTreeMap<String, NamedContext>,
+    /// Whether the result becomes an image.
+    pub output: Output,
+    /// Runs one step at a time, in the Dockerfile's order, for progress formats that cannot interleave steps.
+    pub sequential: bool,
+}
+
+/// The stages that ignore the cache.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum NoCache {
+    /// All stages use the cache.
+    #[default]
+    None,
+    /// No stage uses the cache.
+    All,
+    /// The named stages ignore the cache.
+    Stages(Vec<String>),
+}
+
+/// The network of a `RUN` step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NetworkMode {
+    /// A namespace that [`crate::BuildNetwork`] connects.
+    #[default]
+    Default,
+    /// The host's namespace.
+    Host,
+    /// Only loopback.
+    None,
+}
+
+/// A process limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ulimit {
+    /// Docker's name, such as `nofile`.
+    pub name: String,
+    /// Soft limit; negative for unlimited.
+    pub soft: i64,
+    /// Hard limit; negative for unlimited.
+    pub hard: i64,
+}
+
+/// The source of a named context.
+#[derive(Clone, Debug)]
+pub enum NamedContext {
+    /// A directory that [`crate::Client::context`] provides under this name.
+    Local(String),
+    /// An image (`docker-image://`).
+    Image(ImageRef),
+    /// The result of an earlier build.
+    Built(Built),
+}
+
+/// The destination of a build's result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Output {
+    /// An image in the store.
+    #[default]
+    Image,
+    /// Only the returned [`Built`], which can export its files or serve as a named context.
+    None,
+}
