@@ -23,7 +23,9 @@
 mod blobs;
 mod compression;
 mod create;
+mod diff;
 mod download;
+mod extract;
 mod import;
 mod layers;
 mod lease;
@@ -35,12 +37,16 @@ mod registry;
 mod remove;
 mod share;
 mod store;
+mod tar_writer;
 mod temporary;
+mod tree;
 mod unpack;
 mod unsynced;
 
 pub use compression::decompress;
 pub use create::{ImageDetails, Layer, UNTAGGED_REPOSITORY};
+pub use diff::{Change, ChangeKind, DiffOptions, list_changes, write_diff};
+pub use extract::{extract_tar, is_tar};
 pub use lease::{Blob, BlobWriter, Lease};
 pub use pull::{Progress, PullOptions};
 pub use reference::ImageRef;
@@ -48,6 +54,8 @@ pub use registry::{Registries, system_ca_certificates};
 pub use remove::Removed;
 pub use share::{Peer, PeerClient, PeerPull, PeerResponse};
 pub use store::{Image, ImageStore, Origin};
+pub use tar_writer::TarWriter;
+pub use tree::{FileInfo, FileKind, Tree};
 
 use std::path::PathBuf;
 

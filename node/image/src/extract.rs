@@ -1,0 +1,25 @@
+//! Extracts tars that are not layers, for `ADD`.
+
+use std::io::Read;
+use std::path::Path;
+
+use crate::compression::decompress;
+use crate::{Error, Result, Tree, unpack};
+
+/// Returns whether the input starts with a tar header, after removing gzip or zstd compression.
+pub fn is_tar(input: impl Read) -> bool {
+    let mut header = tar::Header::new_old();
+    if decompress(input).and_then(|mut content| content.read_exact(header.as_mut_bytes())).is_err() {
+        return false;
+    }
+    let recorded = header.cksum().ok();
+    header.set_cksum();
+    recorded.is_some() && recorded == header.cksum().ok()
+}
+
+/// Extracts a tar, which may have gzip or zstd compression, into an empty directory. No entry reaches outside it.
+/// Directories that the tar does not list get the attributes that they have in `defaults`.
+pub fn extract_tar(input: impl Read, directory: &Path, defaults: &Tree) -> Result<()> {
+    let lower = defaults.lower_directories().map_err(Error::io("extract into", directory))?;
+    unpack::layer(input, directory, &lower).map(drop)
+}
