@@ -72,6 +72,24 @@ impl Error {
     }
 }
 
+impl From<corten_image::Error> for Error {
+    fn from(error: corten_image::Error) -> Self {
+        Self::failed(corten_base::chain(&error))
+    }
+}
+
+impl From<corten_runtime::Error> for Error {
+    fn from(error: corten_runtime::Error) -> Self {
+        Self::failed(error.message)
+    }
+}
+
+impl From<tokio::task::JoinError> for Error {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::failed(error.to_string())
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.location {

@@ -67,7 +67,7 @@ pub enum NoCache {
 }
 
 /// The network of a `RUN` step.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub enum NetworkMode {
     /// A namespace that [`crate::BuildNetwork`] connects.
     #[default]

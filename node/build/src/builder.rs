@@ -1,0 +1,100 @@
+//! The entry points of the builder.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corten_base::{Clock, KeyedMutex, blocking, try_blocking};
+use corten_image::ImageStore;
+use corten_runtime::Engine;
+use futures::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+
+use crate::cache::Cache;
+use crate::files::{Hashes, recreate_directory};
+use crate::{BuildNetwork, Built, CacheEntry, Client, Prune, Request, Result, execute};
+
+/// Builder configuration.
+pub struct Config {
+    /// Directory for the cache and temporary files.
+    pub dir: PathBuf,
+    /// Directory for the secrets of running steps, preferably on a tmpfs. It is emptied when the builder opens.
+    pub run_dir: PathBuf,
+    /// The store of base images, layers and results.
+    pub store: ImageStore,
+    /// An engine that only the builder uses.
+    pub engine: Arc<Engine>,
+    /// The network of `RUN` steps.
+    pub network: Arc<dyn BuildNetwork>,
+    /// Size above which the least recently used cache entries are removed.
+    pub cache_limit_bytes: u64,
+}
+
+/// The builder. Clones share one cache, and any number of builds can run concurrently.
+#[derive(Clone)]
+pub struct Builder(Arc<Shared>);
+
+/// The state that all builds share.
+pub(crate) struct Shared {
+    pub(crate) config: Config,
+    pub(crate) temporary_dir: PathBuf,
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) hashes: Hashes,
+    /// Locks for steps by cache key, and for cache mounts.
+    pub(crate) locks: KeyedMutex,
+    pub(crate) clock: Clock,
+}
+
+impl Builder {
+    /// Opens the builder and removes the containers and files of interrupted builds.
+    pub fn open(config: Config) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            // Exits are reported by sessions, so events would only pile up.
+            drop(config.engine.events());
+            for pod in config.engine.list().await? {
+                config.network.disconnect(&pod.uid).await;
+                config.engine.remove_pod(&pod.uid).await?;
+            }
+            try_blocking(move || {
+                let temporary_dir = config.dir.join("tmp");
+                recreate_directory(&temporary_dir)?;
+                recreate_directory(&config.run_dir)?;
+                let cache = Arc::new(Cache::open(&config.dir, config.store.clone(), config.cache_limit_bytes)?);
+                let (hashes, locks, clock) = (Hashes::default(), KeyedMutex::default(), Clock::system());
+                Ok(Self(Arc::new(Shared { config, temporary_dir, cache, hashes, locks, clock })))
+            })
+            .await
+        })
+    }
+
+    /// Runs a build. Dropping the future cancels it; its containers and files are then removed in the background.
+    pub fn build(&self, request: Request, client: Arc<dyn Client>) -> BoxFuture<'static, Result<Built>> {
+        let shared = Arc::clone(&self.0);
+        Box::pin(async move {
+            let cancel = CancellationToken::new();
+            let _guard = cancel.clone().drop_guard();
+            let task = tokio::spawn(async move {
+                let cache = Arc::clone(&shared.cache);
+                let result = execute::build(shared, request, client, cancel).await;
+                // Measuring cache mounts can take seconds, which the client need not wait for.
+                tokio::spawn(blocking(move || cache.enforce_limit()));
+                result
+            });
+            task.await?
+        })
+    }
+
+    /// Returns the cache entries, most recently used first.
+    pub fn cache_entries(&self) -> BoxFuture<'static, Result<Vec<CacheEntry>>> {
+        let cache = Arc::clone(&self.0.cache);
+        Box::pin(try_blocking(move || {
+            cache.enforce_limit();
+            Ok(cache.entries())
+        }))
+    }
+
+    /// Removes cache entries that no build is using, and returns them.
+    pub fn prune(&self, options: Prune) -> BoxFuture<'static, Result<Vec<CacheEntry>>> {
+        let cache = Arc::clone(&self.0.cache);
+        Box::pin(try_blocking(move || cache.prune(&options)))
+    }
+}

@@ -1,0 +1,124 @@
+//! Executes `COPY` and `ADD`.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use corten_image::{Layer, Tree};
+
+use super::stages::{Produced, Task};
+use super::{Build, describe};
+use crate::files::{Destination, Layout, Root, Selection, Selector, resolve_owner};
+use crate::plan::{Copy, CopySource};
+use crate::{Error, Patterns, Result};
+
+/// The files that one source matched.
+#[derive(Clone, Default)]
+struct Input {
+    files: Arc<Vec<Selection>>,
+    digest: String,
+}
+
+impl Build {
+    pub(super) async fn copy(self: &Arc<Self>, task: Task<'_>, copy: &Copy) -> Result<Produced> {
+        let (root, copy) = (self.root(task.graph, &copy.from).await?, Arc::new(copy.clone()));
+        let mut inputs = Vec::new();
+        for source in &copy.sources {
+            // A checksum identifies a download, which is then needed only on a cache miss.
+            let is_pinned = matches!(source, CopySource::Url { checksum: Some(_), .. });
+            inputs.push(if is_pinned { None } else { Some(self.input(&root, source, &copy.excludes).await?) });
+        }
+        let mut key: Vec<String> = inputs.iter().flatten().map(|input| input.digest.clone()).collect();
+        key.push(describe(&*copy)?);
+        let layers = task.parent.layers.clone();
+        let is_plain =
+            |source: &CopySource| !matches!(source, CopySource::Url { .. } | CopySource::Path { unpack: true, .. });
+        key.push(if copy.link && copy.sources.iter().all(is_plain) {
+            // The layer is valid on any parent in which the destination looks the same.
+            let (copy, inputs, layers) =
+                (Arc::clone(&copy), Vec::from_iter(inputs.iter().flatten().cloned()), layers.clone());
+            self.blocking(move |build| build.lay_out(&copy, &inputs, &layers, |layout| Ok(layout.digest()))).await?
+        } else {
+            task.parent.key.clone()
+        });
+        let make = async {
+            let mut complete = Vec::new();
+            for (input, source) in inputs.into_iter().zip(&copy.sources) {
+                complete.push(if let Some(input) = input { input } else { self.input(&root, source, &[]).await? });
+            }
+            let copy = Arc::clone(&copy);
+            self.blocking(move |build| {
+                build.lay_out(&copy, &complete, &layers, |layout| build.write_layer(|output| layout.write(output)))
+            })
+            .await
+        };
+        self.cached(task, &Vec::from_iter(key.iter().map(String::as_str)), Box::pin(make)).await
+    }
+
+    async fn input(self: &Arc<Self>, root: &Root, source: &CopySource, excludes: &[String]) -> Result<Input> {
+        let (mut root, source, excludes) = (root.clone(), source.clone(), Patterns::from_list(excludes)?);
+        let mut downloaded = String::new();
+        if let CopySource::Url { url, checksum, .. } = &source {
+            (root, downloaded) = Box::pin(self.download(url, checksum.as_deref())).await?;
+        }
+        self.blocking(move |build| {
+            let selector = Selector { root: &root, excludes: &excludes, cancel: &build.cancel };
+            let files = match &source {
+                CopySource::Path { path, .. } => selector.matching(path)?,
+                CopySource::Parents { root, pattern } => selector.with_parents(root, pattern)?,
+                CopySource::Url { .. } => vec![selector.path(&downloaded)?],
+                CopySource::Inline { .. } => Vec::new(),
+            };
+            let digest =
+                files.iter().map(|files| files.digest(&build.shared.hashes, &build.cancel)).collect::<Result<_>>()?;
+            Ok(Input { files: Arc::new(files), digest })
+        })
+        .await
+    }
+
+    /// Computes the content of the layer and passes it to `finish`. Blocks.
+    fn lay_out<T>(
+        &self,
+        copy: &Copy,
+        inputs: &[Input],
+        parents: &[Layer],
+        finish: impl FnOnce(&Layout<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let (base, path) = (self.lease.tree(parents)?, Path::new(&copy.destination));
+        let owner = copy.chown.as_deref().map(|owner| resolve_owner(&base, owner)).transpose()?;
+        let (mut extracted, temporary) = (Vec::new(), self.temporary_path());
+        for (input, source) in inputs.iter().zip(&copy.sources) {
+            let unpacks =
+                matches!(source, CopySource::Path { unpack: true, .. } | CopySource::Url { unpack: true, .. });
+            for files in input.files.iter() {
+                let directory = temporary.join(extracted.len().to_string());
+                extracted.push(if unpacks {
+                    files.extract(&directory, &directory_at(&base, path)?, &self.cancel)?
+                } else {
+                    None
+                });
+            }
+        }
+        let mut layout = Layout::new(&base, owner, copy.chmod.as_ref(), self.shared.clock.now().as_second());
+        let (to, mut archives) =
+            (Destination { path, is_directory: copy.is_into_directory, replaces: false }, extracted.iter());
+        for (input, source) in inputs.iter().zip(&copy.sources) {
+            if let CopySource::Inline { name, content } = source {
+                layout.add_inline(name, content.as_bytes(), to)?;
+            }
+            for (files, archive) in input.files.iter().zip(&mut archives) {
+                layout.add(archive.as_ref().unwrap_or(files), Destination { replaces: archive.is_some(), ..to })?;
+            }
+        }
+        let result = finish(&layout);
+        if extracted.iter().any(Option::is_some) {
+            self.remove_later(temporary);
+        }
+        result
+    }
+}
+
+fn directory_at(root: &Tree, path: &Path) -> Result<Tree> {
+    root.resolve(path)
+        .and_then(|path| root.descend(&path))
+        .map_err(Error::context(format!("cannot open {}", path.display())))
+}

@@ -1,0 +1,196 @@
+//! Executes a build.
+//!
+//! Cancellation is cooperative: every long wait watches one token, and no operation of the engine is dropped halfway.
+//! When the stages have returned, nothing is running, and the sandboxes and files can be removed.
+
+mod copy;
+mod download;
+mod image;
+mod mounts;
+mod run;
+mod sandbox;
+mod sources;
+mod stages;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use corten_base::{blocking, try_blocking};
+use futures::FutureExt;
+use image::Snapshot;
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use tokio::sync::{OnceCell, SetOnce};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::builder::Shared;
+use crate::built::BuildLease;
+use crate::files::{Root, remove_directory};
+use crate::plan::Plan;
+use crate::{Built, Client, Error, Event, Outcome, Request, Result, Step, cache, dockerfile};
+
+/// The state of one build.
+struct Build {
+    shared: Arc<Shared>,
+    request: Request,
+    client: Arc<dyn Client>,
+    cancel: CancellationToken,
+    id: String,
+    lease: Arc<BuildLease>,
+    counter: AtomicU64,
+    /// The error that cancelled the other steps.
+    failure: Mutex<Option<Error>>,
+    /// The cache entries of finished steps, which are protected until the build ends.
+    used: Mutex<Vec<cache::Use>>,
+    /// The cache mounts that this build has emptied.
+    emptied: Mutex<BTreeSet<String>>,
+    sandboxes: Mutex<sandbox::Sandboxes>,
+    /// Removals of temporary files, which overlap with later steps.
+    removals: TaskTracker,
+}
+
+/// The plan of a build, and the file systems that its steps read.
+struct Graph {
+    plan: Plan,
+    images: BTreeMap<String, Snapshot>,
+    contexts: BTreeMap<String, OnceCell<Result<Root>>>,
+    /// The result of each stage.
+    stages: Vec<SetOnce<Snapshot>>,
+}
+
+pub(crate) async fn build(
+    shared: Arc<Shared>,
+    request: Request,
+    client: Arc<dyn Client>,
+    cancel: CancellationToken,
+) -> Result<Built> {
+    static BUILDS: AtomicU64 = AtomicU64::new(0);
+    let store = shared.config.store.clone();
+    let lease = Arc::new(BuildLease::new(blocking(move || store.temporary_lease()).await??));
+    let id = digest(&[&shared.clock.now().to_string(), &BUILDS.fetch_add(1, Ordering::Relaxed).to_string()])[..16]
+        .to_owned();
+    let build = Arc::new(Build {
+        shared,
+        request,
+        client,
+        cancel,
+        id,
+        lease,
+        counter: AtomicU64::new(0),
+        failure: Mutex::default(),
+        used: Mutex::default(),
+        emptied: Mutex::default(),
+        sandboxes: Mutex::default(),
+        removals: TaskTracker::new(),
+    });
+    let result = AssertUnwindSafe(Box::pin(build.execute())).catch_unwind().await;
+    build.clean_up().await;
+    let result = result.unwrap_or_else(|_| Err(Error::failed("internal error: the build panicked")));
+    result.map_err(|error| build.failure.lock().take().unwrap_or(error))
+}
+
+impl Build {
+    async fn execute(self: &Arc<Self>) -> Result<Built> {
+        self.rlimits()?;
+        let name = Some(self.request.dockerfile_name.as_str()).filter(|name| !name.is_empty()).unwrap_or("Dockerfile");
+        let dockerfile = dockerfile::parse(name, &self.request.dockerfile)?;
+        let graph = self.resolve(&dockerfile).await?;
+        for (message, location) in graph.plan.warnings.clone() {
+            self.report(Event::Warning { message, location }).await;
+        }
+        self.run_stages(&graph).await?;
+        tokio::join!(self.export(&graph), self.remove_sandboxes()).0
+    }
+
+    async fn clean_up(&self) {
+        self.remove_sandboxes().await;
+        self.removals.close();
+        self.removals.wait().await;
+        self.remove_later(self.shared.temporary_dir.join(&self.id));
+        self.remove_later(self.shared.config.run_dir.join(&self.id));
+        self.removals.wait().await;
+        self.used.lock().clear();
+    }
+
+    fn remove_later(&self, directory: PathBuf) {
+        self.removals.spawn_blocking(move || {
+            if let Err(error) = remove_directory(&directory) {
+                tracing::warn!(%error, "cannot remove the temporary files of a build");
+            }
+        });
+    }
+
+    /// Returns 64 hexadecimal digits that no other call returns.
+    fn unique_id(&self) -> String {
+        digest(&[&self.id, &self.counter.fetch_add(1, Ordering::Relaxed).to_string()])
+    }
+
+    /// Returns the path for a new temporary directory.
+    fn temporary_path(&self) -> PathBuf {
+        self.shared.temporary_dir.join(&self.id).join(self.counter.fetch_add(1, Ordering::Relaxed).to_string())
+    }
+
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let build = Arc::clone(self);
+        try_blocking(move || work(&build)).await
+    }
+
+    /// Waits for a future, unless the build is cancelled.
+    async fn or_cancel<T>(&self, future: impl Future<Output = T>) -> Result<T> {
+        self.cancel.run_until_cancelled(future).await.ok_or_else(cancelled)
+    }
+
+    async fn report(&self, event: Event) {
+        let _ = self.or_cancel(self.client.progress(event)).await;
+    }
+
+    /// Runs a step and reports its progress. A failure cancels the build.
+    async fn step<T>(&self, step: Step, work: impl Future<Output = Result<(T, Outcome)>>) -> Result<T> {
+        let id = step.id.clone();
+        self.or_cancel(self.client.progress(Event::Started(step))).await?;
+        let (result, outcome) = match work.await {
+            Ok((value, outcome)) => (Ok(value), outcome),
+            Err(error) => (Err(error.clone()), Outcome::Failed(error.message)),
+        };
+        self.report(Event::Finished { step: id, outcome }).await;
+        result.inspect_err(|error| self.fail(error))
+    }
+
+    /// Runs a step that has no instruction.
+    async fn internal_step<T>(&self, name: String, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let step = Step { id: format!("sha256:{}", self.unique_id()), name, instruction: None, is_metadata: false };
+        self.step(step, work.map(|result| result.map(|value| (value, Outcome::Done)))).await
+    }
+
+    /// Cancels the other steps. The first error becomes the build's.
+    fn fail(&self, error: &Error) {
+        self.failure.lock().get_or_insert_with(|| error.clone());
+        self.cancel.cancel();
+    }
+}
+
+fn cancelled() -> Error {
+    Error::failed("the build was cancelled")
+}
+
+/// Returns the SHA-256 of a list of strings, in hexadecimal.
+fn digest(parts: &[&str]) -> String {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.len() as u64).to_le_bytes());
+        hash.update(part);
+    }
+    hex::encode(hash.finalize())
+}
+
+/// Returns the JSON of a step, for its cache key.
+fn describe(step: &impl serde::Serialize) -> Result<String> {
+    serde_json::to_string(step).map_err(Error::context("cannot compute a cache key"))
+}

@@ -1,0 +1,165 @@
+//! Executes `RUN`.
+
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corten_image::{DiffOptions, Layer, Tree, write_diff};
+use corten_runtime::{ContainerOptions, ContainerSpec, ImageLayers, Limit, Session, Tmpfs, User, WritableLayer};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+
+use super::mounts::{Content, Directories, Mounts, set_access};
+use super::stages::{Produced, Task};
+use super::{Build, describe};
+use crate::files::{create_private_directory, remove_stubs};
+use crate::plan::{Access, Run};
+use crate::{Error, ErrorKind, Event, Result, Ulimit};
+
+/// The mount points that the runtime creates in every container.
+const KERNEL_MOUNTS: [&str; 3] = ["/proc", "/dev", "/sys"];
+const MAX_LOG_CHUNK_BYTES: usize = 64 << 10;
+const DEFAULT_SHM_BYTES: u64 = 64 << 20;
+/// The name under which the engine gets the step's layers.
+const IMAGE: &str = "build";
+
+impl Build {
+    pub(super) async fn run(self: &Arc<Self>, task: Task<'_>, run: &Run) -> Result<Produced> {
+        let mut contents = Vec::new();
+        for mount in &run.mounts {
+            contents.push(self.mount_content(task, mount).await?);
+        }
+        let description = describe(run)?;
+        let mut inputs = vec![task.parent.key.as_str(), &description, self.hostname()];
+        inputs.extend(contents.iter().flatten().map(|content| content.digest.as_str()));
+        let make = async {
+            let volatile = self.shared.config.run_dir.join(&self.id).join(self.unique_id());
+            let directories = Directories { work: self.temporary_path(), volatile };
+            let layer = self.run_in(task, run, &contents, &directories).await;
+            self.remove_later(directories.volatile);
+            self.remove_later(directories.work);
+            layer
+        };
+        self.cached(task, &inputs, Box::pin(make)).await
+    }
+
+    async fn run_in(
+        self: &Arc<Self>,
+        task: Task<'_>,
+        run: &Run,
+        contents: &[Option<Content>],
+        directories: &Directories,
+    ) -> Result<Layer> {
+        let mut mounts = self.prepare_mounts(task, &run.mounts, contents, directories).await?;
+        let sandbox = self.take_sandbox(run.network).await?;
+        for (target, content) in [("/etc/hosts", self.hosts()), ("/etc/resolv.conf", sandbox.resolv_conf.clone())] {
+            if run.mounts.iter().all(|mount| mount.target != target) {
+                mounts.file(&directories.volatile, target, content.into(), Access { mode: 0o644, uid: 0, gid: 0 });
+            }
+        }
+        let (files, layers) = (std::mem::take(&mut mounts.files), task.parent.layers.clone());
+        let paths = [directories.work.clone(), directories.volatile.clone()];
+        let lower = self.blocking(move |build| {
+            paths.iter().try_for_each(|path| create_private_directory(path))?;
+            for (path, content, access) in files {
+                let written = std::fs::write(&path, content).and_then(|()| set_access(&path, access));
+                written.map_err(Error::context(format!("cannot write {}", path.display())))?;
+            }
+            Ok(build.lease.add_layers(&layers)?)
+        });
+        let images = ImageLayers::from([(IMAGE.to_owned(), lower.await?)]);
+        let (spec, options) = self.container(run, &sandbox.id, &mounts, directories)?;
+        let mut targets = KERNEL_MOUNTS.map(PathBuf::from).to_vec();
+        targets.extend(mounts.binds.iter().map(|mount| mount.target.clone()));
+        targets.extend(mounts.tmpfs.iter().map(|mount| mount.target.clone()));
+
+        let (engine, id, command) = (&self.shared.config.engine, spec.id.clone(), run.args.join(" "));
+        let failed = |why: String| format!("process {command:?} did not complete successfully: {why}");
+        let started = Box::pin(engine.start_with(spec, &images, options)).await;
+        let (_, session) = started.map_err(|error| Error::failed(failed(error.message)))?;
+        let code = self.or_cancel(self.follow(task.id, session)).await;
+        // This kills a cancelled command before its cache mounts are released.
+        engine.remove_container(&sandbox.id, &id).await?;
+        drop(mounts);
+        self.return_sandbox(sandbox);
+        match code?.ok_or_else(|| Error::failed(failed("its shim exited".to_owned())))? {
+            0 => {}
+            code => {
+                let message = failed(format!("exit code: {code}"));
+                return Err(Error { kind: ErrorKind::Exit { command, code }, message, location: None });
+            }
+        }
+        let upper = directories.work.join("upper");
+        self.blocking(move |build| {
+            let base = Tree::open(&images[IMAGE]);
+            base.and_then(|base| remove_stubs(&upper, &base, &targets))
+                .map_err(Error::context("cannot remove mount points"))?;
+            build.write_layer(|output| Ok(write_diff(&upper, &DiffOptions::default(), output)?))
+        })
+        .await
+    }
+
+    fn container(
+        &self,
+        run: &Run,
+        sandbox: &str,
+        mounts: &Mounts,
+        directories: &Directories,
+    ) -> Result<(ContainerSpec, ContainerOptions)> {
+        let name = |entry: &String| entry.split('=').next().unwrap_or_default().to_owned();
+        let secrets: Vec<String> = mounts.env.iter().map(name).collect();
+        let env = run.env.iter().chain(&run.proxy_env).filter(|entry| !secrets.contains(&name(entry)));
+        let spec = ContainerSpec {
+            id: self.unique_id(),
+            pod_uid: sandbox.to_owned(),
+            name: "step".to_owned(),
+            image: IMAGE.to_owned(),
+            args: run.args.clone(),
+            env: env.chain(&mounts.env).cloned().collect(),
+            cwd: run.cwd.clone().into(),
+            mounts: mounts.binds.clone(),
+            user: User { name: run.user.clone(), ..User::default() },
+            resources: self.request.resources.clone(),
+            log_path: directories.volatile.join("log"),
+            ..ContainerSpec::default()
+        };
+        // With any tmpfs, the runtime also orders all mounts parents first.
+        let size = self.request.shm_size.filter(|size| *size > 0).unwrap_or(DEFAULT_SHM_BYTES);
+        let shm = Tmpfs { target: "/dev/shm".into(), options: vec!["noexec".to_owned(), format!("size={size}")] };
+        let options = ContainerOptions {
+            writable_layer: Some(WritableLayer { dir: directories.work.clone(), durable: false }),
+            tmpfs: [shm].into_iter().chain(mounts.tmpfs.iter().cloned()).collect(),
+            rlimits: self.rlimits()?,
+            attach: true,
+            exact_output: true,
+            ..ContainerOptions::default()
+        };
+        Ok((spec, options))
+    }
+
+    pub(super) fn rlimits(&self) -> Result<Vec<Limit>> {
+        let convert = |Ulimit { name, soft, hard }: &Ulimit| {
+            let resource = corten_runtime::oci::rlimit(name)
+                .ok_or_else(|| Error::invalid(format!("invalid ulimit type: {name}")))?;
+            let [soft, hard] = [*soft, *hard].map(|limit| u64::try_from(limit).unwrap_or(u64::MAX));
+            Ok(Limit { resource, soft, hard })
+        };
+        self.request.ulimits.iter().map(convert).collect()
+    }
+
+    /// Reports a command's output. Returns its exit code.
+    async fn follow(&self, step: &str, session: Option<Session>) -> Option<i32> {
+        let Session { stdout, stderr, exit, .. } = session?;
+        tokio::join!(self.forward(step, stdout, false), self.forward(step, stderr, true), exit).2.ok()
+    }
+
+    async fn forward(&self, step: &str, stream: Option<OwnedFd>, is_stderr: bool) {
+        let Some(Ok(mut stream)) = stream.map(pipe::Receiver::from_owned_fd) else { return };
+        let mut buffer = vec![0; MAX_LOG_CHUNK_BYTES];
+        while let Ok(length @ 1..) = stream.read(&mut buffer).await {
+            self.client
+                .progress(Event::Log { step: step.to_owned(), is_stderr, data: buffer[..length].to_vec() })
+                .await;
+        }
+    }
+}

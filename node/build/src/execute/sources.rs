@@ -1,0 +1,138 @@
+//! Loads the base images and contexts of a build.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use corten_image::{ImageDetails, Tree};
+use futures::future::join_all;
+use serde_json::Value;
+use tokio::sync::{OnceCell, SetOnce};
+
+use super::{Build, Graph, Snapshot};
+use crate::dockerfile::Dockerfile;
+use crate::files::{Root, open_file};
+use crate::plan::{Planned, Source, built_key, plan};
+use crate::{ContextRequest, Error, Location, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, Patterns, Result};
+
+const IGNORE_FILE: &str = ".dockerignore";
+
+impl Build {
+    /// Plans the build, loading images as the planner asks for them. `ONBUILD` triggers can name further ones.
+    pub(super) async fn resolve(self: &Arc<Self>, dockerfile: &Dockerfile) -> Result<Graph> {
+        let (mut configs, mut images) = (BTreeMap::new(), BTreeMap::new());
+        for (name, context) in &self.request.contexts {
+            if let NamedContext::Built(built) = context {
+                let config: Value = serde_json::from_slice(&built.config).map_err(Error::context(name))?;
+                images.insert(built_key(name), Snapshot::of_image(&config, built.layers.clone()));
+                configs.insert(built_key(name), config);
+            }
+        }
+        loop {
+            let missing = match plan(dockerfile, &self.request, &configs)? {
+                Planned::NeedsImages(missing) => missing,
+                Planned::Done(plan) => {
+                    let contexts = plan.contexts.keys().map(|name| (name.clone(), OnceCell::new())).collect();
+                    let stages = plan.stages.iter().map(|_| SetOnce::new()).collect();
+                    return Ok(Graph { plan, images, contexts, stages });
+                }
+            };
+            let loaded = join_all(missing.iter().map(|(name, location)| self.load_image(name, location))).await;
+            for (name, image) in missing.into_keys().zip(loaded) {
+                let ImageDetails { config, layers, .. } = image?;
+                images.insert(name.clone(), Snapshot::of_image(&config, layers));
+                configs.insert(name, config);
+            }
+        }
+    }
+
+    async fn load_image(self: &Arc<Self>, name: &str, location: &Location) -> Result<ImageDetails> {
+        let failed = |why: String| Error::failed(format!("failed to resolve source metadata for {name}: {why}"));
+        let load = async {
+            let is_id = name.starts_with("sha256:");
+            if (is_id || !self.request.pull)
+                && let Some(image) = self.find_image(name).await?
+            {
+                return Ok(image);
+            }
+            if !is_id {
+                self.or_cancel(self.client.pull(&name.parse()?)).await?.map_err(failed)?;
+            }
+            self.find_image(name).await?.ok_or_else(|| failed("not found".to_owned()))
+        };
+        let step = format!("[internal] load metadata for {name}");
+        self.internal_step(step, async { load.await.map_err(|error: Error| error.at(location)) }).await
+    }
+
+    async fn find_image(self: &Arc<Self>, name: &str) -> Result<Option<ImageDetails>> {
+        let name = name.to_owned();
+        self.blocking(move |build| match build.shared.config.store.find(&name)? {
+            Some(image) => Ok(build.lease.add_image(&image.id)?),
+            None => Ok(None),
+        })
+        .await
+    }
+
+    /// Returns an image, or waits for a stage. A context has no layers.
+    pub(super) async fn snapshot(&self, graph: &Graph, source: &Source) -> Result<Snapshot> {
+        match source {
+            Source::Scratch | Source::Context(_) => Ok(Snapshot::default()),
+            Source::Stage(position) => self.or_cancel(graph.stages[*position].wait()).await.cloned(),
+            Source::Image(name) => {
+                graph.images.get(name).cloned().ok_or_else(|| Error::failed(format!("{name} was not loaded")))
+            }
+        }
+    }
+
+    /// Returns the files of a source, waiting for them if necessary.
+    pub(super) async fn root(self: &Arc<Self>, graph: &Graph, source: &Source) -> Result<Root> {
+        if let Source::Context(name) = source {
+            // A step with only here-documents and URLs does not need the context.
+            let Some(cell) = graph.contexts.get(name) else { return Ok(Root::default()) };
+            let step = if name == MAIN_CONTEXT {
+                "[internal] load build context".to_owned()
+            } else {
+                format!("[context {name}] load from client")
+            };
+            return cell
+                .get_or_init(|| self.internal_step(step, Box::pin(self.load_context(graph, name))))
+                .await
+                .clone();
+        }
+        let layers = self.snapshot(graph, source).await?.layers;
+        self.blocking(move |build| Ok(Root { tree: build.lease.tree(&layers)?, ignored: None })).await
+    }
+
+    async fn load_context(self: &Arc<Self>, graph: &Graph, name: &str) -> Result<Root> {
+        let patterns = match &self.request.dockerignore {
+            Some(content) if name == MAIN_CONTEXT => Patterns::parse(content)?,
+            _ => {
+                let tree = self.request_context(name, vec![IGNORE_FILE.to_owned()], Vec::new()).await?;
+                self.blocking(move |_| {
+                    Patterns::parse(&read_ignore_file(&tree).map_err(Error::context("cannot read .dockerignore"))?)
+                })
+                .await?
+            }
+        };
+        let paths = graph.plan.contexts.get(name).filter(|paths| !paths.contains(""));
+        let tree = self.request_context(name, paths.into_iter().flatten().cloned().collect(), patterns.lines()).await?;
+        Ok(Root { tree, ignored: Some(Arc::new(patterns)) })
+    }
+
+    async fn request_context(self: &Arc<Self>, name: &str, paths: Vec<String>, excludes: Vec<String>) -> Result<Tree> {
+        let request = ContextRequest { name: name.to_owned(), paths, excludes };
+        let directory = self.or_cancel(self.client.context(request)).await?.map_err(Error::failed)?;
+        let failed = Error::context(format!("cannot open the context {}", directory.display()));
+        self.blocking(move |_| Tree::open(&[directory]).map_err(failed)).await
+    }
+}
+
+fn read_ignore_file(context: &Tree) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    match open_file(context, Path::new(IGNORE_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        file => drop(file?.take(MAX_DOCKERFILE_BYTES as u64 + 1).read_to_end(&mut content)?),
+    }
+    Ok(content)
+}

@@ -1,0 +1,213 @@
+//! Plans the instructions of one stage.
+
+use serde_json::{Value, json};
+
+use super::config::{self, Editor, strings};
+use super::{Action, PlannedStep, Planner, Source, Stage, copy, run};
+use crate::dockerfile::{self, Command, Expander, Instruction, Variables};
+use crate::platform::{ARCHITECTURE, check_platform};
+use crate::{Error, Location, NoCache, Result};
+
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The state that an instruction sees.
+pub(super) struct Scope<'a> {
+    pub(super) expander: Expander<'a>,
+    /// The `config` object of the image.
+    pub(super) config: &'a Value,
+    pub(super) args: &'a [String],
+}
+
+impl Scope<'_> {
+    pub(super) fn setting(&self, key: &str) -> String {
+        self.config[key].as_str().unwrap_or_default().to_owned()
+    }
+
+    /// Resolves a path against the working directory.
+    pub(super) fn absolute(&self, path: &str) -> String {
+        config::absolute(self.config, path)
+    }
+}
+
+pub(super) fn plan(planner: &mut Planner<'_>, index: usize) -> Result<Stage> {
+    let definition = planner.definitions[index];
+    let (from, mut instructions) = (&definition[0], &definition[1..]);
+    let name = planner.name(index);
+    // A named context replaces the whole stage.
+    let replacement = name.filter(|name| planner.request.contexts.contains_key(*name));
+    let base = match replacement.and_then(|name| planner.named_context(name, &from.location)) {
+        Some(source) => {
+            instructions = &[];
+            source
+        }
+        None => base(planner, index, from).map_err(|error| error.at(&from.location))?,
+    };
+    let mut stage = start(planner, base, from);
+    stage.ignores_cache = match &planner.request.no_cache {
+        NoCache::None => false,
+        NoCache::All => true,
+        NoCache::Stages(names) => names.iter().any(|other| name.is_some_and(|name| name.eq_ignore_ascii_case(other))),
+    };
+    let triggers = strings(&stage.image["config"]["OnBuild"]);
+    config::remove(&mut stage.image["config"], "OnBuild");
+    let mut has_cmd = false;
+    for trigger in &triggers {
+        let location = Location {
+            text: format!("ONBUILD {}", trigger.lines().next().unwrap_or_default()),
+            ..from.location.clone()
+        };
+        let relocate = |error: Error| Error { location: None, ..error }.at(&location);
+        for mut instruction in dockerfile::parse("ONBUILD", trigger.as_bytes()).map_err(relocate)?.instructions {
+            instruction.location = Location { text: instruction.location.text, ..location.clone() };
+            let mut step = step(planner, &mut stage, &instruction, &mut has_cmd).map_err(relocate)?;
+            step.name.insert_str(0, "ONBUILD ");
+            stage.steps.push(PlannedStep { location: location.clone(), ..step });
+        }
+    }
+    for instruction in instructions {
+        let step =
+            step(planner, &mut stage, instruction, &mut has_cmd).map_err(|error| error.at(&instruction.location))?;
+        stage.steps.push(step);
+    }
+    let label = match name {
+        Some(name) => format!("{name} "),
+        None if planner.definitions.len() > 1 => format!("stage-{index} "),
+        None => String::new(),
+    };
+    number(&mut stage.steps, &label);
+    Ok(stage)
+}
+
+fn base(planner: &mut Planner<'_>, index: usize, from: &Instruction) -> Result<Source> {
+    let Command::From { image, .. } = &from.command else { return Ok(Source::Scratch) };
+    let expander = Expander { variables: &planner.globals, escape: planner.escape };
+    if let Some(platform) = from.flag("platform") {
+        check_platform(&expander.word(platform)?)?;
+    }
+    let name = expander.word(image)?;
+    if name.is_empty() {
+        return Err(Error::invalid(format!("base name ({image}) should not be blank")));
+    }
+    planner.named_source(&name, index, &from.location)
+}
+
+/// Returns a stage with the settings of its base and the step for its `FROM`.
+fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Stage {
+    planner.need(&base, String::new());
+    let (mut variables, mut args) = (Variables::default(), Vec::new());
+    let mut image = json!({"architecture": ARCHITECTURE, "config": {"WorkingDir": "/"}, "os": "linux"});
+    let mut name = from.arguments().to_owned();
+    match &base {
+        Source::Stage(position) => {
+            let parent = &planner.plan.stages[*position];
+            (image, variables, args) = (parent.image.clone(), parent.variables.clone(), parent.args.clone());
+        }
+        Source::Image(key) => {
+            key.clone_into(&mut name);
+            let inherited = planner.images.get(key).unwrap_or(&Value::Null);
+            for field in ["architecture", "author", "os", "variant"] {
+                if inherited[field].as_str().is_some_and(|text| !text.is_empty()) {
+                    image[field] = inherited[field].clone();
+                }
+            }
+            image["config"] = config::inherit(&inherited["config"]);
+            if image["architecture"] != ARCHITECTURE {
+                let message =
+                    format!("base image {key} is for {}, but this host is {ARCHITECTURE}", image["architecture"]);
+                planner.plan.warnings.push((message, Some(from.location.clone())));
+            }
+            variables = config::environment(&image["config"]);
+        }
+        Source::Scratch | Source::Context(_) => {}
+    }
+    if variables.get("PATH").is_none() {
+        variables.set("PATH", DEFAULT_PATH);
+        config::set_env(&mut image["config"], "PATH", DEFAULT_PATH);
+    }
+    let step = PlannedStep {
+        name: format!("FROM {name}"),
+        location: from.location.clone(),
+        history: None,
+        action: Action::From(base),
+    };
+    Stage { steps: vec![step], image, ignores_cache: false, variables, args }
+}
+
+fn step(
+    planner: &mut Planner<'_>,
+    stage: &mut Stage,
+    instruction: &Instruction,
+    has_cmd: &mut bool,
+) -> Result<PlannedStep> {
+    let expander = Expander { variables: &stage.variables, escape: planner.escape };
+    let scope = Scope { expander, config: &stage.image["config"], args: &stage.args };
+    let mut name = format!("{} {}", instruction.keyword, expander.display(instruction.arguments()));
+    let (action, history) = match &instruction.command {
+        Command::Run(line) => {
+            if let Some(summary) = run::summary(instruction, line) {
+                name = format!("{name} ({})", expander.display(&summary));
+            }
+            let (run, history) = run::plan(planner, &scope, instruction, line)?;
+            (Action::Run(Box::new(run)), history)
+        }
+        Command::Copy { sources, destination } => {
+            let (copy, history) = copy::plan(planner, &scope, instruction, sources, destination)?;
+            (Action::Copy(Box::new(copy)), history)
+        }
+        Command::Arg(args) => (Action::Metadata, declare(planner, stage, args)?),
+        Command::Maintainer(author) => {
+            stage.image["author"] = author.as_str().into();
+            (Action::Metadata, format!("MAINTAINER {author}"))
+        }
+        command => {
+            let config = &mut stage.image["config"];
+            let history = Editor { config, variables: &mut stage.variables, escape: planner.escape, has_cmd }
+                .apply(instruction)?;
+            let setting = |key: &str| stage.image["config"][key].as_str().unwrap_or_default().to_owned();
+            let path = setting("WorkingDir");
+            let creates = matches!(command, Command::Workdir(_)) && path != "/";
+            (if creates { Action::Workdir { path, user: setting("User") } } else { Action::Metadata }, history)
+        }
+    };
+    Ok(PlannedStep { name, location: instruction.location.clone(), history: Some(history), action })
+}
+
+/// Applies `ARG`. Returns its history entry.
+fn declare(planner: &mut Planner<'_>, stage: &mut Stage, args: &[(String, Option<String>)]) -> Result<String> {
+    let mut history = "ARG".to_owned();
+    for (name, default) in args {
+        history.extend([" ", name]);
+        if let Some(value) = planner.arg_value(name, default.as_deref(), &stage.variables)? {
+            history.extend(["=", &value]);
+            stage.variables.set(name, &value);
+        }
+        planner.declared.insert(name.clone());
+        stage.args.push(name.clone());
+    }
+    Ok(history)
+}
+
+impl Action {
+    /// The file systems that the step reads, besides its parent.
+    pub(crate) fn sources(&self) -> Vec<&Source> {
+        match self {
+            Self::From(source) => vec![source],
+            Self::Copy(copy) => vec![&copy.from],
+            Self::Run(run) => run.mounts.iter().flat_map(|mount| &mount.content).map(|(source, _)| source).collect(),
+            Self::Metadata | Self::Workdir { .. } => Vec::new(),
+        }
+    }
+
+    /// Whether BuildKit shows and counts the step.
+    pub(crate) fn is_shown(&self) -> bool {
+        !matches!(self, Self::Metadata | Self::From(Source::Scratch | Source::Stage(_)))
+    }
+}
+
+/// Puts `[stage 2/5]` before the names of steps.
+fn number(steps: &mut [PlannedStep], label: &str) {
+    let total = steps.iter().filter(|step| step.action.is_shown()).count().to_string();
+    for (index, step) in steps.iter_mut().filter(|step| step.action.is_shown()).enumerate() {
+        step.name = format!("[{label}{:width$}/{total}] {}", index + 1, step.name, width = total.len());
+    }
+}
