@@ -6,11 +6,13 @@
 //! - [`Network::attach`] and [`Network::detach`] connect and disconnect pods.
 //! - [`Network::expose`] maps host ports to pods.
 //! - [`Network::run`] reconciles the rules and DNS records with the API.
+//! - [`Network::bridges`] connects Docker containers.
 //! - [`purge`] and [`stop_dns`] remove everything.
 //!
 //! Architecture invariant: kernel state is never duplicated in files.
 
 mod address_watch;
+mod bridge;
 mod dns;
 mod error;
 mod firewall;
@@ -35,7 +37,8 @@ mod sys;
 use std::net::{IpAddr, Ipv4Addr};
 
 pub use address_watch::AddressWatch;
-pub use dns::{DNS_PROGRAM, DnsProcess, dns_main, stop_dns};
+pub use bridge::{Bridge, Bridges, DEFAULT_BRIDGE, Endpoint, PortRequest, PublishedPort, bridge_name};
+pub use dns::{DNS_PROGRAM, DnsProcess, EMBEDDED_DNS, EmbeddedDns, Names, dns_main, stop_dns};
 pub use error::Error;
 pub use network::{Network, purge};
 pub use overlay::{Overlay, VXLAN_PORT};

@@ -157,7 +157,8 @@ fn configure_pod_end(address: Ipv4Addr) -> io::Result<bool> {
     Ok(true)
 }
 
-fn disable_ipv6_autoconf(socket: &Socket, link: u32) -> io::Result<()> {
+/// Keeps a link from getting an IPv6 address.
+pub(crate) fn disable_ipv6_autoconf(socket: &Socket, link: u32) -> io::Result<()> {
     let mut batch = Batch::default();
     routing::disable_ipv6_autoconf(&mut batch, link);
     let _ = socket.call(&batch)?; // fails harmlessly on a kernel without IPv6
@@ -231,15 +232,20 @@ pub(crate) fn pods(socket: &Socket) -> io::Result<Vec<(String, Ipv4Addr)>> {
     Ok(pods.collect())
 }
 
-/// Returns the name of the host end: 15 characters, the kernel's maximum.
+/// Returns the name of the host end.
 fn link_name(pod: &str) -> String {
+    hashed_name(PREFIX, pod)
+}
+
+/// Returns a link name of 15 characters, the kernel's maximum: the prefix and a hash of the owner's ID.
+pub(crate) fn hashed_name(prefix: &str, owner: &str) -> String {
     const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     // FNV-1a, because the name must be stable across releases: links outlive the process.
-    let hash = pod
+    let hash = owner
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-    let digits = (0..9).map(|n| char::from(DIGITS[(hash >> (n * 5) & 31) as usize]));
-    PREFIX.chars().chain(digits).collect()
+    let digits = (0..libc::IFNAMSIZ - 1 - prefix.len()).map(|n| char::from(DIGITS[(hash >> (n * 5) & 31) as usize]));
+    prefix.chars().chain(digits).collect()
 }
 
 fn is_link_name(name: &str) -> bool {

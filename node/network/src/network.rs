@@ -13,7 +13,10 @@ use tokio_util::sync::CancellationToken;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
-use crate::{Config, Error, Problem, Range, firewall, host, links, overlay, policy, policy_routing, probe, services};
+use crate::{
+    Bridges, Config, Error, Problem, Range, bridge, firewall, host, links, overlay, policy, policy_routing, probe,
+    services,
+};
 
 /// How long `attach` waits for the node's pod CIDR to be assigned.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,6 +25,7 @@ const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Network {
     state: Arc<State>,
     range: watch::Sender<Option<Range>>,
+    bridges: Bridges,
 }
 
 impl Network {
@@ -43,7 +47,13 @@ impl Network {
             let Problem { message, remedy, .. } = services::problem(&error);
             Error { message: format!("{message}; {remedy}") }
         })?;
-        Ok(Arc::new(Self { state, range: watch::Sender::new(None) }))
+        Ok(Arc::new(Self { bridges: Bridges::new(Arc::clone(&state)), state, range: watch::Sender::new(None) }))
+    }
+
+    /// The networks of Docker containers.
+    #[must_use]
+    pub fn bridges(&self) -> Bridges {
+        self.bridges.clone()
     }
 
     /// Allocates an IP and creates a veth pair for a pod's network namespace. Idempotent by UID, also across processes.
@@ -194,6 +204,7 @@ pub async fn purge() -> Result<(), Error> {
     try_blocking(|| probe::remove_links().and_then(|()| host::purge()))
         .await
         .map_err(|error| Error::cannot("remove the pods' links", error))?;
+    try_blocking(bridge::purge).await.map_err(|error| Error::cannot("remove the networks of containers", error))?;
     try_blocking(overlay::purge).await.map_err(|error| Error::cannot("remove the overlay", error))?;
     try_blocking(policy_routing::purge).await.map_err(|error| Error::cannot("remove the routing rules", error))?;
     try_blocking(services::purge).await.map_err(|error| Error::cannot("remove the service rules", error))?;

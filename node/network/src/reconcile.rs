@@ -30,6 +30,8 @@ pub(crate) struct State {
     pub(crate) addresses: Mutex<IpAllocator>,
     /// The pods that this process has attached, by UID.
     attached: Mutex<HashMap<String, (Ipv4Addr, links::Namespace)>>,
+    /// The Services of the current [`run`].
+    pub(crate) services: Arc<RwLock<ServiceCache>>,
     pub(crate) host_ports: Mutex<HostPorts>,
     /// Write-locked during a repair, which must not mistake a partly configured link for a damaged one.
     pub(crate) host: RwLock<host::Desired>,
@@ -53,6 +55,7 @@ impl State {
             config,
             addresses,
             attached,
+            services: Arc::default(),
             host_ports,
             host,
             changed,
@@ -114,7 +117,8 @@ impl State {
 
 /// Runs all loops. Returns only if one cannot subscribe to the kernel's notifications.
 pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result<()> {
-    let cache = Arc::new(RwLock::new(ServiceCache::default()));
+    let cache = Arc::clone(&state.services);
+    *cache.write() = ServiceCache::default();
     let table = ServiceProxy::new(&state.config)?;
     let port_id = table.port_id()?;
     tokio::select! {

@@ -24,7 +24,11 @@ pub(crate) struct Link {
     pub(crate) name: String,
     pub(crate) alias: String,
     pub(crate) is_up: bool,
+    /// Whether the kernel has seen its carrier, and passes packets.
+    pub(crate) is_running: bool,
     pub(crate) is_loopback: bool,
+    /// Index of its bridge; 0 for none.
+    pub(crate) master: u32,
     pub(crate) mtu: u32,
     pub(crate) mac: Option<Mac>,
     /// The kind of link and its parameters: the attributes nested in `IFLA_LINKINFO`.
@@ -39,6 +43,7 @@ pub(crate) struct Link {
 #[derive(Clone, Copy)]
 pub(crate) enum Setting {
     Forwarding = 1,
+    ArpNotify = 22,
     RouteLocalnet = 26,
 }
 
@@ -258,6 +263,8 @@ pub(crate) fn read_link(message: &Message) -> Link {
         alias: attribute(body, libc::IFLA_IFALIAS).map(text).unwrap_or_default(),
         is_up: u32_at(&message.body, 8) & libc::IFF_UP as u32 != 0,
         is_loopback: u32_at(&message.body, 8) & libc::IFF_LOOPBACK as u32 != 0,
+        is_running: u32_at(&message.body, 8) & libc::IFF_RUNNING as u32 != 0,
+        master: number(libc::IFLA_MASTER).unwrap_or(0),
         mtu: number(libc::IFLA_MTU).unwrap_or(0),
         mac: attribute(body, libc::IFLA_ADDRESS).and_then(|mac| mac.try_into().ok()),
         info: attribute(body, libc::IFLA_LINKINFO).unwrap_or_default().to_vec(),

@@ -105,7 +105,8 @@ impl Protocol {
     }
 
     /// Returns the lowercase name, as used in SRV record names.
-    pub(crate) fn name(self) -> &'static str {
+    #[must_use]
+    pub fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
             Self::Udp => "udp",
@@ -277,6 +278,11 @@ impl ServiceCache {
     /// The slices of a service.
     pub(crate) fn slices(&self, service: &Key) -> impl Iterator<Item = &Slice> {
         self.slices.get(service).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// All Services.
+    pub(crate) fn services(&self) -> impl Iterator<Item = (&Key, &Service)> {
+        self.services.iter()
     }
 
     /// All slices, and the services that they belong to.

@@ -1,6 +1,7 @@
 //! Forwards queries, unchanged, to the name servers of the host's resolv.conf.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::PathBuf;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -28,7 +29,7 @@ const MAX_SERVERS: usize = 3;
 const MAX_IN_FLIGHT: usize = 512;
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
-pub(super) struct Forwarder {
+pub(crate) struct Forwarder {
     resolv_conf: PathBuf,
     cluster_dns: Ipv4Addr,
     in_flight: Semaphore,
@@ -36,26 +37,31 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(super) fn new(resolv_conf: PathBuf, cluster_dns: Ipv4Addr) -> Self {
+    pub(crate) fn new(resolv_conf: PathBuf, cluster_dns: Ipv4Addr) -> Self {
         Self { resolv_conf, cluster_dns, in_flight: Semaphore::new(MAX_IN_FLIGHT), slow_since: Mutex::default() }
     }
 
     /// Returns the first usable response, else the last error response, else `None`.
     pub(super) async fn forward(&self, query: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
-        let _permit = self.in_flight.try_acquire().ok()?;
         // Read each time: it is small, and changes when the machine moves to another network. A missing file is empty.
         let mut text = Vec::new();
-        let _ =
-            std::fs::File::open(&self.resolv_conf).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut text));
-        let Upstreams { servers, tcp_only } = Upstreams::parse(&String::from_utf8_lossy(&text), self.cluster_dns);
+        let _ = File::open(&self.resolv_conf).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut text));
+        let upstreams = Upstreams::parse(&String::from_utf8_lossy(&text), self.cluster_dns);
+        self.forward_to(upstreams, query, over_tcp).await
+    }
+
+    /// Like [`Self::forward`], to other servers than the host's.
+    pub(super) async fn forward_to(&self, upstreams: Upstreams, query: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+        let _permit = self.in_flight.try_acquire().ok()?;
+        let Upstreams { servers, tcp_only, loopback } = upstreams;
         self.slow_since.lock().retain(|_, since| since.elapsed() < SLOW_PERIOD);
         let (query, mut attempts, mut failure) = (Arc::<[u8]>::from(query), JoinSet::new(), None);
         let mut servers = servers.into_iter();
         loop {
             let finished = if let Some(server) = servers.next() {
-                let query = Arc::clone(&query);
+                let (query, netns) = (Arc::clone(&query), loopback.clone().filter(|_| server.ip().is_loopback()));
                 attempts.spawn(async move {
-                    (server, timeout(TIMEOUT, exchange(server, &query, over_tcp || tcp_only)).await)
+                    (server, timeout(TIMEOUT, exchange(server, netns.as_deref(), &query, over_tcp || tcp_only)).await)
                 });
                 let head_start =
                     if self.slow_since.lock().contains_key(&server) { SLOW_HEAD_START } else { HEAD_START };
@@ -84,17 +90,20 @@ fn is_failure(response: &[u8]) -> bool {
     matches!(response[3] & 0xf, 2 | 4 | 5)
 }
 
-async fn exchange(server: SocketAddr, query: &[u8], over_tcp: bool) -> io::Result<Vec<u8>> {
+async fn exchange(server: SocketAddr, netns: Option<&File>, query: &[u8], over_tcp: bool) -> io::Result<Vec<u8>> {
     let is_response = |bytes: &Vec<u8>| bytes.len() >= 12 && bytes.get(..2) == query.get(..2) && bytes[2] & 0x80 != 0;
     if over_tcp {
-        let mut stream = TcpStream::connect(server).await?;
+        let open = || if server.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        let mut stream = open_in(netns, open)?.connect(server).await?;
         write_frame(&mut stream, query).await?;
         return Some(read_frame(&mut stream).await?)
             .filter(is_response)
             .ok_or_else(|| io::ErrorKind::InvalidData.into());
     }
     let local: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
-    let socket = UdpSocket::bind(local).await?;
+    let socket = open_in(netns, || std::net::UdpSocket::bind(local))?;
+    socket.set_nonblocking(true)?;
+    let socket = UdpSocket::from_std(socket)?;
     socket.connect(server).await?; // the kernel then accepts no other sender
     socket.send(query).await?;
     let mut response = Vec::with_capacity(u16::MAX.into());
@@ -105,11 +114,20 @@ async fn exchange(server: SocketAddr, query: &[u8], over_tcp: bool) -> io::Resul
     Ok(response)
 }
 
+fn open_in<T: Send>(netns: Option<&File>, open: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    match netns {
+        Some(netns) => crate::links::in_namespace(netns, open),
+        None => open(),
+    }
+}
+
 /// The part of resolv.conf(5) that matters for forwarding.
-#[derive(Debug, Default)]
-struct Upstreams {
-    servers: Vec<SocketAddr>,
-    tcp_only: bool,
+#[derive(Clone, Debug, Default)]
+pub(super) struct Upstreams {
+    pub(super) servers: Vec<SocketAddr>,
+    pub(super) tcp_only: bool,
+    /// The network namespace of the servers with loopback addresses; `None` for the host's.
+    pub(super) loopback: Option<Arc<File>>,
 }
 
 impl Upstreams {

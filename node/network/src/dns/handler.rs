@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::encode::fit;
 use super::forward::Forwarder;
 use super::records::{Answer, Data, Type, Zone};
+use super::server::Respond;
 use crate::service_cache::{Entry, ServiceCache};
 
 /// TTL of all records, in seconds.
@@ -32,17 +33,19 @@ impl Handler {
     pub(super) fn update(&self, entry: Entry) {
         self.cache.lock().set_entry(entry);
     }
+}
 
-    /// `None` if the bytes are not a query.
-    pub(super) async fn respond(&self, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
-        let header = Header::from_bytes(bytes)
-            .ok()
-            .filter(|header| header.metadata.message_type == MessageType::Query)?
-            .metadata;
-        let Some(request) = Message::from_vec(bytes).ok().filter(|request| request.queries.len() == 1) else {
-            return Message::error_msg(header.id, header.op_code, ResponseCode::FormErr).to_vec().ok();
+impl Respond for Handler {
+    /// More than the forwarder admits, so that dead upstream servers do not hold up cluster names.
+    const MAX_UDP_TASKS: usize = 1024;
+    const MAX_CONNECTIONS: usize = 512;
+
+    async fn respond(&self, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+        let request = match parse(bytes) {
+            Ok(request) => request,
+            Err(response) => return response,
         };
-        let limit = usize::from(if over_tcp { u16::MAX } else { request.max_payload().min(MAX_PAYLOAD) });
+        let (header, limit) = (request.metadata, size_limit(&request, over_tcp));
         let (question, mut reply) = (&request.queries[0], empty_response(&request));
         reply.metadata.response_code = match self.zone.containing(&normalize(question.name())) {
             _ if header.op_code != OpCode::Query => ResponseCode::NotImp,
@@ -51,19 +54,17 @@ impl Handler {
                 self.answer(&mut reply, zone, question, over_tcp).await
             }
             Some(_) => ResponseCode::Refused,
-            None => match self.forwarder.forward(bytes, over_tcp).await {
-                Some(response) if response.len() <= limit => return Some(response),
-                Some(response) => match Message::from_vec(&response) {
-                    Ok(response) => return fit(response, limit),
-                    Err(_) => ResponseCode::ServFail,
-                },
+            None => match self.forwarder.forward(bytes, over_tcp).await.and_then(|it| fit_forwarded(it, limit)) {
+                Some(response) => return Some(response),
                 None => ResponseCode::ServFail,
             },
         };
         shuffle(&mut reply.answers, header.id);
         fit(reply, limit)
     }
+}
 
+impl Handler {
     /// Fills in the records for a name in the cluster's zones.
     async fn answer(&self, reply: &mut Message, zone: &str, question: &Query, over_tcp: bool) -> ResponseCode {
         let answer = self.look_up(&normalize(question.name()), type_of(question.query_type()));
@@ -120,7 +121,24 @@ impl Handler {
     }
 }
 
-fn empty_response(request: &Message) -> Message {
+/// Decodes a query with one question. The error is the response, if the bytes deserve one.
+pub(super) fn parse(bytes: &[u8]) -> Result<Message, Option<Vec<u8>>> {
+    let header = Header::from_bytes(bytes).ok().filter(|header| header.metadata.message_type == MessageType::Query);
+    let header = header.ok_or(None)?.metadata;
+    let request = Message::from_vec(bytes).ok().filter(|request| request.queries.len() == 1);
+    request.ok_or_else(|| Message::error_msg(header.id, header.op_code, ResponseCode::FormErr).to_vec().ok())
+}
+
+pub(super) fn size_limit(request: &Message, over_tcp: bool) -> usize {
+    usize::from(if over_tcp { u16::MAX } else { request.max_payload().min(MAX_PAYLOAD) })
+}
+
+/// Truncates another server's response if necessary; `None` if it is then found to be malformed.
+pub(super) fn fit_forwarded(response: Vec<u8>, limit: usize) -> Option<Vec<u8>> {
+    if response.len() <= limit { Some(response) } else { fit(Message::from_vec(&response).ok()?, limit) }
+}
+
+pub(super) fn empty_response(request: &Message) -> Message {
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata = Metadata::response_from_request(&request.metadata);
     response.metadata.recursion_available = true;
@@ -134,7 +152,7 @@ fn empty_response(request: &Message) -> Message {
 }
 
 /// Rotates A records to spread the load, since clients use the first address. The query ID is random enough.
-fn shuffle(answers: &mut [Record], random: u16) {
+pub(super) fn shuffle(answers: &mut [Record], random: u16) {
     if !answers.is_empty() && answers.iter().all(|record| record.record_type() == RecordType::A) {
         answers.rotate_left(usize::from(random) % answers.len());
     }
@@ -154,7 +172,7 @@ fn type_of(kind: RecordType) -> Type {
 }
 
 /// Returns the name in lower case, without the trailing dot.
-fn normalize(name: &Name) -> String {
+pub(super) fn normalize(name: &Name) -> String {
     let mut text = name.to_ascii().to_ascii_lowercase();
     if text.ends_with('.') {
         text.pop();
@@ -162,6 +180,6 @@ fn normalize(name: &Name) -> String {
     text
 }
 
-fn absolute(name: &str) -> Option<Name> {
+pub(super) fn absolute(name: &str) -> Option<Name> {
     Name::from_ascii(format!("{name}.")).ok()
 }

@@ -3,8 +3,11 @@
 //! The server is a separate process, so that lookups continue while the daemon is down. `supervisor` is the daemon's
 //! side, `process` the server's, and `protocol` connects them.
 //!
+//! `embedded` serves the names of Docker containers, in the daemon.
+//!
 //! Spec: <https://github.com/kubernetes/dns/blob/master/docs/specification.md>
 
+mod embedded;
 mod encode;
 mod forward;
 mod handler;
@@ -14,6 +17,8 @@ mod records;
 mod server;
 mod supervisor;
 
+pub use embedded::{EMBEDDED_DNS, EmbeddedDns, Names};
+pub(crate) use forward::Forwarder;
 pub use process::{DNS_PROGRAM, dns_main};
 pub use supervisor::{DnsProcess, stop_dns};
 pub(crate) use supervisor::{Replacement, Supervisor};

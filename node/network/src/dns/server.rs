@@ -10,23 +10,28 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::handler::Handler;
-
 const MAX_UDP_QUERY: usize = 4096;
-/// More than the forwarder admits, so that dead upstream servers do not hold up cluster names.
-const MAX_UDP_TASKS: usize = 1024;
-const MAX_CONNECTIONS: usize = 512;
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A source of responses.
+pub(super) trait Respond: Send + Sync + 'static {
+    /// Limit of concurrent UDP queries.
+    const MAX_UDP_TASKS: usize;
+    const MAX_CONNECTIONS: usize;
+
+    /// `None` if the bytes are not a query.
+    fn respond(&self, bytes: &[u8], over_tcp: bool) -> impl Future<Output = Option<Vec<u8>>> + Send;
+}
+
 /// Serves until `stop` fires, then finishes the queries that it has read.
-pub(super) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, stop: &CancellationToken) {
+pub(super) async fn udp<H: Respond>(socket: UdpSocket, handler: &Arc<H>, stop: &CancellationToken) {
     let (socket, mut tasks, mut buffer) = (Arc::new(socket), JoinSet::new(), vec![0; MAX_UDP_QUERY]);
     while let Some(received) = stop.run_until_cancelled(socket.recv_from(&mut buffer)).await {
         let Ok((len, client)) = received else { continue };
         let (socket, handler, query) = (Arc::clone(&socket), Arc::clone(handler), buffer[..len].to_vec());
         tasks.spawn(async move { socket.send_to(&handler.respond(&query, false).await?, client).await.ok() });
         while tasks.try_join_next().is_some() {}
-        if tasks.len() >= MAX_UDP_TASKS {
+        if tasks.len() >= H::MAX_UDP_TASKS {
             tasks.join_next().await;
         }
     }
@@ -34,11 +39,11 @@ pub(super) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, stop: &Cancel
 }
 
 /// Serves until `stop` fires, then answers at most one more query on each connection.
-pub(super) async fn tcp(listener: TcpListener, handler: &Arc<Handler>, stop: &CancellationToken) {
+pub(super) async fn tcp<H: Respond>(listener: TcpListener, handler: &Arc<H>, stop: &CancellationToken) {
     let mut tasks = JoinSet::new();
     corten_base::accept(&listener, "DNS", stop, |stream| {
         while tasks.try_join_next().is_some() {}
-        if tasks.len() < MAX_CONNECTIONS {
+        if tasks.len() < H::MAX_CONNECTIONS {
             tasks.spawn(connection(stream, Arc::clone(handler), stop.clone()));
         }
     })
@@ -46,7 +51,7 @@ pub(super) async fn tcp(listener: TcpListener, handler: &Arc<Handler>, stop: &Ca
     while tasks.join_next().await.is_some() {}
 }
 
-async fn connection(mut stream: TcpStream, handler: Arc<Handler>, stop: CancellationToken) -> io::Result<()> {
+async fn connection(mut stream: TcpStream, handler: Arc<impl Respond>, stop: CancellationToken) -> io::Result<()> {
     stream.set_nodelay(true)?;
     loop {
         let query = timeout(TCP_TIMEOUT, read_frame(&mut stream)).await??;

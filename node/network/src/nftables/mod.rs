@@ -3,7 +3,9 @@
 //! Numbers are those of linux/netfilter/nf_tables.h.
 
 pub(crate) mod expressions;
+mod transaction;
 
+pub(crate) use self::transaction::Transaction;
 use crate::netlink::{Attributes, Batch, Message, attribute, text};
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_NFTABLES as u16) << 8;

@@ -117,7 +117,10 @@ impl Kernel {
                 }
             }),
             libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH => routes::is_neighbour_on(message, self.tunnel),
-            libc::RTM_NEWLINK | libc::RTM_DELLINK => !links::is_pod_link(&routing::read_link(message)),
+            libc::RTM_NEWLINK | libc::RTM_DELLINK => {
+                let link = routing::read_link(message);
+                !links::is_pod_link(&link) && !crate::bridge::is_endpoint_link(&link)
+            }
             libc::RTM_NEWNETCONF | libc::RTM_DELNETCONF => routes::is_setting_of(message, self.tunnel),
             _ => true,
         }

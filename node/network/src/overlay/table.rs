@@ -7,12 +7,9 @@ use std::net::Ipv4Addr;
 use super::Overlay;
 use super::link::VNI;
 use super::plan::{Mesh, gateway};
-use crate::netlink::{Attributes, Batch, Message, Socket};
+use crate::netlink::{Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
-use crate::nftables::{
-    self, DELETE_ELEMENT, DELETE_RULE, DELETE_TABLE, GET_TABLE, IP, NEW_CHAIN, NEW_ELEMENT, NEW_RULE, NEW_SET,
-    NEW_TABLE,
-};
+use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, GET_TABLE, IP, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
 use crate::services::MASQUERADE_MARK;
 use crate::{Config, Range};
 
@@ -47,7 +44,7 @@ impl Contents {
     /// Writes the table in one transaction. Existing chains are reused, unless `replace` is set, because a packet in
     /// flight can miss both a deleted chain and its replacement.
     pub(super) fn write(&self, socket: &Socket, replace: bool) -> io::Result<()> {
-        let mut table = Transaction(nftables::begin());
+        let mut table = Transaction::new(TABLE);
         if replace {
             table.delete();
         }
@@ -55,10 +52,10 @@ impl Contents {
         table.push(DELETE_RULE, 0, |_| {});
         self.source_nat(&mut table);
         if let Some((address, port)) = self.tunnel {
-            table.peers(&self.peers);
+            peers(&mut table, &self.peers);
             filter(&mut table, address, port);
         }
-        socket.commit(&nftables::end(table.0))
+        table.commit(socket)
     }
 
     /// Gives connections to remote pods the node's gateway address, unless they come from a pod and need no
@@ -167,57 +164,25 @@ pub(super) fn remove() -> io::Result<()> {
     if !socket.list(GET_TABLE, &[0; 4])?.iter().any(is_about_table) {
         return Ok(());
     }
-    let mut table = Transaction(nftables::begin());
+    let mut table = Transaction::new(TABLE);
     table.delete();
-    socket.commit(&nftables::end(table.0))
+    table.commit(&socket)
 }
 
-struct Transaction(Batch);
-
-impl Transaction {
-    fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Attributes<'_>)) {
-        nftables::push(&mut self.0, TABLE, kind, flags, fill);
-    }
-
-    fn delete(&mut self) {
-        self.push(NEW_TABLE, CREATE, |_| {}); // deleting a missing table would fail
-        self.push(DELETE_TABLE, 0, |_| {});
-    }
-
-    fn chain(&mut self, name: &str, kind: &str, hook: i32, priority: i32) {
-        self.push(NEW_CHAIN, CREATE, |a| {
-            a.text(3, name);
-            a.nest(4, |a| {
-                a.number_be(1, hook as u32);
-                a.number_be(2, priority as u32);
-            });
-            a.number_be(5, libc::NF_ACCEPT as u32);
-            a.text(7, kind);
-        });
-    }
-
-    fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
-        self.push(NEW_RULE, CREATE | libc::NLM_F_APPEND, |a| {
-            a.text(2, chain);
-            a.nest(4, |a| fill(&mut Rule(a)));
-        });
-    }
-
-    /// Creates the set of peers if it is missing, and replaces its elements.
-    fn peers(&mut self, addresses: &BTreeSet<Ipv4Addr>) {
-        const IPV4_ADDRESS_TYPE: u32 = 7;
-        self.push(NEW_SET, CREATE, |a| {
+/// Creates the set of peers if it is missing, and replaces its elements.
+fn peers(table: &mut Transaction, addresses: &BTreeSet<Ipv4Addr>) {
+    const IPV4_ADDRESS_TYPE: u32 = 7;
+    table.push(NEW_SET, CREATE, |a| {
+        a.text(2, PEERS);
+        a.number_be(4, IPV4_ADDRESS_TYPE);
+        a.number_be(5, 4); // key length
+        a.number_be(10, 1); // ID within the transaction
+    });
+    table.push(DELETE_ELEMENT, 0, |a| a.text(2, PEERS));
+    for chunk in Vec::from_iter(addresses).chunks(MAX_ELEMENTS_PER_MESSAGE) {
+        table.push(NEW_ELEMENT, CREATE, |a| {
             a.text(2, PEERS);
-            a.number_be(4, IPV4_ADDRESS_TYPE);
-            a.number_be(5, 4); // key length
-            a.number_be(10, 1); // ID within the transaction
+            a.nest(3, |a| chunk.iter().for_each(|it| a.nest(1, |a| a.nest(1, |a| a.put(1, &it.octets())))));
         });
-        self.push(DELETE_ELEMENT, 0, |a| a.text(2, PEERS));
-        for chunk in Vec::from_iter(addresses).chunks(MAX_ELEMENTS_PER_MESSAGE) {
-            self.push(NEW_ELEMENT, CREATE, |a| {
-                a.text(2, PEERS);
-                a.nest(3, |a| chunk.iter().for_each(|it| a.nest(1, |a| a.nest(1, |a| a.put(1, &it.octets())))));
-            });
-        }
     }
 }

@@ -23,9 +23,9 @@ const REPLY: u16 = 2;
 const HEADER: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
 
 /// One direction of a connection.
-struct Tuple {
-    source: (Ipv4Addr, u16),
-    destination: (Ipv4Addr, u16),
+pub(crate) struct Tuple {
+    pub(crate) source: (Ipv4Addr, u16),
+    pub(crate) destination: (Ipv4Addr, u16),
     protocol: u8,
 }
 
@@ -79,12 +79,17 @@ pub(super) fn delete_stale(
     }
     let local = routing::addresses(&Socket::route()?)?.into_iter().map(|(_, address)| address).collect();
     let change = Change { old, new, local, ranges: *ranges };
+    delete_udp(socket, |original, reply| change.is_stale(original, reply))
+}
+
+/// Deletes the UDP entries for whose original and reply directions `is_stale` holds.
+pub(crate) fn delete_udp(socket: &Socket, is_stale: impl Fn(&Tuple, &Tuple) -> bool) -> io::Result<()> {
     let mut stale = Vec::new();
     socket.for_each(GET, &HEADER, |message| {
         let tuple = |kind| attribute(message.body.get(4..)?, kind);
         if let (Some(original), Some(reply)) = (tuple(ORIGINAL).and_then(read_tuple), tuple(REPLY).and_then(read_tuple))
             && original.protocol == Protocol::Udp as u8
-            && change.is_stale(&original, &reply)
+            && is_stale(&original, &reply)
         {
             stale.extend(tuple(ORIGINAL).map(<[u8]>::to_vec));
         }

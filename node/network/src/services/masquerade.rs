@@ -57,7 +57,7 @@ pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
 }
 
 /// Pads an interface name or kind to the length that the kernel compares.
-pub(super) fn interface_name(name: &str) -> [u8; libc::IFNAMSIZ] {
+pub(crate) fn interface_name(name: &str) -> [u8; libc::IFNAMSIZ] {
     std::array::from_fn(|index| name.as_bytes().get(index).copied().unwrap_or(0))
 }
 

@@ -22,10 +22,11 @@ use std::net::IpAddr;
 
 use corten_client::Key;
 
+pub(crate) use self::conntrack::{Tuple, delete_udp};
 pub(crate) use self::encode::RuleConfig;
 use self::encode::{STAND_IN, TABLE, Table};
 use self::host_ports::HostPorts;
-pub(crate) use self::masquerade::MASQUERADE_MARK;
+pub(crate) use self::masquerade::{MASQUERADE_MARK, interface_name};
 use self::plan::Node;
 use self::planner::{Owner, Planner, Update};
 pub(crate) use self::reconcile::run;

@@ -19,7 +19,7 @@ use crate::common::cluster::Cluster;
 use crate::common::shell::sh;
 use crate::common::{DNS, Machine, OUTSIDE, POD_RANGE, Pod, config, until};
 
-fn question(name: &str, kind: RecordType) -> Vec<u8> {
+pub(crate) fn question(name: &str, kind: RecordType) -> Vec<u8> {
     let mut message = Message::query();
     message.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
     message.to_vec().expect("a message")
@@ -52,7 +52,7 @@ fn lookup_tcp(name: &str, kind: RecordType) -> Message {
 }
 
 /// Returns the addresses in a response, sorted.
-fn addresses(message: &Message) -> Vec<Ipv4Addr> {
+pub(crate) fn addresses(message: &Message) -> Vec<Ipv4Addr> {
     let mut all: Vec<_> = message
         .answers
         .iter()
@@ -66,7 +66,7 @@ fn addresses(message: &Message) -> Vec<Ipv4Addr> {
 }
 
 /// An upstream response: the addresses 192.0.2.x for every name, or REFUSED without any.
-fn upstream_response(query: &[u8], hosts: &[u8]) -> Vec<u8> {
+pub(crate) fn upstream_response(query: &[u8], hosts: &[u8]) -> Vec<u8> {
     let mut response = Message::from_vec(query).expect("a query").into_response();
     let name = response.queries[0].name().clone();
     response

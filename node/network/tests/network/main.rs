@@ -1,5 +1,6 @@
 //! Integration tests against the real kernel. Each test has its own network namespaces, and needs root.
 
+mod bridges;
 mod common;
 mod dns;
 mod firewalls;

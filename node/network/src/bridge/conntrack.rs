@@ -1,0 +1,31 @@
+//! Deletes the UDP conntrack entries that disagree with the table. A client with a fixed source port would keep them.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use super::table::Contents;
+use crate::netlink::Socket;
+use crate::services::{Tuple, delete_udp};
+use crate::{Range, in_range, routing};
+
+pub(super) fn delete_stale(socket: &Socket, contents: &Contents) -> io::Result<()> {
+    let local: Vec<Ipv4Addr> = routing::addresses(&Socket::route()?)?.into_iter().map(|(_, it)| it).collect();
+    let ports: HashMap<_, _> = contents.udp_ports().map(|forward| (forward.from, forward.to)).collect();
+    let (subnets, masqueraded) = (Vec::from_iter(contents.subnets()), Vec::from_iter(contents.masqueraded()));
+    let contains = |ranges: &[Range], address| ranges.iter().any(|range| in_range(*range, address));
+    delete_udp(socket, |original: &Tuple, reply: &Tuple| {
+        let ((address, port), is_redirected) = (original.destination, original.destination != reply.source);
+        if !address.is_loopback() && !local.contains(&address) {
+            // Left the host without masquerading, while the table was missing.
+            return contains(&masqueraded, reply.destination.0) && !contains(&subnets, reply.source.0);
+        }
+        let is_to_container = contains(&subnets, reply.source.0) && is_redirected;
+        let target = [address, Ipv4Addr::UNSPECIFIED].iter().find_map(|it| ports.get(&SocketAddrV4::new(*it, port)));
+        match target {
+            // The service rules come first, so their entries stay.
+            Some(target) => (*target.ip(), target.port()) != reply.source && (is_to_container || !is_redirected),
+            None => is_to_container,
+        }
+    })
+}

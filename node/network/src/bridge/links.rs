@@ -1,0 +1,288 @@
+//! Bridges and the veth pairs of their endpoints.
+//!
+//! The name of a link records its kind. The alias of a host end is the name of its bridge and the endpoint's ID.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+
+use super::{Bridge, Desired, Endpoint};
+use crate::Config;
+use crate::host::Uplink;
+use crate::links::{disable_ipv6_autoconf, hashed_name, in_namespace};
+use crate::netlink::{Attributes, Batch, Socket, first_error};
+use crate::routing::{self, ACK, CREATE, Link, Mac, REPLACE, Setting, Via, link_header};
+
+pub(super) const BRIDGE_PREFIX: &str = "corten-b";
+pub(super) const ENDPOINT_PREFIX: &str = "corten-e";
+/// The bridge of the default network.
+pub const DEFAULT_BRIDGE: &str = "corten-bridge";
+
+const LOOPBACK_INDEX: u32 = 1;
+const MAX_DEFAULT_MTU: u32 = 1500;
+const CARRIER_TIMEOUT: Duration = Duration::from_secs(2);
+
+// Attributes of a bridge port (`IFLA_BRPORT_*`).
+const PORT_STATE: u16 = 1;
+const PORT_HAIRPIN: u16 = 4;
+const PORT_FLUSH: u16 = 24;
+const PORT_ISOLATED: u16 = 33;
+
+/// The name of the bridge of a user-defined network.
+#[must_use]
+pub fn bridge_name(network_id: &str) -> String {
+    BRIDGE_PREFIX.chars().chain(network_id.chars()).take(libc::IFNAMSIZ - 1).collect()
+}
+
+pub(super) fn endpoint_name(id: &str) -> String {
+    hashed_name(ENDPOINT_PREFIX, id)
+}
+
+/// A bridge that exists.
+#[derive(Clone)]
+pub(super) struct BridgeLink {
+    pub(super) bridge: Bridge,
+    pub(super) index: u32,
+    mtu: u32,
+    /// Whether a port has been published on it, which needs `route_localnet`.
+    pub(super) serves_loopback: bool,
+}
+
+impl BridgeLink {
+    /// Creates the bridge, or completes its configuration. Writes nothing if it is intact.
+    pub(super) fn ensure(socket: &Socket, bridge: &Bridge, config: &Config) -> io::Result<Self> {
+        let uplink_mtu = Uplink::find(socket, config)?.pod_mtu + config.overlay.overhead();
+        let mtu = bridge.mtu.unwrap_or(uplink_mtu.min(MAX_DEFAULT_MTU));
+        let link = match routing::find_link(socket, &bridge.name)? {
+            Some(link) => link,
+            None => create_bridge(socket, bridge, mtu)?,
+        };
+        let has_address = routing::addresses(socket)?.contains(&(link.index, bridge.gateway));
+        if !link.is_up || !has_address || link.setting(Setting::Forwarding) != Some(true) {
+            // Containers must not configure the host by router advertisements. The file is missing without IPv6.
+            let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{}/disable_ipv6", bridge.name), "1");
+            let mut batch = Batch::default();
+            routing::configure(&mut batch, link.index, Setting::Forwarding, true);
+            address(&mut batch, libc::RTM_NEWADDR, link.index, bridge.gateway, bridge.subnet.1);
+            routing::bring_up(&mut batch, link.index);
+            first_error(socket.call(&batch)?, &[])?;
+        }
+        Ok(Self { bridge: bridge.clone(), index: link.index, mtu, serves_loopback: false })
+    }
+
+    /// Removes the gateway address and with it the route, which is much faster than deleting the link.
+    pub(super) fn remove_address(&self) -> io::Result<()> {
+        let mut batch = Batch::default();
+        address(&mut batch, libc::RTM_DELADDR, self.index, self.bridge.gateway, self.bridge.subnet.1);
+        first_error(Socket::route()?.call(&batch)?, &[Errno::NODEV, Errno::ADDRNOTAVAIL])
+    }
+}
+
+fn create_bridge(socket: &Socket, bridge: &Bridge, mtu: u32) -> io::Result<Link> {
+    const MULTICAST_SNOOPING: u16 = 23;
+    let ([a, b, c, d], mut batch) = (bridge.gateway.octets(), Batch::default());
+    batch.push(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), |attributes| {
+        attributes.text(libc::IFLA_IFNAME, &bridge.name);
+        // Without an address of its own, a bridge changes it with its ports.
+        attributes.put(libc::IFLA_ADDRESS, &[0x02, 0x43, a, b, c, d]);
+        attributes.number(libc::IFLA_MTU, mtu);
+        attributes.nest(libc::IFLA_LINKINFO, |info| {
+            info.put(libc::IFLA_INFO_KIND, b"bridge");
+            info.nest(libc::IFLA_INFO_DATA, |data| data.put(MULTICAST_SNOOPING, &[0]));
+        });
+    });
+    first_error(socket.call(&batch)?, &[])?;
+    find(socket, &bridge.name)
+}
+
+/// Creates and configures a veth pair. Returns once it carries traffic.
+pub(super) fn connect(
+    socket: &Socket,
+    endpoint: &Endpoint,
+    bridge: &BridgeLink,
+    netns: &File,
+    default_route: bool,
+) -> io::Result<()> {
+    let (name, mut batch) = (endpoint_name(&endpoint.id), Batch::default());
+    add_veth(&mut batch, &name, endpoint, bridge.mtu, netns.as_fd());
+    first_error(socket.call(&batch)?, &[])?;
+    let configure = || {
+        let index = find(socket, &name)?.index;
+        disable_ipv6_autoconf(socket, index)?;
+        let mut batch = Batch::default();
+        routing::set_alias(&mut batch, index, &format!("{} {}", bridge.bridge.name, endpoint.id));
+        attach(&mut batch, &name, bridge);
+        first_error(socket.call(&batch)?, &[])?;
+        let inside = in_namespace(netns, Socket::route)?;
+        let peer = configure_container_end(&inside, endpoint, default_route)?;
+        wait_for_carrier(&[(socket, index), (socket, bridge.index), (&inside, peer)])?;
+        // Sends a gratuitous ARP request: neighbours may know the address from an earlier container.
+        let mut batch = Batch::default();
+        set_mac(&mut batch, peer, endpoint.mac);
+        first_error(inside.call(&batch)?, &[])
+    };
+    configure().inspect_err(|_| drop(delete(&name)))
+}
+
+fn add_veth(batch: &mut Batch, name: &str, endpoint: &Endpoint, mtu: u32, netns: BorrowedFd<'_>) {
+    const PEER: u16 = 1; // VETH_INFO_PEER
+    let common = |a: &mut Attributes<'_>, name: &str| {
+        a.text(libc::IFLA_IFNAME, name);
+        a.number(libc::IFLA_MTU, mtu);
+        // By default the kernel allocates a queue per CPU, and waits for a grace period to disable all but one.
+        a.number(libc::IFLA_NUM_TX_QUEUES, 1);
+        a.number(libc::IFLA_NUM_RX_QUEUES, 1);
+    };
+    batch.push(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), |a| {
+        common(a, name);
+        a.nest(libc::IFLA_LINKINFO, |a| {
+            a.put(libc::IFLA_INFO_KIND, b"veth");
+            a.nest(libc::IFLA_INFO_DATA, |a| {
+                a.nest_after(PEER, &link_header(0, 0), |a| {
+                    common(a, &endpoint.interface);
+                    a.put(libc::IFLA_ADDRESS, &endpoint.mac);
+                    a.number(libc::IFLA_NET_NS_FD, netns.as_raw_fd() as u32);
+                });
+            });
+        });
+    });
+}
+
+/// Makes a host end a port of its bridge, and brings it up.
+fn attach(batch: &mut Batch, name: &str, bridge: &BridgeLink) {
+    batch.push(libc::RTM_SETLINK, ACK, &link_header(0, 0), |a| {
+        a.text(libc::IFLA_IFNAME, name);
+        a.number(libc::IFLA_MASTER, bridge.index);
+    });
+    if bridge.bridge.isolated {
+        configure_port(batch, name, |a| a.put(PORT_ISOLATED, &[1]));
+    }
+    batch.push(libc::RTM_SETLINK, ACK, &link_header(0, libc::IFF_UP), |a| a.text(libc::IFLA_IFNAME, name));
+}
+
+/// Returns the index of the container's interface.
+fn configure_container_end(socket: &Socket, endpoint: &Endpoint, default_route: bool) -> io::Result<u32> {
+    let index = find(socket, &endpoint.interface)?.index;
+    disable_ipv6_autoconf(socket, index)?;
+    let mut batch = Batch::default();
+    routing::bring_up(&mut batch, LOOPBACK_INDEX);
+    routing::configure(&mut batch, index, Setting::ArpNotify, true);
+    address(&mut batch, libc::RTM_NEWADDR, index, endpoint.address, endpoint.bridge.subnet.1);
+    routing::bring_up(&mut batch, index);
+    if default_route {
+        routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(index, endpoint.bridge.gateway));
+    }
+    first_error(socket.call(&batch)?, &[]).map(|()| index)
+}
+
+/// Links drop packets until the kernel has processed their carrier events. A query makes recent kernels process them
+/// first; older ones do so in a work queue, usually within microseconds.
+fn wait_for_carrier(links: &[(&Socket, u32)]) -> io::Result<()> {
+    let (start, mut pause) = (Instant::now(), Duration::from_micros(50));
+    for (socket, index) in links {
+        while !routing::link_by_index(socket, *index)?.ok_or(io::ErrorKind::NotFound)?.is_running {
+            if start.elapsed() > CARRIER_TIMEOUT {
+                return Ok(()); // the first packets may have to be retransmitted
+            }
+            std::thread::sleep(pause);
+            pause = (pause * 2).min(Duration::from_millis(20));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn set_default_route(netns: &File, gateway: Ipv4Addr) -> io::Result<()> {
+    let mut batch = Batch::default();
+    routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(0, gateway));
+    first_error(in_namespace(netns, Socket::route)?.call(&batch)?, &[])
+}
+
+pub(super) fn enable_loopback(netns: &File) -> io::Result<()> {
+    let mut batch = Batch::default();
+    routing::bring_up(&mut batch, LOOPBACK_INDEX);
+    first_error(in_namespace(netns, Socket::route)?.call(&batch)?, &[])
+}
+
+/// Lets localhost, and the container itself, reach an endpoint through a published port.
+pub(super) fn prepare_for_ports(socket: &Socket, bridge: u32, endpoint_id: &str) -> io::Result<()> {
+    let mut batch = Batch::default();
+    routing::configure(&mut batch, bridge, Setting::RouteLocalnet, true);
+    configure_port(&mut batch, &endpoint_name(endpoint_id), |a| a.put(PORT_HAIRPIN, &[1]));
+    // The link is missing if the container has just exited, and is no port if its bridge was deleted.
+    first_error(socket.call(&batch)?, &[Errno::NODEV, Errno::OPNOTSUPP])
+}
+
+/// Cuts an endpoint off from its bridge. Unlike taking the link down, this waits for no grace period.
+pub(super) fn disable_port(socket: &Socket, endpoint_id: &str) -> io::Result<()> {
+    let mut batch = Batch::default();
+    configure_port(&mut batch, &endpoint_name(endpoint_id), |a| {
+        a.put(PORT_STATE, &[0]);
+        a.put(PORT_FLUSH, &[]);
+    });
+    first_error(socket.call(&batch)?, &[Errno::NODEV, Errno::OPNOTSUPP, Errno::NETDOWN])
+}
+
+/// Returns endpoints to their bridges, after a bridge was recreated or a link was changed.
+pub(super) fn reattach(socket: &Socket, desired: &Desired) -> io::Result<()> {
+    let mut batch = Batch::default();
+    for link in routing::links(socket)?.iter().filter(|link| link.name.starts_with(ENDPOINT_PREFIX)) {
+        let Some(bridge) = link.alias.split_once(' ').and_then(|(name, _)| desired.bridges.get(name)) else { continue };
+        if link.master != bridge.index || !link.is_up {
+            attach(&mut batch, &link.name, bridge);
+            if bridge.serves_loopback {
+                routing::configure(&mut batch, bridge.index, Setting::RouteLocalnet, true);
+                configure_port(&mut batch, &link.name, |a| a.put(PORT_HAIRPIN, &[1]));
+            }
+        }
+    }
+    first_error(socket.call(&batch)?, &[Errno::NODEV])
+}
+
+/// Deletes a link, if it exists.
+pub(super) fn delete(name: &str) -> io::Result<()> {
+    let mut batch = Batch::default();
+    batch.push(libc::RTM_DELLINK, ACK, &link_header(0, 0), |a| a.text(libc::IFLA_IFNAME, name));
+    first_error(Socket::route()?.call(&batch)?, &[Errno::NODEV])
+}
+
+/// Deletes the bridges and endpoints that are not named in `keep`. Returns whether there were any, kept or not.
+pub(super) fn retain(keep: &BTreeSet<String>) -> io::Result<bool> {
+    let socket = Socket::route()?;
+    let mut links = routing::links(&socket)?;
+    links.retain(|link| link.name.starts_with(BRIDGE_PREFIX) || link.name.starts_with(ENDPOINT_PREFIX));
+    let found_any = !links.is_empty();
+    links.retain(|link| !keep.contains(&link.name));
+    crate::links::remove(&socket, &links).map(|()| found_any)
+}
+
+fn find(socket: &Socket, name: &str) -> io::Result<Link> {
+    routing::find_link(socket, name)?.ok_or_else(|| io::Error::other(format!("link {name} has disappeared")))
+}
+
+fn configure_port(batch: &mut Batch, name: &str, fill: impl FnOnce(&mut Attributes<'_>)) {
+    batch.push(libc::RTM_NEWLINK, ACK, &link_header(0, 0), |a| {
+        a.text(libc::IFLA_IFNAME, name);
+        a.nest(libc::IFLA_LINKINFO, |a| a.nest(libc::IFLA_INFO_SLAVE_DATA, fill));
+    });
+}
+
+fn set_mac(batch: &mut Batch, index: u32, mac: Mac) {
+    batch.push(libc::RTM_SETLINK, ACK, &link_header(index, 0), |a| a.put(libc::IFLA_ADDRESS, &mac));
+}
+
+/// Adds or deletes an address with its subnet.
+fn address(batch: &mut Batch, kind: u16, index: u32, address: Ipv4Addr, prefix: u8) {
+    let mut header = [libc::AF_INET as u8, prefix, 0, libc::RT_SCOPE_UNIVERSE, 0, 0, 0, 0];
+    header[4..8].copy_from_slice(&index.to_ne_bytes());
+    let broadcast = u32::from(address) | u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
+    batch.push(kind, if kind == libc::RTM_NEWADDR { REPLACE } else { ACK }, &header, |a| {
+        a.put(libc::IFA_LOCAL, &address.octets());
+        a.put(libc::IFA_ADDRESS, &address.octets());
+        a.put(libc::IFA_BROADCAST, &broadcast.to_be_bytes());
+    });
+}

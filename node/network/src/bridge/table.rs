@@ -1,0 +1,356 @@
+//! The nftables table `ip corten-docker`. Its rules are constant; networks and published ports are set elements.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use super::links::BRIDGE_PREFIX;
+use super::{Desired, conntrack};
+use crate::netlink::{Attributes, Message, Socket};
+use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
+use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, GET_TABLE, IP, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
+use crate::services::interface_name;
+use crate::{Protocol, Range};
+
+const TABLE: (u8, &str) = (IP, "corten-docker");
+const LOOPBACK: Range = (Ipv4Addr::LOCALHOST, 8);
+const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
+/// After the service rules, so that a published port 53 does not capture the cluster's DNS.
+const DNAT_PRIORITY: i32 = -98;
+/// An attribute's length has 16 bits.
+const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Set {
+    /// Input and output interface of the traffic within a network.
+    Local,
+    /// The bridges of internal networks.
+    Internal,
+    Subnets,
+    Masqueraded,
+    /// Host address, protocol and port → container address and port. Address 0 stands for any.
+    Ports,
+}
+
+impl Set {
+    const ALL: [Self; 5] = [Self::Local, Self::Internal, Self::Subnets, Self::Masqueraded, Self::Ports];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Local => "local",
+            Self::Internal => "internal",
+            Self::Subnets => "subnets",
+            Self::Masqueraded => "masqueraded",
+            Self::Ports => "ports",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Element {
+    Interface(String),
+    SameInterface(String),
+    Subnet(Range),
+    Port(Forward),
+}
+
+/// A published IPv4 port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Forward {
+    pub(super) protocol: Protocol,
+    pub(super) from: SocketAddrV4,
+    pub(super) to: SocketAddrV4,
+}
+
+/// The elements of all sets.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Contents(BTreeSet<(Set, Element)>);
+
+impl Contents {
+    pub(super) fn new(desired: &Desired) -> Self {
+        let mut all = BTreeSet::new();
+        for bridge in desired.bridges.values().map(|link| &link.bridge) {
+            all.insert((Set::Subnets, Element::Subnet(bridge.subnet)));
+            all.extend((!bridge.isolated).then(|| (Set::Local, Element::SameInterface(bridge.name.clone()))));
+            all.extend(bridge.internal.then(|| (Set::Internal, Element::Interface(bridge.name.clone()))));
+            let is_masqueraded = bridge.masquerade && !bridge.internal;
+            all.extend(is_masqueraded.then_some((Set::Masqueraded, Element::Subnet(bridge.subnet))));
+        }
+        for (target, reservations) in desired.ports.values() {
+            all.extend(reservations.iter().filter_map(|reservation| {
+                let port = reservation.port;
+                let (from, to) = (SocketAddrV4::new(port.ipv4()?, port.port), SocketAddrV4::new(*target, port.target));
+                Some((Set::Ports, Element::Port(Forward { protocol: port.protocol, from, to })))
+            }));
+        }
+        Self(all)
+    }
+
+    pub(super) fn udp_ports(&self) -> impl Iterator<Item = Forward> {
+        self.0.iter().filter_map(|(_, element)| match element {
+            Element::Port(forward) if forward.protocol == Protocol::Udp => Some(*forward),
+            _ => None,
+        })
+    }
+
+    pub(super) fn subnets(&self) -> impl Iterator<Item = Range> {
+        self.ranges(Set::Subnets)
+    }
+
+    pub(super) fn masqueraded(&self) -> impl Iterator<Item = Range> {
+        self.ranges(Set::Masqueraded)
+    }
+
+    fn ranges(&self, wanted: Set) -> impl Iterator<Item = Range> {
+        self.0.iter().filter_map(move |(set, element)| match element {
+            Element::Subnet(range) if *set == wanted => Some(*range),
+            _ => None,
+        })
+    }
+}
+
+/// The writer of the table.
+pub(super) struct Table {
+    /// Kept open, because closing it waits for the kernel to free what a transaction removed.
+    socket: Socket,
+    pods: Range,
+    /// `None` while the kernel's state is unknown.
+    written: Option<Contents>,
+}
+
+impl Table {
+    pub(super) fn new(pods: Range) -> io::Result<Self> {
+        Ok(Self { socket: Socket::netfilter()?, pods, written: None })
+    }
+
+    pub(super) fn port_id(&self) -> io::Result<u32> {
+        self.socket.port_id()
+    }
+
+    /// Makes the next write rewrite the whole table.
+    pub(super) fn invalidate(&mut self) {
+        self.written = None;
+    }
+
+    /// Writes the changes in one transaction, and deletes the UDP conntrack entries that they make stale.
+    pub(super) fn write(&mut self, new: Contents) -> io::Result<()> {
+        let may_be_stale = match self.written.take() {
+            Some(old) if old == new => false,
+            Some(old) if self.update(&old, &new).is_ok() => old.udp_ports().ne(new.udp_ports()),
+            _ => {
+                self.rewrite(&new, false).or_else(|_| self.rewrite(&new, true))?;
+                true
+            }
+        };
+        if may_be_stale && let Err(error) = conntrack::delete_stale(&self.socket, &new) {
+            tracing::warn!(%error, "cannot delete stale UDP conntrack entries");
+        }
+        self.written = Some(new);
+        Ok(())
+    }
+
+    fn update(&self, old: &Contents, new: &Contents) -> io::Result<()> {
+        let mut table = Transaction::new(TABLE);
+        elements(&mut table, DELETE_ELEMENT, old.0.difference(&new.0));
+        elements(&mut table, NEW_ELEMENT, new.0.difference(&old.0));
+        table.commit(&self.socket)
+    }
+
+    /// Existing chains are reused, unless `replace` is set, because a packet in flight can miss both a deleted chain
+    /// and its replacement.
+    fn rewrite(&self, contents: &Contents, replace: bool) -> io::Result<()> {
+        let mut table = Transaction::new(TABLE);
+        if replace {
+            table.delete();
+        }
+        table.push(NEW_TABLE, libc::NLM_F_CREATE, |a| a.number_be(2, 0)); // no flags, such as dormant
+        table.push(DELETE_RULE, 0, |_| {});
+        Set::ALL.into_iter().for_each(|set| empty_set(&mut table, set));
+        elements(&mut table, NEW_ELEMENT, contents.0.iter());
+        destination_nat(&mut table);
+        source_nat(&mut table);
+        isolation(&mut table, self.pods);
+        table.commit(&self.socket)
+    }
+}
+
+fn destination_nat(table: &mut Transaction) {
+    // Bridges with published ports have `route_localnet`. Replies pass: they get their loopback address later.
+    table.chain("loopback-guard", "filter", libc::NF_INET_PRE_ROUTING, -300);
+    table.rule("loopback-guard", |rule| {
+        is_bridge(rule, Meta::InputName, true);
+        rule.destination_in(LOOPBACK, true);
+        rule.verdict(Verdict::Drop);
+    });
+    table.rule("loopback-guard", |rule| {
+        is_bridge(rule, Meta::InputName, true);
+        rule.source_in(LOOPBACK, true);
+        rule.verdict(Verdict::Drop);
+    });
+    table.chain("prerouting", "nat", libc::NF_INET_PRE_ROUTING, DNAT_PRIORITY);
+    table.chain("output", "nat", libc::NF_INET_LOCAL_OUT, DNAT_PRIORITY);
+    // DNAT comes before routing, which would discard such a packet from another machine.
+    table.rule("prerouting", |rule| {
+        rule.destination_in(LOOPBACK, true);
+        rule.verdict(Verdict::Return);
+    });
+    for (chain, any_address) in [("prerouting", false), ("prerouting", true), ("output", false), ("output", true)] {
+        table.rule(chain, |rule| {
+            rule.destination_is_local();
+            rule.destination_address(REGISTER);
+            if any_address {
+                rule.mask(REGISTER, 0);
+            }
+            rule.meta(Meta::Protocol, REGISTER + 1);
+            rule.destination_port(REGISTER + 2);
+            rule.look_up(Set::Ports.name(), REGISTER, REGISTER + 4);
+            rule.dnat(REGISTER + 4, REGISTER + 5);
+        });
+    }
+}
+
+fn source_nat(table: &mut Transaction) {
+    table.chain("postrouting", "nat", libc::NF_INET_POST_ROUTING, 102);
+    table.rule("postrouting", |rule| {
+        is_bridge(rule, Meta::OutputName, false);
+        rule.source_address(REGISTER);
+        rule.in_set(Set::Masqueraded.name(), REGISTER);
+        rule.masquerade();
+    });
+    // A container on the same network would reply directly, and the reply would keep its address.
+    table.rule("postrouting", |rule| {
+        is_bridge(rule, Meta::OutputName, true);
+        rule.has_dnat_status();
+        rule.source_address(REGISTER);
+        rule.in_set(Set::Subnets.name(), REGISTER);
+        rule.masquerade();
+    });
+    table.rule("postrouting", |rule| {
+        is_bridge(rule, Meta::OutputName, true);
+        rule.source_in(LOOPBACK, true);
+        rule.masquerade();
+    });
+}
+
+fn isolation(table: &mut Transaction, pods: Range) {
+    table.chain("forward", "filter", libc::NF_INET_FORWARD, 0);
+    let mut forward = |verdict, matches: &dyn Fn(&mut Rule<'_, '_>)| {
+        table.rule("forward", |rule| {
+            matches(rule);
+            rule.verdict(verdict);
+        });
+    };
+    // Bridged packets pass here too if br_netfilter is loaded. A name fills four registers.
+    forward(Verdict::Accept, &|rule| {
+        rule.meta(Meta::InputName, REGISTER);
+        rule.meta(Meta::OutputName, REGISTER + 4);
+        rule.in_set(Set::Local.name(), REGISTER);
+    });
+    for side in [Meta::InputName, Meta::OutputName] {
+        forward(Verdict::Drop, &|rule| {
+            rule.meta(side, REGISTER);
+            rule.in_set(Set::Internal.name(), REGISTER);
+        });
+    }
+    forward(Verdict::Accept, &|rule| rule.has_state(ESTABLISHED_OR_RELATED));
+    forward(Verdict::Accept, &|rule| rule.has_dnat_status());
+    forward(Verdict::Drop, &|rule| is_bridge(rule, Meta::OutputName, true));
+    forward(Verdict::Drop, &|rule| {
+        is_bridge(rule, Meta::InputName, true);
+        rule.destination_in(pods, true);
+    });
+}
+
+/// Ends the rule unless the input or output interface is (or is not) one of our bridges.
+fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, is: bool) {
+    rule.meta(side, REGISTER);
+    rule.compare(REGISTER, is, BRIDGE_PREFIX.as_bytes());
+}
+
+/// Creates a set if it is missing, and deletes its elements.
+fn empty_set(table: &mut Transaction, set: Set) {
+    // Data types, as numbered by `nft`.
+    const ADDRESS: u32 = 7;
+    const PROTOCOL: u32 = 12;
+    const PORT: u32 = 13;
+    const NAME: u32 = 41;
+    let (flags, key, length) = match set {
+        Set::Local => (0, NAME << 6 | NAME, 32),
+        Set::Internal => (0, NAME, 16),
+        Set::Subnets | Set::Masqueraded => (libc::NFT_SET_INTERVAL, ADDRESS, 4),
+        Set::Ports => (libc::NFT_SET_MAP, (ADDRESS << 6 | PROTOCOL) << 6 | PORT, 12),
+    };
+    table.push(NEW_SET, libc::NLM_F_CREATE, |a| {
+        a.text(2, set.name());
+        a.number_be(3, flags as u32);
+        a.number_be(4, key);
+        a.number_be(5, length);
+        a.number_be(10, set as u32 + 1); // ID within the transaction
+        if set == Set::Ports {
+            a.number_be(6, ADDRESS << 6 | PORT);
+            a.number_be(7, 8);
+        }
+        if set == Set::Internal {
+            // User data that tells `nft` that the key is in host byte order.
+            a.put(13, &[&[0, 4][..], &1_u32.to_ne_bytes()].concat());
+        }
+    });
+    table.push(DELETE_ELEMENT, 0, |a| a.text(2, set.name()));
+}
+
+/// Adds or deletes elements, which are sorted by set.
+fn elements<'a>(table: &mut Transaction, kind: u16, all: impl Iterator<Item = &'a (Set, Element)>) {
+    let (all, is_new) = (Vec::from_iter(all), kind == NEW_ELEMENT);
+    for chunk in all.chunk_by(|a, b| a.0 == b.0).flat_map(|set| set.chunks(MAX_ELEMENTS_PER_MESSAGE)) {
+        table.push(kind, if is_new { libc::NLM_F_CREATE } else { 0 }, |a| {
+            a.text(2, chunk[0].0.name());
+            a.nest(3, |a| chunk.iter().for_each(|(_, element)| put_element(a, element, is_new)));
+        });
+    }
+}
+
+fn put_element(list: &mut Attributes<'_>, element: &Element, with_value: bool) {
+    let mut put = |key: &[u8], value: Option<&[u8]>, ends_interval: bool| {
+        list.nest(1, |a| {
+            a.nest(1, |a| a.put(1, key));
+            if let Some(value) = value.filter(|_| with_value) {
+                a.nest(2, |a| a.put(1, value));
+            }
+            if ends_interval {
+                a.number_be(3, libc::NFT_SET_ELEM_INTERVAL_END as u32);
+            }
+        });
+    };
+    // Each field is padded to four bytes.
+    let port = |address: &SocketAddrV4| (u32::from(address.port()) << 16).to_be_bytes();
+    match element {
+        Element::Interface(name) => put(&interface_name(name), None, false),
+        Element::SameInterface(name) => put(&interface_name(name).repeat(2), None, false),
+        Element::Subnet((network, prefix)) => {
+            let last = u32::from(*network) | u32::MAX.checked_shr((*prefix).into()).unwrap_or(0);
+            put(&network.octets(), None, false);
+            put(&last.wrapping_add(1).to_be_bytes(), None, true);
+        }
+        Element::Port(Forward { protocol, from, to }) => {
+            let key = [from.ip().octets(), [*protocol as u8, 0, 0, 0], port(from)];
+            put(key.as_flattened(), Some([to.ip().octets(), port(to)].as_flattened()), false);
+        }
+    }
+}
+
+/// Whether an nftables message concerns the table.
+pub(super) fn is_about_table(message: &Message) -> bool {
+    let (family, name) = nftables::table_of(message);
+    (family, name.as_str()) == TABLE
+}
+
+/// Removes the table, if it exists.
+pub(super) fn remove() -> io::Result<()> {
+    let socket = Socket::netfilter()?;
+    if !socket.list(GET_TABLE, &[0; 4])?.iter().any(is_about_table) {
+        return Ok(());
+    }
+    let mut table = Transaction::new(TABLE);
+    table.delete();
+    table.commit(&socket)
+}
