@@ -1,29 +1,54 @@
 //! Networks, and the network configuration of containers.
+//!
+//! - `definition`, `ipam`: networks and their addresses. `api`: their endpoints of the Engine API.
+//! - `settings`, `ports`: the requested configuration of a container. `attachments`: its part of the container's record.
+//! - `registry`: the networks and the running containers on them. `names`: the DNS records that follow from it.
+//! - `sandbox`: connects a container's network namespace. `files`: its hosts and resolv.conf.
+//!
+//! Links and rules are those of [`corten_network::Bridges`].
 
-use std::path::Path;
+mod api;
+mod attachments;
+mod definition;
+mod files;
+mod ipam;
+mod names;
+mod ports;
+mod registry;
+mod sandbox;
+mod settings;
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use corten_base::{blocking, try_blocking};
+use corten_network::{Bridges, EmbeddedDns};
+use parking_lot::Mutex;
+use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::api::handle;
+pub(crate) use self::attachments::Attachments;
+use self::registry::Registry;
+use self::sandbox::Sandbox;
 use crate::Config;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::events::Events;
-use crate::http::{Request, Response};
-
-pub(crate) async fn handle(_daemon: &Arc<Daemon>, _request: Request) -> Result<Response> {
-    Err(Error::no_route())
-}
 
 /// All networks.
-pub(crate) struct Networks {}
+pub(crate) struct Networks(Arc<Shared>);
 
-/// The network settings and endpoints of one container. Part of the container's record.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Attachments {
-    mode: String,
+struct Shared {
+    config: Arc<Config>,
+    events: Arc<Events>,
+    bridges: Bridges,
+    /// Never held during I/O: DNS queries need it.
+    registry: Arc<Mutex<Registry>>,
+    /// Held while a definition is created or removed.
+    definitions: Mutex<()>,
+    /// By container ID.
+    dns_servers: Mutex<HashMap<String, EmbeddedDns>>,
 }
 
 /// The network namespace that a container uses.
@@ -39,7 +64,7 @@ pub(crate) enum Mode<'a> {
 pub(crate) struct Requested<'a> {
     /// `HostConfig`, with canonical field names and all fields present.
     pub(crate) host_config: &'a Value,
-    /// `NetworkingConfig` as the client sent it; decode it with `go_json`.
+    /// `NetworkingConfig` as the client sent it.
     pub(crate) networking_config: Value,
     /// The keys of `Config.ExposedPorts`, including the image's.
     pub(crate) exposed_ports: Vec<String>,
@@ -67,76 +92,92 @@ pub(crate) enum Change {
     Disconnect { network: String, force: bool },
 }
 
-impl Attachments {
-    pub(crate) fn mode(&self) -> Mode<'_> {
-        match self.mode.strip_prefix("container:") {
-            Some(name) => Mode::Container(name),
-            None if self.mode == "host" => Mode::Host,
-            None => Mode::Private,
-        }
-    }
-
-    /// Returns `NetworkSettings` for inspect. The list uses its field `Networks`.
-    pub(crate) fn inspect(&self) -> Value {
-        json!({"Ports": {}, "Networks": {}})
-    }
-
-    /// Returns `Ports` for the container list.
-    pub(crate) fn ports(&self) -> Vec<Value> {
-        Vec::new()
-    }
-}
-
 /// The container code holds a container's lock during the calls for it, and saves `Attachments` afterwards.
 impl Networks {
-    pub(crate) async fn open(
-        _config: Arc<Config>,
-        _events: Arc<Events>,
-        _cancel: CancellationToken,
-    ) -> Result<Arc<Self>> {
-        Ok(Arc::new(Self {}))
+    pub(crate) async fn open(config: Arc<Config>, events: Arc<Events>, cancel: CancellationToken) -> Result<Arc<Self>> {
+        let (registry, definitions, dns_servers) = Default::default();
+        let bridges = config.network.bridges();
+        let shared = Arc::new(Shared { config, events, bridges, registry, definitions, dns_servers });
+        let loading = Arc::clone(&shared);
+        try_blocking(move || loading.load()).await?;
+        let stopping = Arc::downgrade(&shared);
+        tokio::spawn(async move {
+            cancel.cancelled().await;
+            stopping.upgrade().inspect(|shared| shared.dns_servers.lock().clear());
+        });
+        Ok(Arc::new(Self(shared)))
     }
 
     /// Validates the settings of a new container. Reserves nothing.
     pub(crate) fn prepare(&self, requested: Requested<'_>) -> Result<Attachments> {
-        Ok(Attachments { mode: requested.host_config["NetworkMode"].as_str().unwrap_or_default().to_owned() })
+        settings::prepare(requested, &self.0.registry.lock())
     }
 
     /// Connects a container that is about to start, publishes its ports and writes its files. Not called for
     /// [`Mode::Container`]. A failure leaves nothing behind.
-    pub(crate) async fn start(&self, member: Member<'_>, _attachments: &mut Attachments) -> Result<()> {
-        ["hosts", "resolv.conf"]
-            .iter()
-            .try_for_each(|name| std::fs::write(member.dir.join(name), ""))
-            .map_err(Error::io("write"))
+    pub(crate) async fn start(&self, member: Member<'_>, attachments: &mut Attachments) -> Result<()> {
+        self.with_sandbox(member, attachments, Sandbox::start).await
     }
 
     /// Releases the addresses, names and ports of a container that has exited, possibly while no process was running
     /// or before a reboot. Its namespace may be gone or may linger. It may start again at once. Idempotent.
-    pub(crate) async fn stop(&self, _id: &str, _attachments: &mut Attachments) {}
+    pub(crate) async fn stop(&self, id: &str, attachments: &mut Attachments) {
+        if attachments.published.is_empty() {
+            self.0.release(id, true);
+        } else {
+            let (shared, id) = (Arc::clone(&self.0), id.to_owned());
+            let _ = blocking(move || shared.unpublish_and_release(&id, true)).await; // only fails at shutdown
+        }
+        attachments.clear_runtime_state();
+    }
 
     /// Takes over the running containers of an earlier process, and removes the links and rules of all others. Called
     /// once, before any other call.
-    pub(crate) async fn adopt(&self, _running: &[(Member<'_>, &Attachments)]) {}
+    pub(crate) async fn adopt(&self, running: &[(Member<'_>, &Attachments)]) {
+        let sandboxes = running.iter().map(|(member, attachments)| Sandbox::new(&self.0, *member, attachments));
+        let (shared, sandboxes) = (Arc::clone(&self.0), sandboxes.collect::<Vec<_>>());
+        if let Err(error) = try_blocking(move || shared.adopt(&sandboxes)).await {
+            tracing::warn!(%error, "cannot adopt the networks of containers");
+        }
+    }
 
     /// Connects or disconnects a running or stopped container.
-    pub(crate) async fn change(
-        &self,
-        _member: Member<'_>,
-        _attachments: &mut Attachments,
-        _change: Change,
-    ) -> Result<()> {
-        Err(Error::no_route())
+    pub(crate) async fn change(&self, member: Member<'_>, attachments: &mut Attachments, change: Change) -> Result<()> {
+        self.with_sandbox(member, attachments, |sandbox| match change {
+            Change::Connect { network, endpoint } => sandbox.connect(&network, endpoint),
+            Change::Disconnect { network, force } => sandbox.disconnect(&network, force),
+        })
+        .await
     }
 
     /// Applies a container's new name.
-    pub(crate) fn rename(&self, _member: Member<'_>, _attachments: &mut Attachments) {}
+    pub(crate) fn rename(&self, member: Member<'_>, attachments: &mut Attachments) {
+        let mut sandbox = Sandbox::new(&self.0, member, attachments);
+        sandbox.rename();
+        *attachments = sandbox.attachments;
+    }
 
     /// Connects a build step to the default network, and returns the content of its resolv.conf.
-    pub(crate) async fn connect_temporary(&self, _id: &str, _netns: &Path) -> Result<String> {
-        Ok(String::new())
+    pub(crate) async fn connect_temporary(&self, id: &str, netns: &Path) -> Result<String> {
+        let (shared, id, netns) = (Arc::clone(&self.0), id.to_owned(), PathBuf::from(netns));
+        try_blocking(move || shared.connect_temporary(&id, &netns)).await
     }
 
     /// Idempotent.
-    pub(crate) async fn disconnect_temporary(&self, _id: &str) {}
+    pub(crate) async fn disconnect_temporary(&self, id: &str) {
+        self.0.release(id, false);
+    }
+
+    /// Runs blocking work on a copy of a container's state, and writes that back.
+    async fn with_sandbox(
+        &self,
+        member: Member<'_>,
+        attachments: &mut Attachments,
+        work: impl FnOnce(&mut Sandbox) -> Result<()> + Send + 'static,
+    ) -> Result<()> {
+        let mut sandbox = Sandbox::new(&self.0, member, attachments);
+        let result;
+        (result, *attachments) = blocking(move || (work(&mut sandbox), sandbox.attachments)).await?;
+        result
+    }
 }

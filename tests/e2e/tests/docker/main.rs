@@ -2,4 +2,5 @@
 //! runs them all; `cargo xtask test` runs the module `smoke`.
 
 mod common;
+mod networks;
 mod smoke;

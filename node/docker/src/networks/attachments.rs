@@ -1,0 +1,164 @@
+//! The network settings and endpoints of a container, as stored and as the API shows them. Pure.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use corten_network::PublishedPort;
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::Mode;
+use super::definition::{BRIDGE, HOST};
+use super::files::Dns;
+use super::ports::{self, Binding, Port};
+use super::settings::EndpointSettings;
+
+/// The network settings and endpoints of one container. Part of the container's record.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Attachments {
+    pub(super) mode: String,
+    /// In the order in which they were connected.
+    pub(super) endpoints: Vec<Attachment>,
+    pub(super) exposed: BTreeSet<Port>,
+    pub(super) bindings: Vec<Binding>,
+    pub(super) dns: Dns,
+    /// Names and address.
+    pub(super) extra_hosts: Vec<(String, String)>,
+    /// Set while the container runs, as are the following fields.
+    pub(super) sandbox_id: String,
+    pub(super) sandbox_key: String,
+    pub(super) has_dns_server: bool,
+    pub(super) published: Vec<PublishedPort>,
+}
+
+/// A container's membership in one network.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Attachment {
+    /// The network's name, or the term that the user gave for a network that did not exist.
+    pub(super) network: String,
+    pub(super) settings: EndpointSettings,
+    /// Set from the first connection on, as are the DNS names.
+    pub(super) network_id: String,
+    pub(super) dns_names: Vec<String>,
+    /// Set while the container runs.
+    pub(super) endpoint_id: String,
+    /// Set while the container runs, on a bridge network.
+    pub(super) interface: Option<Interface>,
+}
+
+/// A network interface in a container.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Interface {
+    pub(super) name: String,
+    /// The address, with the prefix length of its subnet.
+    pub(super) address: Ipv4Net,
+    pub(super) mac: [u8; 6],
+    pub(super) gateway: Ipv4Addr,
+    pub(super) internal: bool,
+}
+
+impl Attachments {
+    pub(crate) fn mode(&self) -> Mode<'_> {
+        match self.mode.strip_prefix("container:") {
+            Some(name) => Mode::Container(name),
+            None if self.mode == HOST => Mode::Host,
+            None => Mode::Private,
+        }
+    }
+
+    /// Returns `NetworkSettings` for inspect. The list uses its field `Networks`.
+    pub(crate) fn inspect(&self) -> Value {
+        let networks: Map<_, _> = self.endpoints.iter().map(|it| (it.network.clone(), it.to_json())).collect();
+        let default = networks.get(BRIDGE).cloned().unwrap_or_else(|| Attachment::default().to_json());
+        json!({
+            "Bridge": "",
+            "SandboxID": self.sandbox_id,
+            "SandboxKey": self.sandbox_key,
+            "Ports": ports::to_map(self.open_ports(), &self.published),
+            "HairpinMode": false,
+            "LinkLocalIPv6Address": "",
+            "LinkLocalIPv6PrefixLen": 0,
+            "SecondaryIPAddresses": null,
+            "SecondaryIPv6Addresses": null,
+            "EndpointID": default["EndpointID"],
+            "Gateway": default["Gateway"],
+            "GlobalIPv6Address": "",
+            "GlobalIPv6PrefixLen": 0,
+            "IPAddress": default["IPAddress"],
+            "IPPrefixLen": default["IPPrefixLen"],
+            "IPv6Gateway": "",
+            "MacAddress": default["MacAddress"],
+            "Networks": networks,
+        })
+    }
+
+    /// Returns `Ports` for the container list.
+    pub(crate) fn ports(&self) -> Vec<Value> {
+        ports::to_list(self.open_ports(), &self.published)
+    }
+
+    fn open_ports(&self) -> &BTreeSet<Port> {
+        static NO_PORTS: BTreeSet<Port> = BTreeSet::new();
+        if self.interfaces().next().is_some() { &self.exposed } else { &NO_PORTS }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.sandbox_id.is_empty()
+    }
+
+    pub(super) fn interfaces(&self) -> impl Iterator<Item = &Interface> {
+        self.endpoints.iter().filter_map(|endpoint| endpoint.interface.as_ref())
+    }
+
+    /// The endpoint that has the default route and the published ports: the first of those with the highest priority.
+    pub(super) fn gateway(&self) -> Option<&Attachment> {
+        let external = self.endpoints.iter().filter(|it| it.interface.as_ref().is_some_and(|it| !it.internal));
+        external.min_by_key(|endpoint| std::cmp::Reverse(endpoint.settings.gw_priority))
+    }
+
+    pub(super) fn clear_runtime_state(&mut self) {
+        (self.sandbox_id, self.sandbox_key, self.has_dns_server, self.published) = Default::default();
+        self.endpoints.iter_mut().for_each(|endpoint| (endpoint.endpoint_id, endpoint.interface) = Default::default());
+    }
+}
+
+impl Attachment {
+    pub(super) fn new(network: String, settings: EndpointSettings) -> Self {
+        Self { network, settings, ..Self::default() }
+    }
+
+    pub(super) fn address(&self) -> Option<Ipv4Addr> {
+        self.interface.as_ref().map(|interface| interface.address.addr())
+    }
+
+    pub(super) fn mac_text(&self) -> String {
+        let mac = self.interface.as_ref().map(|interface| interface.mac).or_else(|| self.settings.mac());
+        mac.map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).unwrap_or_default()
+    }
+
+    fn to_json(&self) -> Value {
+        let (mut document, interface) = (json!(self.settings), self.interface.as_ref());
+        let text = |address: Option<Ipv4Addr>| json!(address.map(|it| it.to_string()).unwrap_or_default());
+        for (key, value) in [
+            ("MacAddress", json!(self.mac_text())),
+            ("NetworkID", json!(self.network_id)),
+            ("EndpointID", json!(self.endpoint_id)),
+            ("Gateway", text(interface.filter(|it| !it.internal).map(|it| it.gateway))),
+            ("IPAddress", text(self.address())),
+            ("IPPrefixLen", json!(interface.map_or(0, |it| it.address.prefix_len()))),
+            ("IPv6Gateway", json!("")),
+            ("GlobalIPv6Address", json!("")),
+            ("GlobalIPv6PrefixLen", json!(0)),
+            ("DNSNames", json!(Some(&self.dns_names).filter(|names| !names.is_empty()))),
+        ] {
+            document[key] = value;
+        }
+        if self.network == BRIDGE {
+            document["Links"] = Value::Null; // they are in `HostConfig`
+        }
+        document
+    }
+}

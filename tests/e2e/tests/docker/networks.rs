@@ -1,0 +1,176 @@
+//! Networks, name resolution and published ports of Docker containers.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten_testkit::eventually;
+
+use crate::common::Host;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Serves the directory /etc, whose file `hostname` identifies the container.
+const SERVER: &str = "busybox httpd -f -h /etc";
+
+/// Starts a server whose host name is its name, and waits until it listens.
+fn serve(host: &Host, name: &str, options: &str) -> Result<()> {
+    host.sh(&format!("docker run -d --stop-timeout 0 --name {name} --hostname {name}-host {options} {SERVER}"))?;
+    eventually("the server listens", TIMEOUT, || get(host, name, "127.0.0.1")).map(drop)
+}
+
+/// The host name of the server that a container reaches at an address.
+fn get(host: &Host, from: &str, to: &str) -> Result<String> {
+    host.sh(&format!("docker exec {from} wget -qO- http://{to}/hostname"))
+}
+
+/// The host name of the server behind a port of the host.
+fn get_from_host(host: &Host, address: &str) -> Result<String> {
+    host.sandbox.enter(|| {
+        let (mut stream, mut response) = (TcpStream::connect_timeout(&address.parse()?, TIMEOUT)?, String::new());
+        stream.write_all(b"GET /hostname HTTP/1.0\r\n\r\n")?;
+        stream.read_to_string(&mut response)?;
+        Ok(response.lines().last().unwrap_or_default().to_owned())
+    })
+}
+
+/// The addresses of a name, sorted.
+fn resolve(host: &Host, from: &str, name: &str) -> Result<String> {
+    let lookup = format!("docker exec {from} nslookup -type=a {name}. || true");
+    host.sh(&format!("({lookup}) | sed -n '/^Name:/{{n;s/Address: //p}}' | sort | xargs"))
+}
+
+fn assert_fails(host: &Host, command: &str, expected: &str) -> Result<()> {
+    let output = host.docker(command.split(' ')).fail()?;
+    ensure!(output.contains(expected), "docker {command}: {output}");
+    Ok(())
+}
+
+#[test]
+fn networks_are_created_listed_and_removed() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let list = |filter: &str| host.sh(&format!("docker network ls {filter} --format '{{{{.Name}}}}' | xargs"));
+    assert_eq!(list("")?, "bridge host none");
+    host.sh("docker network create a; docker network create --subnet 10.9.0.0/24 --label k=v --internal b")?;
+    assert_eq!(host.sh("ip -o link | grep -c corten-b || true")?, "0", "a network without containers has no bridge");
+    assert_eq!([list("-f label=k")?, list("-f type=custom")?, list("-f driver=null")?], ["b", "a b", "none"]);
+    for (command, expected) in [
+        ("network create a", "network with name a already exists"),
+        ("network create --subnet 10.9.0.0/16 c", "Pool overlaps with other one"),
+        ("network create --subnet 10.42.7.0/24 c", "overlaps the cluster's pod range"),
+        ("network create --ipv6 c", "not supported"),
+        ("network create -d macvlan c", "not supported"),
+        ("network create -o com.docker.network.bridge.name=x c", "not supported"),
+        ("network rm bridge", "pre-defined network"),
+        ("network inspect c", "network c not found"),
+        ("run --rm --network c busybox true", "network c not found"),
+        ("run --rm --network b --ip 10.8.0.2 busybox true", "no configured subnet"),
+        ("run --rm --network container:x -p 80 busybox true", "conflicting options"),
+    ] {
+        assert_fails(&host, command, expected)?;
+    }
+    serve(&host, "web", "--network b --ip 10.9.0.77 --mac-address 02:00:00:00:00:77")?;
+    let members =
+        "docker network inspect b -f '{{range .Containers}}{{.Name}} {{.IPv4Address}} {{.MacAddress}}{{end}}'";
+    assert_eq!(host.sh(members)?, "web 10.9.0.77/24 02:00:00:00:00:77");
+    assert_eq!(host.sh("docker exec web cat /sys/class/net/eth0/address")?, "02:00:00:00:00:77");
+    assert_fails(&host, "run --rm --network b --ip 10.9.0.77 busybox true", "Address already in use")?;
+    assert_fails(&host, "network rm b", "has active endpoints")?;
+    assert_eq!(host.sh("docker network prune -f | xargs")?, "Deleted Networks: a");
+    host.sh("docker rm -f web; docker network rm b")?;
+    let events =
+        host.sh("docker events --since 1 --until 0s -f type=network -f network=b --format '{{.Action}}' | xargs")?;
+    assert_eq!(events, "create connect disconnect destroy");
+    eventually("the links are gone", TIMEOUT, || host.sh("! ip -o link | grep ': corten-[be]'")).map(drop)
+}
+
+#[test]
+fn names_resolve_on_shared_networks_only() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.sh("docker network create --subnet 10.9.0.0/24 front; docker network create --subnet 10.9.1.0/24 back")?;
+    serve(&host, "one", "--network front --network-alias pool")?;
+    serve(&host, "two", "--network front --network-alias pool --link one:first")?;
+    serve(&host, "db", "--network back")?;
+    serve(&host, "plain", "--add-host machine:host-gateway")?;
+    let short_id = host.sh("docker ps -qf name=one")?;
+    for name in ["one", "ONE", "one-host", "one.front", "first", &short_id] {
+        assert_eq!(resolve(&host, "two", name)?, "10.9.0.2", "{name}");
+    }
+    assert_eq!([resolve(&host, "one", "pool")?, resolve(&host, "one", "db")?], ["10.9.0.2 10.9.0.3", ""]);
+    assert!(host.sh("docker exec one nslookup 10.9.0.3")?.ends_with("name = two.front"));
+
+    host.sh("docker network connect --alias app back one; docker network connect back plain")?;
+    assert_eq!(
+        [get(&host, "one", "db")?, get(&host, "db", "app")?, get(&host, "plain", "db")?],
+        ["db-host", "one-host", "db-host"]
+    );
+    assert_eq!(host.sh("docker exec one ip route | grep -v link | xargs")?, "default via 10.9.0.1 dev eth0");
+    assert_fails(&host, "network connect back one", "already exists in network back")?;
+    host.sh("docker network disconnect front one; docker rename db store")?;
+    assert_eq!(host.sh("docker exec one ip route | grep -v link | xargs")?, "default via 10.9.1.1 dev eth1");
+    assert_eq!(host.sh("docker exec one grep one-host /etc/hosts")?, "10.9.1.3\tone-host");
+    assert_eq!([resolve(&host, "two", "pool")?, resolve(&host, "one", "db")?], ["10.9.0.3", ""]);
+    assert_eq!(get(&host, "one", "store")?, "db-host");
+    assert_eq!(host.sh("docker run --rm --network container:two busybox wget -qO- http://pool/hostname")?, "two-host");
+    assert_eq!(host.sh("docker run --rm --link plain:old busybox wget -qO- http://old/hostname")?, "plain-host");
+    assert_eq!(host.sh("docker run --rm --network none busybox ip -o -4 address | awk '{print $2}'")?, "lo");
+    let gateway = host.sh("docker inspect plain -f '{{.NetworkSettings.Gateway}}'")?;
+    assert_eq!(host.sh("docker exec plain grep machine /etc/hosts")?, format!("{gateway}\tmachine"));
+
+    host.write(
+        "app/compose.yaml",
+        "services:
+          web: {image: busybox, command: httpd -f -h /etc, hostname: site, networks: [a], stop_grace_period: 0s}
+          client: {image: busybox, command: sleep 1000, networks: [a, b], stop_grace_period: 0s}\nnetworks: {a: {}, b: {internal: true}}",
+    )?;
+    host.sh("cd app; docker compose up -d")?;
+    assert_eq!(eventually("a response", TIMEOUT, || get(&host, "app-client-1", "web"))?, "site");
+    assert_eq!(host.sh("cd app; docker compose down; docker network ls -qf name=app")?, "");
+    Ok(())
+}
+
+#[test]
+fn published_ports_and_names_survive_a_restart() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.sh("docker network create net; docker network create other")?;
+    serve(&host, "web", "--network net -p 8080:80 -p 127.0.0.1::80 --expose 99")?;
+    serve(&host, "client", "--network net --expose 80 -P")?;
+    let local = host.sh("docker port web 80 | grep 127.0.0.1")?;
+    let public = format!("{}:8080", host.sandbox.address());
+    let ports = host.sh("docker ps -f name=web --format '{{.Ports}}'")?;
+    assert!(ports.contains("99/tcp") && ports.contains("0.0.0.0:8080->80/tcp"), "{ports}");
+    assert_eq!(
+        get_from_host(&host, &host.sh("docker port client 80 | sed -n 's/0.0.0.0/127.0.0.1/p'")?)?,
+        "client-host"
+    );
+    let check = |addresses: &[&str]| {
+        addresses.iter().try_for_each(|address| get_from_host(&host, address).map(|name| assert_eq!(name, "web-host")))
+    };
+    check(&[&local, &public, "127.0.0.1:8080", "[::1]:8080"])?;
+    assert_eq!(get(&host, "client", &public)?, "web-host");
+
+    let _listener = host.sandbox.enter(|| Ok(TcpListener::bind("0.0.0.0:8081")?))?;
+    assert_fails(&host, "run --rm -p 8080:80 busybox true", "Bind for 0.0.0.0:8080 failed: port is already allocated")?;
+    assert_fails(&host, "run --rm -p 8082:80 -p 8081:81 busybox true", "address already in use")?;
+    assert_eq!(host.sh("docker network inspect bridge -f '{{len .Containers}}'")?, "0");
+    host.sh("docker run --rm -p 8082:80 busybox true")?;
+
+    host.sandbox.kill()?;
+    check(&[&local, &public, "127.0.0.1:8080"])?;
+    host.sandbox.start()?;
+    assert_eq!(get(&host, "client", "web")?, "web-host");
+    check(&[&local, &public, "[::1]:8080"])?;
+    assert_fails(&host, "run --rm -p 8080:80 busybox true", "port is already allocated")?;
+    let address = |name| host.sh(&format!("docker exec {name} hostname -i"));
+    let taken = [address("web")?, address("client")?];
+    assert!(!taken.contains(&host.sh("docker run --rm --network net busybox hostname -i")?));
+
+    host.sh("docker network connect other web; docker network disconnect net web")?;
+    check(&[&local, &public, "[::1]:8080"])?;
+    host.sh("docker restart web")?;
+    eventually("the port is back", TIMEOUT, || check(&[&public]))?;
+    host.sh("docker stop web")?;
+    assert!(get_from_host(&host, &public).is_err());
+    assert_eq!(host.sh("docker inspect web -f '{{json .NetworkSettings.Ports}}'")?, "{}");
+    Ok(())
+}
