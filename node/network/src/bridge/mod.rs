@@ -272,7 +272,8 @@ impl Bridges {
         }
         let what = format!("create bridge {}", bridge.name);
         if let Some(conflict) = self.conflict(bridge.subnet)? {
-            return Err(Error::cannot(what, format_args!("{conflict}; recreate the network")));
+            let remedy = if bridge.name == DEFAULT_BRIDGE { "restart corten" } else { "recreate the network" };
+            return Err(Error::cannot(what, format_args!("{conflict}; {remedy} to get another subnet")));
         }
         let mut create = || {
             let link = links::BridgeLink::ensure(&Socket::route()?, bridge, &self.0.node.config)?;

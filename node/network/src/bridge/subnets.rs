@@ -13,6 +13,7 @@ use crate::{Config, Range, in_range};
 const POOLS: [(Range, u8); 2] = [((Ipv4Addr::new(10, 208, 0, 0), 12), 20), ((Ipv4Addr::new(172, 16, 0, 0), 16), 22)];
 /// Shorter prefixes are default routes, such as the two halves that VPN clients add.
 const MIN_PREFIX: u8 = 8;
+const MIN_LAN_PREFIX: u8 = 16;
 
 /// The routes of the main table, except default routes and those of our bridges.
 pub(super) fn host_routes() -> io::Result<Vec<Route>> {
@@ -31,9 +32,11 @@ pub(super) fn first_free(used: &[Range]) -> Option<Range> {
     subnets.find(|subnet| !used.iter().any(|range| overlap(*subnet, *range)))
 }
 
-/// A subnet may be part of a larger range that the host reaches through a gateway.
+/// A subnet may be part of a larger range that the host reaches through a gateway, or of a VPN's whole private block.
 pub(super) fn conflict(subnet: Range, config: &Config, routes: &[Route]) -> Option<String> {
-    let routes = routes.iter().filter(|route| route.gateway.is_none() || route.to.1 >= subnet.1);
+    let is_lan = |route: &Route| route.gateway.is_none() && route.to.1 >= MIN_LAN_PREFIX;
+    let has_host_address = |route: &Route| route.source.is_some_and(|address| in_range(subnet, address));
+    let routes = routes.iter().filter(|route| route.to.1 >= subnet.1 || is_lan(route) || has_host_address(route));
     let (what, (network, prefix)) =
         [("the cluster's pod range", config.cluster_range), ("the cluster's service range", config.service_range)]
             .into_iter()

@@ -4,12 +4,13 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use corten_network::{EMBEDDED_DNS, Names, Network};
+use corten_network::{EMBEDDED_DNS, Names};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType::{self, A, AAAA, PTR};
 
 use super::{Container, bridge};
-use crate::common::{Machine, config};
+use crate::common::Machine;
+use crate::common::cluster::Cluster;
 use crate::dns::{addresses, question, upstream_response};
 
 const WEB: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 208, 0, 7), Ipv4Addr::new(10, 208, 0, 8)];
@@ -33,11 +34,15 @@ impl Names for Web {
 }
 
 fn lookup(container: &Container, name: &str, kind: RecordType) -> Message {
+    lookup_at(EMBEDDED_DNS, container, name, kind)
+}
+
+fn lookup_at(server: Ipv4Addr, container: &Container, name: &str, kind: RecordType) -> Message {
     let query = question(name, kind);
     container.namespace.run(move || {
         let (socket, mut buffer) = (UdpSocket::bind("0.0.0.0:0").expect("bind"), [0; 512]);
         socket.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
-        socket.connect((EMBEDDED_DNS, 53)).expect("connect");
+        socket.connect((server, 53)).expect("connect");
         socket.send(&query).expect("send");
         let length = socket.recv(&mut buffer).expect("a response");
         Message::from_vec(&buffer[..length]).expect("a message")
@@ -59,9 +64,12 @@ fn serve(address: &str, host: u8) {
 fn container_names_are_served_and_others_forwarded() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
-        let bridges = Network::open(config()).await.expect("open").bridges();
+        let cluster = Cluster::start().await;
+        let bridges = cluster.network.bridges();
         serve("127.0.0.1", 1);
         let a = Container::start(&bridges, "a", &bridge(0), 2);
+        let through_cluster = lookup_at(bridges.cluster_dns(), &a, "example.test.", A);
+        assert_eq!(addresses(&through_cluster), [Ipv4Addr::new(192, 0, 2, 1)], "as on the default network");
         let start = |may_forward, servers: &[_]| {
             bridges.serve_dns(a.namespace.path(), Box::new(Web { may_forward }), servers).expect("a server")
         };

@@ -17,7 +17,6 @@ fn state_survives_a_restart_and_is_purged() {
     let Some(machine) = Machine::new() else { return };
     let outside = machine.outside.clone();
     machine.run(move || async move {
-        let before = dump_network_state().await;
         let network = Network::open(config()).await.expect("open");
         let (unused, bridges) = (dump_network_state().await, network.bridges());
         bridges.restore(&[], &[]).expect("restore");
@@ -29,6 +28,13 @@ fn state_survives_a_restart_and_is_purged() {
         let error = bridges.connect(&endpoint("x", &lan, 2, "eth0"), namespace.path(), true).expect_err("a conflict");
         assert!(error.message.contains("overlaps the host's route to 192.168.77.0/24"), "{error}");
         assert_eq!(dump_network_state().await, unused);
+
+        sh(&format!("ip route add 10.208.16.0/24 via {OUTSIDE}"));
+        let taken = [(Ipv4Addr::new(10, 208, 0, 0), 20)];
+        assert_eq!(bridges.free_subnet(&taken).expect("routes"), Some((Ipv4Addr::new(10, 208, 32, 0), 20)));
+        sh("ip route delete 10.208.16.0/24; ip route add 10.0.0.0/8 dev uplink");
+        assert_eq!(bridges.conflict(bridge(0).subnet).expect("routes"), None, "part of a VPN's block");
+        sh("ip route delete 10.0.0.0/8");
 
         let [a, gone] = [("a", 0), ("gone", 1)].map(|(name, net)| Container::start(&bridges, name, &bridge(net), 2));
         let ports = bridges.publish("a", &a.endpoint, &[port(None, Tcp, 8000)]).expect("publish");
@@ -47,7 +53,7 @@ fn state_survives_a_restart_and_is_purged() {
         drop(bridges);
         purge().await.expect("purge");
         assert_eq!(dump_network_state().await.lines().filter(|line| line.contains("corten")).count(), 0);
-        assert!(!dump_network_state().await.contains("10.208") && !before.contains("corten"));
+        assert!(!dump_network_state().await.contains("10.208"));
     });
 }
 

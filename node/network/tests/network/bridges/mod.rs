@@ -42,7 +42,9 @@ impl Container {
     fn start(bridges: &Bridges, name: &'static str, bridge: &Bridge, host: u8) -> Self {
         let (namespace, endpoint) = (Namespace::new().expect("a namespace"), endpoint(name, bridge, host, "eth0"));
         // Internal networks get a default route too: a container could add one.
+        let start = std::time::Instant::now();
         bridges.connect(&endpoint, namespace.path(), true).expect("connect");
+        println!("connected {name} in {:?}", start.elapsed());
         namespace.run(move || {
             serve_tcp(name, 80);
             serve_udp(name, 80);
