@@ -42,7 +42,8 @@ mod server;
 pub use admission::{AdmissionHook, AdmissionOperation, AdmissionRequest};
 pub use identity::Identity;
 pub use kubelet::{NodeDialer, NodeStream};
-pub use server::{Config, Server, Service, StartError, decode_static_pod};
+pub use server::{Caller, Config, Extension, Server, Service, StartError, decode_static_pod};
 pub use version::KUBERNETES_VERSION;
 
+pub use crate::http::request::Incoming;
 pub use crate::http::response::Body;

@@ -19,7 +19,7 @@ const MAX_BODY_BYTES: usize = 3 << 20;
 const MAX_OVERSIZED_DRAIN: usize = 64 << 20;
 
 /// An unbuffered request body.
-pub(crate) type Incoming = http_body_util::combinators::UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
+pub type Incoming = http_body_util::combinators::UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Timeout for reading a request body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);

@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Server;
+use super::extension::use_password_as_token;
 use crate::authn::{Peer, strip_credentials};
 use crate::http::chunked::Gzip;
 use crate::http::negotiate::accepts_gzip;
@@ -60,10 +61,17 @@ impl Server {
         let service = hyper::service::service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
             let (server, peer, visit) = (Arc::clone(&self), Arc::clone(&peer), Arc::clone(&visit));
             async move {
+                let extension = server.extension(request.uri().path());
+                if extension.is_some() {
+                    use_password_as_token(request.headers_mut());
+                }
                 let user = server.handlers.authenticator.authenticate(&peer, request.headers());
                 strip_credentials(request.headers_mut());
                 if user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED)) {
                     visit.mark_authenticated();
+                }
+                if let Some(extension) = extension {
+                    return Ok(server.extend(&*extension, user, request).await);
                 }
                 request.extensions_mut().insert(PeerAddress(visit.address()));
                 let use_gzip = accepts_gzip(request.headers());

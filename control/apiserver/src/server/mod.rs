@@ -2,6 +2,7 @@
 
 mod background;
 mod dispatch;
+mod extension;
 mod listener;
 mod service;
 mod static_pods;
@@ -15,6 +16,7 @@ use corten_pki::{Pki, PkiError};
 use corten_store::Store;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -34,6 +36,7 @@ use crate::kubelet::NodeDialer;
 use crate::metrics::Metrics;
 use crate::storage::Storage;
 use crate::write::Pipeline;
+pub use extension::{Caller, Extension};
 pub use service::Service;
 pub use static_pods::decode_static_pod;
 
@@ -67,6 +70,8 @@ pub struct Config {
 /// The API server. Serves requests in process ([`Server::service`]) and over TLS ([`Server::serve`]).
 pub struct Server {
     handlers: Handlers,
+    /// Extensions by path prefix.
+    extensions: RwLock<Vec<(&'static str, Arc<dyn Extension>)>>,
     /// Ends long-running requests and background tasks when the server stops.
     stopping: CancellationToken,
 }
@@ -127,7 +132,7 @@ impl Server {
             flows: Flows::default(),
             address: SocketAddr::new(config.node_address, config.port),
         };
-        Ok(Self { handlers, stopping })
+        Ok(Self { handlers, extensions: RwLock::default(), stopping })
     }
 
     /// Returns the API in process, as `user`: a `tower` service that `kube::Client` accepts.
