@@ -4,12 +4,14 @@
 //! a removal also takes, so a part that exists after its entry was added stays. A temporary lease is locked by its
 //! process; the next process to open the store releases it after a crash.
 
+mod contents;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
+use sha2::Digest;
 
 use crate::blobs::{Hashing, digest_hex};
 use crate::layers::CHAIN_PREFIX;
@@ -163,11 +165,7 @@ impl Lease {
 
     /// Stops holding a blob, and deletes it if nothing else refers to it. Idempotent.
     pub fn remove_blob(&self, digest: &str) -> Result<()> {
-        let path = self.store.blobs.path(digest)?;
-        match fs::remove_file(self.entry(&path)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove", self.entry(&path))(error)),
-            _ => self.store.discard(BTreeSet::from([path])),
-        }
+        self.remove_blobs([digest])
     }
 
     /// Stores and holds all of `content`.
@@ -182,9 +180,7 @@ impl Lease {
 
     /// Starts a blob that is written in pieces.
     pub fn blob_writer(&self) -> Result<BlobWriter> {
-        let path = self.store.scratch.allocate();
-        let file = File::create(&path).map_err(Error::io("create", &path))?;
-        Ok(BlobWriter { sink: Hashing { sink: file, hash: Sha256::new() }, size: 0, path, _store: self.store.clone() })
+        self.store.blob_writer()
     }
 
     /// Marks an image as in use by a container, so that garbage collection and `corten image rm` leave it alone. The

@@ -1,0 +1,132 @@
+//! Paginated lists: repositories, tags, referrers and manifests.
+
+use http::header::{HeaderName, LINK};
+use serde_json::{Value, json};
+use url::form_urlencoded::Serializer;
+
+use super::{Handlers, Request};
+use crate::Verb;
+use crate::error::{Code, Result};
+use crate::manifest::OCI_INDEX;
+use crate::names::{Digest, Name, Tag};
+use crate::repository::Repository;
+use crate::response::{self, Response};
+
+const JSON: &str = "application/json";
+const FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters-applied");
+const ARTIFACT_TYPE: &str = "artifactType";
+/// A page ends with the entry that reaches this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+impl Handlers {
+    /// Lists the repositories that have a manifest and that the user may list.
+    pub(crate) async fn catalog(&self, request: Request<'_>) -> Result<Response> {
+        let page = Page::parse(&request)?;
+        let mut names = self.storage.repositories(|repository| Ok(!repository.manifest_digests()?.is_empty())).await?;
+        names.retain(|name| request.user.authorize(Verb::List, name.as_str()).is_ok());
+        let (entries, headers) =
+            page.fill("/v2/_catalog", &names, Name::as_str, |name| Ok(Some(json!(name.as_str()))))?;
+        Ok(response::json(JSON, headers, &json!({"repositories": entries})))
+    }
+
+    pub(super) async fn list_tags(&self, name: &Name, request: Request<'_>) -> Result<Response> {
+        let page = Page::parse(&request)?;
+        let list = move |repository: &Repository| {
+            repository.require()?;
+            let path = format!("/v2/{}/tags/list", repository.name);
+            page.fill(&path, &repository.tags()?, Tag::as_str, |tag| Ok(Some(json!(tag.as_str()))))
+        };
+        let (entries, headers) = self.storage.read(name, list).await?;
+        Ok(response::json(JSON, headers, &json!({"name": name.as_str(), "tags": entries})))
+    }
+
+    /// Lists the manifests with this subject. Clients take 404 to mean that this is unsupported, so it is never sent.
+    pub(super) async fn list_referrers(&self, name: &Name, subject: Digest, request: Request<'_>) -> Result<Response> {
+        // Media types have no spaces, but some clients do not escape their `+`.
+        let filter = request.parameter(ARTIFACT_TYPE).map(|filter| filter.replace(' ', "+"));
+        let applied = filter.is_some().then(|| (FILTERS_APPLIED, ARTIFACT_TYPE.to_owned()));
+        let page = Page { filter, ..Page::parse(&request)? };
+        let list = move |repository: &Repository| {
+            let path = format!("/v2/{}/referrers/{subject}", repository.name);
+            page.fill(&path, &repository.manifest_digests()?, Digest::as_str, |digest| {
+                let referrer = repository.manifest(digest)?.filter(|found| found.subject.as_ref() == Some(&subject));
+                let referrer = referrer.filter(|found| page.filter.is_none() || found.artifact_type == page.filter);
+                Ok(referrer.map(|referrer| referrer.descriptor(digest)))
+            })
+        };
+        let (entries, mut headers) = self.storage.read(name, list).await?;
+        headers.extend(applied);
+        Ok(response::json(
+            OCI_INDEX,
+            headers,
+            &json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}),
+        ))
+    }
+
+    /// Lists all manifests with their tags.
+    pub(super) async fn list_manifests(&self, name: &Name, request: Request<'_>) -> Result<Response> {
+        let page = Page::parse(&request)?;
+        let list = move |repository: &Repository| {
+            repository.require()?;
+            let path = format!("/v2/{}/_corten/manifests/list", repository.name);
+            let tags = repository.tags_by_manifest()?;
+            page.fill(&path, &repository.manifest_digests()?, Digest::as_str, |digest| {
+                let Some(manifest) = repository.manifest(digest)? else { return Ok(None) };
+                let mut entry = manifest.descriptor(digest);
+                entry["tags"] = tags.get(digest).into_iter().flatten().map(Tag::as_str).collect();
+                Ok(Some(entry))
+            })
+        };
+        let (entries, headers) = self.storage.read(name, list).await?;
+        Ok(response::json(JSON, headers, &json!({"name": name.as_str(), "manifests": entries})))
+    }
+}
+
+/// The entries of a page, and the link to the next one, if any.
+type Filled = (Vec<Value>, Vec<(HeaderName, String)>);
+
+/// The page that a request asks for.
+struct Page {
+    count: Option<usize>,
+    /// The key after which the page starts.
+    last: String,
+    /// The artifact type, which the link to the next page repeats.
+    filter: Option<String>,
+}
+
+impl Page {
+    fn parse(request: &Request<'_>) -> Result<Self> {
+        let invalid = |text: &str| Code::PaginationNumberInvalid.error(format!("n={text:?} must be 0 or more"));
+        let count = request.parameter("n").map(|text| text.parse().map_err(|_| invalid(&text))).transpose()?;
+        Ok(Self { count, last: request.parameter("last").unwrap_or_default(), filter: None })
+    }
+
+    /// Selects the page from sorted items. `entry` renders an item, or skips it.
+    fn fill<T>(
+        &self,
+        path: &str,
+        items: &[T],
+        key: fn(&T) -> &str,
+        entry: impl Fn(&T) -> Result<Option<Value>>,
+    ) -> Result<Filled> {
+        let (mut entries, mut bytes, mut last) = (Vec::new(), 0, None);
+        for item in items.iter().skip_while(|item| key(item) <= self.last.as_str()) {
+            let Some(entry) = entry(item)? else { continue };
+            if Some(entries.len()) == self.count || bytes >= PAGE_BYTES {
+                return Ok((entries, last.map(|last| (LINK, self.link(path, last))).into_iter().collect()));
+            }
+            bytes += entry.to_string().len();
+            last = Some(key(item));
+            entries.push(entry);
+        }
+        Ok((entries, Vec::new()))
+    }
+
+    fn link(&self, path: &str, last: &str) -> String {
+        let mut query = Serializer::new(String::new());
+        query.append_pair("last", last);
+        query.extend_pairs(self.count.map(|count| ("n", count.to_string())));
+        query.extend_pairs(self.filter.as_ref().map(|filter| (ARTIFACT_TYPE, filter)));
+        format!("<{path}?{}>; rel=\"next\"", query.finish())
+    }
+}

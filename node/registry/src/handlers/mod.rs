@@ -1,0 +1,93 @@
+//! Handlers of authorized requests, one module per kind of resource.
+
+mod blobs;
+mod lists;
+mod manifests;
+mod uploads;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use http::header::{CONTENT_LENGTH, ETAG, HeaderName, IF_NONE_MATCH};
+use http::request::Parts;
+use http_body_util::BodyExt;
+
+use crate::collector::Collector;
+use crate::error::{Code, Result};
+use crate::names::{Digest, Name};
+use crate::response::{CONTENT_DIGEST, Response};
+use crate::route::Operation;
+use crate::storage::Storage;
+use crate::uploads::Uploads;
+use crate::{Incoming, Limits, User};
+
+/// The state that handlers share.
+pub(crate) struct Handlers {
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) collector: Arc<Collector>,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) limits: Limits,
+}
+
+pub(crate) struct Request<'a> {
+    pub(crate) user: &'a dyn User,
+    pub(crate) head: &'a Parts,
+    pub(crate) body: &'a mut Incoming,
+}
+
+impl Handlers {
+    pub(crate) async fn repository(&self, name: &Name, operation: Operation, request: Request<'_>) -> Result<Response> {
+        match operation {
+            Operation::GetBlob(digest) => self.get_blob(name, digest, request).await,
+            Operation::DeleteBlob(digest) => self.delete_blob(name, digest).await,
+            Operation::StartUpload => self.start_upload(name, request).await,
+            Operation::GetUpload(id) => self.get_upload(name, &id, request).await,
+            Operation::PatchUpload(id) => self.patch_upload(name, &id, request).await,
+            Operation::FinishUpload(id) => self.finish_upload(name, &id, request).await,
+            Operation::CancelUpload(id) => self.cancel_upload(name, &id, request).await,
+            Operation::GetManifest(reference) => self.get_manifest(name, reference, request).await,
+            Operation::PutManifest(reference) => self.put_manifest(name, reference, request).await,
+            Operation::DeleteManifest(reference) => self.delete_manifest(name, reference).await,
+            Operation::ListTags => self.list_tags(name, request).await,
+            Operation::ListReferrers(subject) => self.list_referrers(name, subject, request).await,
+            Operation::ListManifests => self.list_manifests(name, request).await,
+        }
+    }
+}
+
+impl Request<'_> {
+    fn header(&self, name: HeaderName) -> Option<&str> {
+        self.head.headers.get(name).and_then(|value| value.to_str().ok())
+    }
+
+    /// Returns a query parameter, unless it is missing or empty.
+    fn parameter(&self, name: &str) -> Option<String> {
+        let mut pairs = url::form_urlencoded::parse(self.head.uri.query()?.as_bytes());
+        pairs.find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.into_owned())
+    }
+
+    fn content_length(&self) -> Option<u64> {
+        self.header(CONTENT_LENGTH)?.parse().ok()
+    }
+
+    /// Whether the client says that it has this content.
+    fn has_cached(&self, digest: &Digest) -> bool {
+        let mut tags = self.header(IF_NONE_MATCH).unwrap_or_default().split(',');
+        tags.any(|tag| tag.trim().trim_start_matches("W/").trim_matches('"') == digest.as_str())
+    }
+
+    /// Returns the next part of the body. A failure has the given code.
+    async fn next_chunk(&mut self, timeout: Duration, code: Code) -> Result<Option<Bytes>> {
+        let stalled = |_| code.error(format!("no data for {timeout:?}")).with_status(StatusCode::REQUEST_TIMEOUT);
+        let frame = tokio::time::timeout(timeout, self.body.frame()).await.map_err(stalled)?;
+        let frame = frame.transpose().map_err(|error| code.error(format!("cannot read the request: {error}")))?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+    }
+}
+
+/// Returns the headers that identify content.
+fn content_headers(digest: &Digest) -> Vec<(HeaderName, String)> {
+    vec![(CONTENT_DIGEST, digest.to_string()), (ETAG, format!("\"{digest}\""))]
+}

@@ -1,0 +1,224 @@
+//! A repository on disk. All methods block, and those that write need the repository's lock.
+//!
+//! ```text
+//! <images>/registry/<name, + for />/manifests/<digest>   the media type of a manifest
+//! <images>/registry/<name, + for />/tags/<tag>           the digest of a manifest
+//! ```
+//!
+//! The content of blobs and manifests is in the image store. The repository's lease there both protects it and is the
+//! list of the blobs that the repository's clients may use.
+//!
+//! Invariant: a crash leaves at most unreferenced blobs. The directory is created before the lease and removed after
+//! it, content is linked before its manifest is recorded, and a manifest outlives its tags.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use corten_image::{ImageStore, Lease};
+
+use crate::error::{Code, Error, Result};
+use crate::manifest::Manifest;
+use crate::names::{Digest, Name, Reference, Tag};
+
+const MANIFESTS: &str = "manifests";
+const TAGS: &str = "tags";
+/// The file that is being written. There is one writer at a time.
+const TEMPORARY: &str = "tmp";
+
+pub(crate) struct Repository {
+    pub(crate) name: Name,
+    store: ImageStore,
+    dir: PathBuf,
+}
+
+/// A manifest as it was pushed.
+pub(crate) struct Stored {
+    pub(crate) digest: Digest,
+    pub(crate) media_type: String,
+    pub(crate) content: Vec<u8>,
+}
+
+/// Returns the sorted names of the repositories in `parent`.
+pub(crate) fn names(parent: &Path) -> Result<Vec<Name>> {
+    entries(parent, |entry| Name::parse(&entry.replace('+', "/")).ok())
+}
+
+impl Repository {
+    pub(crate) fn new(store: ImageStore, parent: &Path, name: Name) -> Self {
+        Self { dir: parent.join(name.as_str().replace('/', "+")), store, name }
+    }
+
+    /// Fails unless the repository exists.
+    pub(crate) fn require(&self) -> Result<()> {
+        if self.dir.try_exists()? { Ok(()) } else { Err(Code::NameUnknown.error(&self.name)) }
+    }
+
+    /// Creates the repository if necessary, and lets `add` add blobs to its lease.
+    pub(crate) fn link<T>(&self, add: impl FnOnce(&Lease) -> corten_image::Result<T>) -> Result<T> {
+        if !self.dir.join(TAGS).try_exists()? {
+            [MANIFESTS, TAGS].into_iter().try_for_each(|name| fs::create_dir_all(self.dir.join(name)))?;
+            self.dir.ancestors().take(2).try_for_each(sync_dir)?;
+        }
+        let lease = self.store.persistent_lease(&self.lease_name())?;
+        let added = add(&lease)?;
+        lease.sync()?;
+        Ok(added)
+    }
+
+    /// Opens a blob of this repository.
+    pub(crate) fn blob(&self, digest: &Digest) -> Result<Option<File>> {
+        if !self.lease()?.is_some_and(|lease| lease.has_blob(digest.as_str())) {
+            return Ok(None);
+        }
+        match self.store.open_blob(digest.as_str()) {
+            Err(corten_image::Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+            opened => Ok(Some(opened?)),
+        }
+    }
+
+    /// Returns the digests of all blobs, including the content of manifests.
+    pub(crate) fn blobs(&self) -> Result<Vec<Digest>> {
+        let digests = self.lease()?.map(|lease| lease.blobs()).transpose()?.unwrap_or_default();
+        digests.iter().map(|digest| Digest::parse(digest)).collect()
+    }
+
+    /// Unlinks blobs. The store deletes those that nothing else uses.
+    pub(crate) fn unlink<'a>(&self, digests: impl IntoIterator<Item = &'a Digest>) -> Result<()> {
+        let Some(lease) = self.lease()? else { return Ok(()) };
+        Ok(lease.remove_blobs(digests.into_iter().map(Digest::as_str))?)
+    }
+
+    pub(crate) fn has_manifest(&self, digest: &Digest) -> Result<bool> {
+        Ok(self.manifest_path(digest).try_exists()?)
+    }
+
+    /// Returns the sorted digests of all manifests.
+    pub(crate) fn manifest_digests(&self) -> Result<Vec<Digest>> {
+        entries(&self.dir.join(MANIFESTS), |entry| Digest::parse(entry).ok())
+    }
+
+    pub(crate) fn stored(&self, reference: &Reference) -> Result<Option<Stored>> {
+        let digest = match reference {
+            Reference::Digest(digest) => Some(digest.clone()),
+            Reference::Tag(tag) => self.resolve(tag)?,
+        };
+        let Some(digest) = digest else { return Ok(None) };
+        let Some(media_type) = none_if_missing(fs::read_to_string(self.manifest_path(&digest)))? else {
+            return Ok(None);
+        };
+        let mut content = Vec::new();
+        self.store.open_blob(digest.as_str())?.read_to_end(&mut content)?;
+        Ok(Some(Stored { digest, media_type, content }))
+    }
+
+    pub(crate) fn manifest(&self, digest: &Digest) -> Result<Option<Manifest>> {
+        let stored = self.stored(&Reference::Digest(digest.clone()))?;
+        let damaged =
+            |error: Error| Code::Unknown.error(format!("delete the damaged manifest {digest}: {}", error.message));
+        stored.map(|stored| Manifest::parse(&stored.media_type, &stored.content).map_err(damaged)).transpose()
+    }
+
+    /// Stores a manifest whose blobs and children have been checked.
+    pub(crate) fn put_manifest(&self, stored: &Stored, tag: Option<&Tag>) -> Result<()> {
+        self.link(|lease| lease.write_blob(&mut stored.content.as_slice()))?;
+        self.write(&self.manifest_path(&stored.digest), &stored.media_type)?;
+        tag.map_or(Ok(()), |tag| self.write(&self.tag_path(tag), stored.digest.as_str()))
+    }
+
+    /// Removes a manifest whose tags have been removed. Its content stays linked.
+    pub(crate) fn remove_manifest(&self, digest: &Digest) -> Result<()> {
+        remove(&self.manifest_path(digest)).map(drop)
+    }
+
+    /// Returns the sorted tags.
+    pub(crate) fn tags(&self) -> Result<Vec<Tag>> {
+        entries(&self.dir.join(TAGS), Tag::parse)
+    }
+
+    /// Returns the tags of each manifest that has any.
+    pub(crate) fn tags_by_manifest(&self) -> Result<BTreeMap<Digest, Vec<Tag>>> {
+        let mut tags: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for tag in self.tags()? {
+            if let Some(digest) = self.resolve(&tag)? {
+                tags.entry(digest).or_default().push(tag);
+            }
+        }
+        Ok(tags)
+    }
+
+    /// Returns whether the tag existed.
+    pub(crate) fn remove_tag(&self, tag: &Tag) -> Result<bool> {
+        remove(&self.tag_path(tag))
+    }
+
+    /// Removes the repository if it has no content.
+    pub(crate) fn remove_if_empty(&self) -> Result<()> {
+        if self.blobs()?.is_empty() && self.manifest_digests()?.is_empty() {
+            self.store.release_lease(&self.lease_name())?;
+            none_if_missing(fs::remove_dir_all(&self.dir))?;
+        }
+        Ok(())
+    }
+
+    fn resolve(&self, tag: &Tag) -> Result<Option<Digest>> {
+        let digest = none_if_missing(fs::read_to_string(self.tag_path(tag)))?;
+        Ok(digest.and_then(|digest| Digest::parse(&digest).ok()))
+    }
+
+    fn lease(&self) -> Result<Option<Lease>> {
+        Ok(self.store.find_lease(&self.lease_name())?)
+    }
+
+    /// A hash, because the name alone may fill a file name.
+    fn lease_name(&self) -> String {
+        Digest::of(self.name.as_str().as_bytes()).as_str().replace("sha256:", "registry-")
+    }
+
+    fn manifest_path(&self, digest: &Digest) -> PathBuf {
+        self.dir.join(MANIFESTS).join(digest.as_str())
+    }
+
+    fn tag_path(&self, tag: &Tag) -> PathBuf {
+        self.dir.join(TAGS).join(tag.as_str())
+    }
+
+    /// Replaces a file atomically and durably.
+    fn write(&self, path: &Path, text: &str) -> Result<()> {
+        let temporary = self.dir.join(TEMPORARY);
+        let mut file = File::create(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_data()?;
+        fs::rename(temporary, path)?;
+        Ok(path.parent().map_or(Ok(()), sync_dir)?)
+    }
+}
+
+/// Removes a file durably. Returns whether it existed.
+fn remove(path: &Path) -> Result<bool> {
+    let existed = none_if_missing(fs::remove_file(path))?.is_some();
+    path.parent().filter(|_| existed).map_or(Ok(()), sync_dir)?;
+    Ok(existed)
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Returns the sorted entries of a directory that `parse` accepts; none if it does not exist.
+fn entries<T: Ord>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
+    let mut parsed = Vec::new();
+    for entry in none_if_missing(fs::read_dir(dir))?.into_iter().flatten() {
+        parsed.extend(entry?.file_name().to_str().and_then(&parse));
+    }
+    parsed.sort();
+    Ok(parsed)
+}
+
+fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -1,0 +1,135 @@
+//! The path of a request to its handler: authentication, routing, authorization and the limit on concurrent requests.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use corten_base::Random;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::Method;
+use http::header::EXPECT;
+use http::request::Parts;
+use http_body::Body as _;
+use http_body_util::BodyExt;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::collector::Collector;
+use crate::error::{Code, Result};
+use crate::handlers::{Handlers, Request};
+use crate::response::{self, Response};
+use crate::route::{Route, route};
+use crate::storage::Storage;
+use crate::uploads::Uploads;
+use crate::{Body, Incoming, Limits, User};
+
+/// Limits for reading the rest of a rejected request. Clients that are still sending see an early response as a broken
+/// connection.
+const MAX_DRAIN_BYTES: usize = 16 << 20;
+const MAX_ANONYMOUS_DRAIN_BYTES: usize = 256 << 10;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A registry, without its transport.
+pub struct Registry {
+    handlers: Handlers,
+    /// The request slots of each user who has a request in progress.
+    slots: Mutex<HashMap<String, Weak<Semaphore>>>,
+}
+
+impl Registry {
+    /// Creates the registry of the image store in `images_dir`, and collects its garbage until `cancel` fires. Only
+    /// one registry may use a store at a time.
+    #[must_use]
+    pub fn start(images_dir: PathBuf, limits: Limits, random: Random, cancel: CancellationToken) -> Self {
+        let (storage, collector) = (Storage::new(images_dir), Arc::<Collector>::default());
+        let collect = Arc::clone(&collector).run(Arc::clone(&storage), limits.push_grace);
+        tokio::spawn(cancel.run_until_cancelled_owned(collect));
+        let uploads = Uploads::new(limits.clone(), random);
+        Self { handlers: Handlers { storage, collector, uploads, limits }, slots: Mutex::default() }
+    }
+
+    /// Handles a request for a path under `/v2`. `user` is `None` if the client has no valid credentials.
+    pub fn handle(
+        &self,
+        user: Option<Box<dyn User>>,
+        request: http::Request<Incoming>,
+    ) -> BoxFuture<'_, http::Response<Body>> {
+        async move {
+            let (head, mut body) = request.into_parts();
+            let response = match self.dispatch(user.as_deref(), &head, &mut body).await {
+                Ok(response) => response,
+                Err(error) => {
+                    if error.code == Code::Unknown {
+                        tracing::error!(path = head.uri.path(), error = error.message, "registry request failed");
+                    }
+                    // Reading would ask such a client to send the body.
+                    if !head.headers.contains_key(EXPECT) {
+                        drain(body, if user.is_some() { MAX_DRAIN_BYTES } else { MAX_ANONYMOUS_DRAIN_BYTES }).await;
+                    }
+                    error.into_response()
+                }
+            };
+            if head.method == Method::HEAD { response.map(|_| Body::default()) } else { response }
+        }
+        .boxed()
+    }
+
+    async fn dispatch(&self, user: Option<&dyn User>, head: &Parts, body: &mut Incoming) -> Result<Response> {
+        let user = user.ok_or_else(|| {
+            Code::Unauthorized.error("log in with any user name and a current token of the cluster as the password")
+        })?;
+        let route = route(&head.method, head.uri.path())?;
+        if let Route::Repository(name, operation) = &route {
+            user.authorize(operation.verb(), name.as_str()).map_err(|why| Code::Denied.error(why))?;
+        }
+        let slot = self.acquire_slot(user.name()).await?;
+        let request = Request { user, head, body };
+        let response = match route {
+            Route::Version => response::json("application/json", Vec::new(), &serde_json::json!({})),
+            Route::Catalog => self.handlers.catalog(request).await?,
+            Route::Repository(name, operation) => self.handlers.repository(&name, operation, request).await?,
+        };
+        if response.body().is_end_stream() {
+            return Ok(response);
+        }
+        Ok(response.map(|body| {
+            let holding = body.map_frame(move |frame| {
+                let _held = &slot;
+                frame
+            });
+            holding.boxed_unsync()
+        }))
+    }
+
+    async fn acquire_slot(&self, user: &str) -> Result<OwnedSemaphorePermit> {
+        let Limits { requests_per_user, stall_timeout, .. } = self.handlers.limits;
+        let semaphore = {
+            let mut slots = self.slots.lock();
+            slots.retain(|_, semaphore| semaphore.strong_count() > 0);
+            let known = slots.get(user).and_then(Weak::upgrade);
+            let semaphore = known.unwrap_or_else(|| Arc::new(Semaphore::new(requests_per_user)));
+            slots.insert(user.to_owned(), Arc::downgrade(&semaphore));
+            semaphore
+        };
+        let permit = timeout(stall_timeout, semaphore.acquire_owned()).await.ok().and_then(Result::ok);
+        permit
+            .ok_or_else(|| Code::TooManyRequests.error(format!("{user} has {requests_per_user} requests in progress")))
+    }
+}
+
+async fn drain(mut body: Incoming, max_bytes: usize) {
+    let read = async {
+        let mut length = 0;
+        while length <= max_bytes {
+            let Some(Ok(frame)) = body.frame().await else { break };
+            length += frame.data_ref().map_or(0, Bytes::len);
+        }
+    };
+    // The response is sent whether or not this times out.
+    let _ = timeout(DRAIN_TIMEOUT, read).await;
+}

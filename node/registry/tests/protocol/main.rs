@@ -1,0 +1,7 @@
+//! The distribution protocol, against a registry on a temporary image store.
+
+mod access;
+mod blobs;
+mod common;
+mod garbage;
+mod manifests;
