@@ -123,6 +123,7 @@ fn start_server(settings: &Settings, control_plane: ControlPlane) -> (Role, Node
         control_plane.server().add_document(name, move |path| path.is_empty().then(|| document.clone()));
     }
     let connection = NodeConnection {
+        url: settings.url(),
         client: control_plane.client(Identity::node(&settings.node_name)),
         informers: control_plane.informers().clone(),
         pki: control_plane.pki().node(),
@@ -148,6 +149,7 @@ fn start_worker(
         cancel.run_until_cancelled(shared.renew_certificates(&dir, address)).await;
     });
     let informers = Informers::new(worker.network_client(), tasks.cancelled());
-    let connection = NodeConnection { client: worker.client(), informers, pki, recreate_node: false };
+    let connection =
+        NodeConnection { url: url.to_string(), client: worker.client(), informers, pki, recreate_node: false };
     Ok((Role::Worker(worker), connection))
 }

@@ -23,6 +23,7 @@ pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -
         tls_sans: settings.tls_sans.clone(),
         store_dir: settings.store_dir(),
         pki_dir: settings.pki_dir(),
+        images_dir: settings.images_dir(),
         cluster_cidr: settings.ranges.cluster_cidr,
         node_cidr_mask_size: settings.node_cidr_mask_size,
         service_cidr: settings.ranges.service_cidr,

@@ -1,4 +1,4 @@
-//! The control plane role: store, PKI, API server, controllers and scheduler.
+//! The control plane role: store, PKI, API server, image registry, controllers and scheduler.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -19,6 +19,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::dialer::Dialer;
+use crate::registry;
 
 /// How long old revisions stay readable. Matches upstream's etcd compaction interval: clients expect a continue token
 /// to expire after this time.
@@ -47,6 +48,8 @@ pub struct ControlPlaneConfig {
     pub store_dir: PathBuf,
     /// Directory of keys and certificates.
     pub pki_dir: PathBuf,
+    /// Directory of the image store, which holds the registry's content.
+    pub images_dir: PathBuf,
     /// CIDR of pod IPs.
     pub cluster_cidr: Ipv4Net,
     /// Prefix length of each node's pod CIDR.
@@ -91,6 +94,7 @@ impl ControlPlane {
             let server =
                 Server::new(server_config(&config, &store, &pki)?).await.context("cannot start the API server")?;
             (config.save_credentials)(&pki)?;
+            registry::start(&server, &config, pki.apiserver_hosts(), tasks);
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));

@@ -6,6 +6,7 @@
 mod control_plane;
 mod dialer;
 mod node;
+mod registry;
 pub mod sockets;
 
 pub use control_plane::{ControlPlane, ControlPlaneConfig};

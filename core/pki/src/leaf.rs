@@ -25,7 +25,7 @@ pub(super) struct CertSpec {
     /// Common name.
     pub(super) name: String,
     groups: Vec<String>,
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
     usage: ExtendedKeyUsagePurpose,
 }

@@ -117,6 +117,7 @@ pub struct Pki {
     /// Authenticates this machine's node to other nodes. Not saved.
     node_client: Leaf,
     apiserver_addresses: Vec<IpAddr>,
+    apiserver_names: Vec<String>,
 }
 
 impl Pki {
@@ -146,6 +147,7 @@ impl Pki {
             kubelet: leaf("kubelet", kubelet_spec(options))?,
             node_client: Leaf::load(None, "", node_client_spec(options), &authority, now)?,
             apiserver_addresses: apiserver_spec(options).addresses,
+            apiserver_names: apiserver_spec(options).names,
             authority,
         })
     }
@@ -206,6 +208,12 @@ impl Pki {
     #[must_use]
     pub fn apiserver_addresses(&self) -> &[IpAddr] {
         &self.apiserver_addresses
+    }
+
+    /// Returns the DNS names and the addresses in the API server's certificate.
+    #[must_use]
+    pub fn apiserver_hosts(&self) -> Vec<String> {
+        self.apiserver_names.iter().cloned().chain(self.apiserver_addresses.iter().map(ToString::to_string)).collect()
     }
 
     /// Returns the certificates of the node on this machine. They follow [`Pki::renew`].

@@ -130,7 +130,7 @@ pub struct Image {
 /// Outcome of [`Images::pull_shared`].
 #[derive(Clone, Debug)]
 pub enum SharedPull {
-    /// This node shares no images: it is the only one, or has an external runtime.
+    /// The registry decides: no other node was asked, and no import on this node takes precedence.
     Disabled,
     /// No node provides the image. The text is added to the error of a failed pull.
     Missing(String),

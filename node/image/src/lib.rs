@@ -11,6 +11,7 @@
 //! <root>/empty/                  the lower directory of images without layers
 //! <root>/fresh/<boot>/<name>     an empty file for each layer that may not be on disk yet
 //! <root>/leases/<kind>/<name>/   an empty file for each blob and layer that a lease holds
+//! <root>/registry/               the manifests and tags of each repository of corten-registry
 //! <root>/tmp/<number>/           temporary files of one store handle; locked while it is open
 //! <root>/names.lock              held while references change; referenced blobs and layers are not removed
 //! <root>/import.lock             held during an import
@@ -52,7 +53,7 @@ pub use pull::{Progress, PullOptions};
 pub use reference::ImageRef;
 pub use registry::{Registries, system_ca_certificates};
 pub use remove::Removed;
-pub use share::{Peer, PeerClient, PeerPull, PeerResponse};
+pub use share::{ClusterRegistry, Peer, PeerClient, PeerPull, PeerResponse};
 pub use store::{Image, ImageStore, Origin};
 pub use tar_writer::TarWriter;
 pub use tree::{FileInfo, FileKind, Tree};

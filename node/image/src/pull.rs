@@ -73,6 +73,12 @@ impl ImageStore {
         Box::pin(pull.run()).await
     }
 
+    /// Pulls an image from one registry, whichever its name has.
+    pub(crate) async fn pull_from(&self, reference: &ImageRef, client: Client) -> Result<Image> {
+        let options = PullOptions::default();
+        Box::pin(Pull { store: self, reference, options: &options, clients: vec![client], copy: None }.run()).await
+    }
+
     /// Pulls an imported image from other nodes that all offer it.
     pub(crate) async fn copy(&self, reference: &ImageRef, offer: Offer, clients: Vec<Client>) -> Result<Image> {
         let options = PullOptions::default();

@@ -95,6 +95,8 @@ pub struct DockerConfig {
 
 /// Everything that a node uses of the control plane.
 pub struct NodeConnection {
+    /// `https://HOST:PORT` of the API server, for pulls from its registry.
+    pub url: String,
     /// A client with the node's identity.
     pub client: kube::Client,
     /// Informers for the network and the Service environment variables. Pods and Nodes may have only their network

@@ -53,9 +53,10 @@ impl OpeningNode {
         tasks: &Tasks,
     ) -> BoxFuture<'_, anyhow::Result<Node>> {
         Box::pin(async move {
-            let NodeConnection { client, informers, pki, recreate_node } = connection;
+            let NodeConnection { url, client, informers, pki, recreate_node } = connection;
             let config = &*self.config;
-            let containers = join(self.containers).await.context("cannot start the container runtime")?;
+            let mut containers = join(self.containers).await.context("cannot start the container runtime")?;
+            containers.use_cluster_registry(&url, client.clone(), &pki)?;
             let network = join(self.network).await.context("cannot set up the node's network")?;
             network.expect_run();
             let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -249,6 +250,18 @@ impl Transport {
     /// A transport that never uses a proxy.
     pub(crate) fn direct(tls: &rustls::ClientConfig, stall_timeout: Duration) -> Result<Self, String> {
         let direct = build(reqwest::Client::builder().no_proxy(), tls, stall_timeout)?;
+        Ok(Self { proxied: direct.clone(), direct })
+    }
+
+    /// A direct transport that reaches the host `name` at these addresses.
+    pub(crate) fn pinned(
+        tls: &rustls::ClientConfig,
+        name: &str,
+        addresses: &[SocketAddr],
+        stall_timeout: Duration,
+    ) -> Result<Self, String> {
+        let direct =
+            build(reqwest::Client::builder().no_proxy().resolve_to_addrs(name, addresses), tls, stall_timeout)?;
         Ok(Self { proxied: direct.clone(), direct })
     }
 

@@ -2,8 +2,9 @@
 //!
 //! The protocol is the pull side of the OCI distribution spec, with the image's registry in the `ns` query parameter as
 //! for a mirror. Two more headers on a manifest response let a client choose among nodes. `serve` is the server without
-//! its transport, and `fetch` is the client.
+//! its transport, and `fetch` is the client. `cluster` pulls the images that were pushed to the cluster's registry.
 
+mod cluster;
 mod fetch;
 mod serve;
 
@@ -12,7 +13,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::store::Target;
-use crate::{ImageRef, ImageStore, Origin, Result};
+use crate::{Image, ImageRef, ImageStore, Origin, Result};
+pub use cluster::ClusterRegistry;
 pub use fetch::{Peer, PeerClient, PeerPull};
 pub use serve::PeerResponse;
 
@@ -62,10 +64,13 @@ impl Target {
 }
 
 impl ImageStore {
-    /// Whether a name refers to an image that was received from another node.
-    pub fn has_copy(&self, reference: &ImageRef) -> Result<bool> {
-        let import = self.offer(reference)?.and_then(|(_, target)| target.import());
-        Ok(import.is_some_and(|import| import.is_copy))
+    /// Finds the image for a name that was imported or built on this node, or received from another. Names without an
+    /// import record, such as those of release 0.1.0, are not found.
+    pub fn find_import(&self, reference: &ImageRef) -> Result<Option<Image>> {
+        match self.offer(reference)? {
+            Some((_, target)) if target.import.is_some() => self.find(&target.config),
+            _ => Ok(None),
+        }
     }
 
     /// Finds the imported image for a name.

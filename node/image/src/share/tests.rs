@@ -113,7 +113,8 @@ async fn the_most_recent_import_wins_and_copies_keep_its_time() {
     let [a, b, c] = ["a", "b", "c"].map(Node::new);
     let one = a.add(&config("one"), Source::Import);
     assert_eq!(b.outcome(&[&a, &c]).await, (one.clone(), "a".to_owned()));
-    assert!(b.store.has_copy(&reference()).unwrap() && !a.store.has_copy(&reference()).unwrap());
+    let imported = |node: &Node| node.store.find_import(&reference()).unwrap().map(|image| image.id);
+    assert_eq!([&a, &b, &c].map(imported), [Some(one.clone()), Some(one.clone()), None]);
     assert_eq!(b.origin(&one), Origin::Imported);
     let two = a.add(&config("two"), Source::Import);
     assert_eq!(c.outcome(&[&b]).await, (one.clone(), "b".to_owned()));
@@ -124,6 +125,18 @@ async fn the_most_recent_import_wins_and_copies_keep_its_time() {
     c.add(&config("one"), Source::Import);
     assert_eq!(a.outcome(&[&c]).await, (one, "c".to_owned()));
     assert!(a.store.list().unwrap().iter().all(|image| image.origin == Origin::Imported));
+}
+
+#[test]
+fn pulled_images_and_those_of_the_first_release_are_not_imports() {
+    let node = Node::new("a");
+    let id = node.add(&config("pulled"), Source::Registry);
+    assert_eq!(node.store.find_import(&reference()).unwrap(), None);
+    let manifest = node.store.targets().unwrap().remove(0).manifest;
+    let old = json!({"name": NAME, "manifest": manifest, "config": id});
+    fs::write(node.store.reference_path(NAME), old.to_string()).unwrap();
+    assert_eq!(node.origin(&id), Origin::Unknown);
+    assert_eq!(node.store.find_import(&reference()).unwrap(), None);
 }
 
 #[test]

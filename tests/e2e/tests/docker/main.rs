@@ -3,4 +3,5 @@
 
 mod common;
 mod networks;
+mod registry;
 mod smoke;

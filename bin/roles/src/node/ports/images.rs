@@ -16,6 +16,7 @@ pub(crate) struct Images {
     pub(crate) store: ImageStore,
     /// Runtime of the CRI socket's pods, whose images the agent's garbage collection must not remove.
     pub(crate) cri_runtime: Option<Arc<dyn ports::Runtime>>,
+    pub(crate) node_name: String,
     pub(crate) agent_dir: PathBuf,
     pub(crate) load_registries: Arc<LoadRegistries>,
     /// Set once the node has its connection to the control plane.
@@ -29,11 +30,11 @@ impl Images {
     }
 }
 
-fn pull_failed(error: PortError) -> PortError {
+pub(super) fn pull_failed(error: PortError) -> PortError {
     PortError { reason: "ErrImagePull", ..error }
 }
 
-fn port_error(error: Error) -> PortError {
+pub(super) fn port_error(error: Error) -> PortError {
     let reason = match error {
         Error::InvalidName { .. } => "InvalidImageName",
         Error::Pull { .. } => "ErrImagePull",
@@ -42,7 +43,7 @@ fn port_error(error: Error) -> PortError {
     PortError { reason, message: corten_base::chain(&error) }
 }
 
-fn image(image: corten_image::Image) -> Image {
+pub(super) fn image(image: corten_image::Image) -> Image {
     let corten_image::Image {
         id,
         tags,
@@ -140,20 +141,20 @@ impl ports::Images for Images {
     }
 
     async fn pull_shared(&self, reference: &str) -> Result<SharedPull, PortError> {
-        let Some(peers) = self.peers.get() else { return Ok(SharedPull::Disabled) };
         let reference: ImageRef = reference.parse().map_err(port_error)?;
-        let ready = peers.ready().await;
-        if ready.is_none() {
-            // A copy stays usable after the last other node is deleted.
-            let (store, reference) = (self.store.clone(), reference.clone());
-            if !store_call(move || store.has_copy(&reference)).await.map_err(pull_failed)? {
-                return Ok(SharedPull::Disabled);
-            }
-        }
-        let pulled = Box::pin(peers.client.pull(&self.store, &reference, ready.unwrap_or_default())).await;
         let found = |stored, node| SharedPull::Found { image: Box::new(image(stored)), node };
+        let ready = match self.peers.get() {
+            Some(peers) => peers.ready().await.map(|ready| (peers, ready)),
+            None => None,
+        };
+        let Some((peers, ready)) = ready else {
+            let store = self.store.clone();
+            let imported = store_call(move || store.find_import(&reference)).await.map_err(pull_failed)?;
+            return Ok(imported.map_or(SharedPull::Disabled, |stored| found(stored, self.node_name.clone())));
+        };
+        let pulled = Box::pin(peers.client.pull(&self.store, &reference, ready)).await;
         Ok(match pulled.map_err(port_error).map_err(pull_failed)? {
-            PeerPull::Local(stored) => found(stored, peers.own_name.clone()),
+            PeerPull::Local(stored) => found(stored, self.node_name.clone()),
             PeerPull::Copied(stored, node) => found(stored, node),
             PeerPull::Missing(note) => SharedPull::Missing(note),
         })

@@ -1,5 +1,6 @@
 //! Adapters from the node agent's port traits to the crates that implement them. Type conversion only.
 
+mod cluster_images;
 mod images;
 mod machine;
 mod network;
@@ -55,8 +56,9 @@ async fn open_builtin(config: &NodeConfig, builtin: &BuiltinRuntime, limits: Res
     };
     let (agent_dir, load_registries) = (config.agent_dir.clone(), Arc::clone(&builtin.load_registries));
     let runtime = Arc::new(Runtime::new(Arc::clone(&engine), store.clone()));
-    let peers = OnceLock::new();
-    let images = Arc::new(Images { store, cri_runtime: cri_runtime.clone(), agent_dir, load_registries, peers });
+    let (node_name, peers) = (config.network.node_name.clone(), OnceLock::new());
+    let images =
+        Arc::new(Images { store, cri_runtime: cri_runtime.clone(), node_name, agent_dir, load_registries, peers });
     Ok(Containers {
         runtime,
         engine: Some(engine),

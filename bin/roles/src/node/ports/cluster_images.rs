@@ -1,0 +1,126 @@
+//! Sends pulls of the API server's names to the cluster's registry, and all others to the node's image service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use async_trait::async_trait;
+use corten_agent::ports::{self, Image, PortError, SharedPull, SharedResponse};
+use corten_image::{ClusterRegistry, ImageRef, ImageStore};
+use corten_pki::NodePki;
+use parking_lot::Mutex;
+
+use super::Containers;
+use super::images::{image, port_error, pull_failed};
+use crate::registry::{NAMES_DOCUMENT, RegistryNames};
+
+/// Time to wait for the registry's names. Pulls from other registries must work while the server is unreachable.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(3);
+const EXTERNAL_RUNTIME: &str = "this node's external runtime does not use the node's credentials for the cluster's \
+    registry: configure it to trust the cluster's CA, and give the pod imagePullSecrets with a token";
+
+/// The `Images` port of a node that is connected to its cluster.
+struct ClusterImages {
+    local: Arc<dyn ports::Images>,
+    /// `None` with an external runtime.
+    store: Option<ImageStore>,
+    registry: ClusterRegistry,
+    client: kube::Client,
+    /// The last names that the server gave.
+    names: Mutex<Vec<String>>,
+}
+
+impl Containers {
+    /// Makes the images in the registry of the API server at `url` available.
+    pub(crate) fn use_cluster_registry(
+        &mut self,
+        url: &str,
+        client: kube::Client,
+        pki: &NodePki,
+    ) -> anyhow::Result<()> {
+        let uri: http::Uri = url.parse().with_context(|| format!("invalid server URL {url}"))?;
+        let (host, port) = uri.host().zip(uri.port_u16()).with_context(|| format!("{url} has no host or port"))?;
+        self.images = Arc::new(ClusterImages {
+            local: Arc::clone(&self.images),
+            store: self.builtin_images.as_ref().map(|images| images.store.clone()),
+            registry: ClusterRegistry::new(host.to_owned(), port, pki.peer_tls()?),
+            client,
+            names: Mutex::default(),
+        });
+        Ok(())
+    }
+}
+
+impl ClusterImages {
+    /// Parses a reference if it names the cluster's registry.
+    async fn in_registry(&self, reference: &str) -> Option<ImageRef> {
+        let reference = reference.parse().ok().filter(|reference| self.registry.may_serve(reference))?;
+        if !self.registry.serves(&reference, &[]) {
+            // Read for every pull, because the server may have restarted with other names.
+            match self.download_names().await {
+                Ok(RegistryNames { names }) => *self.names.lock() = names,
+                Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot get the registry's names"),
+            }
+        }
+        let is_served = self.registry.serves(&reference, &self.names.lock());
+        is_served.then_some(reference)
+    }
+
+    async fn download_names(&self) -> anyhow::Result<RegistryNames> {
+        let request = http::Request::get(format!("/corten/v1/{NAMES_DOCUMENT}")).body(Vec::new())?;
+        let text = tokio::time::timeout(NAMES_TIMEOUT, Box::pin(self.client.request_text(request))).await??;
+        Ok(serde_json::from_str(&text)?)
+    }
+}
+
+#[async_trait]
+impl ports::Images for ClusterImages {
+    async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
+        match (self.in_registry(reference).await, &self.store) {
+            (None, _) => self.local.pull(reference, credential).await,
+            (Some(parsed), Some(store)) => {
+                Box::pin(self.registry.pull(store, &parsed)).await.map(image).map_err(port_error).map_err(pull_failed)
+            }
+            (Some(_), None) => {
+                let explain =
+                    |error: PortError| PortError { message: format!("{}; {EXTERNAL_RUNTIME}", error.message), ..error };
+                self.local.pull(reference, credential).await.map_err(explain)
+            }
+        }
+    }
+
+    async fn pull_shared(&self, reference: &str) -> Result<SharedPull, PortError> {
+        // A push outranks an import, or an image that was built under this name would hide all later pushes.
+        if self.store.is_some()
+            && let Some(parsed) = self.in_registry(reference).await
+            && Box::pin(self.registry.contains(&parsed)).await.map_err(port_error).map_err(pull_failed)?
+        {
+            return Ok(SharedPull::Disabled);
+        }
+        self.local.pull_shared(reference).await
+    }
+
+    async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {
+        self.local.find(reference).await
+    }
+
+    async fn list(&self) -> Result<Vec<Image>, PortError> {
+        self.local.list().await
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), PortError> {
+        self.local.remove(id).await
+    }
+
+    async fn sweep(&self) -> Result<(), PortError> {
+        self.local.sweep().await
+    }
+
+    async fn is_peer(&self, node: &str) -> bool {
+        self.local.is_peer(node).await
+    }
+
+    async fn serve_shared(&self, target: &str, range: Option<&str>) -> Result<SharedResponse, PortError> {
+        self.local.serve_shared(target, range).await
+    }
+}

@@ -1,0 +1,64 @@
+//! Serves the image registry on the API server's port, with the cluster's users and RBAC.
+
+use std::sync::Arc;
+
+use corten_apiserver::{Body, Caller, Extension, Incoming, Server};
+use corten_base::Tasks;
+use corten_registry::{Limits, Registry, User, Verb};
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+
+use crate::ControlPlaneConfig;
+
+/// Name of the document under `/corten/v1/` that holds the [`RegistryNames`].
+pub(crate) const NAMES_DOCUMENT: &str = "registry";
+/// The resource that RBAC rules name. The API does not serve it.
+const GROUP: &str = "registry.corten.dev";
+const RESOURCE: &str = "repositories";
+
+/// The names by which nodes recognize images of the cluster's registry.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RegistryNames {
+    /// `HOST:PORT` pairs.
+    pub(crate) names: Vec<String>,
+}
+
+/// Adds the registry to a server. `hosts` are the names and addresses in the server's certificate.
+pub(crate) fn start(server: &Server, config: &ControlPlaneConfig, hosts: Vec<String>, tasks: &Tasks) {
+    let with_port = |host: String| match host.contains(':') {
+        true => format!("[{host}]:{}", config.port),
+        false => format!("{host}:{}", config.port),
+    };
+    let names = serde_json::json!(RegistryNames { names: hosts.into_iter().map(with_port).collect() });
+    server.add_document(NAMES_DOCUMENT, move |path| path.is_empty().then(|| names.clone()));
+    let registry =
+        Registry::start(config.images_dir.clone(), Limits::default(), config.random.clone(), tasks.cancelled());
+    server.add_extension("/v2", Arc::new(RegistryExtension(registry)));
+}
+
+struct RegistryExtension(Registry);
+
+impl Extension for RegistryExtension {
+    fn handle(&self, caller: Option<Caller>, request: http::Request<Incoming>) -> BoxFuture<'_, http::Response<Body>> {
+        self.0.handle(caller.map(|caller| Box::new(ClusterUser(caller)) as Box<dyn User>), request)
+    }
+}
+
+struct ClusterUser(Caller);
+
+impl User for ClusterUser {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn authorize(&self, verb: Verb, repository: &str) -> Result<(), String> {
+        let (namespace, name) = repository.split_once('/').unwrap_or((repository, ""));
+        let verb = match verb {
+            Verb::Pull => "get",
+            Verb::List => "list",
+            Verb::Push => "create",
+            Verb::Delete => "delete",
+        };
+        self.0.authorize(verb, GROUP, RESOURCE, namespace, name)
+    }
+}
