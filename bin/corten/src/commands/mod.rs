@@ -1,5 +1,6 @@
 //! The commands, one file each.
 
+mod build;
 mod completion;
 mod doctor;
 mod down;
@@ -61,6 +62,8 @@ enum Command {
     ExplainScheduling(explain_scheduling::Arguments),
     /// Run hollow nodes (simulated, without containers) for scale testing
     Hollow(hollow::Arguments),
+    /// Build an image from a Dockerfile; pods can use it without a push
+    Build(Box<build::Arguments>),
     /// Manage container images on this machine
     #[command(subcommand)]
     Image(image::Image),
@@ -90,6 +93,7 @@ impl Cli {
             Command::Reset(arguments) => reset::run(&arguments),
             Command::ExplainScheduling(arguments) => explain_scheduling::run(&arguments),
             Command::Hollow(arguments) => hollow::run(arguments),
+            Command::Build(arguments) => build::run(&arguments),
             Command::Image(image) => image::run(image),
             Command::Oci(arguments) => oci::run(*arguments),
             Command::Version(arguments) => version::run(&arguments),
