@@ -1,6 +1,7 @@
 //! End-to-end tests of builds, the Docker API, the registry and compose, with the real clients. `cargo xtask docker`
 //! runs them all; `cargo xtask test` runs the module `smoke`.
 
+mod build;
 mod common;
 mod networks;
 mod registry;

@@ -1,0 +1,88 @@
+//! The frontend `dockerfile.v0`: finds a build's Dockerfile and context in its sessions, and runs it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corten_build::{Built, ContextRequest, MAIN_CONTEXT, Request};
+use tonic::Status;
+
+use super::{Solve, status};
+use crate::build::job::{self, Job};
+use crate::build::options::{self, Options};
+use crate::build::{backend, session};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+
+/// Name of the client's directory that has the Dockerfile.
+pub(in crate::build) const DOCKERFILE_CONTEXT: &str = "dockerfile";
+/// Prefix of a context that the client reads from its standard input.
+const UPLOAD_PREFIX: &str = "http://buildkit-session/";
+
+/// Runs a frontend, and records its result in `solve`.
+pub(super) async fn run(
+    daemon: &Arc<Daemon>,
+    solve: &Solve,
+    frontend: &str,
+    options: &Options,
+    inputs: &BTreeMap<String, Built>,
+) -> Result<Built, Status> {
+    if frontend != "dockerfile.v0" {
+        let name = options.get("source").map_or(frontend, String::as_str);
+        return Err(Error::unsupported(format_args!("the frontend {name}")).into());
+    }
+    let mut request = solve.exports.apply(options::parse(options, inputs)?);
+    let mut job = Job::new(daemon, solve.reporter.clone());
+    job.session = Some(session::find(daemon, &solve.session).await?);
+    for (key, id) in options {
+        if let Some(name) = key.strip_prefix("local-sessionid:") {
+            job.shared_sessions.insert(name.to_owned(), session::find(daemon, id).await?);
+        }
+    }
+    let mut dockerfile_context = options.get("dockerfilekey").map(String::as_str);
+    if let Some(url) = options.get("context") {
+        Box::pin(receive_upload(&mut job, url)).await?;
+        dockerfile_context.get_or_insert(MAIN_CONTEXT);
+    }
+    load_dockerfile(&job, dockerfile_context.unwrap_or(DOCKERFILE_CONTEXT), &mut request).await?;
+    if let Some(warning) = options::warning(options) {
+        solve.reporter.warn(warning).await;
+    }
+    let dockerfile = request.dockerfile.clone();
+    let built = Box::pin(job.run(request)).await.map_err(|error| status::from_build_error(&error, &dockerfile))?;
+    *solve.built.lock() = Some(built.clone());
+    Ok(built)
+}
+
+/// Reads the Dockerfile and its ignore file from a context into the request.
+pub(in crate::build) async fn load_dockerfile(job: &Job, context: &str, request: &mut Request) -> Result<()> {
+    let name = request.dockerfile_name.clone();
+    let paths = job::dockerfile_names(&name).into_iter().flat_map(|name| [format!("{name}.dockerignore"), name]);
+    let files = ContextRequest { name: context.to_owned(), paths: paths.collect(), excludes: Vec::new() };
+    let title = format!("[internal] load build definition from {name}");
+    let loaded = Box::pin(async { job::load_dockerfile(&job.directory(files).await?, request).await });
+    if job.reporter.step(&title, loaded).await? {
+        return Ok(());
+    }
+    Err(Error::bad_request(format!("failed to read dockerfile: open {name}: no such file or directory")))
+}
+
+async fn receive_upload(job: &mut Job, url: &str) -> Result<()> {
+    let (id, session) = url.strip_prefix(UPLOAD_PREFIX).zip(job.session.as_ref()).ok_or_else(|| remote_context(url))?;
+    let received = session.receive_archive(id, backend(&job.daemon).await?.workspaces.temporary()?);
+    let workspace = job.reporter.step("[internal] load remote build context", received).await?;
+    job.directories.insert(MAIN_CONTEXT.to_owned(), workspace.path().to_owned());
+    job.workspaces.lock().push(workspace);
+    Ok(())
+}
+
+/// The URL may have credentials, which the message leaves out.
+pub(in crate::build) fn remote_context(url: &str) -> Error {
+    let location = url.rsplit('@').next().unwrap_or_default();
+    Error::bad_request(format!(
+        "the remote build context {location} is not supported by Corten: clone or download it, and build the directory"
+    ))
+}
+
+pub(super) fn llb_unsupported() -> Error {
+    Error::bad_request("an LLB definition is not supported by Corten: it builds only Dockerfiles")
+}

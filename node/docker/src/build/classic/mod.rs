@@ -1,0 +1,165 @@
+//! `POST /build`: a tar of the context comes in, and JSON messages go out.
+
+mod output;
+mod query;
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+
+use corten_base::blocking;
+use corten_build::{ErrorKind, MAIN_CONTEXT, Output, Patterns};
+use output::{Format, Text};
+use query::Query;
+use serde_json::Value;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use super::buildkit::{self, Trace};
+use super::job::{self, Job};
+use super::progress::{self, Reporter};
+use super::workspaces::{self, Workspace};
+use super::{backend, session};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::http::{Request, Response, response};
+
+/// Output that a quiet build keeps, to show it if the build fails.
+const MAX_WITHHELD_BYTES: usize = 1 << 20;
+
+pub(super) async fn build(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+    let (query, workspace) = (Query::parse(&request), backend(daemon).await?.workspaces.temporary()?);
+    let mut body = request.into_reader();
+    let received = blocking(move || {
+        let extracted = query
+            .and_then(|query| if query.has_body { workspace.extract(&mut body).map(|()| query) } else { Ok(query) });
+        workspaces::discard(body);
+        extracted.map(|query| (query, workspace))
+    });
+    let (query, workspace) = received.await??;
+    let cancel = daemon.cancel.child_token();
+    let registration =
+        query.build_id.as_ref().map(|id| daemon.builds.cancellable.insert(id, cancel.clone())).transpose()?;
+    let (sender, response) = oneshot::channel();
+    let responded = Box::pin(respond(Arc::clone(daemon), query, workspace, cancel, sender));
+    tokio::spawn(async move {
+        responded.await;
+        drop(registration);
+    });
+    response.await.map_err(|_| Error::internal("the build ended unexpectedly"))?
+}
+
+async fn respond(
+    daemon: Arc<Daemon>,
+    query: Query,
+    workspace: Workspace,
+    cancel: CancellationToken,
+    head: oneshot::Sender<Result<Response>>,
+) {
+    let (response, sender) = response::stream(response::JSON);
+    let withheld = query.is_quiet.then(VecDeque::new);
+    let mut stream = Stream { head: Some((head, response)), sender: sender.clone(), withheld, withheld_bytes: 0 };
+    let mut format =
+        if query.is_buildkit { Format::BuildKit(Trace::new(&daemon)) } else { Format::Text(Text::default()) };
+    let names: Vec<String> = query.exports.tags.iter().map(job::familiar_name).collect();
+    let done = CancellationToken::new();
+    let (reporter, mut updates) = progress::channel(done.clone());
+    let built = Box::pin(async {
+        let _done = done.drop_guard();
+        let result = cancel.run_until_cancelled(run(&daemon, query, workspace, reporter)).await;
+        result.unwrap_or_else(|| Err(Error::internal("the build was cancelled: context canceled").into()))
+    });
+    let forwarded = async {
+        while let Some(update) = updates.next().await {
+            stream.send(format.update(update)).await;
+        }
+    };
+    let (result, ()) = tokio::select! {
+        both = futures::future::join(built, forwarded) => both,
+        () = sender.closed() => return,
+    };
+    let withheld = stream.withheld.take();
+    match result {
+        Ok(None) => stream.send(Vec::new()).await,
+        Ok(Some(id)) if withheld.is_some() => stream.send(vec![output::stream(&format!("{id}\n"))]).await,
+        Ok(Some(id)) => stream.send(format.success(&id, &names)).await,
+        Err(error) => {
+            let is_invalid = matches!(error.kind, ErrorKind::Syntax | ErrorKind::Invalid);
+            if let Some((head, _)) = stream.head.take() {
+                let error = if is_invalid { Error::bad_request } else { Error::internal }(output::describe(&error));
+                let _ = head.send(Err(error));
+                return;
+            }
+            for line in withheld.unwrap_or_default() {
+                sender.send(line).await;
+            }
+            stream.send(vec![format.failure(&error)]).await;
+        }
+    }
+}
+
+/// Returns the image ID, if the result is an image.
+async fn run(
+    daemon: &Arc<Daemon>,
+    query: Query,
+    workspace: Workspace,
+    reporter: Reporter,
+) -> corten_build::Result<Option<String>> {
+    let Query { mut build, exports, .. } = query;
+    let mut job = Job { logins: query.logins, ..Job::new(daemon, reporter.clone()) };
+    if let Some(id) = &query.session {
+        job.session = Some(session::find(daemon, id).await?);
+    }
+    if !query.has_body {
+        buildkit::load_dockerfile(&job, buildkit::DOCKERFILE_CONTEXT, &mut build).await?;
+    } else if !job::load_dockerfile(workspace.path(), &mut build).await? {
+        return Err(Error::internal(format!("Cannot locate specified Dockerfile: {}", build.dockerfile_name)).into());
+    } else {
+        build.dockerignore = Some(leftovers(workspace.path(), &build.dockerfile_name).await?);
+        job.directories.insert(MAIN_CONTEXT.to_owned(), workspace.path().to_owned());
+    }
+    job.workspaces.lock().push(workspace);
+    if let Some(warning) = query.warning {
+        reporter.warn(warning).await;
+    }
+    let session = job.session.clone();
+    let built = Box::pin(job.run(exports.apply(build))).await?;
+    Box::pin(exports.send(daemon, session.as_ref(), &built, &reporter)).await?;
+    Ok((exports.output == Output::Image).then_some(built.id))
+}
+
+/// Returns ignore patterns for the two files that clients send even if they are ignored. They have applied the rest.
+async fn leftovers(context: &Path, dockerfile: &str) -> corten_build::Result<Vec<u8>> {
+    let patterns = Patterns::parse(&job::read_file(context, ".dockerignore").await?.unwrap_or_default())?;
+    let ignored = [".dockerignore", dockerfile].into_iter().filter(|name| patterns.matches(Path::new(name)));
+    Ok(ignored.flat_map(|name| format!("/{}\n", job::literal_pattern(name)).into_bytes()).collect())
+}
+
+/// The response. Its head is sent with the first progress, so that an earlier error gets a status code.
+struct Stream {
+    head: Option<(oneshot::Sender<Result<Response>>, Response)>,
+    sender: response::Sender,
+    /// The latest lines of a quiet build.
+    withheld: Option<VecDeque<String>>,
+    withheld_bytes: usize,
+}
+
+impl Stream {
+    async fn send(&mut self, messages: Vec<Value>) {
+        if let Some((head, response)) = self.head.take() {
+            let _ = head.send(Ok(response));
+        }
+        // Some clients take each chunk for one message.
+        for line in messages.into_iter().map(|message| format!("{message}\r\n")) {
+            let Some(withheld) = &mut self.withheld else {
+                self.sender.send(line).await;
+                continue;
+            };
+            self.withheld_bytes += line.len();
+            withheld.push_back(line);
+            while self.withheld_bytes > MAX_WITHHELD_BYTES {
+                self.withheld_bytes -= withheld.pop_front().map_or(0, |line| line.len());
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! One build: the sources of its files, secrets and credentials.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use corten_base::blocking;
+use corten_build::{Built, ContextRequest, Event, MAX_DOCKERFILE_BYTES, Output, Request};
+use corten_image::{ImageRef, Tree};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::backend;
+use super::progress::Reporter;
+use super::session::Session;
+use super::workspaces::Workspace;
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::filters::Labels;
+use crate::images;
+
+/// A username and a password.
+pub(super) type Login = (String, String);
+
+pub(super) struct Job {
+    pub(super) daemon: Arc<Daemon>,
+    pub(super) reporter: Reporter,
+    /// Contexts that are on this host, by name.
+    pub(super) directories: BTreeMap<String, PathBuf>,
+    pub(super) secrets: BTreeMap<String, Vec<u8>>,
+    /// Credentials by [`registry_host`].
+    pub(super) logins: BTreeMap<String, Login>,
+    /// Provides all other contexts, secrets and credentials.
+    pub(super) session: Option<Session>,
+    /// Sessions that several builds share, by the name of their context.
+    pub(super) shared_sessions: BTreeMap<String, Session>,
+    /// Directories that must exist until the build ends.
+    pub(super) workspaces: Mutex<Vec<Workspace>>,
+}
+
+impl Job {
+    pub(super) fn new(daemon: &Arc<Daemon>, reporter: Reporter) -> Self {
+        Self {
+            daemon: Arc::clone(daemon),
+            reporter,
+            directories: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            logins: BTreeMap::new(),
+            session: None,
+            shared_sessions: BTreeMap::new(),
+            workspaces: Mutex::default(),
+        }
+    }
+
+    /// Runs the build, and emits the events of its image.
+    pub(super) async fn run(self, request: Request) -> corten_build::Result<Built> {
+        let (daemon, tags, output) = (Arc::clone(&self.daemon), request.tags.clone(), request.output);
+        let built = backend(&daemon).await?.builder.build(request, Arc::new(self)).await?;
+        if output == Output::Image {
+            let config: Value = serde_json::from_slice(&built.config).unwrap_or_default();
+            let labels: Labels = serde_json::from_value(config["config"]["Labels"].clone()).unwrap_or_default();
+            let names = tags.iter().map(|tag| ("tag", familiar_name(tag)));
+            for (action, name) in [("create", built.id.clone())].into_iter().chain(names) {
+                let attributes = labels.clone().into_iter().chain([("name".to_owned(), name)]);
+                daemon.events.emit("image", action, &built.id, attributes.collect());
+            }
+        }
+        Ok(built)
+    }
+
+    /// Returns a directory with the requested files of a context.
+    pub(super) async fn directory(&self, request: ContextRequest) -> Result<PathBuf> {
+        if let Some(directory) = self.directories.get(&request.name) {
+            return Ok(directory.clone());
+        }
+        let session = self.shared_sessions.get(&request.name).or(self.session.as_ref());
+        let session = session.ok_or_else(|| Error::bad_request(format!("no context named {}", request.name)))?;
+        let key = format!("{} {} {:?}", session.shared_key, request.name, request.paths);
+        let workspace = backend(&self.daemon).await?.workspaces.reusable(key, &request.name)?;
+        let (workspace, bytes) = Box::pin(session.receive_files(&request, workspace)).await?;
+        self.reporter.detail(format!("transferring {}:", request.name), bytes).await;
+        let directory = workspace.path().to_owned();
+        self.workspaces.lock().push(workspace);
+        Ok(directory)
+    }
+}
+
+#[async_trait]
+impl corten_build::Client for Job {
+    async fn context(&self, request: ContextRequest) -> Result<PathBuf, String> {
+        self.directory(request).await.map_err(|error| error.message)
+    }
+
+    async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>, String> {
+        match &self.session {
+            Some(session) => session.secret(id).await.map_err(|error| error.message),
+            None => Ok(self.secrets.get(id).cloned()),
+        }
+    }
+
+    async fn pull(&self, image: &ImageRef) -> Result<(), String> {
+        let name = image.to_string();
+        let login = match (self.logins.get(registry_host(&name)), &self.session) {
+            (None, Some(session)) => session.login(registry_host(&name)).await.map_err(|error| error.message)?,
+            (login, _) => login.cloned(),
+        };
+        Box::pin(images::pull(&self.daemon, image, login)).await.map(drop).map_err(|error| error.message)
+    }
+
+    async fn progress(&self, event: Event) {
+        self.reporter.event(event).await;
+    }
+}
+
+/// Returns the host in a full image name or a registry's URL, under the name by which BuildKit asks for credentials.
+pub(super) fn registry_host(address: &str) -> &str {
+    let address = address.split_once("://").map_or(address, |(_, rest)| rest);
+    match address.split('/').next().unwrap_or_default() {
+        "docker.io" | "index.docker.io" => "registry-1.docker.io",
+        host => host,
+    }
+}
+
+/// Returns a name as Docker shows it: `app:1` for `docker.io/library/app:1`.
+pub(super) fn familiar_name(image: &ImageRef) -> String {
+    let name = image.to_string();
+    let official = name.strip_prefix("docker.io/library/").filter(|rest| !rest.contains('/'));
+    official.or_else(|| name.strip_prefix("docker.io/")).unwrap_or(&name).to_owned()
+}
+
+/// Reads the Dockerfile and its ignore file from a context into the request. Returns false if there is no Dockerfile.
+pub(super) async fn load_dockerfile(directory: &Path, request: &mut Request) -> Result<bool> {
+    for name in dockerfile_names(&request.dockerfile_name) {
+        if let Some(content) = read_file(directory, &name).await? {
+            request.dockerignore = read_file(directory, &format!("{name}.dockerignore")).await?;
+            (request.dockerfile, request.dockerfile_name) = (content, name);
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the names under which a Dockerfile is looked up.
+pub(super) fn dockerfile_names(name: &str) -> Vec<String> {
+    let lowercase = (name == "Dockerfile").then(|| name.to_lowercase());
+    [name.to_owned()].into_iter().chain(lowercase).collect()
+}
+
+/// Reads a Dockerfile or an ignore file. Symlinks cannot lead out of `directory`.
+pub(super) async fn read_file(directory: &Path, name: &str) -> Result<Option<Vec<u8>>> {
+    let (directory, path) = (directory.to_owned(), PathBuf::from(name));
+    let read = blocking(move || {
+        let root = Tree::open(&[directory])?;
+        let path = root.resolve(&path)?;
+        let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::IsADirectory)?;
+        let mut content = Vec::new();
+        root.descend(parent)?.file(name)?.take(MAX_DOCKERFILE_BYTES as u64 + 1).read_to_end(&mut content)?;
+        io::Result::Ok(content)
+    });
+    match read.await? {
+        Ok(content) if content.len() > MAX_DOCKERFILE_BYTES => {
+            Err(Error::bad_request(format!("{name} is larger than {} MiB", MAX_DOCKERFILE_BYTES >> 20)))
+        }
+        Ok(content) => Ok(Some(content)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::bad_request(format!("cannot read {name}: {error}"))),
+    }
+}
+
+/// Returns a pattern that matches only this path.
+pub(super) fn literal_pattern(path: &str) -> String {
+    path.chars().flat_map(|letter| "\\*?[".contains(letter).then_some('\\').into_iter().chain([letter])).collect()
+}

@@ -1,0 +1,176 @@
+//! Directories for the contexts that clients send.
+//!
+//! Those of sessions are kept between builds, so that only changed files are transferred again. The list is in memory,
+//! and all directories are removed when the builder opens.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use corten_base::{Clock, Timestamp, chain};
+use corten_image::Tree;
+use parking_lot::Mutex;
+
+use crate::error::{Error, Result};
+
+/// Limit for the files of one context, without compression.
+pub(super) const MAX_CONTEXT_BYTES: u64 = 16 << 30;
+/// Limits for the kept directories, beyond which the least recently used are removed.
+const MAX_IDLE_BYTES: u64 = 2 << 30;
+const MAX_IDLE_DIRECTORIES: usize = 128;
+
+pub(super) struct Workspaces {
+    root: PathBuf,
+    clock: Clock,
+    next_number: AtomicU64,
+    /// Least recently used first.
+    idle: Mutex<Vec<Kept>>,
+}
+
+/// A reusable directory.
+#[derive(Clone)]
+pub(super) struct Kept {
+    key: String,
+    pub(super) id: String,
+    /// Name of its context.
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    pub(super) created: Timestamp,
+    pub(super) last_used: Timestamp,
+    pub(super) usage_count: u64,
+}
+
+/// A directory that one build uses. Dropping it removes the directory, unless [`Self::keep`] was called.
+pub(super) struct Workspace {
+    workspaces: Arc<Workspaces>,
+    path: PathBuf,
+    entry: Kept,
+    is_kept: bool,
+}
+
+impl Workspaces {
+    /// Blocks while it removes the directories of an earlier process.
+    pub(super) fn open(root: PathBuf, clock: Clock) -> Result<Arc<Self>> {
+        if root.exists() {
+            std::fs::remove_dir_all(&root).map_err(Error::io(format_args!("remove {}", root.display())))?;
+        }
+        std::fs::create_dir(&root).map_err(Error::io(format_args!("create {}", root.display())))?;
+        Ok(Arc::new(Self { root, clock, next_number: AtomicU64::new(1), idle: Mutex::default() }))
+    }
+
+    /// Returns an empty directory.
+    pub(super) fn temporary(self: &Arc<Self>) -> Result<Workspace> {
+        self.reusable(String::new(), "")
+    }
+
+    /// Returns an idle directory with this key, or else an empty one.
+    pub(super) fn reusable(self: &Arc<Self>, key: String, name: &str) -> Result<Workspace> {
+        let mut idle = self.idle.lock();
+        let found = idle.iter().rposition(|kept| kept.key == key).map(|index| idle.remove(index));
+        drop(idle);
+        let entry = found.unwrap_or_else(|| {
+            let (id, now) = (format!("context-{}", self.next_number.fetch_add(1, Ordering::Relaxed)), self.clock.now());
+            Kept { key, id, name: name.to_owned(), bytes: 0, created: now, last_used: now, usage_count: 0 }
+        });
+        let path = self.root.join(&entry.id);
+        std::fs::create_dir_all(&path).map_err(Error::io(format_args!("create {}", path.display())))?;
+        Ok(Workspace { workspaces: Arc::clone(self), path, entry, is_kept: false })
+    }
+
+    pub(super) fn list(&self) -> Vec<Kept> {
+        self.idle.lock().clone()
+    }
+
+    /// Removes the selected idle directories in the background, and returns them.
+    pub(super) fn prune(&self, is_selected: impl Fn(&Kept) -> bool) -> Vec<Kept> {
+        let removed: Vec<Kept> = self.idle.lock().extract_if(.., |kept| is_selected(kept)).collect();
+        removed.iter().for_each(|kept| self.remove(kept));
+        removed
+    }
+
+    fn remove(&self, entry: &Kept) {
+        let path = self.root.join(&entry.id);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn_blocking(move || {
+                if let Err(error) = std::fs::remove_dir_all(&path) {
+                    tracing::warn!(%error, path = %path.display(), "cannot remove a build context");
+                }
+            });
+        }
+    }
+}
+
+impl Workspace {
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Marks the directory as a complete copy of this size, which a later build may update.
+    pub(super) fn keep(&mut self, bytes: u64) {
+        (self.entry.bytes, self.is_kept) = (bytes, bytes <= MAX_IDLE_BYTES);
+    }
+
+    /// Extracts a plain, gzip or zstd tar into the directory. Blocks.
+    pub(super) fn extract(&self, archive: impl Read) -> Result<()> {
+        let invalid = |why: String| Error::bad_request(format!("cannot read the build context: {why}"));
+        let content = corten_image::decompress(archive).map_err(|error| invalid(error.to_string()))?;
+        let mut content = content.take(MAX_CONTEXT_BYTES);
+        let result = corten_image::extract_tar(&mut content, &self.path, &Tree::default());
+        match result {
+            _ if content.limit() == 0 => Err(too_large()),
+            Err(corten_image::Error::Invalid { what, why }) => {
+                Err(invalid(format!("{} is not valid: {why}", what.replacen("layer", "the tar", 1))))
+            }
+            Err(error) => Err(Error::internal(format!("cannot store the build context: {}", chain(&error)))),
+            Ok(()) => Ok(()),
+        }
+    }
+}
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        let workspaces = &self.workspaces;
+        if !self.is_kept {
+            return workspaces.remove(&self.entry);
+        }
+        let (last_used, usage_count) = (workspaces.clock.now(), self.entry.usage_count + 1);
+        let mut idle = workspaces.idle.lock();
+        idle.push(Kept { last_used, usage_count, ..self.entry.clone() });
+        while idle.len() > MAX_IDLE_DIRECTORIES || idle.iter().map(|kept| kept.bytes).sum::<u64>() > MAX_IDLE_BYTES {
+            workspaces.remove(&idle.remove(0));
+        }
+    }
+}
+
+pub(super) fn too_large() -> Error {
+    let message = format!("the build context exceeds {} GiB: exclude files in .dockerignore", MAX_CONTEXT_BYTES >> 30);
+    Error::new(http::StatusCode::PAYLOAD_TOO_LARGE, message)
+}
+
+/// Reads the rest of an upload, so that its sender gets to read the response.
+pub(super) fn discard(upload: impl Read) {
+    let _ = io::copy(&mut upload.take(MAX_CONTEXT_BYTES), &mut io::sink());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn directories_are_reused_by_one_build_at_a_time_and_bounded() {
+        let root = tempfile::tempdir().unwrap();
+        let workspaces = Workspaces::open(root.path().join("contexts"), Clock::system()).unwrap();
+        let kept = |key: &str, bytes| {
+            let mut workspace = workspaces.reusable(key.to_owned(), "context").unwrap();
+            workspace.keep(bytes);
+            workspace
+        };
+        let first = kept("a", 1).path().to_owned();
+        let (again, concurrent) = (kept("a", MAX_IDLE_BYTES), kept("a", 1));
+        assert_eq!(again.path(), first);
+        assert_ne!(concurrent.path(), first);
+        drop((again, concurrent, workspaces.temporary().unwrap()));
+        assert_eq!(workspaces.list().iter().map(|kept| kept.bytes).collect::<Vec<_>>(), [1]);
+    }
+}

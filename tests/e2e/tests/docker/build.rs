@@ -1,0 +1,314 @@
+//! Builds through `POST /build`, buildx, compose and `corten build`.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten_testkit::{Program, Sandbox, eventually};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::common::Host;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The user jane, with the password `PASSWORD`.
+const HTPASSWD: &str = "jane:$2b$04$lhY3YtwlvViPvh3nJCYo3eaK/h1YbtyLwitVu7CRQzonJx8Ef/iCK\n";
+const PASSWORD: &str = "secret";
+
+#[track_caller]
+fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing in:\n{text}");
+    }
+}
+
+/// Runs a script that must succeed, and returns both of its output streams.
+fn log(host: &Host, script: &str) -> Result<String> {
+    host.program(["bash", "-euo", "pipefail", "-c", &format!("exec 2>&1\n{script}")]).timeout(TIMEOUT).run()
+}
+
+fn failure(host: &Host, script: &str) -> Result<String> {
+    host.program(["bash", "-euo", "pipefail", "-c", script]).timeout(TIMEOUT).fail()
+}
+
+/// Returns the output of a command in an image.
+fn run_in(host: &Host, image: &str, command: &str) -> Result<String> {
+    let dockerfile = format!("FROM {image} AS a\nRUN ({command}) > /out\nFROM scratch\nCOPY --from=a /out /\n");
+    host.program(["bash", "-o", "pipefail", "-c", "docker build -o - - | tar xO out"]).input(dockerfile).run()
+}
+
+fn corten_build(host: &Host, arguments: &str) -> Program {
+    let data_dir = host.sandbox.data_dir();
+    host.program([host.sandbox.program(), "build".as_ref(), "--data-dir".as_ref(), &data_dir])
+        .args(arguments.split(' '))
+}
+
+/// Posts the output of a shell command to `/build`. Returns the response's status and messages.
+fn post(host: &Host, archive: &str, query: &str) -> Result<(String, Vec<Value>)> {
+    let curl = format!("curl -sS -w '%{{http_code}}' --unix-socket {} --data-binary @-", host.socket().display());
+    let text = host.sh(&format!("{archive} | {curl} -g 'http://docker/build?{query}'"))?;
+    let (body, status) = text.split_at(text.len() - 3);
+    Ok((status.to_owned(), body.lines().map(serde_json::from_str).collect::<Result<_, _>>()?))
+}
+
+fn text_of(messages: &[Value]) -> String {
+    messages.iter().filter_map(|message| message["stream"].as_str()).collect()
+}
+
+#[test]
+fn the_classic_protocol_builds_a_tar() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write("Dockerfile", "FROM busybox\nARG WHO\nCOPY . /app\nRUN echo hello $WHO\nCMD [\"sh\"]\n")?;
+    host.write(".dockerignore", "Dockerfile\nignored\n")?;
+    host.write("ignored", "")?;
+    host.write("kept", "")?;
+    let output = log(&host, "DOCKER_BUILDKIT=0 docker build -t app:1 -t b --build-arg WHO=world --label k=v .")?;
+    assert_contains(&output, &["Step 1/", " : FROM busybox\n", "hello world\n", "Successfully tagged app:1\n"]);
+    assert_eq!(run_in(&host, "b", "ls -A /app")?, ".dockerignore\nkept\n");
+    let events = "docker events --since 0 --until $(date +%s.%N) --filter label=k=v --filter event=tag";
+    assert_eq!(host.sh(&format!("{events} --format '{{{{.Actor.Attributes.name}}}}'"))?, "app:1\nb:latest");
+
+    let (_, first) = post(&host, "tar c Dockerfile kept", "")?;
+    let id = first.iter().find_map(|message| message["aux"]["ID"].as_str()).unwrap();
+    assert!(text_of(&first).ends_with(&format!(" ---> {0}\nSuccessfully built {0}\n", &id[7..19])));
+    assert_contains(&text_of(&post(&host, "tar cz Dockerfile kept", "")?.1), &[" ---> Using cache\n", &id[7..19]]);
+    assert_eq!(text_of(&post(&host, "tar c Dockerfile kept", "q=1")?.1), format!("{id}\n"));
+    let (_, buildkit) = post(&host, "tar c Dockerfile kept", "version=2")?;
+    assert_eq!(buildkit[0]["id"], "moby.buildkit.trace");
+    assert_eq!(buildkit.last().unwrap()["aux"]["ID"], id);
+
+    host.write("failing", "FROM busybox\nRUN echo before; exit 3\n")?;
+    let (status, messages) = post(&host, "tar c failing", "dockerfile=failing&q=1")?;
+    assert_eq!((status.as_str(), &messages.last().unwrap()["errorDetail"]["code"]), ("200", &3.into()));
+    assert_contains(&text_of(&messages), &["before\n"]);
+
+    host.write("invalid", "FROM busybox\nRUNN true\n")?;
+    host.sh("ln -s \"$PWD/Dockerfile\" link")?;
+    for (archive, query, status, message) in [
+        ("tar c invalid", "dockerfile=invalid", "400", "unknown instruction: RUNN"),
+        ("tar c kept", "", "500", "Cannot locate specified Dockerfile: Dockerfile"),
+        ("tar c link", "dockerfile=link", "500", "Cannot locate specified Dockerfile: link"),
+        ("tar c kept", "dockerfile=../x", "400", "forbidden path outside the build context"),
+        ("echo text", "", "400", "cannot read the build context"),
+        ("tar c Dockerfile", "t=A", "400", "must be lowercase"),
+        ("tar c Dockerfile", "target=none", "400", "could not be found"),
+        ("tar c Dockerfile", "squash=1", "400", "squash is not supported"),
+        ("tar c Dockerfile", "remote=https://example.invalid/a.git", "400", "remote build context"),
+        ("tar c Dockerfile", "buildargs=x", "400", "error reading build args"),
+    ] {
+        let response = post(&host, archive, query)?;
+        assert_eq!(response.0, status, "{query}: {response:?}");
+        assert_contains(response.1[0]["message"].as_str().unwrap(), &[message]);
+    }
+
+    post(&host, "tar cP --transform s,^kept,../../escaped, Dockerfile kept", "")?;
+    let docker_dir = host.sandbox.data_dir().join("docker");
+    assert!(!docker_dir.join("escaped").exists());
+    assert_contains(&log(&host, "DOCKER_BUILDKIT=0 docker builder prune -f")?, &["Deleted build cache objects"]);
+    eventually("the contexts are removed", TIMEOUT, || {
+        ensure!(fs::read_dir(docker_dir.join("contexts"))?.count() == 0, "some remain");
+        Ok(())
+    })
+}
+
+#[test]
+fn buildx_transfers_only_needed_and_changed_files() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write("Dockerfile", "FROM busybox\nCOPY src /src\nCOPY [\"ü b\", \"/\"]\n")?;
+    host.write(".dockerignore", "src/*.log\n")?;
+    host.sh("mkdir -p src/d; echo 1 > src/a; echo 2 > src/gone; echo 3 > 'ü b'; ln src/a src/hard; ln -s a src/link
+        head -c 3000000 /dev/urandom | tee src/large src/ignored.log > unused; touch -d '2020-01-01 00:00:00.5' src/large")?;
+    let first = log(&host, "docker build -t app --iidfile id --progress plain .")?;
+    assert_contains(&first, &["transferring context: 3.00MB", "[2/3] COPY src /src"]);
+    assert_eq!(host.sh("docker build -q .")?, fs::read_to_string(host.work_dir().join("id"))?);
+
+    let second = log(&host, "echo 4 > src/a; rm src/gone; rmdir src/d; echo 5 > src/d; docker build -t app .")?;
+    assert!(!second.contains("MB"), "{second}");
+    assert_eq!(
+        run_in(&host, "app", "cd /src; echo *; cat a hard link d /*\\ b; sha256sum large")?,
+        format!("a d hard large link\n4\n4\n4\n5\n3\n{}\n", host.sh("cd src; sha256sum large")?)
+    );
+
+    assert_contains(&log(&host, "docker builder du --verbose")?, &["source.local", "COPY src /src"]);
+    log(&host, "docker builder prune -f --filter until=24h")?;
+    assert_contains(&log(&host, "docker build .")?, &["CACHED"]);
+    log(&host, "docker builder prune -f --filter type=source.local")?;
+    assert_contains(&log(&host, "docker build .")?, &["CACHED", "3.00MB"]);
+    log(&host, "docker builder prune -af")?;
+    assert!(!log(&host, "docker build .")?.contains("COPY src /src\n#4 CACHED"));
+    Ok(())
+}
+
+#[test]
+fn buildx_options_are_honoured_or_refused() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write(
+        "Dockerfile",
+        "FROM base AS a
+ARG WORD
+COPY --from=other f /out/d/f
+RUN --mount=type=secret,id=s (cat /run/secrets/s; echo $WORD; grep db /etc/hosts; ulimit -n) > /out/text
+RUN ln -s text /out/link && head -c 5000000 /dev/zero > /out/large && touch /out/empty
+FROM scratch AS files
+COPY --from=a /out /
+FROM busybox
+RUN false
+",
+    )?;
+    host.write("other/f", "other\n")?;
+    let build = "S=$'secret\\n' docker build --target files --build-arg WORD=word --secret id=s,env=S --ulimit nofile=99 \
+        --add-host db=10.1.2.3 --build-context other=other --build-context base=docker-image://busybox";
+    log(&host, &format!("{build} -o out -o type=tar,dest=out.tar ."))?;
+    let expected = "other\nsecret\nword\n10.1.2.3\tdb\n99\n0\n5000000";
+    assert_eq!(host.sh("cd out; cat d/f link; stat -c %s empty large")?, expected);
+    assert_eq!(host.sh("mkdir x; tar xf out.tar -C x; diff -r x out; readlink x/link")?, "text");
+
+    host.write("small/Dockerfile", "FROM busybox\nCOPY f /from-archive\n")?;
+    host.write("small/f", "small\n")?;
+    log(&host, "tar cz -C small . | docker build -t archive -")?;
+    log(&host, "printf 'FROM archive\\nCOPY f /from-stdin\\n' | docker build -t stdin -f - other")?;
+    assert_eq!(run_in(&host, "stdin", "cat /from-archive /from-stdin")?, "small\nother\n");
+
+    let error = failure(&host, "docker build .")?;
+    assert_contains(
+        &error,
+        &["Dockerfile:9\n", "   9 | >>> RUN false\n", "did not complete successfully: exit code: 1"],
+    );
+    for (arguments, message) in [
+        ("-f missing small", "failed to read dockerfile: open missing: no such file or directory"),
+        ("--check small", "--check or --call (frontend.lint) is not supported"),
+        ("--cgroup-parent a small", "the build option cgroup-parent is not supported"),
+        ("--build-arg BUILDKIT_SYNTAX=example/frontend small", "the frontend example/frontend is not supported"),
+        ("-o type=image,compression=zstd small", "the option compression=zstd of the exporter moby is not supported"),
+        ("https://example.invalid/a.git", "remote build context"),
+    ] {
+        assert_contains(&failure(&host, &format!("docker build {arguments}"))?, &[message]);
+    }
+    Ok(())
+}
+
+#[test]
+fn compose_and_bake_share_contexts_and_results() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write("base.Dockerfile", "FROM busybox\nENV ORIGIN=base\nCOPY a /\n")?;
+    host.write("app.Dockerfile", "FROM base\nCOPY b /\n")?;
+    host.write("a", "a\n")?;
+    host.write("b", "b\n")?;
+    host.write(
+        "compose.yaml",
+        "services:
+  base: {image: base, build: {context: ., dockerfile: base.Dockerfile}}
+  app: {image: app, build: {context: ., dockerfile: app.Dockerfile, additional_contexts: {base: 'service:base'}}}
+",
+    )?;
+    for (number, command) in
+        ["docker compose build", "COMPOSE_BAKE=false docker compose build", "docker buildx bake app"].iter().enumerate()
+    {
+        log(&host, &format!("echo {number} > a; {command}"))?;
+        assert_eq!(run_in(&host, "app", "echo $ORIGIN; cat /a /b")?, format!("base\n{number}\nb\n"), "{command}");
+    }
+    Ok(())
+}
+
+#[test]
+fn base_images_are_pulled_with_the_credentials_of_the_client() -> Result<()> {
+    let Some((registry, host)) = Sandbox::tool("CORTEN_REGISTRY").zip(Host::start()?) else { return Ok(()) };
+    host.write("htpasswd", HTPASSWD)?;
+    host.write(
+        "registry.yaml",
+        "version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: '127.0.0.1:5000'}\nauth: {htpasswd: {realm: a, path: htpasswd}}\n",
+    )?;
+    let serve = host.program([registry]).args(["serve", "registry.yaml"]);
+    let _registry = host.sandbox.in_background(&serve, &host.work_dir().join("registry.log"))?;
+    host.sh(&format!("crane auth login localhost:5000 -u jane -p {PASSWORD}"))?;
+    let push = format!("crane push {}/busybox.tar localhost:5000/base", host.tools.display());
+    eventually("the registry accepts the image", TIMEOUT, || host.sh(&push))?;
+    host.write("app/Dockerfile", "FROM localhost:5000/base\nRUN echo pushed > /f\n")?;
+    for builder in ["DOCKER_BUILDKIT=0", "DOCKER_BUILDKIT=1"] {
+        log(&host, &format!("{builder} docker build --pull app"))?;
+    }
+    host.sh("crane auth logout localhost:5000")?;
+    for builder in ["DOCKER_BUILDKIT=0", "DOCKER_BUILDKIT=1"] {
+        assert_contains(&failure(&host, &format!("{builder} docker build --pull app"))?, &["localhost:5000/base"]);
+    }
+    Ok(())
+}
+
+#[test]
+fn corten_build_shows_progress_and_errors() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write(
+        "app/Dockerfile",
+        "FROM busybox AS a\nARG WORD\nCOPY . /app\nCOPY --from=other f /\n\
+         RUN --mount=type=secret,id=s echo $WORD $(cat /run/secrets/s /f) $(ls /app) $(grep db /etc/hosts)\n\
+         FROM a\nRUN echo reason; \\\n  exit 2\n",
+    )?;
+    host.write("app/Dockerfile.dockerignore", "Dockerfile*\n")?;
+    host.write("app/kept", "")?;
+    host.write("other/f", "other")?;
+    host.write("secret", "secret,")?;
+    let options = "--build-arg WORD --secret id=s,src=secret --build-context other=other --add-host db:10.1.2.3 app";
+    let build = |more: &str| corten_build(&host, &format!("{more} {options}")).env("WORD", "word");
+    let first = build("-t app:1 --target a --iidfile id").output()?;
+    assert_eq!((first.code, first.stdout.as_str()), (0, ""), "{}", first.stderr);
+    let id = fs::read_to_string(host.work_dir().join("id"))?;
+    assert_contains(&first.stderr, &[" word secret,other kept 10.1.2.3 db\n", " DONE ", &format!("Built {id}\n")]);
+    assert_eq!(run_in(&host, "app:1", "cat /f")?, "other");
+    assert_eq!(build("-q --target a").output()?.all(), format!("{id}\n"));
+    let live = build("--target a").env("TERM", "xterm").in_terminal().run()?;
+    assert_contains(&live, &["Finished ", " => CACHED [a 2/4] COPY . /app", "\x1b["]);
+    let reproducible = || build("-q --no-cache --target a").env("SOURCE_DATE_EPOCH", "1000").run();
+    assert_eq!(reproducible()?, reproducible()?);
+
+    let error = build("-q --iidfile id").fail()?;
+    assert_contains(&error, &["\nreason\n", "error: app/Dockerfile:7: process ", "   8 |   exit 2\n"]);
+    assert!(!host.work_dir().join("id").exists());
+    for (arguments, message) in [
+        ("missing", "cannot open the build context missing"),
+        ("other", "cannot read other/Dockerfile"),
+        ("-t A app", "must be lowercase"),
+        ("--add-host db app", "invalid extra host \"db\""),
+        ("--run-dir missing app", "no cluster is running"),
+    ] {
+        assert_contains(&corten_build(&host, arguments).fail()?, &[message]);
+    }
+    Ok(())
+}
+
+#[test]
+fn an_interrupted_client_cancels_its_build() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    // The name of the sandbox tells this test's process from all others on the machine.
+    let marker = format!("step-of-{}", host.sandbox.name());
+    host.write("app/Dockerfile", &format!("FROM busybox\nRUN sleep 600; echo {marker}\n"))?;
+    let wait_for_step = |is_running: bool| {
+        eventually("the step starts or ends", TIMEOUT, || {
+            let mut commands =
+                fs::read_dir("/proc")?.flatten().flat_map(|entry| fs::read_to_string(entry.path().join("cmdline")));
+            ensure!(commands.any(|command| command.contains(&marker)) == is_running, "running: {}", !is_running);
+            Ok(())
+        })
+    };
+    let output = host.work_dir().join("output");
+    for (client, signal) in [
+        (corten_build(&host, "app"), Signal::INT),
+        (host.docker(["build", "app"]).env("DOCKER_BUILDKIT", "0"), Signal::KILL),
+        (host.program([host.tools.join("cli-plugins/docker-buildx")]).args(["build", "app"]), Signal::INT),
+        (host.program([host.tools.join("cli-plugins/docker-buildx")]).args(["build", "app"]), Signal::KILL),
+    ] {
+        let client = host.sandbox.in_background(&client, &output)?;
+        wait_for_step(true)?;
+        kill_process(Pid::from_raw(client.pid().cast_signed()).unwrap(), signal)?;
+        assert_ne!(client.wait(TIMEOUT)?, 0);
+        wait_for_step(false)?;
+    }
+
+    let curl = format!("curl -sS --unix-socket {}", host.socket().display());
+    let script = format!("tar c -C app . | {curl} --data-binary @- 'http://docker/build?buildid=a'");
+    let client = host.sandbox.in_background(&host.program(["sh", "-c", &script]), &output)?;
+    wait_for_step(true)?;
+    host.sh(&format!("{curl} -X POST 'http://docker/build/cancel?id=a'"))?;
+    client.wait(TIMEOUT)?;
+    assert_contains(&fs::read_to_string(output)?, &["the build was cancelled"]);
+    wait_for_step(false)
+}
