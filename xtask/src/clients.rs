@@ -231,7 +231,7 @@ fn firewalls() -> Result<PathBuf> {
 }
 
 /// Prepares a private apt state in `dir` and returns the options that select it.
-fn configure(dir: &Path, suite: &str) -> Result<Vec<String>> {
+pub(crate) fn configure(dir: &Path, suite: &str) -> Result<Vec<String>> {
     for part in ["lists/partial", "cache/archives/partial", "etc"] {
         fs::create_dir_all(dir.join(part))?;
     }

@@ -1,5 +1,6 @@
 //! Development tasks. `cargo xtask` lists them.
 
+mod base_images;
 mod clients;
 mod dist;
 mod fuzz;
@@ -40,6 +41,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   sim [--seeds N] [--first S] | sim --seed S --trace
                   simulate the control plane, or replay a seed: docs/simulation.md
   testbox         build the test application's images: target/testbox/*.tar
+  base-images     make the base images of examples/ from Debian packages, and print their directory
   tidy            check the layering of the crates and of the API server's modules
   deny            check licences, sources and duplicates of all dependencies";
 
@@ -59,6 +61,7 @@ fn main() -> Result<()> {
         ["fuzz", words @ ..] => fuzz::run(words),
         ["sim", words @ ..] => Cargo::new("run").args(["--release", "-p", "corten-simulation", "--"]).args(words).run(),
         ["testbox"] => testbox::build(),
+        ["base-images"] => base_images::build().map(|directory| println!("{}", directory.display())),
         ["tidy"] => tidy::check(),
         ["deny"] => test::deny(),
         _ => bail!("{USAGE}"),

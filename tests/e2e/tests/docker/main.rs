@@ -5,4 +5,5 @@ mod build;
 mod common;
 mod networks;
 mod registry;
+mod examples;
 mod smoke;

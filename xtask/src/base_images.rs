@@ -1,0 +1,84 @@
+//! Makes the base images of examples/ from Debian packages, because the tests have no registry.
+//!
+//! Packages are only unpacked. The few effects of their installation scripts that matter are in [`SETUP`].
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+
+use crate::clients::configure;
+use crate::run::{output, run, step, target};
+
+const SUITE: &str = "bookworm";
+const COMMON_PACKAGES: [&str; 3] = ["base-passwd", "coreutils", "dash"];
+/// Names of public images, the Debian package with the same major version, and the default command.
+const IMAGES: [(&str, &str, &[&str]); 4] = [
+    ("eclipse-temurin:17-jdk", "openjdk-17-jdk-headless", &["jshell"]),
+    ("eclipse-temurin:17-jre", "openjdk-17-jre-headless", &["sh"]),
+    ("node:18", "npm", &["node"]),
+    ("nginx:1.22", "nginx", &["nginx", "-g", "daemon off;"]),
+];
+/// A script that completes the root directory `$1`, and removes large files that the examples do not need.
+const SETUP: &str = r#"cd "$1"
+mkdir -p opt/java root run tmp
+chmod 1777 tmp
+cp usr/share/base-passwd/passwd.master etc/passwd
+cp usr/share/base-passwd/group.master etc/group
+for home in usr/lib/jvm/java-17-*; do if [ -d "$home" ]; then ln -s "/$home" opt/java/openjdk; fi; done
+rm -rf usr/include usr/share/doc usr/share/info usr/share/locale usr/share/man usr/lib/jvm/*/jmods"#;
+const PATH: &str = "PATH=/opt/java/openjdk/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Returns a directory with one unpacked docker archive for each image, making them if necessary.
+pub(crate) fn build() -> Result<PathBuf> {
+    let directory = target().join("base-images");
+    let (images, work, stamp) = (directory.join("images"), directory.join("work"), directory.join("recipe"));
+    let recipe = format!("{SUITE} {COMMON_PACKAGES:?} {IMAGES:?} {PATH}\n{SETUP}");
+    if fs::read_to_string(&stamp).is_ok_and(|made| made == recipe) {
+        return Ok(images);
+    }
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    let options = configure(&work.join("apt"), SUITE)?;
+    let options: Vec<&str> = options.iter().flat_map(|option| ["-o", option]).collect();
+    run(Command::new("apt-get").args(&options).args(["-qq", "update"]))?;
+    for (name, package, command) in IMAGES {
+        step(format!("make the base image {name}"));
+        let download = ["install", "-qqy", "--download-only", "--no-install-recommends", package];
+        run(Command::new("apt-get").args(&options).args(download).args(COMMON_PACKAGES))?;
+        let root = work.join(package);
+        for entry in fs::read_dir(work.join("apt/cache/archives"))? {
+            let file = entry?.path();
+            if file.extension().is_some_and(|extension| extension == "deb") {
+                run(Command::new("dpkg-deb").arg("-x").arg(&file).arg(&root))?;
+                fs::remove_file(file)?;
+            }
+        }
+        run(Command::new("sh").args(["-euc", SETUP, "sh"]).arg(&root))?;
+        write_archive(&root, name, command, &images.join(package))?;
+    }
+    fs::remove_dir_all(work)?;
+    fs::write(stamp, recipe)?;
+    Ok(images)
+}
+
+fn write_archive(root: &Path, name: &str, command: &[&str], archive: &Path) -> Result<()> {
+    fs::create_dir_all(archive)?;
+    let layer = archive.join("layer.tar");
+    run(Command::new("tar").args(["--owner=0", "--group=0", "-cf"]).arg(&layer).arg("-C").arg(root).arg("."))?;
+    let sum = output(Command::new("sha256sum").arg(&layer))?;
+    let digest = sum.split_whitespace().next().context("sha256sum printed nothing")?;
+    let config = json!({
+        "architecture": "amd64",
+        "os": "linux",
+        "config": {"Cmd": command, "Env": [PATH]},
+        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
+        "history": [{"created_by": "cargo xtask base-images"}],
+    });
+    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
+    fs::write(archive.join("config.json"), config.to_string())?;
+    Ok(fs::write(archive.join("manifest.json"), manifest.to_string())?)
+}
