@@ -37,7 +37,8 @@ where
         let (service, cancel) = (TowerToHyperService::new(service.clone()), cancel.clone());
         tokio::spawn(async move {
             let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-            let _ = cancel.run_until_cancelled(server.serve_connection(TokioIo::new(stream), service)).await;
+            let _ =
+                cancel.run_until_cancelled(server.serve_connection_with_upgrades(TokioIo::new(stream), service)).await;
         });
     })
     .await;
@@ -92,7 +93,7 @@ pub(crate) fn query<T>(
 }
 
 /// Creates a client that connects to the control socket in `run_dir`.
-fn client(run_dir: &Path) -> kube::Client {
+pub(crate) fn client(run_dir: &Path) -> kube::Client {
     let path = socket(run_dir);
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let path = path.clone();
@@ -100,7 +101,7 @@ fn client(run_dir: &Path) -> kube::Client {
             let stream = UnixStream::connect(&path).await?;
             let (mut sender, connection) =
                 hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-            tokio::spawn(connection);
+            tokio::spawn(connection.with_upgrades());
             sender.send_request(request).await.map_err(io::Error::other)
         }
     });

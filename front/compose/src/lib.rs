@@ -1,1 +1,25 @@
 //! Runs Compose files as cluster workloads.
+//!
+//! - `load` reads the files into one validated project.
+//! - `translate` turns a project into Kubernetes objects. Pure.
+//! - `cluster` applies and watches objects.
+//! - `commands` has the command line, one file per command.
+//!
+//! Architecture invariant: the cluster holds all state, so every command but `up` works without the files.
+
+/// Prints a line to standard output. Write errors, such as a pipe closed by `head`, are ignored.
+macro_rules! say {
+    ($($text:tt)*) => {{
+        let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", format_args!($($text)*)));
+    }};
+}
+
+mod cluster;
+mod commands;
+mod images;
+mod json;
+mod load;
+mod translate;
+
+pub use commands::{Arguments, Connection, Host, run};
+pub use images::{BuildRequest, Images, LocalImage};

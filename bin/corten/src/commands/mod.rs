@@ -2,6 +2,7 @@
 
 mod build;
 mod completion;
+mod compose;
 mod doctor;
 mod down;
 mod explain_scheduling;
@@ -67,6 +68,8 @@ enum Command {
     /// Manage container images on this machine
     #[command(subcommand)]
     Image(image::Image),
+    /// Run a Compose file as cluster workloads
+    Compose(Box<compose::Arguments>),
     /// Run OCI bundles; a runc-compatible runtime for containerd, Podman and Docker
     Oci(Box<oci::Arguments>),
     /// Print a shell completion script
@@ -95,6 +98,7 @@ impl Cli {
             Command::Hollow(arguments) => hollow::run(arguments),
             Command::Build(arguments) => build::run(&arguments),
             Command::Image(image) => image::run(image),
+            Command::Compose(arguments) => compose::run(&arguments),
             Command::Oci(arguments) => oci::run(*arguments),
             Command::Version(arguments) => version::run(&arguments),
         }

@@ -1,0 +1,133 @@
+//! `corten compose`: connects corten-compose to the cluster and to this machine's images.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use async_trait::async_trait;
+use clap::Args;
+use corten_api::api::core::v1::Node;
+use corten_client::Api;
+use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage};
+use corten_image::{ImageRef, ImageStore, Origin, PullOptions};
+use kube::api::ListParams;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+
+use super::{ClusterDirs, DataDir};
+use crate::settings::{Settings, images_dir};
+use crate::{control, registries};
+
+#[derive(Args)]
+pub(super) struct Arguments {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    compose: corten_compose::Arguments,
+}
+
+// Like `ClusterDirs`, but accepted after the subcommand too.
+#[derive(Args)]
+struct ClusterOptions {
+    /// Use the cluster of this kubeconfig [default: KUBECONFIG unless --data-dir is given; else this machine's cluster]
+    #[arg(long, value_name = "FILE", global = true)]
+    kubeconfig: Option<PathBuf>,
+    /// Directory for persistent state [default: from the configuration file, or /var/lib/corten]
+    #[arg(long, value_name = "DIR", global = true)]
+    data_dir: Option<PathBuf>,
+    /// Corten's configuration file [default: /etc/corten/config.yaml, if it exists]
+    #[arg(long, value_name = "FILE", global = true)]
+    config: Option<PathBuf>,
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    corten_compose::run(&arguments.compose, &arguments.cluster)
+}
+
+impl ClusterOptions {
+    fn dirs(&self) -> ClusterDirs {
+        ClusterDirs { data: DataDir { data_dir: self.data_dir.clone(), config: self.config.clone() }, run_dir: None }
+    }
+
+    /// Returns the settings of this machine's node, if there is one and the user may read them.
+    fn settings(&self) -> Option<Settings> {
+        Settings::load(&self.dirs().data.path().ok()?).ok()?
+    }
+
+    async fn client(&self) -> anyhow::Result<kube::Client> {
+        let kubeconfig = match (&self.kubeconfig, &self.data_dir) {
+            (Some(file), _) => Some(Kubeconfig::read_from(file).context("cannot read --kubeconfig")?),
+            (None, Some(_)) => None,
+            (None, None) => Kubeconfig::from_env().context("cannot read KUBECONFIG")?,
+        };
+        if let Some(kubeconfig) = kubeconfig {
+            let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await;
+            let mut config = config.context("cannot use the kubeconfig")?;
+            // A log that is followed may be silent for any time.
+            config.read_timeout = None;
+            return kube::Client::try_from(config).context("cannot use the kubeconfig");
+        }
+        let (_, run_dir) = self.dirs().absolute()?;
+        let socket = control::socket(&run_dir);
+        if let Err(error) = tokio::net::UnixStream::connect(&socket).await {
+            bail!(
+                "cannot connect to {}: {error}\nhint: start the cluster with `corten up` and run this as root, or use --kubeconfig",
+                socket.display()
+            );
+        }
+        Ok(control::client(&run_dir))
+    }
+}
+
+#[async_trait(?Send)]
+impl Host for ClusterOptions {
+    fn node_name(&self) -> String {
+        let host_name = || rustix::system::uname().nodename().to_string_lossy().to_lowercase();
+        self.settings().map_or_else(host_name, |settings| settings.node_name)
+    }
+
+    async fn connect(&self) -> anyhow::Result<Connection> {
+        let client = self.client().await?;
+        // The boot ID identifies this machine among the nodes of any cluster.
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        let is_here = |node: &Node| {
+            node.status.iter().flat_map(|status| &status.node_info).any(|info| info.boot_id == boot_id.trim())
+        };
+        let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await.unwrap_or_default();
+        let names: Vec<String> = nodes.into_iter().filter(is_here).filter_map(|node| node.metadata.name).collect();
+        let settings = self.settings().filter(|settings| names.contains(&settings.node_name));
+        let node = settings.as_ref().map(|settings| settings.node_name.clone()).or(names.into_iter().next());
+        let images = settings.filter(|settings| settings.foreign_runtime.is_none()).and_then(|settings| {
+            let store = ImageStore::open(images_dir(&settings.data_dir)).ok()?;
+            Some(Box::new(NodeImages { store, settings }) as Box<dyn Images>)
+        });
+        Ok(Connection { client, node, images })
+    }
+}
+
+struct NodeImages {
+    store: ImageStore,
+    settings: Settings,
+}
+
+#[async_trait(?Send)]
+impl Images for NodeImages {
+    async fn find(&self, name: &str) -> anyhow::Result<Option<LocalImage>> {
+        let Some(image) = self.store.find(name)? else { return Ok(None) };
+        let tag = name.parse::<ImageRef>()?.to_string();
+        let repository = tag.rsplit_once(':').map(|(repository, _)| repository);
+        let digests = image.digests.iter().filter(|digest| digest.split('@').next() == repository);
+        // A pulled image keeps its tag, under which nodes of another architecture find theirs.
+        let pinned = digests.min().filter(|_| image.origin != Origin::Pulled).cloned();
+        Ok(Some(LocalImage { layers: self.store.layers(&image.id)?, id: image.id, pinned }))
+    }
+
+    async fn pull(&self, name: &str) -> anyhow::Result<()> {
+        let registries = registries::load(self.settings.private_registry.as_deref())?;
+        self.store.pull(&name.parse()?, PullOptions { registries, ..PullOptions::default() }).await?;
+        Ok(())
+    }
+
+    async fn build(&self, request: &BuildRequest) -> anyhow::Result<String> {
+        bail!("this binary has no builder: import an image named {} and use --no-build", request.tags.join(" or "))
+    }
+}

@@ -1,0 +1,133 @@
+//! API requests within a project's namespace. Objects are plain JSON.
+
+mod kind;
+pub(crate) mod pods;
+mod watch;
+
+use anyhow::{Context, anyhow};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::core::Request;
+use serde_json::Value;
+
+use crate::json::{items, name};
+use crate::translate::names;
+pub(crate) use kind::Kind;
+pub(crate) use watch::Watcher;
+
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    pub(crate) client: kube::Client,
+    pub(crate) namespace: String,
+    /// Value of the project label.
+    pub(crate) project: String,
+}
+
+impl Cluster {
+    pub(crate) fn new(client: kube::Client, project: &str) -> Self {
+        Self { client, namespace: names::dns_label(project), project: names::label_value(project) }
+    }
+
+    pub(crate) fn request(&self, kind: Kind) -> Request {
+        Request::new(kind.path(Some(&self.namespace)))
+    }
+
+    /// Returns the label selector for the project's objects of a kind.
+    fn selector(&self, kind: Kind) -> String {
+        if kind == Kind::Slice { String::new() } else { format!("{}={}", names::PROJECT, self.project) }
+    }
+
+    pub(crate) async fn get(&self, kind: Kind, name: &str) -> anyhow::Result<Option<Value>> {
+        let response = self.client.request(self.request(kind).get(name, &kube::api::GetParams::default())?).await;
+        optional(response).with_context(|| format!("cannot read {} {name}", kind.name()))
+    }
+
+    /// Lists the project's objects of these kinds.
+    pub(crate) async fn list(&self, kinds: &[Kind]) -> anyhow::Result<Vec<Value>> {
+        let mut objects = Vec::new();
+        for &kind in kinds {
+            objects.extend(
+                self.search(kind, Some(&self.namespace), &ListParams::default().labels(&self.selector(kind))).await?.0,
+            );
+        }
+        Ok(objects)
+    }
+
+    /// Lists objects of any owner. Returns the resource version too.
+    pub(crate) async fn search(
+        &self,
+        kind: Kind,
+        namespace: Option<&str>,
+        params: &ListParams,
+    ) -> anyhow::Result<(Vec<Value>, String)> {
+        let request = Request::new(kind.path(namespace)).list(params)?;
+        let list: Value = self
+            .client
+            .request(request)
+            .await
+            .map_err(explain)
+            .with_context(|| format!("cannot list {}", kind.plural()))?;
+        let mut objects = items(&list["items"]).to_vec();
+        objects.iter_mut().for_each(|object| object["kind"] = kind.name().into());
+        Ok((objects, crate::json::text(&list["metadata"]["resourceVersion"]).to_owned()))
+    }
+
+    /// Applies an object on the server, and returns the result.
+    pub(crate) async fn apply(&self, object: &Value) -> anyhow::Result<Value> {
+        self.patch(object, &PatchParams::apply(names::MANAGER).force(), &Patch::Apply(object)).await
+    }
+
+    /// Has the server validate an object without storing it.
+    pub(crate) async fn dry_run(&self, object: &Value) -> anyhow::Result<()> {
+        self.patch(object, &PatchParams::apply(names::MANAGER).force().dry_run(), &Patch::Apply(object)).await.map(drop)
+    }
+
+    pub(crate) async fn merge(&self, object: &Value, patch: &Value) -> anyhow::Result<()> {
+        self.patch(object, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+    }
+
+    async fn patch(&self, object: &Value, params: &PatchParams, patch: &Patch<&Value>) -> anyhow::Result<Value> {
+        let (kind, name) = (Kind::of(object), name(object));
+        let response = self.client.request(self.request(kind).patch(name, params, patch)?).await;
+        response.map_err(explain).with_context(|| format!("cannot apply {} {name}", kind.name()))
+    }
+
+    /// Deletes an object and, in the background, its dependents.
+    pub(crate) async fn delete(&self, object: &Value) -> anyhow::Result<()> {
+        let (kind, name) = (Kind::of(object), name(object));
+        let response = self.client.request(self.request(kind).delete(name, &DeleteParams::background())?).await;
+        optional(response).map(drop).with_context(|| format!("cannot delete {} {name}", kind.name()))
+    }
+
+    /// Waits until none of the project's objects of a kind matches.
+    pub(crate) async fn wait_until_gone(&self, kind: Kind, matches: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+        let mut watcher = Watcher::start(self, &[kind]).await?;
+        while watcher.objects(kind).any(&matches) {
+            watcher.changed().await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes Deployments and Jobs, and waits until their pods are gone.
+    pub(crate) async fn delete_workloads(&self, workloads: &[&Value]) -> anyhow::Result<()> {
+        for workload in workloads {
+            self.delete(workload).await?;
+        }
+        self.wait_until_gone(Kind::Pod, |pod| workloads.iter().any(|workload| pods::belongs_to(pod, name(workload))))
+            .await
+    }
+}
+
+fn optional(response: kube::Result<Value>) -> anyhow::Result<Option<Value>> {
+    match response {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        other => other.map(Some).map_err(explain),
+    }
+}
+
+/// Reduces a client error to the server's message or the root cause.
+pub(crate) fn explain(error: kube::Error) -> anyhow::Error {
+    match error {
+        kube::Error::Api(status) => anyhow!("{}", status.message),
+        other => anyhow!("{}", anyhow::Error::from(other).root_cause()),
+    }
+}

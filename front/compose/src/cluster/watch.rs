@@ -1,0 +1,111 @@
+//! A current view of a project's objects.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::stream::{self, LocalBoxStream, SelectAll};
+use futures::{FutureExt, StreamExt};
+use kube::api::{ListParams, WatchEvent, WatchParams};
+use serde_json::Value;
+
+use super::{Cluster, Kind};
+use crate::json::name;
+
+/// Delay before listing again after a watch has ended.
+const RELIST_DELAY: Duration = Duration::from_millis(500);
+/// Consecutive failures after which the API server counts as lost. They cover a restart.
+const MAX_FAILURES: u32 = 60;
+
+pub(crate) struct Watcher {
+    objects: BTreeMap<Kind, BTreeMap<String, Value>>,
+    changes: SelectAll<LocalBoxStream<'static, anyhow::Result<(Kind, Change)>>>,
+}
+
+enum Change {
+    List(Vec<Value>),
+    Apply(Value),
+    Delete(Value),
+}
+
+impl Watcher {
+    /// Returns once all kinds have been listed.
+    pub(crate) async fn start(cluster: &Cluster, kinds: &[Kind]) -> anyhow::Result<Self> {
+        let mut watcher = Self { objects: BTreeMap::new(), changes: SelectAll::new() };
+        for &kind in kinds {
+            let mut source = Source { cluster: cluster.clone(), kind, events: stream::empty().boxed_local() };
+            watcher.record(kind, source.list().await?);
+            let changes = stream::unfold(source, async |mut source| {
+                Some((source.next().await.map(|change| (source.kind, change)), source))
+            });
+            watcher.changes.push(changes.boxed_local());
+        }
+        Ok(watcher)
+    }
+
+    pub(crate) fn objects(&self, kind: Kind) -> impl Iterator<Item = &Value> {
+        self.objects.get(&kind).into_iter().flat_map(BTreeMap::values)
+    }
+
+    pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Value> {
+        self.objects.get(&kind)?.get(name)
+    }
+
+    /// Waits for a change, and takes in all that have arrived. Cancel-safe.
+    pub(crate) async fn changed(&mut self) -> anyhow::Result<()> {
+        let mut next = self.changes.next().await;
+        while let Some(change) = next {
+            let (kind, change) = change?;
+            self.record(kind, change);
+            next = self.changes.next().now_or_never().flatten();
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, kind: Kind, change: Change) {
+        let objects = self.objects.entry(kind).or_default();
+        match change {
+            Change::List(list) => {
+                *objects = list.into_iter().map(|object| (name(&object).to_owned(), object)).collect()
+            }
+            Change::Apply(object) => drop(objects.insert(name(&object).to_owned(), object)),
+            Change::Delete(object) => drop(objects.remove(name(&object))),
+        }
+    }
+}
+
+/// The list and watch of one kind.
+struct Source {
+    cluster: Cluster,
+    kind: Kind,
+    events: LocalBoxStream<'static, kube::Result<WatchEvent<Value>>>,
+}
+
+impl Source {
+    async fn list(&mut self) -> anyhow::Result<Change> {
+        let (cluster, selector) = (&self.cluster, self.cluster.selector(self.kind));
+        let (objects, version) =
+            cluster.search(self.kind, Some(&cluster.namespace), &ListParams::default().labels(&selector)).await?;
+        let request = cluster.request(self.kind).watch(&WatchParams::default().labels(&selector), &version)?;
+        self.events = cluster.client.request_events(request).await.map_err(super::explain)?.boxed_local();
+        Ok(Change::List(objects))
+    }
+
+    async fn next(&mut self) -> anyhow::Result<Change> {
+        loop {
+            match self.events.next().await {
+                Some(Ok(WatchEvent::Added(object) | WatchEvent::Modified(object))) => return Ok(Change::Apply(object)),
+                Some(Ok(WatchEvent::Deleted(object))) => return Ok(Change::Delete(object)),
+                Some(Ok(WatchEvent::Bookmark(_))) => {}
+                _ => break,
+            }
+        }
+        let mut failures = 0;
+        loop {
+            tokio::time::sleep(RELIST_DELAY).await;
+            match self.list().await {
+                Err(_) if failures < MAX_FAILURES => failures += 1,
+                result => return result,
+            }
+        }
+    }
+}

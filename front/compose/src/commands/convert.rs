@@ -1,0 +1,69 @@
+//! `convert` and `config`.
+
+use clap::{Args, ValueEnum};
+use serde_json::{Value, json};
+
+use super::{Invocation, warn};
+use crate::translate::{Target, translate};
+
+#[derive(Args)]
+pub(super) struct Arguments {
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Yaml)]
+    format: Format,
+    /// Only validate; print nothing
+    #[arg(short, long)]
+    quiet: bool,
+    /// Services to print, with their dependencies [default: all]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Yaml,
+    Json,
+}
+
+pub(super) fn manifests(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
+    let project = invocation.load(&arguments.services)?.prepare()?;
+    let manifests = translate(&project, &Target { node: Some(invocation.host.node_name()), ..Target::default() })?;
+    warn(&manifests.warnings);
+    let objects: Vec<Value> = manifests.objects().cloned().collect();
+    match arguments.format {
+        Format::Yaml => print(arguments, &objects),
+        Format::Json => print(arguments, &[json!({"apiVersion": "v1", "kind": "List", "items": objects})]),
+    }
+}
+
+pub(super) fn config(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
+    let project = invocation.load(&arguments.services)?;
+    warn(&project.warnings);
+    let mut document = project.root.to_json();
+    if let Some(sections) = document.as_object_mut() {
+        sections.retain(|_, section| *section != json!({}));
+    }
+    escape(&mut document);
+    print(arguments, &[document])
+}
+
+/// Doubles each `$`, so that the output can be loaded again.
+fn escape(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.replace('$', "$$"),
+        Value::Array(items) => items.iter_mut().for_each(escape),
+        Value::Object(fields) => fields.values_mut().for_each(escape),
+        _ => {}
+    }
+}
+
+fn print(arguments: &Arguments, documents: &[Value]) -> anyhow::Result<()> {
+    for (index, document) in documents.iter().enumerate().filter(|_| !arguments.quiet) {
+        let text = match arguments.format {
+            Format::Yaml => serde_saphyr::to_string(document)?,
+            Format::Json => serde_json::to_string_pretty(document)?,
+        };
+        say!("{}{}", if index == 0 { "" } else { "---\n" }, text.strip_suffix('\n').unwrap_or(&text));
+    }
+    Ok(())
+}

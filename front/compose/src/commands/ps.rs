@@ -1,0 +1,134 @@
+//! `ps`. The JSON fields have the names that `docker compose ps` uses.
+
+use clap::{Args, ValueEnum};
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Kind, pods};
+use crate::json::{annotation, is_terminating, items, label, name, number, text};
+use crate::translate::names;
+
+#[derive(Args)]
+pub(super) struct Arguments {
+    /// Also show containers that have exited or are stopping
+    #[arg(short, long)]
+    all: bool,
+    /// Output format; json prints one object per line
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+    /// Print only the names of the pods
+    #[arg(short, long)]
+    quiet: bool,
+    /// Print only the names of the services
+    #[arg(long = "services", conflicts_with = "quiet")]
+    only_services: bool,
+    /// Services to show [default: all]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Table,
+    Json,
+}
+
+pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Result<()> {
+    super::require_services(cluster, &arguments.services).await?;
+    let (pods, services) = (cluster.list(&[Kind::Pod]).await?, cluster.list(&[Kind::Service]).await?);
+    let selected = pods.iter().filter(|pod| pods::is_selected(pod, &arguments.services));
+    let mut rows: Vec<Value> = selected.map(|pod| row(pod, &services)).collect();
+    rows.retain(|row| arguments.all || !matches!(text(&row["State"]), "exited" | "removing"));
+    if arguments.quiet || arguments.only_services {
+        let field = if arguments.quiet { "Name" } else { "Service" };
+        let names: std::collections::BTreeSet<&str> = rows.iter().map(|row| text(&row[field])).collect();
+        names.iter().for_each(|name| say!("{name}"));
+    } else if arguments.format == Format::Json {
+        rows.iter().for_each(|row| say!("{row}"));
+    } else {
+        print_table(&rows);
+    }
+    Ok(())
+}
+
+fn print_table(rows: &[Value]) {
+    const FIELDS: [&str; 6] = ["Name", "Image", "Service", "Node", "Status", "Ports"];
+    let cells = rows.iter().map(|row| FIELDS.map(|field| text(&row[field]).to_owned()));
+    let lines: Vec<[String; 6]> = [FIELDS.map(str::to_uppercase)].into_iter().chain(cells).collect();
+    let width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..FIELDS.len()).map(width).collect();
+    for line in &lines {
+        let padded: Vec<String> = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        say!("{}", padded.join("   ").trim_end());
+    }
+}
+
+fn row(pod: &Value, services: &[Value]) -> Value {
+    let (container, status) = (&pod["spec"]["containers"][0], pods::status(pod));
+    let exit_code = pods::termination(pod).map(|state| number(&state["exitCode"]));
+    let health = match () {
+        () if container["readinessProbe"].is_null() || !pods::is_running(pod) => "",
+        () if status["ready"] == true => "healthy",
+        () if status["started"] == true => "unhealthy",
+        () => "starting",
+    };
+    let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
+    let (state, summary) = match exit_code {
+        _ if is_terminating(pod) => ("removing", "Stopping".to_owned()),
+        Some(code) if has_ended => ("exited", format!("Exited ({code})")),
+        Some(code) => ("restarting", format!("Restarting ({code})")),
+        None if has_ended => ("exited", format!("Failed ({})", text(&pod["status"]["reason"]))),
+        None if !pods::is_running(pod) => {
+            ("created", status["state"]["waiting"]["reason"].as_str().unwrap_or("Pending").to_owned())
+        }
+        None if health.is_empty() => ("running", "Up".to_owned()),
+        None => ("running", format!("Up ({health})")),
+    };
+    let publishers = publishers(pod, services);
+    let describe = |port: &Value| {
+        format!("{}:{}->{}/{}", text(&port["URL"]), port["PublishedPort"], port["TargetPort"], text(&port["Protocol"]))
+    };
+    json!({
+        "ID": pod["metadata"]["uid"],
+        "Name": name(pod),
+        "Project": label(pod, names::PROJECT),
+        "Service": pods::service(pod),
+        "Image": Some(annotation(pod, names::IMAGE)).filter(|image| !image.is_empty()).unwrap_or(text(&container["image"])),
+        "Node": text(&pod["spec"]["nodeName"]),
+        "CreatedAt": pod["metadata"]["creationTimestamp"],
+        "State": state,
+        "Status": summary,
+        "Health": health,
+        "ExitCode": exit_code.unwrap_or(0),
+        "Ports": publishers.iter().map(describe).collect::<Vec<_>>().join(", "),
+        "Publishers": publishers,
+    })
+}
+
+fn publishers(pod: &Value, services: &[Value]) -> Vec<Value> {
+    let mut found = Vec::new();
+    for spec in services
+        .iter()
+        .filter(|service| pods::belongs_to(pod, label(service, names::SERVICE)))
+        .map(|service| &service["spec"])
+    {
+        let address = if spec["loadBalancerSourceRanges"].is_array() {
+            Some("127.0.0.1")
+        } else {
+            spec["loadBalancerIP"].as_str()
+        };
+        for port in items(&spec["ports"]) {
+            let target = items(&pod["spec"]["containers"][0]["ports"])
+                .iter()
+                .find(|target| target["name"] == port["targetPort"]);
+            found.extend(target.map(|target| {
+                json!({
+                    "URL": address.unwrap_or("0.0.0.0"),
+                    "TargetPort": target["containerPort"],
+                    "PublishedPort": port[if spec["type"] == "NodePort" { "nodePort" } else { "port" }],
+                    "Protocol": text(&port["protocol"]).to_ascii_lowercase(),
+                })
+            }));
+        }
+    }
+    found
+}

@@ -1,0 +1,235 @@
+//! The checks that run before any workload changes.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use kube::api::ListParams;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Kind, Watcher};
+use crate::json::{condition, is_terminating, items, label, name, number, text};
+use crate::load::Project;
+use crate::translate::{Manifests, names};
+
+/// Condition of a LoadBalancer Service whose port is taken.
+pub(super) const PENDING: &str = "corten.dev/LoadBalancerPending";
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Checks that bind mounts have a source, and that no orphan uses a volume of a service.
+pub(super) fn check_mounts(project: &Project, manifests: &Manifests, orphans: &[&Value]) -> anyhow::Result<()> {
+    for mount in project.services().flat_map(|(_, service)| service.items("volumes")) {
+        let source =
+            mount.text("source").filter(|_| mount.text("type") == Some("bind") && !mount.flag("bind.create_host_path"));
+        if let Some(source) = source.filter(|source| matches!(Path::new(source).try_exists(), Ok(false))) {
+            return Err(mount.error(format!("bind source path does not exist: {source}")));
+        }
+    }
+    for orphan in orphans.iter().filter(|orphan| number(&orphan["spec"]["replicas"]) > 0) {
+        let held = writable_volumes(orphan);
+        let shares = |workload: &&crate::translate::Workload| {
+            writable_volumes(&workload.object).iter().any(|volume| held.contains(volume))
+        };
+        if let Some(workload) = manifests.workloads.iter().find(shares) {
+            bail!(
+                "{} would share a volume with the orphan service {}: use --remove-orphans",
+                workload.name,
+                name(orphan)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns the claims and host paths that a workload can write to.
+fn writable_volumes(workload: &Value) -> Vec<&str> {
+    let spec = &workload["spec"]["template"]["spec"];
+    let mounts = items(&spec["containers"][0]["volumeMounts"]);
+    let is_writable =
+        |volume: &&Value| mounts.iter().any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true);
+    let volumes = items(&spec["volumes"]).iter().filter(is_writable);
+    volumes
+        .filter_map(|volume| {
+            volume["persistentVolumeClaim"]["claimName"].as_str().or(volume["hostPath"]["path"].as_str())
+        })
+        .collect()
+}
+
+fn is_load_balancer(object: &&Value) -> bool {
+    object["spec"]["type"] == "LoadBalancer"
+}
+
+/// Checks that no other Service, and no program of this machine, has a port that is to be published.
+pub(super) async fn check_ports(
+    cluster: &Cluster,
+    manifests: &Manifests,
+    removed: &[&Value],
+    is_node: bool,
+) -> anyhow::Result<()> {
+    let wanted: Vec<&Value> = manifests.objects().filter(is_load_balancer).collect();
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let live = match cluster.search(Kind::Service, None, &ListParams::default()).await {
+        Ok((services, _)) => services,
+        // The user may be confined to the namespace. The controller then reports conflicts.
+        Err(_) => cluster.list(&[Kind::Service]).await?,
+    };
+    let is_replaced = |service: &Value| {
+        let owner = label(service, names::SERVICE);
+        service["metadata"]["namespace"] == cluster.namespace
+            && (manifests.workloads.iter().any(|workload| workload.id == owner)
+                || removed.iter().any(|orphan| name(orphan) == owner))
+    };
+    // An address from the pool belongs to one Service.
+    let holds_node_ports = |service: &&Value| {
+        condition(service, "corten.dev/LoadBalancerPoolAddress").is_none() && condition(service, PENDING).is_none()
+    };
+    for (service, port) in
+        wanted.iter().flat_map(|service| items(&service["spec"]["ports"]).iter().map(move |port| (service, port)))
+    {
+        let is_same = |other: &Value| other["port"] == port["port"] && other["protocol"] == port["protocol"];
+        let mut holders = live.iter().filter(is_load_balancer).filter(holds_node_ports);
+        let holder = match holders.find(|other| items(&other["spec"]["ports"]).iter().any(is_same)) {
+            Some(other) if is_replaced(other) => continue,
+            Some(other) => format!("Service {}/{}", text(&other["metadata"]["namespace"]), name(other)),
+            None if is_node && has_listener(&service["spec"], port) => "a program on this machine".to_owned(),
+            None => continue,
+        };
+        let (owner, protocol) = (label(service, names::SERVICE), text(&port["protocol"]).to_ascii_lowercase());
+        bail!("cannot publish port {}/{protocol} of {owner}: port is already allocated to {holder}", port["port"]);
+    }
+    Ok(())
+}
+
+fn has_listener(spec: &Value, port: &Value) -> bool {
+    let default = if spec["loadBalancerSourceRanges"].is_array() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+    let address =
+        (text(&spec["loadBalancerIP"]).parse().unwrap_or(default), u16::try_from(number(&port["port"])).unwrap_or(0));
+    let error = match text(&port["protocol"]) {
+        "TCP" => TcpListener::bind(address).err(),
+        "UDP" => UdpSocket::bind(address).err(),
+        _ => None,
+    };
+    error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
+/// Creates the namespace, has the server validate all objects, removes orphans, and acquires the new published ports.
+/// A failure removes the namespace if it is new.
+pub(super) async fn admit(cluster: &Cluster, manifests: &Manifests, removed: &[&Value]) -> anyhow::Result<()> {
+    let mut namespace = cluster.get(Kind::Namespace, &cluster.namespace).await?;
+    if namespace.take_if(|namespace| is_terminating(namespace)).is_some() {
+        cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await?;
+    }
+    let owner = namespace.as_ref().map_or("", |namespace| label(namespace, names::PROJECT));
+    ensure!(
+        owner.is_empty() || owner == cluster.project,
+        "the namespace {} belongs to project {owner}: choose another name with -p",
+        cluster.namespace
+    );
+    for external in &manifests.external {
+        if cluster.get(external.kind, &external.name).await?.is_none() {
+            let message = format!(
+                "external {} {} not found in namespace {}",
+                external.kind.name(),
+                external.name,
+                cluster.namespace
+            );
+            return Err(external.definition.error(message));
+        }
+    }
+    if namespace.is_none() {
+        cluster.apply(&manifests.namespace).await?;
+    }
+    let result = async {
+        validate(cluster, manifests).await?;
+        super::prune::remove_orphans(cluster, removed).await?;
+        acquire_ports(cluster, manifests).await
+    };
+    let result = Box::pin(result).await;
+    if result.is_err() && namespace.is_none() {
+        cluster.delete(&manifests.namespace).await?;
+        cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await?;
+    }
+    result
+}
+
+async fn validate(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
+    for object in manifests.objects().filter(|object| Kind::of(object) != Kind::Namespace) {
+        let (kind, mut object) = (Kind::of(object), object.clone());
+        if let Some(live) = cluster.get(kind, name(&object)).await? {
+            let is_ours = label(&live, names::PROJECT) == cluster.project;
+            ensure!(
+                is_ours,
+                "{} {} exists in namespace {}, and is not part of the project",
+                kind.name(),
+                name(&live),
+                cluster.namespace
+            );
+            if kind == Kind::Job || needs_recreation(&live, &object) {
+                // It will be replaced, so validate it as a new object.
+                object["metadata"]["name"] = json!(format!("check-{}", names::hash(name(&live).as_bytes())));
+            }
+        }
+        cluster.dry_run(&object).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether a Service changes between headless and not, which an update cannot do.
+pub(super) fn needs_recreation(live: &Value, wanted: &Value) -> bool {
+    (live["spec"]["clusterIP"] == "None") != (wanted["spec"]["clusterIP"] == "None")
+}
+
+/// Creates the LoadBalancer Services that are new, and deletes them again if one gets no address.
+async fn acquire_ports(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
+    let mut watcher = Watcher::start(cluster, &[Kind::Service]).await?;
+    let held: Vec<&Value> = watcher
+        .objects(Kind::Service)
+        .filter(is_load_balancer)
+        .flat_map(|service| items(&service["spec"]["ports"]))
+        .collect();
+    // A port that moves within the project is acquired during the rollout.
+    let moves = |service: &Value| {
+        items(&service["spec"]["ports"]).iter().any(|port| held.iter().any(|other| other["name"] == port["name"]))
+    };
+    let is_new = |service: &&Value| watcher.get(Kind::Service, name(service)).is_none() && !moves(service);
+    let new: Vec<&Value> = manifests.objects().filter(is_load_balancer).filter(is_new).collect();
+    let acquire = async {
+        for service in &new {
+            cluster.apply(service).await?;
+        }
+        for service in &new {
+            loop {
+                let live = watcher.get(Kind::Service, name(service)).unwrap_or(&Value::Null);
+                // Without a Ready node, as just after the cluster's start, the port is not known to be taken.
+                if let Some(pending) =
+                    condition(live, PENDING).filter(|pending| pending["reason"] != "UnAvailableLoadBalancer")
+                {
+                    bail!(
+                        "cannot publish the ports of {}: {}",
+                        label(service, names::SERVICE),
+                        text(&pending["message"])
+                    );
+                }
+                if !items(&live["status"]["loadBalancer"]["ingress"]).is_empty() {
+                    break;
+                }
+                watcher.changed().await?;
+            }
+        }
+        Ok(())
+    };
+    let result = tokio::time::timeout(ADDRESS_TIMEOUT, acquire)
+        .await
+        .context("the published ports got no load balancer address")
+        .flatten();
+    if result.is_err() {
+        for service in new {
+            cluster.delete(service).await?;
+        }
+    }
+    result
+}

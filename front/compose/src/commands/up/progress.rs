@@ -1,0 +1,150 @@
+//! Decides how far the rollout of a service has come. Pure.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::cluster::pods;
+use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
+use crate::translate::{Workload, names};
+
+/// Interval at which the time limits are checked while nothing changes.
+pub(super) const RECHECK: Duration = Duration::from_secs(1);
+/// How long a pod may be unschedulable.
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a service without a health check may take to open its first port.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(300);
+/// Restarts that a service with a restart policy gets before it counts as failed.
+const MAX_RESTARTS: u64 = 3;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// No container of the new revision is reachable yet.
+    Starting(String),
+    /// The new revision runs and its name resolves.
+    Started(String),
+    /// All replicas are ready and the old ones are gone, or the Job has completed.
+    Done,
+    Failed(Failure),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    pub(super) reason: String,
+    /// The pod whose container ran, if one did.
+    pub(super) pod: Option<String>,
+}
+
+/// The observed state of a service.
+pub(super) struct View<'a> {
+    /// Its Deployment or Job.
+    pub(super) object: &'a Value,
+    /// Its pods, each with the time for which it has been seen in its present state.
+    pub(super) pods: Vec<(&'a Value, Duration)>,
+    pub(super) slices: Vec<&'a Value>,
+}
+
+pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
+    let is_current = |pod: &Value| annotation(pod, names::REVISION) == workload.revision && !is_terminating(pod);
+    let current: Vec<(&Value, Duration)> = view.pods.iter().copied().filter(|(pod, _)| is_current(pod)).collect();
+    let status = &view.object["status"];
+    let is_done = if workload.is_job() {
+        condition(view.object, "Complete").is_some()
+    } else {
+        let is_old = |pod: &Value| !is_current(pod) && (is_terminating(pod) || pod["status"]["phase"] != "Failed");
+        ["replicas", "updatedReplicas", "availableReplicas"]
+            .iter()
+            .all(|field| number(&status[field]) == workload.replicas)
+            && !view.pods.iter().any(|(pod, _)| is_old(pod))
+            && current
+                .iter()
+                .filter(|(pod, _)| pods::is_ready(pod) && is_published(workload, pod, &view.slices))
+                .count() as u64
+                == workload.replicas
+    };
+    if is_done || (workload.replicas == 0 && view.pods.is_empty()) {
+        return Progress::Done;
+    }
+    // An evicted pod stays, but has a replacement.
+    let has_live_pod = current.iter().any(|(pod, _)| pod["status"]["phase"] != "Failed");
+    let relevant =
+        current.iter().filter(|(pod, _)| workload.is_job() || !has_live_pod || pod["status"]["phase"] != "Failed");
+    if let Some(failure) = relevant.into_iter().find_map(|(pod, age)| failure(workload, view.object, pod, *age)) {
+        return Progress::Failed(failure);
+    }
+    if let Some(failed) =
+        condition(view.object, "ReplicaFailure").or(condition(view.object, "Failed").filter(|_| current.is_empty()))
+    {
+        return Progress::Failed(Failure { reason: text(&failed["message"]).to_owned(), pod: None });
+    }
+    let pending = current.iter().find(|(pod, _)| !pods::is_ready(pod));
+    let reason = pending.map_or_else(|| "the pods are being replaced".to_owned(), |(pod, _)| waiting_reason(pod));
+    let has_started = |pod: &Value| {
+        (pods::is_running(pod) && is_published(workload, pod, &view.slices)) || pods::termination(pod).is_some()
+    };
+    if current.iter().any(|(pod, _)| has_started(pod)) { Progress::Started(reason) } else { Progress::Starting(reason) }
+}
+
+/// Returns whether all Services of a workload send traffic to a pod.
+fn is_published(workload: &Workload, pod: &Value, slices: &[&Value]) -> bool {
+    let is_pod =
+        |endpoint: &Value| endpoint["targetRef"]["name"] == name(pod) && endpoint["conditions"]["ready"] == true;
+    workload.network.iter().filter(|object| object["kind"] == "Service").all(|service| {
+        slices.iter().any(|slice| {
+            label(slice, "kubernetes.io/service-name") == name(service) && items(&slice["endpoints"]).iter().any(is_pod)
+        })
+    })
+}
+
+fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> Option<Failure> {
+    let ran = |reason: String| Some(Failure { reason, pod: Some(name(pod).to_owned()) });
+    if let Some(state) = pods::termination(pod) {
+        let (code, restarts) = (number(&state["exitCode"]), number(&pods::status(pod)["restartCount"]));
+        let is_final = if workload.is_job() {
+            code != 0 && condition(object, "Failed").is_some()
+        } else {
+            !workload.restarts || restarts >= MAX_RESTARTS
+        };
+        return match text(&state["reason"]) {
+            _ if !is_final => None,
+            "StartError" => Some(Failure { reason: format!("cannot start: {}", text(&state["message"])), pod: None }),
+            "OOMKilled" => ran("ran out of memory".to_owned()),
+            _ if code == 0 => ran("exited with code 0; set `restart: \"no\"` if it is meant to run once".to_owned()),
+            _ => ran(format!("exited with code {code}")),
+        };
+    }
+    if pods::is_running(pod) && !pods::is_ready(pod) && age > workload.health_timeout.unwrap_or(LISTEN_TIMEOUT) {
+        return ran(format!("is unhealthy: {}", waiting_reason(pod)));
+    }
+    start_failure(pod, age).map(|reason| Failure { reason, pod: None })
+}
+
+/// Returns why a pod's container will not start, if waiting is unlikely to help.
+pub(super) fn start_failure(pod: &Value, age: Duration) -> Option<String> {
+    let is_stuck = match text(&pods::status(pod)["state"]["waiting"]["reason"]) {
+        "" => pod["status"]["phase"] == "Failed" || (pod["spec"]["nodeName"].is_null() && age > SCHEDULING_TIMEOUT),
+        "ContainerCreating" | "PodInitializing" => age > 2 * LISTEN_TIMEOUT,
+        "CrashLoopBackOff" => false,
+        _ => true,
+    };
+    is_stuck.then(|| format!("cannot start: {}", waiting_reason(pod)))
+}
+
+fn waiting_reason(pod: &Value) -> String {
+    let container = &pod["spec"]["containers"][0];
+    if pods::is_running(pod) {
+        return match &container["startupProbe"]["tcpSocket"]["port"] {
+            Value::Null => "the health check has not passed".to_owned(),
+            port => {
+                format!("port {port} accepts no connections; add a `healthcheck`, or disable it, if that is expected")
+            }
+        };
+    }
+    let waiting = &pods::status(pod)["state"]["waiting"];
+    let scheduling = items(&pod["status"]["conditions"])
+        .iter()
+        .find(|found| found["type"] == "PodScheduled")
+        .unwrap_or(&Value::Null);
+    let candidates = [&pod["status"]["message"], &waiting["message"], &waiting["reason"], &scheduling["message"]];
+    candidates.into_iter().map(text).find(|reason| !reason.is_empty()).unwrap_or("the pod is pending").to_owned()
+}

@@ -1,0 +1,360 @@
+//! Applies the services in dependency order, waits for them, and rolls a failed update back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use kube::api::{ListParams, LogParams};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::preflight::{PENDING, needs_recreation};
+use super::progress::{self, Failure, Progress, View};
+use crate::cluster::{Cluster, Kind, Watcher, pods};
+use crate::json::{annotation, clean, condition, is_terminating, label, name, number, text};
+use crate::translate::{Condition, Manifests, Target, Workload, names};
+
+/// How long a new pod must be ready before an old one stops, so that one that crashes at once replaces nothing.
+const MIN_READY_SECONDS: u64 = 2;
+/// How long a new pod gets no traffic during an update if nothing tells when it is ready.
+const WARM_UP_SECONDS: u64 = 3;
+/// Lines of a failed container's log in the error.
+const LOG_LINES: i64 = 10;
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) struct Rollout<'a> {
+    cluster: &'a Cluster,
+    manifests: &'a Manifests,
+    target: &'a Target,
+    watcher: Watcher,
+    applied: BTreeMap<&'a str, Applied>,
+    /// For each pod, a summary of its state and the time at which that was first seen.
+    since: BTreeMap<String, (String, Instant)>,
+}
+
+struct Applied {
+    /// The Deployment or Job, as the server returned it.
+    object: Value,
+    /// The Deployment that was serving before this update, and its Services and policies.
+    previous: Vec<Value>,
+    is_done: bool,
+}
+
+impl<'a> Rollout<'a> {
+    pub(super) async fn start(
+        cluster: &'a Cluster,
+        manifests: &'a Manifests,
+        target: &'a Target,
+    ) -> anyhow::Result<Self> {
+        let watcher =
+            Watcher::start(cluster, &[Kind::Pod, Kind::Deployment, Kind::Job, Kind::Service, Kind::Slice]).await?;
+        Ok(Self { cluster, manifests, target, watcher, applied: BTreeMap::new(), since: BTreeMap::new() })
+    }
+
+    /// Returns when all services are applied or, with `wait`, done.
+    pub(super) async fn run(mut self, wait: bool, timeout: Option<Duration>) -> anyhow::Result<()> {
+        let result = match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), Box::pin(self.converge(wait))).await {
+            Ok(result) => result,
+            Err(_) => Err(self.timeout_error(timeout.unwrap_or_default())),
+        };
+        if result.is_err()
+            && let Err(error) = self.roll_back().await
+        {
+            eprintln!("warning: cannot roll back: {error:#}");
+        }
+        result
+    }
+
+    async fn converge(&mut self, wait: bool) -> anyhow::Result<()> {
+        let workloads = &self.manifests.workloads;
+        loop {
+            self.track_pods();
+            for workload in workloads {
+                if !self.applied.contains_key(workload.name.as_str()) && self.is_unblocked(workload).await? {
+                    self.apply(workload).await?;
+                }
+                match self.progress(workload) {
+                    Progress::Done => self.mark_done(workload),
+                    Progress::Failed(failure) if wait && !self.is_optional(workload) => {
+                        return Err(self.explain(workload, failure).await);
+                    }
+                    _ => {}
+                }
+            }
+            let is_settled =
+                |workload: &Workload| matches!(self.progress(workload), Progress::Done | Progress::Failed(_));
+            if self.applied.len() == workloads.len() && (!wait || workloads.iter().all(is_settled)) {
+                return Ok(());
+            }
+            tokio::time::timeout(progress::RECHECK, self.watcher.changed()).await.unwrap_or(Ok(()))?;
+        }
+    }
+
+    /// Returns whether a service has dependents, and none of them requires it.
+    fn is_optional(&self, workload: &Workload) -> bool {
+        let uses = self
+            .manifests
+            .workloads
+            .iter()
+            .flat_map(|other| &other.dependencies)
+            .filter(|dependency| dependency.name == workload.name);
+        uses.map(|dependency| !dependency.required).reduce(|all, optional| all && optional).unwrap_or(false)
+    }
+
+    /// Returns whether the conditions of `depends_on` are met.
+    async fn is_unblocked(&self, workload: &Workload) -> anyhow::Result<bool> {
+        let mut warnings = Vec::new();
+        for dependency in &workload.dependencies {
+            let Some(other) = self.manifests.workloads.iter().find(|other| other.name == dependency.name) else {
+                continue;
+            };
+            match (self.progress(other), dependency.condition) {
+                (Progress::Done, _)
+                | (Progress::Started(_) | Progress::Failed(Failure { pod: Some(_), .. }), Condition::Started) => {}
+                (Progress::Failed(failure), _) if dependency.required => {
+                    return Err(self
+                        .explain(other, failure)
+                        .await
+                        .context(format!("a dependency of {} failed", workload.name)));
+                }
+                (Progress::Failed(failure), _) => {
+                    warnings.push(format!("optional dependency {} {}", other.name, failure.reason))
+                }
+                _ => return Ok(false),
+            }
+        }
+        crate::commands::warn(&warnings);
+        Ok(true)
+    }
+
+    async fn apply(&mut self, workload: &'a Workload) -> anyhow::Result<()> {
+        let cluster = self.cluster;
+        let mut live =
+            [Kind::Deployment, Kind::Job].iter().find_map(|kind| self.watcher.get(*kind, &workload.id)).cloned();
+        super::fill::fill(cluster, workload, live.as_ref(), self.target.images.get(&workload.name)).await?;
+        if let Some(old) = live.take_if(|live| must_replace(workload, live)) {
+            cluster.delete(&old).await?;
+        }
+        if live.is_none() {
+            // The pods of an earlier workload may still use the volumes.
+            cluster.wait_until_gone(Kind::Pod, |pod| pods::belongs_to(pod, &workload.id)).await?;
+        }
+        let is_serving =
+            !workload.is_job() && live.as_ref().is_some_and(|live| number(&live["status"]["readyReplicas"]) > 0);
+        let is_changed = live.as_ref().is_some_and(|live| revision(live) != workload.revision);
+        let mut previous = Vec::new();
+        if is_serving && is_changed {
+            let mut network = cluster.list(&[Kind::Service, Kind::Policy]).await?;
+            network.retain(|object| label(object, names::SERVICE) == workload.id);
+            previous.extend(live.iter().cloned().chain(network));
+        }
+        for object in &workload.network {
+            let mut object = object.clone();
+            if Kind::of(&object) == Kind::Service {
+                // As under Compose, a name resolves before its container is healthy, unless an old pod is serving.
+                object["spec"]["publishNotReadyAddresses"] = json!(!is_serving || workload.stops_first.is_some());
+            }
+            self.replace(&object).await?;
+        }
+        let object = cluster.apply(&updated_object(workload, live.as_ref(), is_serving)).await?;
+        let action = match (&live, workload.stops_first) {
+            (None, _) => "created".to_owned(),
+            (_, Some(reason)) if is_changed && is_serving => {
+                format!("updating; the old version stops first, because {reason}")
+            }
+            _ if is_changed => "updating".to_owned(),
+            (Some(live), _) if live["spec"]["replicas"] != object["spec"]["replicas"] => {
+                format!("scaling to {}", workload.replicas)
+            }
+            _ => "unchanged".to_owned(),
+        };
+        eprintln!("{}: {action}", workload.name);
+        self.applied.insert(&workload.name, Applied { object, previous, is_done: false });
+        Ok(())
+    }
+
+    /// Applies an object. A Service that cannot be updated is deleted first.
+    async fn replace(&self, object: &Value) -> anyhow::Result<()> {
+        if Kind::of(object) == Kind::Service
+            && self.watcher.get(Kind::Service, name(object)).is_some_and(|live| needs_recreation(live, object))
+        {
+            self.cluster.delete(object).await?;
+        }
+        self.cluster.apply(object).await.map(drop)
+    }
+
+    fn track_pods(&mut self) {
+        let mut since = BTreeMap::new();
+        for pod in self.watcher.objects(Kind::Pod) {
+            let state =
+                format!("{} {} {}", pods::status(pod)["restartCount"], pods::is_running(pod), pods::is_ready(pod));
+            let known = self.since.remove(name(pod)).filter(|(known, _)| *known == state);
+            since.insert(name(pod).to_owned(), known.unwrap_or((state, Instant::now())));
+        }
+        self.since = since;
+    }
+
+    fn progress(&self, workload: &Workload) -> Progress {
+        let Some(applied) = self.applied.get(workload.name.as_str()) else {
+            return Progress::Starting("it waits for its dependencies or volumes".to_owned());
+        };
+        let is_observed = |live: &&Value| {
+            live["metadata"]["uid"] == applied.object["metadata"]["uid"]
+                && (workload.is_job()
+                    || number(&live["status"]["observedGeneration"])
+                        >= number(&applied.object["metadata"]["generation"]))
+        };
+        let Some(object) = self.watcher.get(Kind::of(&workload.object), &workload.id).filter(is_observed) else {
+            return Progress::Starting("the controller has not seen it yet".to_owned());
+        };
+        let age = |pod: &Value| self.since.get(name(pod)).map_or(Duration::ZERO, |(_, since)| since.elapsed());
+        // The watch may still show the pods of the Job that this one replaces.
+        let is_owned = |pod: &Value| {
+            !workload.is_job() || pod["metadata"]["ownerReferences"][0]["uid"] == object["metadata"]["uid"]
+        };
+        let pods = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id) && is_owned(pod));
+        let view = View {
+            object,
+            pods: pods.map(|pod| (pod, age(pod))).collect(),
+            slices: self.watcher.objects(Kind::Slice).collect(),
+        };
+        let services = workload.network.iter().filter_map(|service| self.watcher.get(Kind::Service, name(service)));
+        match (progress::progress(workload, &view), services.filter_map(|service| condition(service, PENDING)).next()) {
+            // Once everything is applied, no other service of the project is about to release the port.
+            (Progress::Done, Some(pending))
+                if self.applied.len() == self.manifests.workloads.len()
+                    && view.pods.iter().all(|(_, age)| age.as_secs() > 5) =>
+            {
+                Progress::Failed(Failure {
+                    reason: format!("cannot publish its ports: {}", text(&pending["message"])),
+                    pod: None,
+                })
+            }
+            (Progress::Done, Some(pending)) if self.applied.len() == self.manifests.workloads.len() => {
+                Progress::Started(text(&pending["message"]).to_owned())
+            }
+            (progress, _) => progress,
+        }
+    }
+
+    fn mark_done(&mut self, workload: &Workload) {
+        if let Some(applied) = self.applied.get_mut(workload.name.as_str()).filter(|applied| !applied.is_done) {
+            applied.is_done = true;
+            let state =
+                if workload.is_job() { "completed" } else { workload.health_timeout.map_or("running", |_| "healthy") };
+            eprintln!("{}: {}", workload.name, if workload.replicas == 0 { "stopped" } else { state });
+        }
+    }
+
+    fn timeout_error(&self, timeout: Duration) -> anyhow::Error {
+        let describe = |workload: &Workload| match self.progress(workload) {
+            Progress::Done => None,
+            Progress::Starting(reason) | Progress::Started(reason) | Progress::Failed(Failure { reason, .. }) => {
+                Some(format!("\n  {}: {reason}", workload.name))
+            }
+        };
+        anyhow!(
+            "not ready after {} s:{}",
+            timeout.as_secs(),
+            self.manifests.workloads.iter().filter_map(describe).collect::<String>()
+        )
+    }
+
+    /// Returns the error for a failure, with the last probe result and the end of the log where they can be read.
+    async fn explain(&self, workload: &Workload, failure: Failure) -> anyhow::Error {
+        let mut message = format!("{} {}", workload.name, failure.reason);
+        let Some(pod) = failure.pod else { return anyhow!(message) };
+        let params = ListParams::default().fields(&format!("involvedObject.name={pod},reason=Unhealthy"));
+        let events =
+            self.cluster.search(Kind::Event, Some(&self.cluster.namespace), &params).await.unwrap_or_default().0;
+        if let Some(event) = events.last().filter(|_| failure.reason.starts_with("is unhealthy")) {
+            message += &format!("\n  {}", text(&event["message"]).trim());
+        }
+        let params = LogParams { tail_lines: Some(LOG_LINES), limit_bytes: Some(8192), ..LogParams::default() };
+        if let Ok(request) = self.cluster.request(Kind::Pod).logs(&pod, &params) {
+            let log = self.cluster.client.request_text(request).await.unwrap_or_default();
+            message.extend(log.lines().map(|line| format!("\n  {pod}  | {line}")));
+        }
+        anyhow!(message)
+    }
+
+    /// Restores the services whose update has not finished, and waits until they serve again.
+    async fn roll_back(&mut self) -> anyhow::Result<()> {
+        let mut restored = Vec::new();
+        for (service, applied) in self.applied.iter().filter(|(_, applied)| !applied.is_done) {
+            let Some(deployment) = applied.previous.first() else { continue };
+            for old in &applied.previous {
+                let (kind, metadata) = (Kind::of(old), &old["metadata"]);
+                let metadata = json!({"name": metadata["name"], "labels": metadata["labels"]});
+                let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.name(), "metadata": metadata, "spec": old["spec"]});
+                match kind {
+                    // The failed version may have the volumes that the old one lacks.
+                    Kind::Deployment if applied.object["spec"]["strategy"]["type"] == "Recreate" => {
+                        object["spec"]["strategy"] = json!({"type": "Recreate"})
+                    }
+                    Kind::Service if applied.object["spec"]["strategy"]["type"] != "Recreate" => {
+                        object["spec"]["publishNotReadyAddresses"] = json!(false)
+                    }
+                    _ => {}
+                }
+                self.replace(&object).await?;
+            }
+            eprintln!("{service}: rolling back to the previous version");
+            restored.push((name(deployment).to_owned(), revision(deployment).to_owned()));
+        }
+        let is_restored = |watcher: &Watcher, (id, revision): &(String, String)| {
+            let pods: Vec<&Value> =
+                watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, id) && !is_terminating(pod)).collect();
+            pods.iter().all(|pod| annotation(pod, names::REVISION) == revision)
+                && pods.iter().any(|pod| pods::is_ready(pod))
+        };
+        let wait = async {
+            while !restored.iter().all(|service| is_restored(&self.watcher, service)) {
+                self.watcher.changed().await?;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(ROLLBACK_TIMEOUT, wait).await.map_err(|_| anyhow!("the previous version is not ready"))?
+    }
+}
+
+fn revision(workload: &Value) -> &str {
+    annotation(&workload["spec"]["template"], names::REVISION)
+}
+
+/// Returns whether the live workload must be deleted first. As under Compose, `up` runs a finished Job again.
+fn must_replace(workload: &Workload, live: &Value) -> bool {
+    let has_ended = condition(live, "Complete").or(condition(live, "Failed")).is_some();
+    let is_resized = number(&live["spec"]["completions"]) != workload.replicas;
+    Kind::of(live) != Kind::of(&workload.object)
+        || (workload.is_job() && (has_ended || is_resized || revision(live) != workload.revision))
+}
+
+/// Returns a workload's object with the settings that depend on the live one.
+fn updated_object(workload: &Workload, live: Option<&Value>, is_serving: bool) -> Value {
+    let mut object = workload.object.clone();
+    let spec = &mut object["spec"];
+    spec["template"]["metadata"]["annotations"][names::REVISION] = json!(workload.revision);
+    let Some(live) = live.filter(|_| !workload.is_job()) else { return object };
+    let is_changed = revision(live) != workload.revision;
+    if is_changed && !is_serving {
+        // A rolling update would keep the broken pods until the new ones are ready.
+        spec["strategy"] = json!({"type": "Recreate"});
+    }
+    let is_rolling = is_serving && workload.stops_first.is_none();
+    if spec["minReadySeconds"].is_null() && is_rolling {
+        spec["minReadySeconds"] =
+            if is_changed { json!(MIN_READY_SECONDS) } else { live["spec"]["minReadySeconds"].clone() };
+    }
+    let container = &mut spec["template"]["spec"]["containers"][0];
+    if container["readinessProbe"].is_null()
+        && container["startupProbe"].is_null()
+        && container["lifecycle"]["postStart"].is_null()
+    {
+        container["lifecycle"]["postStart"] = match is_changed {
+            true => json!(is_rolling.then(|| json!({"sleep": {"seconds": WARM_UP_SECONDS}}))),
+            false => live["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["postStart"].clone(),
+        };
+    }
+    clean(object)
+}

@@ -1,0 +1,95 @@
+//! Parses `.env` files and the files of `env_file` and `label_file`.
+
+use std::sync::Arc;
+
+use super::interpolate::{self, Variables};
+use super::node::{Location, Source};
+
+/// Size limit for all values of a file after substitution.
+const MAX_TOTAL_BYTES: usize = 16 << 20;
+
+/// Adds a file's variables to `found`. References see `outer` first, then `found`. With `raw`, values are literal.
+pub(super) fn parse(
+    source: &Arc<Source>,
+    raw: bool,
+    outer: &Variables,
+    found: &mut Variables,
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<()> {
+    let (mut rest, mut line, mut total) = (source.text.as_str(), 1, 0);
+    while !rest.is_empty() {
+        let location = Location { source: Arc::clone(source), line };
+        let (entry, tail) = statement(rest, raw).map_err(|message| location.error(message))?;
+        line += rest[..rest.len() - tail.len()].matches('\n').count();
+        rest = tail;
+        let Some((name, value)) = entry else { continue };
+        let look_up = |name: &str| outer.get(name).or_else(|| found.get(name)).cloned();
+        let value = match value {
+            Value::Inherited => look_up(name),
+            Value::Literal(text) => Some(text),
+            Value::Template(text) => Some(interpolate::text(&text, &location, &look_up, warnings)?),
+        };
+        total += value.as_ref().map_or(0, String::len);
+        if total > MAX_TOTAL_BYTES {
+            return Err(location.error("the values are larger than 16 MiB after substitution"));
+        }
+        found.extend(value.map(|value| (name.to_owned(), value)));
+    }
+    Ok(())
+}
+
+enum Value {
+    /// A name without `=`.
+    Inherited,
+    Literal(String),
+    Template(String),
+}
+
+type Entry<'a> = Option<(&'a str, Value)>;
+
+/// Parses one line, or several if a value is quoted. Returns the remaining text too.
+fn statement(text: &str, raw: bool) -> Result<(Entry<'_>, &str), String> {
+    let (line, next) = text.split_once('\n').unwrap_or((text, ""));
+    let trimmed = line.trim();
+    if trimmed.is_empty() || trimmed.starts_with('#') {
+        return Ok((None, next));
+    }
+    let separator = line.find(|c| c == '=' || (c == ':' && !raw));
+    let name = line[..separator.unwrap_or(line.len())].trim();
+    let name = name.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t'])).map_or(name, str::trim_start);
+    if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "_.-[]/".contains(c)) {
+        return Err(format!("invalid variable name `{name}`: expected NAME=VALUE"));
+    }
+    let Some(separator) = separator else { return Ok((Some((name, Value::Inherited)), next)) };
+    let value = &line[separator + 1..];
+    if raw {
+        return Ok((Some((name, Value::Literal(value.to_owned()))), next));
+    }
+    let value = value.trim_start();
+    let Some(quote) = value.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
+        let value = value.split_once(" #").map_or(value, |(value, _)| value);
+        return Ok((Some((name, Value::Template(value.trim_end().to_owned()))), next));
+    };
+    let (value, tail) = quoted(&text[line.len() - value.len() + 1..], quote)
+        .ok_or_else(|| format!("the value of {name} has no closing {quote}"))?;
+    Ok((Some((name, if quote == '"' { Value::Template(value) } else { Value::Literal(value) })), tail))
+}
+
+fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
+    let (mut value, mut chars) = (String::new(), text.chars());
+    loop {
+        match chars.next()? {
+            c if c == quote => return Some((value, chars.as_str())),
+            '\\' => match (chars.next()?, quote) {
+                (c, _) if c == quote => value.push(c),
+                ('n', '"') => value.push('\n'),
+                ('r', '"') => value.push('\r'),
+                ('t', '"') => value.push('\t'),
+                ('\\', '"') => value.push('\\'),
+                ('$', '"') => value.push_str("$$"),
+                (c, _) => value.extend(['\\', c]),
+            },
+            c => value.push(c),
+        }
+    }
+}

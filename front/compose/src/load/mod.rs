@@ -1,0 +1,197 @@
+//! Finds and reads the files of a project. The reference for the result is `docker compose config`.
+//!
+//! Each file goes through `yaml`, `interpolate`, `normalize` and `validate`; `files` and `merge` combine them; `project`
+//! selects the services.
+
+mod dotenv;
+mod files;
+mod interpolate;
+mod keys;
+mod merge;
+mod node;
+mod normalize;
+mod project;
+mod short_syntax;
+#[cfg(test)]
+pub(crate) mod tests;
+mod units;
+mod validate;
+mod yaml;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+
+pub(crate) use interpolate::Variables;
+pub(crate) use node::Node;
+use node::Source;
+pub(crate) use project::Project;
+pub(crate) use short_syntax::{MAX_RANGE, port_range};
+pub(crate) use units::bytes as parse_bytes;
+
+const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const OVERRIDE_NAMES: [&str; 4] =
+    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+
+/// The options that select a project.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct Options {
+    /// Compose file, or - for standard input; repeat to merge files [default: compose.yaml and its override file]
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    pub(crate) files: Vec<PathBuf>,
+    /// Project name [default: `name` in the file, or the name of the project directory]
+    #[arg(short = 'p', long, value_name = "NAME")]
+    pub(crate) project_name: Option<String>,
+    /// Enable the services of a profile; repeatable
+    #[arg(long = "profile", value_name = "NAME", global = true)]
+    pub(crate) profiles: Vec<String>,
+    /// File with variables for interpolation; repeatable [default: .env in the project directory]
+    #[arg(long = "env-file", value_name = "FILE", global = true)]
+    pub(crate) env_files: Vec<PathBuf>,
+    /// Base directory of relative paths [default: the directory of the first file]
+    #[arg(long, value_name = "DIR", global = true)]
+    pub(crate) project_directory: Option<PathBuf>,
+}
+
+/// The working directory and the variables of the process.
+pub(crate) struct Environment {
+    pub(crate) directory: PathBuf,
+    pub(crate) variables: Variables,
+}
+
+/// A project whose files have been found but not yet interpolated.
+struct Inputs {
+    name: String,
+    directory: PathBuf,
+    sources: Vec<Arc<Source>>,
+    variables: Variables,
+}
+
+/// Loads a project with the services in `selection`, or all of the enabled profiles if it is empty.
+pub(crate) fn load(options: &Options, environment: &Environment, selection: &[String]) -> anyhow::Result<Project> {
+    let mut loader = files::Loader::default();
+    let Inputs { name, directory, sources, variables } = inputs(options, environment, &mut loader.warnings)?;
+    let root = loader.project(&sources, &directory, &variables)?;
+    let mut profiles = options.profiles.clone();
+    if profiles.is_empty() {
+        profiles.extend(
+            setting(&variables, "COMPOSE_PROFILES")
+                .into_iter()
+                .flat_map(|list| list.split(','))
+                .map(|name| name.trim().to_owned()),
+        );
+    }
+    Project::new(name, root, variables, &profiles, selection, loader.warnings)
+}
+
+/// Returns the project's name. No file is needed if an option or a variable gives it.
+pub(crate) fn project_name(options: &Options, environment: &Environment) -> anyhow::Result<String> {
+    match options.project_name.as_deref().or(setting(&environment.variables, "COMPOSE_PROJECT_NAME")) {
+        Some(name) => checked_name(name),
+        None => Ok(inputs(options, environment, &mut Vec::new())?.name),
+    }
+}
+
+fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<String>) -> anyhow::Result<Inputs> {
+    let absolute = |path: &Path| normalize::absolute(&environment.directory, path);
+    let explicit_directory = options.project_directory.as_deref().map(absolute);
+    let start = explicit_directory.clone().unwrap_or_else(|| environment.directory.clone());
+    let mut files = options.files.clone();
+    let mut variables = environment.variables.clone();
+    let mut env_files: Vec<PathBuf> = options.env_files.iter().map(|file| absolute(file)).collect();
+    if env_files.is_empty() {
+        env_files.extend(
+            setting(&variables, "COMPOSE_ENV_FILES")
+                .into_iter()
+                .flat_map(|list| list.split(','))
+                .map(|file| absolute(Path::new(file))),
+        );
+    }
+    let uses_default = env_files.is_empty() && !is_enabled(&variables, "COMPOSE_DISABLE_ENV_FILE");
+    let default_file =
+        |directory: &Path| Vec::from_iter(Some(directory.join(".env")).filter(|file| uses_default && file.is_file()));
+    add_variables(&env_files, &mut variables, warnings)?;
+    if files.is_empty() {
+        // This file may name the Compose files.
+        add_variables(&default_file(&start), &mut variables, warnings)?;
+        let separator = setting(&variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");
+        files = match setting(&variables, "COMPOSE_FILE") {
+            Some(list) => list.split(separator).map(PathBuf::from).collect(),
+            None => default_files(&start)?,
+        };
+    }
+    let is_stdin = |file: &PathBuf| file.as_os_str() == "-";
+    let first = files.iter().find(|file| !is_stdin(file)).map(|file| files::parent(&absolute(file)).to_owned());
+    let directory = explicit_directory.or(first).unwrap_or_else(|| start.clone());
+    if directory != start || !options.files.is_empty() {
+        add_variables(&default_file(&directory), &mut variables, warnings)?;
+    }
+    let read = |file: &PathBuf| {
+        if is_stdin(file) { Source::read("<stdin>", std::io::stdin()) } else { Source::open(&absolute(file)) }
+    };
+    let sources = files.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+    let name = match options.project_name.as_deref().or(setting(&variables, "COMPOSE_PROJECT_NAME")) {
+        Some(name) => checked_name(name)?,
+        None => default_name(&sources, &directory, &variables)?,
+    };
+    variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+    Ok(Inputs { name, directory, sources, variables })
+}
+
+/// Adds the variables of `files` that are not set yet.
+fn add_variables(files: &[PathBuf], variables: &mut Variables, warnings: &mut Vec<String>) -> anyhow::Result<()> {
+    let mut found = Variables::new();
+    for file in files {
+        dotenv::parse(&Source::open(file)?, false, variables, &mut found, warnings)?;
+    }
+    found.append(variables);
+    *variables = found;
+    Ok(())
+}
+
+/// Finds the Compose file in `start` or above, and its override file.
+fn default_files(start: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let find =
+        |directory: &Path, names: [&str; 4]| names.iter().map(|name| directory.join(name)).find(|file| file.exists());
+    let file = start.ancestors().find_map(|directory| find(directory, FILE_NAMES)).with_context(|| {
+        format!("no configuration file provided: no compose.yaml in {} or above; name one with -f", start.display())
+    })?;
+    let override_file = find(files::parent(&file), OVERRIDE_NAMES);
+    Ok([file].into_iter().chain(override_file).collect())
+}
+
+fn default_name(sources: &[Arc<Source>], directory: &Path, variables: &Variables) -> anyhow::Result<String> {
+    let mut name = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    for source in sources {
+        for mut node in yaml::parse(source)?.into_iter().filter_map(|mut document| document.remove("name")) {
+            interpolate::tree(&mut node, variables, &mut Vec::new())?;
+            name = node.text("").filter(|text| !text.is_empty()).map_or(name, str::to_owned);
+        }
+    }
+    let normalized = normalize_name(&name);
+    ensure!(!normalized.is_empty(), "cannot derive a project name from `{name}`: set one with -p");
+    Ok(normalized)
+}
+
+fn checked_name(name: &str) -> anyhow::Result<String> {
+    ensure!(
+        !name.is_empty() && normalize_name(name) == name,
+        "invalid project name `{name}`: use lower-case letters, digits, `-` and `_`, and start with a letter or digit"
+    );
+    Ok(name.to_owned())
+}
+
+fn normalize_name(name: &str) -> String {
+    let kept = name.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_', "");
+    kept.trim_start_matches(['-', '_']).to_owned()
+}
+
+fn setting<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
+    variables.get(name).map(String::as_str).filter(|value| !value.is_empty())
+}
+
+/// Returns whether a boolean `COMPOSE_*` variable is true.
+pub(crate) fn is_enabled(variables: &Variables, name: &str) -> bool {
+    setting(variables, name).is_some_and(|value| value == "1" || units::boolean(value) == Some(true))
+}

@@ -1,0 +1,238 @@
+//! A loaded project: selects services by profile and name, checks references, and reads the files that they name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::Context;
+
+use super::interpolate::Variables;
+use super::node::{Node, Value};
+use super::{dotenv, files, validate};
+
+/// Size limit for a secret or config, which is that of a Kubernetes Secret.
+const MAX_CONTENT_BYTES: usize = 1 << 20;
+/// Limit for the services of a project. It also bounds the depth of the dependency search.
+const MAX_SERVICES: usize = 1000;
+
+pub(crate) struct Project {
+    pub(crate) name: String,
+    /// The merged document in the long syntax, with only the selected services and the resources that they use.
+    pub(crate) root: Node,
+    /// The selected services, each after its dependencies.
+    pub(crate) order: Vec<String>,
+    /// All services, selected or not.
+    pub(crate) defined: BTreeMap<String, Node>,
+    pub(crate) variables: Variables,
+    pub(crate) warnings: Vec<String>,
+    /// Contents of the secrets and configs, by section and name.
+    contents: BTreeMap<(String, String), Vec<u8>>,
+}
+
+impl Project {
+    pub(super) fn new(
+        name: String,
+        mut root: Node,
+        variables: Variables,
+        profiles: &[String],
+        selection: &[String],
+        mut warnings: Vec<String>,
+    ) -> anyhow::Result<Self> {
+        let mut defined: BTreeMap<String, Node> =
+            root.entries("services").into_iter().map(|(name, node)| (name.to_owned(), node.clone())).collect();
+        anyhow::ensure!(!defined.is_empty(), "the Compose file has no services");
+        anyhow::ensure!(defined.len() <= MAX_SERVICES, "the project has more than {MAX_SERVICES} services");
+        defined.values_mut().for_each(add_defaults);
+        let order = select(&defined, profiles, selection)?;
+        let mut services = root.with_fields(&[]);
+        for (name, service) in defined.iter().filter(|(name, _)| order.contains(name)) {
+            let mut service = service.clone();
+            if service.get("image").is_none() && service.get("build").is_none() && service.get("provider").is_none() {
+                return Err(service.error(format!("service {name} has neither an image nor a build context")));
+            }
+            if let Some(dependencies) = service.child_mut("depends_on").and_then(Node::map_mut) {
+                dependencies.retain(|name, _| order.contains(name));
+            }
+            read_variables(&mut service, &variables, &mut warnings)?;
+            services.insert(name, service);
+        }
+        for section in ["networks", "volumes", "secrets", "configs"] {
+            let used = used_resources(&root, &services, section)?;
+            root.insert(section, used);
+        }
+        root.insert("services", services);
+        root.insert("name", root.with_text(&name));
+        root.remove("version");
+        Ok(Self { name, root, order, defined, variables, warnings, contents: BTreeMap::new() })
+    }
+
+    /// Reports the keys that cannot be honoured, and reads the secrets and configs.
+    pub(crate) fn prepare(mut self) -> anyhow::Result<Self> {
+        validate::support(&self.root, &mut self.warnings)?;
+        for section in ["secrets", "configs"] {
+            for (name, resource) in self.root.entries(section).into_iter().filter(|(_, node)| !node.flag("external")) {
+                self.contents.insert((section.to_owned(), name.to_owned()), content(resource, &self.variables)?);
+            }
+        }
+        Ok(self)
+    }
+
+    /// Returns the selected services, each after its dependencies.
+    pub(crate) fn services(&self) -> impl Iterator<Item = (&str, &Node)> {
+        self.order.iter().filter_map(|name| Some((name.as_str(), self.resource("services", name)?)))
+    }
+
+    pub(crate) fn resource(&self, section: &str, name: &str) -> Option<&Node> {
+        self.root.get(section)?.child(name)
+    }
+
+    /// Returns the content of a secret or config, unless it is external.
+    pub(crate) fn content(&self, section: &str, name: &str) -> Option<&[u8]> {
+        self.contents.get(&(section.to_owned(), name.to_owned())).map(Vec::as_slice)
+    }
+
+    /// Returns the name of a service's image.
+    pub(crate) fn image(&self, service: &str) -> String {
+        let image = self.defined.get(service).and_then(|service| service.text("image"));
+        image.map_or_else(|| format!("{}-{service}", self.name).to_lowercase(), str::to_owned)
+    }
+}
+
+/// Adds the default network, and the dependencies that `links` imply.
+fn add_defaults(service: &mut Node) {
+    if service.entries("networks").is_empty() && service.get("network_mode").is_none() {
+        let mut networks = service.with_fields(&[]);
+        networks.insert("default", service.with(Value::Null));
+        service.insert("networks", networks);
+    }
+    for link in service.items("links").to_vec() {
+        let name = link.text("").unwrap_or_default().split(':').next().unwrap_or_default();
+        let mut dependencies = service.get("depends_on").cloned().unwrap_or_else(|| link.with_fields(&[]));
+        if dependencies.child(name).is_none() {
+            dependencies.insert(name, link.with_fields(&[("condition", "service_started")]));
+        }
+        service.insert("depends_on", dependencies);
+    }
+}
+
+fn select(defined: &BTreeMap<String, Node>, profiles: &[String], selection: &[String]) -> anyhow::Result<Vec<String>> {
+    let mut profiles: BTreeSet<&str> = profiles.iter().map(String::as_str).collect();
+    for name in selection {
+        profiles.extend(defined.get(name).with_context(|| format!("no such service: {name}"))?.texts("profiles"));
+    }
+    let is_enabled = |service: &Node| {
+        let listed = service.texts("profiles");
+        listed.is_empty() || profiles.contains("*") || listed.iter().any(|profile| profiles.contains(profile))
+    };
+    let enabled: BTreeMap<&str, &Node> = defined
+        .iter()
+        .filter(|(_, service)| is_enabled(service))
+        .map(|(name, service)| (name.as_str(), service))
+        .collect();
+    let mut order = Vec::new();
+    for name in enabled.keys().filter(|name| selection.is_empty() || selection.iter().any(|named| named == *name)) {
+        visit(name, &enabled, &mut Vec::new(), &mut order)?;
+    }
+    anyhow::ensure!(!order.is_empty(), "no service selected: enable a profile with --profile");
+    Ok(order)
+}
+
+fn visit<'a>(
+    name: &'a str,
+    enabled: &BTreeMap<&'a str, &'a Node>,
+    path: &mut Vec<&'a str>,
+    order: &mut Vec<String>,
+) -> anyhow::Result<()> {
+    let Some(service) = enabled.get(name).filter(|_| !order.iter().any(|done| done == name)) else { return Ok(()) };
+    path.push(name);
+    for (dependency, node) in service.entries("depends_on") {
+        if let Some(start) = path.iter().position(|step| *step == dependency) {
+            return Err(
+                node.error(format!("dependency cycle detected: {} -> {dependency}", path[start..].join(" -> ")))
+            );
+        }
+        if !enabled.contains_key(dependency) && node.boolean("required") != Some(false) {
+            return Err(node.error(format!(
+                "service {name} depends on undefined service {dependency}, or on one whose profile is not enabled"
+            )));
+        }
+        visit(dependency, enabled, path, order)?;
+    }
+    path.pop();
+    order.push(name.to_owned());
+    Ok(())
+}
+
+/// Merges `env_file` into `environment` and `label_file` into `labels`, and resolves variables without a value.
+fn read_variables(service: &mut Node, variables: &Variables, warnings: &mut Vec<String>) -> anyhow::Result<()> {
+    files::inherit(service.child_mut("environment"), variables);
+    files::inherit(service.child_mut("build").and_then(|build| build.child_mut("args")), variables);
+    for (from, to) in [("env_file", "environment"), ("label_file", "labels")] {
+        let Some(list) = service.remove(from) else { continue };
+        let (mut found, mut outer) = (Variables::new(), service.pairs(to));
+        outer.extend(variables.clone());
+        for file in list.items("") {
+            let path = Path::new(file.text("").map_or_else(|| file.require("path"), Ok)?);
+            if file.boolean("required") != Some(false) || path.exists() {
+                let raw = file.text("format") == Some("raw");
+                dotenv::parse(&files::open(path, file)?, raw, &outer, &mut found, warnings)?;
+            }
+        }
+        let mut merged = list.with_fields(&[]);
+        found.into_iter().for_each(|(name, value)| merged.insert(&name, list.with_text(value)));
+        service.entries(to).into_iter().for_each(|(name, node)| merged.insert(name, node.clone()));
+        service.insert(to, merged);
+    }
+    Ok(())
+}
+
+/// Returns the part of a top-level section that the services refer to.
+fn used_resources(root: &Node, services: &Node, section: &str) -> anyhow::Result<Node> {
+    let mut used = root.with_fields(&[]);
+    for (service_name, service) in services.entries("") {
+        let mut references = service.entries(section);
+        for item in service.items(section).iter().chain(service.items(&format!("build.{section}"))) {
+            if section != "volumes" || (item.require("type")? == "volume" && item.get("source").is_some()) {
+                references.push((item.require("source")?, item));
+            }
+        }
+        for (name, reference) in references {
+            match root.get(section).and_then(|section| section.child(name)) {
+                Some(resource) => used.insert(name, resource.clone()),
+                None if (section, name) == ("networks", "default") => used.insert(name, reference.with(Value::Null)),
+                None => {
+                    let kind = section.trim_end_matches('s');
+                    return Err(reference.error(format!(
+                        "service {service_name} refers to undefined {kind} {name}: add it to `{section}`"
+                    )));
+                }
+            }
+        }
+    }
+    Ok(used)
+}
+
+fn content(resource: &Node, variables: &Variables) -> anyhow::Result<Vec<u8>> {
+    let bytes = match ["file", "environment", "content"].map(|key| resource.text(key)) {
+        [Some(path), None, None] => {
+            let mut bytes = Vec::new();
+            let read = std::fs::File::open(path)
+                .and_then(|file| file.take(MAX_CONTENT_BYTES as u64 + 1).read_to_end(&mut bytes));
+            read.map_err(|error| {
+                resource.get("file").unwrap_or(resource).error(format!("cannot read {path}: {error}"))
+            })?;
+            bytes
+        }
+        [None, Some(name), None] => variables
+            .get(name)
+            .ok_or_else(|| resource.error(format!("variable {name} is not set")))?
+            .clone()
+            .into_bytes(),
+        [None, None, Some(text)] => text.as_bytes().to_vec(),
+        _ => return Err(resource.error("exactly one of `file`, `environment`, `content` and `external` must be set")),
+    };
+    if bytes.len() > MAX_CONTENT_BYTES {
+        return Err(resource.error("the content is larger than 1 MiB: use a bind mount"));
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,164 @@
+//! Translates a project into Kubernetes objects. Pure, except that it reads user names from local images.
+
+mod container;
+mod mounts;
+pub(crate) mod names;
+mod network;
+mod ports;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::cluster::Kind;
+use crate::images::LocalImage;
+use crate::json::clean;
+use crate::load::{Node, Project};
+pub(crate) use workload::{Condition, Workload};
+
+/// The inputs of a translation that do not come from the files.
+#[derive(Default)]
+pub(crate) struct Target {
+    /// The node that is this machine.
+    pub(crate) node: Option<String>,
+    /// That node's address.
+    pub(crate) address: Option<String>,
+    /// Local images, by service.
+    pub(crate) images: BTreeMap<String, LocalImage>,
+    /// The images are still to be built or pulled, so values that depend on them are not checked.
+    pub(crate) images_pending: bool,
+    /// Replica counts from the command line.
+    pub(crate) scale: BTreeMap<String, u64>,
+}
+
+pub(crate) struct Manifests {
+    pub(crate) namespace: Value,
+    /// Claims, Secrets, ConfigMaps and the policies of networks.
+    pub(crate) shared: Vec<Value>,
+    /// One for each service, after those of its dependencies.
+    pub(crate) workloads: Vec<Workload>,
+    pub(crate) external: Vec<External>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// An object that the project uses but does not create.
+pub(crate) struct External {
+    pub(crate) kind: Kind,
+    pub(crate) name: String,
+    pub(crate) definition: Node,
+}
+
+impl Manifests {
+    /// Returns all objects, in an order in which they can be applied.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Value> {
+        let workloads = self.workloads.iter().flat_map(|workload| workload.network.iter().chain([&workload.object]));
+        [&self.namespace].into_iter().chain(&self.shared).chain(workloads)
+    }
+}
+
+pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Manifests> {
+    let namespace = names::dns_label(&project.name);
+    let labels = json!({names::MANAGED_BY: names::MANAGER, names::PROJECT: names::label_value(&project.name)});
+    let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace, "labels": labels}});
+    let manifests = Manifests {
+        namespace: object,
+        shared: Vec::new(),
+        workloads: Vec::new(),
+        external: Vec::new(),
+        warnings: project.warnings.clone(),
+    };
+    let mut translator = Translator { project, target, namespace, manifests, owners: BTreeMap::new() };
+    for (name, node) in project.services() {
+        translator.reserve(format!("Service {}", names::dns_label(name)), &format!("service {name}"), node)?;
+    }
+    translator.network_policies()?;
+    for (name, node) in project.services() {
+        let workload = translator.workload(&Service { name, id: names::dns_label(name), node })?;
+        translator.manifests.workloads.push(workload);
+    }
+    Ok(translator.manifests)
+}
+
+struct Translator<'a> {
+    project: &'a Project,
+    target: &'a Target,
+    namespace: String,
+    manifests: Manifests,
+    /// The owners of object names and of published ports.
+    owners: BTreeMap<String, String>,
+}
+
+/// A service of the Compose file.
+struct Service<'a> {
+    name: &'a str,
+    /// The name of its Kubernetes objects.
+    id: String,
+    node: &'a Node,
+}
+
+impl Service<'_> {
+    /// Returns an error at the location of `key`.
+    fn error(&self, key: &str, message: &str) -> anyhow::Error {
+        self.node.get(key).unwrap_or(self.node).error(format!("services.{}.{key}: {message}", self.name))
+    }
+
+    fn selector(&self) -> Value {
+        json!({names::SERVICE: self.id})
+    }
+
+    fn uses_host_network(&self) -> bool {
+        self.node.text("network_mode") == Some("host")
+    }
+}
+
+impl Translator<'_> {
+    fn warn(&mut self, service: &Service<'_>, key: &str, message: &str) {
+        let location = &service.node.get(key).unwrap_or(service.node).location;
+        self.manifests.warnings.push(location.describe(format!("services.{}.{key}: {message}", service.name)));
+    }
+
+    /// Records the owner of a name or port, and returns whether it was free. Another owner is an error.
+    fn reserve(&mut self, resource: String, owner: &str, node: &Node) -> anyhow::Result<bool> {
+        match self.owners.get(&resource) {
+            None => Ok(self.owners.insert(resource, owner.to_owned()).is_none()),
+            Some(first) if first == owner => Ok(false),
+            Some(first) => Err(node.error(format!("{first} and {owner} both need {resource}"))),
+        }
+    }
+
+    /// Returns an object with the fields of `body`.
+    fn object(
+        &self,
+        kind: Kind,
+        name: &str,
+        service: Option<&Service<'_>>,
+        labels: BTreeMap<String, String>,
+        body: Value,
+    ) -> Value {
+        let mut metadata = json!({"name": name, "namespace": self.namespace});
+        self.add_labels(&mut metadata, service, labels);
+        let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.name(), "metadata": metadata});
+        if let (Some(object), Value::Object(body)) = (object.as_object_mut(), body) {
+            object.extend(body);
+        }
+        clean(object)
+    }
+
+    /// Adds the project's labels and the user's. Those that are not valid in Kubernetes become annotations.
+    fn add_labels(&self, metadata: &mut Value, service: Option<&Service<'_>>, labels: BTreeMap<String, String>) {
+        for (key, value) in labels {
+            let is_label = corten_api::label::key_problems(&key).is_empty()
+                && corten_api::label::value_problems(&value).is_empty();
+            let (field, key) = if is_label { ("labels", key) } else { ("annotations", names::annotation_key(&key)) };
+            metadata[field][key] = json!(value);
+        }
+        metadata["labels"][names::MANAGED_BY] = json!(names::MANAGER);
+        metadata["labels"][names::PROJECT] = json!(names::label_value(&self.project.name));
+        if let Some(service) = service {
+            metadata["labels"][names::SERVICE] = json!(service.id);
+        }
+    }
+}

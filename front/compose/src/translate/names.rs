@@ -1,0 +1,52 @@
+//! Labels, annotations and object names.
+
+use sha2::{Digest, Sha256};
+
+pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+/// Value of [`MANAGED_BY`], and field manager.
+pub(crate) const MANAGER: &str = "corten-compose";
+/// Label with the project's name.
+pub(crate) const PROJECT: &str = "compose.corten.dev/project";
+/// Label with the name of a service's workload.
+pub(crate) const SERVICE: &str = "compose.corten.dev/service";
+/// Prefix of the pod labels for networks.
+pub(crate) const NETWORK: &str = "network.compose.corten.dev/";
+/// Prefix of the pod labels for additional DNS names.
+pub(super) const ALIAS: &str = "alias.compose.corten.dev/";
+/// Pod annotation with the service's name, if it differs from the workload's.
+pub(crate) const SERVICE_NAME: &str = "compose.corten.dev/service-name";
+/// Pod annotation with the image's name, if the pod refers to it by digest.
+pub(crate) const IMAGE: &str = "compose.corten.dev/image";
+/// Pod annotation that changes when a tag moves.
+pub(super) const IMAGE_ID: &str = "compose.corten.dev/image-id";
+/// Pod annotation that changes with the dependencies that have `restart: true`.
+pub(super) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
+/// Pod annotation with the hash of the translated template.
+pub(crate) const REVISION: &str = "compose.corten.dev/revision";
+
+const MAX_LABEL: usize = 63;
+
+/// Converts a name to a DNS label. A long one is cut and gets a hash.
+pub(crate) fn dns_label(name: &str) -> String {
+    let label = name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    match label.trim_matches('-') {
+        "" => hash(name.as_bytes()),
+        label if label.len() > MAX_LABEL => format!("{}-{}", &label[..MAX_LABEL - 11], hash(name.as_bytes())),
+        label => label.to_owned(),
+    }
+}
+
+/// Returns a name unchanged if it is a valid label value.
+pub(crate) fn label_value(name: &str) -> String {
+    if corten_api::label::value_problems(name).is_empty() { name.to_owned() } else { dns_label(name) }
+}
+
+/// Returns a key unchanged if it is a valid annotation key.
+pub(super) fn annotation_key(key: &str) -> String {
+    if corten_api::label::key_problems(key).is_empty() { key.to_owned() } else { dns_label(key) }
+}
+
+/// Returns ten hex digits.
+pub(crate) fn hash(bytes: &[u8]) -> String {
+    hex::encode(&Sha256::digest(bytes)[..5])
+}

@@ -1,0 +1,186 @@
+//! DNS names as Services, and networks as NetworkPolicies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+
+use super::ports::Ports;
+use super::{Service, Translator, names};
+use crate::cluster::Kind;
+use crate::load::Node;
+
+/// Returns the networks of a service.
+pub(super) fn networks(service: &Node) -> Vec<&str> {
+    service.entries("networks").into_iter().map(|(name, _)| name).collect()
+}
+
+pub(super) fn network_label(network: &str) -> String {
+    format!("{}{}", names::NETWORK, names::dns_label(network))
+}
+
+fn members(network: &str) -> Value {
+    json!({"matchLabels": {network_label(network): "true"}})
+}
+
+impl Translator<'_> {
+    /// Adds a policy for each network, which admits connections among its members.
+    pub(super) fn network_policies(&mut self) -> anyhow::Result<()> {
+        for (network, definition) in self.project.root.entries("networks") {
+            let name = names::dns_label(&format!("{network}-network"));
+            self.reserve(format!("NetworkPolicy {name}"), &format!("network {network}"), definition)?;
+            let ingress = json!([{"from": [{"podSelector": members(network)}]}]);
+            let spec = json!({"podSelector": members(network), "policyTypes": ["Ingress"], "ingress": ingress});
+            let policy = self.object(Kind::Policy, &name, None, definition.pairs("labels"), json!({"spec": spec}));
+            self.manifests.shared.push(policy);
+        }
+        Ok(())
+    }
+
+    /// Returns the policies that open a service's published ports, and that confine it to internal networks.
+    pub(super) fn service_policies(&self, service: &Service<'_>, ports: &Ports) -> Vec<Value> {
+        let policy = |suffix: &str, mut spec: Value| {
+            spec["podSelector"] = json!({"matchLabels": service.selector()});
+            let name = names::dns_label(&format!("{}-{suffix}", service.id));
+            self.object(Kind::Policy, &name, Some(service), BTreeMap::new(), json!({"spec": spec}))
+        };
+        if service.node.text("network_mode") == Some("none") {
+            return vec![policy("isolated", json!({"policyTypes": ["Ingress", "Egress"]}))];
+        }
+        let (mut policies, networks) = (Vec::new(), networks(service.node));
+        if !ports.container.is_empty() {
+            let open: Vec<Value> = ports
+                .container
+                .iter()
+                .map(|port| json!({"port": port["name"], "protocol": port["protocol"]}))
+                .collect();
+            policies.push(policy("published", json!({"policyTypes": ["Ingress"], "ingress": [{"ports": open}]})));
+        }
+        let is_internal =
+            |name: &&str| self.project.resource("networks", name).is_some_and(|network| network.flag("internal"));
+        if !networks.is_empty() && networks.iter().all(is_internal) {
+            let peers: Vec<Value> = networks.iter().map(|network| json!({"podSelector": members(network)})).collect();
+            let dns = json!({
+                "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
+                "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}},
+            });
+            policies
+                .push(policy("internal", json!({"policyTypes": ["Egress"], "egress": [{"to": peers}, {"to": [dns]}]})));
+        }
+        policies
+    }
+
+    /// Returns a Service for each name of a service, and adds the pod labels that they select.
+    ///
+    /// They are headless, so that the name works on every port, unless the service asks for a virtual address.
+    pub(super) fn name_services(
+        &mut self,
+        service: &Service<'_>,
+        ports: &Ports,
+        pod: &mut Value,
+    ) -> anyhow::Result<Vec<Value>> {
+        let mut spec = json!({"clusterIP": "None"});
+        if service.node.text("deploy.endpoint_mode") == Some("vip") {
+            if ports.declared.is_empty() {
+                return Err(service.error("deploy.endpoint_mode", "vip needs the service's ports in `expose`"));
+            }
+            let port = |(port, protocol): &(u16, String)| json!({"name": format!("{}-{port}", protocol.to_ascii_lowercase()), "port": port, "protocol": protocol});
+            spec = json!({"ports": ports.declared.iter().map(port).collect::<Vec<_>>()});
+        }
+        let (mut services, mut seen) = (Vec::new(), BTreeSet::new());
+        for name in self.dns_names(service) {
+            let label = names::dns_label(name);
+            if !label.eq_ignore_ascii_case(name) {
+                let message =
+                    format!("the name {name} does not resolve, because it is not a DNS label: connect to {label}");
+                self.manifests.warnings.push(service.node.location.describe(message));
+            }
+            if !seen.insert(label.clone()) {
+                continue;
+            }
+            spec["selector"] = service.selector();
+            if label != service.id {
+                let key = format!("{}{label}", names::ALIAS);
+                pod["labels"][&key] = json!("true");
+                spec["selector"] = json!({key: "true"});
+                // Services may share an alias. The first one owns the object.
+                if !self.reserve(format!("Service {label}"), &format!("the alias {label}"), service.node)? {
+                    continue;
+                }
+            }
+            services.push(self.object(Kind::Service, &label, Some(service), BTreeMap::new(), json!({"spec": spec})));
+        }
+        Ok(services)
+    }
+
+    fn dns_names<'a>(&self, service: &Service<'a>) -> Vec<&'a str>
+    where
+        Self: 'a,
+    {
+        let mut found = vec![service.name];
+        found.extend(["container_name", "hostname"].iter().filter_map(|key| service.node.text(key)));
+        found.extend(service.node.entries("networks").into_iter().flat_map(|(_, network)| network.texts("aliases")));
+        let links = self
+            .project
+            .defined
+            .values()
+            .flat_map(|other| other.texts("links"))
+            .filter_map(|link| link.split_once(':'));
+        found.extend(links.filter(|(target, _)| *target == service.name).map(|(_, alias)| alias));
+        found.retain(|name| !name.is_empty());
+        found
+    }
+
+    /// Adds the network mode, host name, resolver settings and `extra_hosts` to a pod.
+    pub(super) fn add_network_settings(&mut self, service: &Service<'_>, spec: &mut Value) -> anyhow::Result<()> {
+        let node = service.node;
+        match node.text("network_mode") {
+            Some(_) if !node.entries("networks").is_empty() => {
+                return Err(service.error("network_mode", "cannot be combined with `networks`"));
+            }
+            None | Some("none") => {}
+            Some("bridge" | "default") => {
+                self.warn(service, "network_mode", "the service is on no network, so any pod can reach it")
+            }
+            Some("host") => {
+                spec["hostNetwork"] = json!(true);
+                spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
+            }
+            Some(other) => {
+                return Err(
+                    service.error("network_mode", &format!("`{other}` is not supported: use host, bridge or none"))
+                );
+            }
+        }
+        spec["hostname"] = json!(node.text("hostname").filter(|name| !name.is_empty()).map(names::dns_label));
+        let option = |option: &str| {
+            let (name, value) = option.split_once(':').map_or((option, None), |(name, value)| (name, Some(value)));
+            json!({"name": name, "value": value})
+        };
+        let options: Vec<Value> = node.texts("dns_opt").into_iter().map(option).collect();
+        spec["dnsConfig"] = json!({"searches": node.texts("dns_search"), "options": options});
+        // The address is the key of `hostAliases`.
+        let mut aliases = BTreeMap::<IpAddr, Vec<String>>::new();
+        for entry in node.items("extra_hosts") {
+            let (host, address) = entry
+                .text("")
+                .and_then(|text| text.split_once('='))
+                .ok_or_else(|| entry.error("expected HOST=ADDRESS"))?;
+            let Some(address) =
+                (if address == "host-gateway" { self.target.address.as_deref() } else { Some(address) })
+            else {
+                self.warn(
+                    service,
+                    "extra_hosts",
+                    &format!("{host} is left out, because this machine's node address is unknown"),
+                );
+                continue;
+            };
+            let address = address.parse().map_err(|_| entry.error(format!("`{address}` is not an IP address")))?;
+            aliases.entry(address).or_default().push(host.to_ascii_lowercase());
+        }
+        spec["hostAliases"] =
+            aliases.into_iter().map(|(ip, hostnames)| json!({"ip": ip, "hostnames": hostnames})).collect();
+        Ok(())
+    }
+}

@@ -1,0 +1,287 @@
+//! The Deployment or Job of a service.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::mounts::Fill;
+use super::{Service, Translator, container, names};
+use crate::cluster::Kind;
+use crate::json::clean;
+
+/// How long a pod keeps serving after it is told to stop, while the nodes remove it from their rules and from DNS.
+pub(super) const DRAIN_SECONDS: u64 = 3;
+const DEFAULT_GRACE_SECONDS: u64 = 10;
+/// Retries of a Job with `restart: on-failure` and no limit.
+const DEFAULT_JOB_RETRIES: u64 = 6;
+
+/// A translated service.
+pub(crate) struct Workload {
+    /// Name in the Compose file.
+    pub(crate) name: String,
+    /// Name of the Deployment or Job.
+    pub(crate) id: String,
+    pub(crate) object: Value,
+    /// Its Services and NetworkPolicies.
+    pub(crate) network: Vec<Value>,
+    /// Hash of the pod template.
+    pub(crate) revision: String,
+    pub(crate) replicas: u64,
+    /// Why the old pods must stop before the new ones start.
+    pub(crate) stops_first: Option<&'static str>,
+    /// The file asks for restarts, so one exit is not a failure.
+    pub(crate) restarts: bool,
+    /// Time after which a container whose health check has not passed is unhealthy.
+    pub(crate) health_timeout: Option<Duration>,
+    pub(crate) dependencies: Vec<Dependency>,
+    pub(crate) fills: Vec<Fill>,
+    /// Foreground `up` shows its logs.
+    pub(crate) attach: bool,
+}
+
+pub(crate) struct Dependency {
+    pub(crate) name: String,
+    pub(crate) condition: Condition,
+    pub(crate) required: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+impl Workload {
+    pub(crate) fn is_job(&self) -> bool {
+        Kind::of(&self.object) == Kind::Job
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Restart {
+    Unset,
+    Never,
+    OnFailure(Option<u64>),
+    Always,
+}
+
+impl Translator<'_> {
+    pub(super) fn workload(&mut self, service: &Service<'_>) -> anyhow::Result<Workload> {
+        let node = service.node;
+        let (restart, replicas) = (restart(service)?, self.replicas(service)?);
+        let is_job = self.is_job(service, restart);
+        if !is_job && matches!(restart, Restart::Never | Restart::OnFailure(_)) {
+            self.warn(service, "restart", "the service runs as a Deployment, which restarts it whenever it exits");
+        }
+        let (mounts, ports) = (self.mounts(service, replicas)?, self.ports(service)?);
+        let stops_first = match node.text("deploy.update_config.order") {
+            _ if service.uses_host_network() => Some("it uses the host's network"),
+            Some("stop-first") => Some("its update order is stop-first"),
+            Some(_) => None,
+            None => mounts.has_data.then_some("it has a writable volume"),
+        };
+        let drain = if is_job || stops_first.is_some() { 0 } else { DRAIN_SECONDS };
+        let mut container = self.container(service, drain)?;
+        if !is_job {
+            self.add_probes(service, &ports, &mut container)?;
+        }
+        container["ports"] = json!(ports.container);
+        container["volumeMounts"] = json!(mounts.mounts);
+
+        let mut spec =
+            self.pod_spec(service, mounts.needs_this_node || ports.has_loopback, !ports.services.is_empty())?;
+        spec["restartPolicy"] = json!(is_job.then_some("Never"));
+        spec["terminationGracePeriodSeconds"] =
+            json!(node.seconds("stop_grace_period").unwrap_or(DEFAULT_GRACE_SECONDS) + drain);
+        spec["containers"] = json!([container]);
+        spec["volumes"] = json!(mounts.volumes);
+        let mut metadata = self.pod_metadata(service);
+        let mut network = self.name_services(service, &ports, &mut metadata)?;
+        network.extend(ports.services.iter().cloned().chain(self.service_policies(service, &ports)));
+        let template = clean(json!({"metadata": metadata, "spec": spec}));
+        let revision = names::hash(template.to_string().as_bytes());
+
+        let (kind, spec) = if is_job {
+            let retries =
+                if let Restart::OnFailure(limit) = restart { limit.unwrap_or(DEFAULT_JOB_RETRIES) } else { 0 };
+            let count = (replicas != 1).then_some(replicas);
+            (
+                Kind::Job,
+                json!({"completions": count, "parallelism": count, "backoffLimit": retries, "template": template}),
+            )
+        } else {
+            let surge = node
+                .count("deploy.update_config.parallelism")
+                .map_or(json!(1), |n| if n == 0 { json!("100%") } else { json!(n) });
+            let strategy = match stops_first {
+                Some(_) => json!({"type": "Recreate"}),
+                None => json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": 0}}),
+            };
+            let spec = json!({
+                "replicas": replicas,
+                "revisionHistoryLimit": 2,
+                "minReadySeconds": node.seconds("deploy.update_config.monitor"),
+                "selector": {"matchLabels": service.selector()},
+                "strategy": strategy,
+                "template": template,
+            });
+            (Kind::Deployment, spec)
+        };
+        Ok(Workload {
+            name: service.name.to_owned(),
+            id: service.id.clone(),
+            object: self.object(kind, &service.id, Some(service), node.pairs("deploy.labels"), json!({"spec": spec})),
+            network,
+            revision,
+            replicas,
+            stops_first,
+            restarts: matches!(restart, Restart::Always | Restart::OnFailure(_)),
+            health_timeout: container::health_timeout(node),
+            dependencies: self.dependencies(service),
+            fills: mounts.fills,
+            attach: node.boolean("attach") != Some(false),
+        })
+    }
+
+    /// Returns whether a service runs to completion.
+    fn is_job(&self, service: &Service<'_>, restart: Restart) -> bool {
+        let conditions = self.project.defined.values().filter_map(|other| other.get("depends_on")?.child(service.name));
+        let is_awaited =
+            conditions.filter_map(|entry| entry.text("condition")).any(|text| text == "service_completed_successfully");
+        let is_server = container::has_health_check(service.node)
+            || ["ports", "expose"].iter().any(|key| !service.node.items(key).is_empty());
+        is_awaited
+            || service.node.text("deploy.mode") == Some("replicated-job")
+            || (restart == Restart::Never && !is_server)
+    }
+
+    fn replicas(&self, service: &Service<'_>) -> anyhow::Result<u64> {
+        match (service.node.count("scale"), service.node.count("deploy.replicas")) {
+            (Some(scale), Some(replicas)) if scale != replicas => {
+                Err(service.error("scale", "differs from `deploy.replicas`"))
+            }
+            (scale, replicas) => Ok(self.target.scale.get(service.name).copied().or(scale).or(replicas).unwrap_or(1)),
+        }
+    }
+
+    fn dependencies(&mut self, service: &Service<'_>) -> Vec<Dependency> {
+        let mut dependencies = Vec::new();
+        for (name, entry) in service.node.entries("depends_on") {
+            let condition = match entry.text("condition") {
+                Some("service_healthy") => Condition::Healthy,
+                Some("service_completed_successfully") => Condition::Completed,
+                _ => Condition::Started,
+            };
+            if condition == Condition::Healthy
+                && !self.project.resource("services", name).is_some_and(container::has_health_check)
+            {
+                self.warn(
+                    service,
+                    "depends_on",
+                    &format!("{name} has no `healthcheck.test`, and an image's HEALTHCHECK is not used"),
+                );
+            }
+            dependencies.push(Dependency {
+                name: name.to_owned(),
+                condition,
+                required: entry.boolean("required") != Some(false),
+            });
+        }
+        dependencies
+    }
+
+    fn pod_metadata(&self, service: &Service<'_>) -> Value {
+        let mut metadata = json!({});
+        self.add_labels(&mut metadata, Some(service), service.node.pairs("labels"));
+        for network in super::network::networks(service.node) {
+            metadata["labels"][super::network::network_label(network)] = json!("true");
+        }
+        let annotations = &mut metadata["annotations"];
+        for (key, value) in service.node.pairs("annotations") {
+            annotations[names::annotation_key(&key)] = json!(value);
+        }
+        annotations[names::SERVICE_NAME] = json!((service.name != service.id).then_some(service.name));
+        if let Some(image) = self.target.images.get(service.name) {
+            annotations[names::IMAGE] = json!(image.pinned.is_some().then(|| self.project.image(service.name)));
+            annotations[names::IMAGE_ID] = json!(image.id);
+        }
+        let follows = |other: &&Workload| {
+            service
+                .node
+                .get("depends_on")
+                .and_then(|all| all.child(&other.name))
+                .is_some_and(|entry| entry.flag("restart"))
+        };
+        let revisions: Vec<&str> =
+            self.manifests.workloads.iter().filter(follows).map(|other| other.revision.as_str()).collect();
+        annotations[names::DEPENDENCIES] = json!((!revisions.is_empty()).then(|| revisions.join(",")));
+        metadata
+    }
+
+    /// Returns the fields of the pod that do not concern containers or volumes.
+    fn pod_spec(&mut self, service: &Service<'_>, needs_this_node: bool, publishes: bool) -> anyhow::Result<Value> {
+        const HOSTNAME: &str = "kubernetes.io/hostname";
+        let node = service.node;
+        let mut spec = json!({"automountServiceAccountToken": false, "enableServiceLinks": false});
+        match (&self.target.node, needs_this_node) {
+            (Some(name), true) => spec["nodeSelector"][HOSTNAME] = json!(name),
+            (None, true) => {
+                return Err(node.error(format!(
+                    "service {} has a bind mount or a port on localhost, but this machine is not a node of the cluster",
+                    service.name
+                )));
+            }
+            // Localhost reaches only the pods of this node.
+            (Some(name), false) if publishes => {
+                let preference = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [name]}]});
+                spec["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
+                    json!([{"weight": 100, "preference": preference}]);
+            }
+            _ => {}
+        }
+        if let Some(platform) = node.text("platform") {
+            let architecture = match platform.split('/').collect::<Vec<_>>()[..] {
+                ["linux"] => None,
+                ["linux", "x86_64", ..] => Some("amd64"),
+                ["linux", "aarch64", ..] => Some("arm64"),
+                ["linux", architecture, ..] => Some(architecture),
+                _ => return Err(service.error("platform", "only Linux images are supported")),
+            };
+            spec["nodeSelector"]["kubernetes.io/arch"] = json!(architecture);
+        }
+        for (key, field) in [("pid", "hostPID"), ("ipc", "hostIPC")] {
+            match node.text(key) {
+                None | Some("" | "private" | "shareable") => {}
+                Some("host") => spec[field] = json!(true),
+                Some(other) => return Err(service.error(key, &format!("`{other}` is not supported: use host"))),
+            }
+        }
+        // The pod's own first process reaps children, as an init process would.
+        spec["shareProcessNamespace"] = json!((node.flag("init") && spec["hostPID"].is_null()).then_some(true));
+        spec["os"]["name"] = json!(node.get("stop_signal").map(|_| "linux"));
+        let sysctls: Vec<Value> =
+            node.pairs("sysctls").into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+        spec["securityContext"] = json!({"supplementalGroups": self.groups(service)?, "sysctls": sysctls});
+        self.add_network_settings(service, &mut spec)?;
+        Ok(spec)
+    }
+}
+
+fn restart(service: &Service<'_>) -> anyhow::Result<Restart> {
+    let attempts = service.node.count("deploy.restart_policy.max_attempts");
+    Ok(match service.node.text("deploy.restart_policy.condition").or(service.node.text("restart")) {
+        None | Some("") => Restart::Unset,
+        Some("no" | "false" | "none") => Restart::Never,
+        Some("always" | "unless-stopped" | "any") => Restart::Always,
+        Some("on-failure") => Restart::OnFailure(attempts),
+        Some(other) => match other.strip_prefix("on-failure:").and_then(|count| count.parse().ok()) {
+            Some(count) => Restart::OnFailure(Some(count)),
+            None => {
+                return Err(
+                    service.error("restart", &format!("`{other}` is not no, always, on-failure[:N] or unless-stopped"))
+                );
+            }
+        },
+    })
+}
