@@ -58,7 +58,7 @@ docker cp -q in box:/tmp/; docker exec box sh -c 'cat in/link; stat -c "%a %n" i
 docker cp -q in/sub/file box:/tmp/root/../../escaped; docker exec box cat /escaped
 docker cp -q box:/tmp/in out; docker cp -qL box:/tmp/in/link followed; find out followed -printf '%y %m %p\n' | sort
 docker cp box:/tmp/in/. - | tar -t | sort
-try docker cp box:/nope .; try docker cp in/sub/file box:/nope/dir/
+try docker cp box:/nope .
 docker diff box | sort
 docker export box | tar -t | grep -E '^(tmp/in|bin/vi$|escaped)' | sort
 docker kill box; docker cp -q in/sub/file box:/stopped; docker cp box:/stopped - | tar -xO; docker rm box

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::try_blocking;
 use corten_runtime::{ContainerSpec, ExecOptions, ExecSpec, Session, User};
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -14,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::container::Container;
 use super::streams::{self, Client, STDOUT, Selection};
-use super::{attach, spec, start, validate};
+use super::{attach, rootfs, spec, start, validate};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
@@ -134,10 +135,8 @@ impl Exec {
 /// Returns the current run of a container that can take a command.
 fn require_unpaused(container: &Container) -> Result<String> {
     if container.status().is_paused() {
-        return Err(Error::conflict(format!(
-            "Container {} is paused, unpause the container before exec",
-            container.id
-        )));
+        let name = container.record.lock().name.clone();
+        return Err(Error::conflict(format!("Container {name} is paused, unpause the container before exec")));
     }
     container.require_running()
 }
@@ -150,6 +149,15 @@ pub(super) async fn create(daemon: &Arc<Daemon>, container: Arc<Container>, mut 
     require_unpaused(&container)?;
     validate::environment(&config.env)?;
     streams::detach_keys(&config.detach_keys)?;
+    if !config.user.is_empty() {
+        // Clients do not show the body of a failed start request.
+        let (container, user) = (Arc::clone(&container), config.user.clone());
+        try_blocking(move || {
+            let root = rootfs::mount_running(container.status().pid().unwrap_or(0))?;
+            rootfs::owner(&rootfs::tree_of(&root).map_err(Error::io("open the container's file system"))?, &user)
+        })
+        .await?;
+    }
     let id = ids::generate(&daemon.config.random);
     let exec = Exec { id: id.clone(), container, config, state: watch::Sender::default() };
     exec.emit(daemon, "exec_create");

@@ -59,9 +59,8 @@ pub(super) fn open_tree(dir: &Path, lower: &[PathBuf]) -> io::Result<Tree> {
 
 /// Returns a detached mount of the root file system with its volumes. The caller holds the `files` lock. Blocks.
 pub(super) fn mount(daemon: &Daemon, record: &Record, dir: &Path) -> Result<OwnedFd> {
-    let failed = || Error::io("open the container's file system");
     if let Some(pid) = record.state.status.pid() {
-        return corten_runtime::clone_root_of(pid).map_err(failed());
+        return mount_running(pid);
     }
     let mut binds = Vec::new();
     for mount in &record.mounts {
@@ -73,7 +72,13 @@ pub(super) fn mount(daemon: &Daemon, record: &Record, dir: &Path) -> Result<Owne
         }));
     }
     let (lower, writable) = (lower_dirs(daemon, record, dir)?, record.writable_layer(dir));
-    corten_runtime::mount_root_with(&lower, Some(&writable), &binds).map_err(failed())
+    corten_runtime::mount_root_with(&lower, Some(&writable), &binds)
+        .map_err(Error::io("mount the container's file system"))
+}
+
+/// [`mount`] for a running container, which needs no lock for a short read.
+pub(super) fn mount_running(pid: i32) -> Result<OwnedFd> {
+    corten_runtime::clone_root_of(pid).map_err(Error::io("open the container's file system"))
 }
 
 /// Opens a detached mount for reading.

@@ -3,7 +3,7 @@
 
 mod build;
 mod common;
+mod examples;
 mod networks;
 mod registry;
-mod examples;
 mod smoke;
