@@ -1,6 +1,7 @@
 //! `exec`.
 
-use std::io::{IsTerminal, stdin, stdout};
+use std::io::{IsTerminal, stderr, stdin, stdout};
+use std::os::fd::AsFd;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
@@ -68,6 +69,7 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
     let api = kube::Api::<Pod>::namespaced(cluster.client.clone(), &cluster.namespace);
     let process = api.exec(name(pod), wrap(arguments, command)?, &params).await;
     let mut process = process.map_err(explain).with_context(|| format!("cannot run a command in {}", name(pod)))?;
+    let (mut source, output, errors) = (file(stdin())?, file(stdout())?, file(stderr())?);
     let _terminal = tty.then(RawTerminal::enter).transpose()?;
     if let Some(sizes) = process.terminal_size() {
         tokio::spawn(forward_size(sizes));
@@ -75,15 +77,12 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
     if let Some(mut input) = process.stdin() {
         tokio::spawn(async move {
             // An error means that the command has closed its input.
-            let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut input).await;
+            let _ = tokio::io::copy(&mut source, &mut input).await;
             let _ = input.shutdown().await;
         });
     }
     let status = process.take_status().context("the connection has no status stream")?;
-    match tokio::try_join!(
-        forward(process.stdout(), tokio::io::stdout()),
-        forward(process.stderr(), tokio::io::stderr())
-    ) {
+    match tokio::try_join!(forward(process.stdout(), output), forward(process.stderr(), errors)) {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(ExitCode::FAILURE),
         result => result.context("cannot write the command's output")?,
     };
@@ -130,6 +129,10 @@ fn check_user(requested: &str, pod: &Value) -> anyhow::Result<()> {
         "--user {requested} is not supported: Kubernetes runs commands as the container's user, {uid}:{gid}"
     );
     Ok(())
+}
+
+fn file(stream: impl AsFd) -> std::io::Result<tokio::fs::File> {
+    Ok(std::fs::File::from(stream.as_fd().try_clone_to_owned()?).into())
 }
 
 async fn forward(from: Option<impl AsyncRead + Unpin>, mut to: impl AsyncWrite + Unpin) -> std::io::Result<()> {

@@ -21,6 +21,7 @@ use crate::translate::names;
 
 /// The arguments of `corten compose`.
 #[derive(Args)]
+#[group(skip)]
 pub struct Arguments {
     #[command(flatten)]
     project: load::Options,

@@ -16,7 +16,15 @@ pub(super) fn parse(source: &Arc<Source>) -> anyhow::Result<Vec<Node>> {
     let mut builder = Builder::default();
     for event in Parser::new_from_str(&source.text) {
         let at = |line| Location { source: Arc::clone(source), line };
-        let (event, span) = event.map_err(|error| at(error.marker().line()).error(error.info()))?;
+        let (event, span) = event.map_err(|error| {
+            let (line, message) = (error.marker().line(), error.info());
+            // The parser places a tab at the start of the value before it.
+            let mut rest = source.text.lines().skip(line.saturating_sub(1));
+            let tab = rest
+                .position(|text| text.trim_start_matches(' ').starts_with('\t'))
+                .filter(|_| message.contains("found a tab"));
+            at(line + tab.unwrap_or(0)).error(message)
+        })?;
         builder.accept(event, at(span.start.line()))?;
     }
     builder.documents.retain(|document| document.get("").is_some());

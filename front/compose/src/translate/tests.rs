@@ -1,1 +1,95 @@
+//! Tests of the translation, from Compose files to manifests.
 
+use expect_test::{expect, expect_file};
+
+use super::{Manifests, Target, translate};
+use crate::load::Options;
+use crate::load::tests::{project, relative};
+
+fn convert(file: &str) -> Result<Manifests, String> {
+    let project = project(&[("compose.yaml", file)], &Options::default(), &[])?;
+    let target = Target { node: Some("node-1".to_owned()), address: Some("192.0.2.1".to_owned()), ..Target::default() };
+    translate(&project, &target).map_err(|error| relative(&format!("{error:#}")))
+}
+
+#[test]
+fn a_project_becomes_clean_manifests() {
+    let manifests = convert(include_str!("testdata/shop.yaml")).unwrap();
+    let documents: Vec<String> = manifests.objects().map(|object| serde_saphyr::to_string(object).unwrap()).collect();
+    expect_file!["testdata/shop.manifests.yaml"].assert_eq(&documents.join("---\n"));
+    assert_eq!(manifests.warnings, [""; 0]);
+}
+
+#[test]
+fn the_kind_and_strategy_follow_from_the_service() {
+    let cases = [
+        ("tty: true", "Deployment RollingUpdate"),
+        ("restart: 'no'", "Job "),
+        ("restart: 'no', expose: [80]", "Deployment RollingUpdate"),
+        ("deploy: {mode: replicated-job}", "Job "),
+        ("volumes: [/data]", "Deployment Recreate"),
+        ("volumes: ['/srv:/data']", "Deployment Recreate"),
+        ("volumes: ['/srv:/data:ro'], tmpfs: /tmp", "Deployment RollingUpdate"),
+        ("volumes: [/data], deploy: {update_config: {order: start-first}}", "Deployment RollingUpdate"),
+        ("network_mode: host", "Deployment Recreate"),
+    ];
+    for (keys, expected) in cases {
+        let object = &convert(&format!("services: {{a: {{image: i, {keys}}}}}")).unwrap().workloads[0].object;
+        let (kind, strategy) = (&object["kind"], &object["spec"]["strategy"]["type"]);
+        assert_eq!(format!("{} {}", crate::json::text(kind), crate::json::text(strategy)), expected, "{keys}");
+    }
+}
+
+#[test]
+fn the_revision_changes_only_with_the_pod() {
+    let revision = |keys: &str, content: &str| {
+        let file =
+            format!("services: {{a: {{image: i, configs: [c], {keys}}}}}\nconfigs: {{c: {{content: {content}}}}}");
+        convert(&file).unwrap().workloads[0].revision.clone()
+    };
+    let original = revision("environment: [A=1, B=2]", "one");
+    assert_eq!(original, revision("scale: 3, environment: {B: 2, A: 1}", "one"));
+    assert_ne!(original, revision("environment: [A=1, B=3]", "one"));
+    assert_ne!(original, revision("environment: [A=1, B=2]", "two"));
+}
+
+#[test]
+fn values_that_cannot_be_honoured_are_reported() {
+    let services = [
+        "my_db: {image: i}",
+        "a_b: {image: i}, a-b: {image: i}",
+        "a: {image: i, container_name: b}, b: {image: i}",
+        "a: {image: i, ports: ['80:80']}, b: {image: i, ports: ['80:81']}",
+        "a: {image: i, ports: ['127.0.0.1::80']}",
+        "a: {image: i, ports: ['[::1]:80:80']}",
+        "a: {image: i, user: node}",
+        "a: {image: i, ulimits: {nofile: 1}, restart: on-failure}",
+        "a: {image: i, restart: sometimes}",
+        "a: {image: i, network_mode: 'service:b'}",
+        "a: {image: i, platform: wasi/wasm}",
+        "a: {image: i, deploy: {endpoint_mode: vip}}",
+        "a: {image: i, healthcheck: {test: [curl]}}",
+        "a: {image: i, depends_on: {b: {condition: service_healthy}}}, b: {image: i}",
+    ];
+    let report = |services: &&str| match convert(&format!("services: {{{services}}}")) {
+        Ok(manifests) => manifests.warnings.iter().map(|warning| format!("warning: {}\n", relative(warning))).collect(),
+        Err(error) => format!("error: {}\n", error.lines().next().unwrap_or_default()),
+    };
+    expect![[r#"
+        warning: ./compose.yaml:1: the name my_db does not resolve, because it is not a DNS label: connect to my-db
+        error: ./compose.yaml:1: service a-b and service a_b both need Service a-b
+        error: ./compose.yaml:1: service b and the alias b both need Service b
+        error: ./compose.yaml:1: port 80 of a at 0.0.0.0 and port 81 of b at 0.0.0.0 both need host port 80/tcp
+        error: ./compose.yaml:1: a port with a host address needs a published number
+        warning: ./compose.yaml:1: services.a.ports: ::1 is ignored: ports are published on IPv4 only
+        error: ./compose.yaml:1: services.a.user: cannot look up `node` without the image: use the numeric ID
+        warning: ./compose.yaml:1: services.a.ulimits is ignored: the node sets process limits
+        warning: ./compose.yaml:1: services.a.restart: the service runs as a Deployment, which restarts it whenever it exits
+        error: ./compose.yaml:1: services.a.restart: `sometimes` is not no, always, on-failure[:N] or unless-stopped
+        error: ./compose.yaml:1: services.a.network_mode: `service:b` is not supported: use host, bridge or none
+        error: ./compose.yaml:1: services.a.platform: only Linux images are supported
+        error: ./compose.yaml:1: services.a.deploy.endpoint_mode: vip needs the service's ports in `expose`
+        error: ./compose.yaml:1: services.a.healthcheck.test: must be NONE, or CMD or CMD-SHELL and a command
+        warning: ./compose.yaml:1: services.a.depends_on: b has no `healthcheck.test`, and an image's HEALTHCHECK is not used
+    "#]].assert_eq(&services.iter().map(report).collect::<String>());
+}

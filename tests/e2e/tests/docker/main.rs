@@ -6,4 +6,6 @@ mod common;
 mod examples;
 mod networks;
 mod registry;
+mod compose_cluster;
+mod compose_files;
 mod smoke;

@@ -12,7 +12,9 @@ use crate::translate::{Workload, names};
 pub(super) const RECHECK: Duration = Duration::from_secs(1);
 /// How long a pod may be unschedulable.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a service without a health check may take to open its first port.
+/// How long a new service without a health check is given to open its first port. Then it counts as running.
+const FIRST_LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an update without a health check may take to open its first port. Then it has failed.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Restarts that a service with a restart policy gets before it counts as failed.
 const MAX_RESTARTS: u64 = 3;
@@ -42,6 +44,8 @@ pub(super) struct View<'a> {
     /// Its pods, each with the time for which it has been seen in its present state.
     pub(super) pods: Vec<(&'a Value, Duration)>,
     pub(super) slices: Vec<&'a Value>,
+    /// An earlier version was serving.
+    pub(super) is_update: bool,
 }
 
 pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
@@ -62,6 +66,13 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
                 .count() as u64
                 == workload.replicas
     };
+    // Compose does not require a service to listen on its ports.
+    let is_silent =
+        |(pod, age): &(&Value, Duration)| is_current(pod) && pods::is_running(pod) && *age > FIRST_LISTEN_TIMEOUT;
+    let may_be_silent = !view.is_update && !workload.is_job() && workload.health_timeout.is_none();
+    if may_be_silent && view.pods.len() as u64 == workload.replicas && view.pods.iter().all(is_silent) {
+        return Progress::Done;
+    }
     if is_done || (workload.replicas == 0 && view.pods.is_empty()) {
         return Progress::Done;
     }

@@ -214,6 +214,7 @@ impl<'a> Rollout<'a> {
         };
         let pods = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id) && is_owned(pod));
         let view = View {
+            is_update: !applied.previous.is_empty(),
             object,
             pods: pods.map(|pod| (pod, age(pod))).collect(),
             slices: self.watcher.objects(Kind::Slice).collect(),
