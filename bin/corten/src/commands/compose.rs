@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use async_trait::async_trait;
 use clap::Args;
 use corten_api::api::core::v1::Node;
+use corten_cli::build::Dockerfile;
 use corten_client::Api;
 use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage};
 use corten_image::{ImageRef, ImageStore, Origin, PullOptions};
@@ -14,7 +15,7 @@ use kube::api::ListParams;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use super::{ClusterDirs, DataDir};
-use crate::settings::{Settings, images_dir};
+use crate::settings::{Settings, docker_socket, images_dir};
 use crate::{control, registries};
 
 #[derive(Args)]
@@ -128,6 +129,23 @@ impl Images for NodeImages {
     }
 
     async fn build(&self, request: &BuildRequest) -> anyhow::Result<String> {
-        bail!("this binary has no builder: import an image named {} and use --no-build", request.tags.join(" or "))
+        let request = request.clone();
+        let inline = request.dockerfile_inline.map(|text| Dockerfile::Inline(text.into_bytes()));
+        let options = corten_cli::build::Options {
+            context: request.context.into(),
+            dockerfile: inline.or(request.dockerfile.map(Dockerfile::Path)).unwrap_or_default(),
+            tags: request.tags,
+            target: request.target,
+            build_args: request.args,
+            labels: request.labels,
+            secrets: request.secrets,
+            contexts: request.additional_contexts,
+            extra_hosts: request.extra_hosts,
+            network: request.network,
+            no_cache: request.no_cache,
+            pull: request.pull,
+            ..Default::default()
+        };
+        corten_cli::build(&corten_cli::Client::new(docker_socket(&self.settings.run_dir)), &options).await
     }
 }

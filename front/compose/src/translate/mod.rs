@@ -6,7 +6,7 @@ pub(crate) mod names;
 mod network;
 mod ports;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod workload;
 
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use super::{Manifests, Target, translate};
 use crate::load::Options;
 use crate::load::tests::{project, relative};
 
-fn convert(file: &str) -> Result<Manifests, String> {
+pub(crate) fn convert(file: &str) -> Result<Manifests, String> {
     let project = project(&[("compose.yaml", file)], &Options::default(), &[])?;
     let target = Target { node: Some("node-1".to_owned()), address: Some("192.0.2.1".to_owned()), ..Target::default() };
     translate(&project, &target).map_err(|error| relative(&format!("{error:#}")))

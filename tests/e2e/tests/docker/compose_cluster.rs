@@ -330,3 +330,72 @@ fn foreground_up_follows_logs_and_stops_on_interrupt() -> Result<()> {
     assert_eq!(pods(&host, &[])?.lines().count(), 1);
     Ok(())
 }
+
+const BUILD: &str = r#"
+services:
+  web:
+    build:
+      context: web
+      dockerfile: Dockerfile.web
+      target: server
+      args: [SUFFIX=built]
+      secrets: [token]
+      additional_contexts: {base: "service:worker"}
+    ports: ["8000:8080"]
+    init: true
+  worker:
+    build:
+      context: worker
+      dockerfile_inline: |
+        FROM busybox
+        RUN echo app:x:1234:1235::/:/bin/sh >> /etc/passwd && mkdir -p /app/modules && mkdir -m 700 /state \
+          && echo image > /app/modules/file && echo seed > /state/file && chown -R 1234:1235 /state
+    command: sleep 900
+    init: true
+    user: app
+    volumes: ["state:/state", "./worker:/app", /app/modules]
+volumes: {state: }
+secrets:
+  token: {file: token}
+"#;
+
+const DOCKERFILE: &str = r#"FROM base AS server
+ARG SUFFIX
+COPY page /page
+RUN --mount=type=secret,id=token mkdir /www && echo $(cat /page /run/secrets/token) $SUFFIX > /www/version
+CMD sleep 2; exec httpd -f -p 8080 -h /www
+FROM server
+RUN false
+"#;
+
+#[test]
+fn rebuilt_images_roll_out_and_new_volumes_are_filled() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let files = [
+        ("compose.yaml", BUILD),
+        ("web/Dockerfile.web", DOCKERFILE),
+        ("web/page", "one\n"),
+        ("worker/a", ""),
+        ("token", "t"),
+    ];
+    files.iter().try_for_each(|(name, text)| host.write(name, text))?;
+    assert!(compose(&host, &["up", "-d", "--no-build"]).fail()?.contains("no such image: demo-web"));
+    compose(&host, &["up", "--wait"]).run()?;
+    assert_eq!(fetch(&host, "/version")?, "one t built");
+    let script = "id -u; id -g; stat -c '%a %u:%g' /state; cat /state/file /app/modules/file /app/a";
+    assert_eq!(exec(&host, "worker", script)?, "1234\n1235\n700 1234:1235\nseed\nimage");
+
+    let (all, worker) = (pods(&host, &[])?, pods(&host, &["worker"])?);
+    under_load(&host, || {
+        compose(&host, &["up", "--wait", "--build"]).run()?;
+        host.write("web/page", "two\n")?;
+        compose(&host, &["up", "--wait"]).run()?;
+        assert_eq!(pods(&host, &[])?, all);
+        compose(&host, &["up", "--wait", "--build"]).run()?;
+        assert_eq!((&*fetch(&host, "/version")?, pods(&host, &["worker"])?), ("two t built", worker));
+        host.write("web/Dockerfile.web", "FROM base AS server\nRUN exit 4")?;
+        let error = compose(&host, &["up", "--wait", "--build"]).fail()?;
+        assert!(error.contains("cannot build web") && error.contains("Dockerfile.web:2"), "{error}");
+        Ok(())
+    })
+}

@@ -27,10 +27,11 @@ fn compare(host: &Host, options: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Removes the default values that only one of the programs prints, and writes numbers as strings.
+/// Removes the default values that only one of the programs prints, and unifies the spelling of numbers and paths.
 fn remove_defaults(value: &mut Value, key: &str) {
     match value {
         Value::Number(number) => *value = json!(number.to_string()),
+        Value::String(path) if key == "source" => *path = path.trim_end_matches('/').to_owned(),
         Value::Array(items) => {
             items.iter_mut().for_each(|item| remove_defaults(item, key));
             if key == "extra_hosts" {

@@ -3,9 +3,9 @@
 
 mod build;
 mod common;
+mod compose_cluster;
+mod compose_files;
 mod examples;
 mod networks;
 mod registry;
-mod compose_cluster;
-mod compose_files;
 mod smoke;

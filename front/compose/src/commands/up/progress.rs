@@ -159,3 +159,61 @@ fn waiting_reason(pod: &Value) -> String {
     let candidates = [&pod["status"]["message"], &waiting["message"], &waiting["reason"], &scheduling["message"]];
     candidates.into_iter().map(text).find(|reason| !reason.is_empty()).unwrap_or("the pod is pending").to_owned()
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Describes the progress of the service `a`, whose only pod has had this container status for `seconds`.
+    fn describe(keys: &str, status: &Value, seconds: u64, is_update: bool) -> String {
+        let manifests =
+            crate::translate::tests::convert(&format!("services: {{a: {{image: i, {keys}}}}}")).expect("valid");
+        let workload = &manifests.workloads[0];
+        let mut pod = workload.object["spec"]["template"].clone();
+        pod["metadata"] = json!({"name": "a-1", "annotations": {names::REVISION: workload.revision}});
+        pod["status"] = json!({"containerStatuses": [status]});
+        let slice = json!({
+            "metadata": {"labels": {"kubernetes.io/service-name": "a"}},
+            "endpoints": [{"targetRef": {"name": "a-1"}, "conditions": {"ready": true}}],
+        });
+        let object = json!({"status": {"replicas": 1, "updatedReplicas": 1, "availableReplicas": u8::from(status["ready"] == true)}});
+        let view =
+            View { object: &object, pods: vec![(&pod, Duration::from_secs(seconds))], slices: vec![&slice], is_update };
+        match progress(workload, &view) {
+            Progress::Starting(_) => "starting".to_owned(),
+            Progress::Started(_) => "started".to_owned(),
+            Progress::Done => "done".to_owned(),
+            Progress::Failed(failure) => failure.reason,
+        }
+    }
+
+    #[test]
+    fn progress_follows_the_container_state_and_the_time_limits() {
+        let (running, ready) = (json!({"state": {"running": {}}}), json!({"state": {"running": {}}, "ready": true}));
+        let waiting = |reason: &str| json!({"state": {"waiting": {"reason": reason}}});
+        let exited =
+            |code: u8, restarts: u8| json!({"state": {"terminated": {"exitCode": code}}, "restartCount": restarts});
+        let check = "healthcheck: {test: x, interval: 5s, timeout: 1s, retries: 2}";
+        let cases = [
+            ("", waiting("ContainerCreating"), 60, false, "starting"),
+            ("", waiting("ErrImagePull"), 0, false, "cannot start: ErrImagePull"),
+            ("", ready, 0, true, "done"),
+            ("", exited(2, 0), 0, false, "exited with code 2"),
+            ("", exited(0, 0), 0, false, "exited with code 0; set `restart"),
+            ("restart: always", exited(2, 2), 0, false, "started"),
+            ("restart: always", exited(2, 3), 0, false, "exited with code 2"),
+            (check, running.clone(), 16, false, "started"),
+            (check, running.clone(), 17, false, "is unhealthy: the health check"),
+            ("expose: [80]", running.clone(), 30, false, "started"),
+            ("expose: [80]", running.clone(), 31, false, "done"),
+            ("expose: [80]", running.clone(), 31, true, "started"),
+            ("expose: [80]", running, 301, true, "is unhealthy: port 80 accepts no connections"),
+        ];
+        for (keys, status, seconds, is_update, expected) in cases {
+            let actual = describe(keys, &status, seconds, is_update);
+            assert!(actual.starts_with(expected), "{keys} {status} {seconds}: {actual}");
+        }
+    }
+}
