@@ -12,6 +12,9 @@ use serde_json::json;
 use crate::clients::configure;
 use crate::run::{output, run, step, target};
 
+/// The environment variable through which tests and the demo get the directory.
+pub(crate) const VARIABLE: &str = "CORTEN_BASE_IMAGES";
+
 const SUITE: &str = "bookworm";
 const COMMON_PACKAGES: [&str; 3] = ["base-passwd", "coreutils", "dash"];
 /// Names of public images, the Debian package with the same major version, and the default command.

@@ -10,7 +10,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::requirements::{E2E, NETWORK, Tests};
+use crate::docker;
+use crate::requirements::{BUILDS, DOCKER, E2E, NETWORK, Tests};
 use crate::run::{find, is_on_path, run, step, target};
 
 /// Python packages that the tests import.
@@ -70,13 +71,20 @@ pub(crate) const CLIENTS: &[Client] = &[
         variable: "CORTEN_REGISTRY",
         description: "docker-registry",
         tests: &[(E2E, "images::distribution::")],
-        fetch: || debian("docker-registry", "bookworm", "usr/bin/docker-registry"),
+        fetch: registry,
     },
+    Client {
+        variable: "CORTEN_DOCKER",
+        description: "Docker's clients",
+        tests: &[(DOCKER, "")],
+        fetch: docker::client_tools,
+    },
+    Client { variable: "CORTEN_BUSYBOX", description: "BusyBox", tests: &[(BUILDS, "")], fetch: docker::busybox },
     Client {
         variable: "CORTEN_PYTHON",
         description: "Kubernetes' Python client and schemathesis",
         tests: &[(E2E, "python::"), (E2E, "schemathesis::")],
-        fetch: python,
+        fetch: || virtual_environment("python", PYTHON_PACKAGES),
     },
     Client {
         variable: "CORTEN_NODE",
@@ -114,18 +122,23 @@ pub(crate) fn runtimes() -> Result<[(&'static str, PathBuf); 4]> {
     ])
 }
 
-/// Returns the interpreter of a virtual environment with [`PYTHON_PACKAGES`].
-fn python() -> Result<PathBuf> {
-    let dir = target().join("clients/python");
+/// Returns the reference implementation of a registry.
+pub(crate) fn registry() -> Result<PathBuf> {
+    debian("docker-registry", "bookworm", "usr/bin/docker-registry")
+}
+
+/// Returns the interpreter of a Python virtual environment with these packages.
+pub(crate) fn virtual_environment(name: &str, requirements: &[&str]) -> Result<PathBuf> {
+    let dir = target().join("clients").join(name);
     let program = dir.join("bin/python");
     let stamp = dir.join("packages");
-    let packages = PYTHON_PACKAGES.join(" ");
+    let packages = requirements.join(" ");
     if fs::read_to_string(&stamp).is_ok_and(|installed| installed == packages) {
         return Ok(program);
     }
     step("download the Python clients");
     run(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
-    run(Command::new(&program).args(["-m", "pip", "install", "-q"]).args(PYTHON_PACKAGES))?;
+    run(Command::new(&program).args(["-m", "pip", "install", "-q"]).args(requirements))?;
     fs::write(&stamp, packages)?;
     Ok(program)
 }
@@ -144,9 +157,7 @@ fn containerd() -> Result<PathBuf> {
     ] {
         let program = debian(package, SUITE, program)?;
         let link = dir.join(subdir).join(program.file_name().context("a program has a name")?);
-        fs::create_dir_all(dir.join(subdir))?;
-        let _ = fs::remove_file(&link);
-        std::os::unix::fs::symlink(&program, &link).with_context(|| format!("cannot create {}", link.display()))?;
+        docker::replace_link(&program, &link)?;
     }
     Ok(dir)
 }
@@ -206,7 +217,7 @@ pub(crate) fn debian(package: &str, suite: &str, program: &str) -> Result<PathBu
 }
 
 /// A root directory with the firewall programs and all their dependencies, which tests mount over /usr and /etc.
-fn firewalls() -> Result<PathBuf> {
+pub(crate) fn firewalls() -> Result<PathBuf> {
     const PACKAGES: [&str; 8] = ["coreutils", "dash", "firewalld", "iproute2", "iptables", "nftables", "sed", "ufw"];
     let directory = target().join("clients/firewalls");
     let (root, apt, stamp) = (directory.join("root"), directory.join("apt"), directory.join("packages"));

@@ -3,6 +3,7 @@
 mod base_images;
 mod clients;
 mod dist;
+mod docker;
 mod fuzz;
 mod metadata;
 mod requirements;
@@ -31,10 +32,11 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   with --no-skip, fail if root, a client or the reference data is unavailable
   vm [install | node | FILTER]
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
+  docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
   upgrade [FILTER]
                   build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
-  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network) with a release build and print
-                  its medians
+  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network, docker) with a release
+                  build and print its medians
   storm [--kills N] [--seed S]
                   kill -9 corten, supervisors and containers at random, and check that nothing is lost or leaked
   fuzz [S] [NAME] run the fuzzers of fuzz/, or those named, for S seconds each (default: 60)
@@ -55,6 +57,7 @@ fn main() -> Result<()> {
         ["test", "--no-skip", filters @ ..] => test::run(filters, OnUnmet::Fail),
         ["test", filters @ ..] => test::run(filters, OnUnmet::Skip),
         ["vm", filters @ ..] => vm::test(filters),
+        ["docker", filters @ ..] => docker::test(filters),
         ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
         ["storm", words @ ..] => end_to_end("storm", words),
@@ -79,6 +82,12 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     command.args(words).env("CORTEN_TESTBOX", target().join("testbox")).env("CORTEN_KUBECTL", clients::kubectl()?);
     if let ("bench", Some(&"runtime")) = (program, words.first()) {
         command.envs(clients::runtimes()?);
+    }
+    if let ("bench", Some(&"docker")) = (program, words.first()) {
+        command.envs(docker::programs()?);
+    }
+    if program == "demo" {
+        command.env(base_images::VARIABLE, base_images::build()?);
     }
     step(program);
     run::run(command.env("CORTEN_BIN", release.join("corten")))

@@ -18,10 +18,12 @@ pub(crate) type Tests = (&'static str, &'static str);
 type Test = (&'static str, &'static str);
 
 pub(crate) const E2E: &str = "corten-e2e::e2e";
+pub(crate) const DOCKER: &str = "corten-e2e::docker";
+pub(crate) const BUILDS: &str = "corten-build::builds";
 pub(crate) const NETWORK: &str = "corten-network::network";
 
 /// Test binaries whose tests create namespaces.
-const ROOT_BINARIES: &[&str] = &[E2E, NETWORK, "corten-build::builds", "corten-runtime::containers"];
+const ROOT_BINARIES: &[&str] = &[E2E, DOCKER, NETWORK, BUILDS, "corten-runtime::containers"];
 /// Unit tests that need root, for example to mount.
 const ROOT_UNIT_TESTS: &[Test] = &[
     ("corten", "existing_mounts_can_be_unmounted_after_sharing"),

@@ -53,7 +53,7 @@ fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 /// An entry of a tar archive.
-enum Item<'a> {
+pub(crate) enum Item<'a> {
     File(&'a str, &'a [u8], u32),
     Dir(&'a str, u32),
     /// A symlink: name and target.
@@ -61,30 +61,37 @@ enum Item<'a> {
 }
 
 fn archive(binary: &[u8], (name, version): (&str, &str), command: &[&str]) -> Result<Vec<u8>> {
-    let layer = pack(&[
+    let items = [
         Item::Dir("etc/", 0o755),
         Item::File("etc/passwd", b"root:x:0:0:root:/:/testbox\napp:x:1000:1000:app:/:/testbox\n", 0o644),
         Item::File("etc/group", b"root:x:0:\napp:x:1000:\nextra:x:2000:app\n", 0o644),
         Item::File("testbox", binary, 0o755),
         Item::Link("tar", "testbox"),
         Item::Dir("tmp/", 0o1777),
-    ])?;
+    ];
+    let config = json!({
+        "Entrypoint": command,
+        "Env": ["PATH=/", format!("TESTBOX_VERSION={version}")],
+        "ExposedPorts": {"8080/tcp": {}},
+    });
+    image_archive(&format!("localhost/{name}:{version}"), &items, &config)
+}
+
+/// Returns a docker archive with one layer and this run configuration.
+pub(crate) fn image_archive(name: &str, items: &[Item<'_>], run_config: &serde_json::Value) -> Result<Vec<u8>> {
+    let layer = pack(items)?;
     let config = json!({
         "architecture": "amd64",
         "os": "linux",
         "created": "2026-11-01T00:00:00Z",
-        "config": {
-            "Entrypoint": command,
-            "Env": ["PATH=/", format!("TESTBOX_VERSION={version}")],
-            "ExposedPorts": {"8080/tcp": {}},
-        },
+        "config": run_config,
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", hex::encode(Sha256::digest(&layer)))]},
         "history": [{"created": "2026-11-01T00:00:00Z", "created_by": "cargo xtask testbox"}],
     })
     .to_string();
     let manifest = json!([{
         "Config": "config.json",
-        "RepoTags": [format!("localhost/{name}:{version}")],
+        "RepoTags": [name],
         "Layers": ["layer.tar"],
     }])
     .to_string();

@@ -7,6 +7,7 @@
 pub mod bench;
 pub mod cluster;
 pub mod disk;
+pub mod docker;
 pub mod golden;
 pub mod storm;
 pub mod story;

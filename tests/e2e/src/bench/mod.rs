@@ -1,6 +1,7 @@
 //! Speed and memory benchmarks, which produce the figures in benches/README.md.
 
 mod api;
+mod docker;
 mod figures;
 mod first_light;
 mod load;
@@ -15,6 +16,7 @@ mod watch;
 mod workloads;
 
 pub use api::api;
+pub use docker::docker;
 pub use first_light::first_light;
 pub use load::Protocol;
 pub use network::network;

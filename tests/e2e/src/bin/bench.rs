@@ -80,6 +80,12 @@ enum Benchmark {
         #[arg(long, default_value = "vxlan", value_parser = ["vxlan", "host-gw"])]
         overlay: String,
     },
+    /// docker run, build, compose up and pull, on Corten and dockerd
+    Docker {
+        /// Number of runs; medians are printed
+        #[arg(long, default_value_t = 3)]
+        runs: usize,
+    },
     /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
     Lives(LifecycleArgs),
@@ -94,6 +100,7 @@ fn main() -> ExitCode {
         Benchmark::Runtime { runs } => bench::runtime(runs),
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
         Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),
+        Benchmark::Docker { runs } => bench::docker(runs),
         Benchmark::Lives(lives) => bench::lifecycles(&lives).map(|()| String::new()),
     };
     match table {

@@ -1,11 +1,13 @@
 //! End-to-end tests of builds, the Docker API, the registry and compose, with the real clients. `cargo xtask docker`
-//! runs them all; `cargo xtask test` runs the module `smoke`.
+//! runs them all; `cargo xtask test` runs the modules `smoke` and `compose_files`.
 
 mod build;
 mod common;
+mod comparison;
 mod compose_cluster;
 mod compose_files;
 mod examples;
 mod networks;
+mod recovery;
 mod registry;
 mod smoke;

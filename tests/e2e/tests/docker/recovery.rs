@@ -1,0 +1,97 @@
+//! Containers across a crash, a stop and a reset of corten, and hostile file systems.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten_testkit::eventually;
+
+use crate::common::Host;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn wait_for(host: &Host, script: &str, expected: &str) -> Result<()> {
+    eventually(script, TIMEOUT, || {
+        let output = host.sh(script)?;
+        ensure!(output == expected, "it printed {output:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn containers_survive_a_crash_and_follow_their_policies_after_a_stop() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let until_stop = "busybox sh -c 'until [ -e /work/stop ]; do sleep 0.05; done; echo stopped; exit 3'";
+    host.sh(&format!(
+        "docker run -d --init --name web -p 8080:80 --restart unless-stopped -v data:/data \
+             --health-cmd 'test -e /healthy' --health-interval 50ms \
+             busybox sh -c 'echo run >> /data/runs; echo run >> /runs; exec httpd -f -h /data'
+         docker run -d --init --name once busybox sleep 999
+         docker run -d --init --name halted --restart unless-stopped busybox sleep 999; docker stop halted
+         docker run -d --name short -v $PWD:/work {until_stop}
+         docker run -d --name removed --rm -v $PWD:/work -v /anonymous {until_stop}"
+    ))?;
+    let (fetch, list) =
+        ("curl -fsS http://127.0.0.1:8080/runs", "docker ps -a --format '{{.Names}}={{.State}}' | sort | xargs");
+    wait_for(&host, fetch, "run")?;
+    let pids = host.sh("docker inspect -f '{{.State.Pid}}' web short removed")?;
+    let pids: Vec<&str> = pids.lines().collect();
+
+    host.sandbox.kill()?;
+    assert_eq!(host.sh(fetch)?, "run");
+    host.write("stop", "")?;
+    wait_for(&host, &format!("! test -e /proc/{} && ! test -e /proc/{}", pids[1], pids[2]), "")?;
+    host.sandbox.start()?;
+    assert_eq!(host.sh(list)?, "halted=exited once=running short=exited web=running");
+    assert_eq!(host.sh("docker wait short; docker logs short; docker volume ls -q")?, "3\nstopped\ndata");
+    assert_eq!(host.sh("docker exec web touch /healthy; docker inspect -f '{{.State.Pid}}' web")?, pids[0]);
+    wait_for(&host, "docker inspect -f '{{.State.Health.Status}}' web", "healthy")?;
+    let error = host.sandbox.corten_image(["rm", "busybox", "--data-dir"]).args([host.sandbox.data_dir()]).fail()?;
+    assert!(error.contains("remove the container first"), "{error}");
+
+    host.sandbox.corten("down", [""; 0]).run()?;
+    let running: Vec<String> = host.sandbox.leftovers().into_iter().filter(|item| !item.starts_with("file ")).collect();
+    assert_eq!(running, [""; 0]);
+    host.sandbox.start()?;
+    wait_for(&host, list, "halted=exited once=exited short=exited web=running")?;
+    wait_for(&host, fetch, "run\nrun")?;
+    assert_eq!(host.sh("docker exec web cat /runs; docker wait once")?, "run\nrun\n143");
+
+    host.sandbox.corten("reset", ["--yes"]).run()?;
+    assert_eq!(host.sandbox.leftovers(), [""; 0]);
+    Ok(())
+}
+
+#[test]
+fn copies_stay_inside_the_container() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write("host/secret", "host")?;
+    host.write("payload", "payload")?;
+    let script = r#"ln -s "$1" /absolute; ln -s "../../../../../../..$1" /relative; ln -s "/proc/1/root$1" /magic; touch /ready; sleep 999"#;
+    host.docker(["run", "-d", "--name", "box", "--pid", "host", "busybox", "sh", "-c", script, "sh"])
+        .args([host.work_dir().join("host")])
+        .run()?;
+    wait_for(&host, "docker exec box ls /ready", "/ready")?;
+    for state in ["running", "stopped"] {
+        for link in ["absolute", "relative", "magic"] {
+            let error = host.docker(["cp", &format!("box:/{link}/secret"), "stolen"]).fail()?;
+            assert!(error.contains("Could not find the file"), "{state} {link}: {error}");
+            // Tar entries pass through the link without the CLI's checks.
+            let upload = format!("tar -c --transform 's,^,{link}/,' payload | docker cp - box:/");
+            host.program(["sh", "-c", &upload]).fail()?;
+        }
+        let error =
+            host.program(["sh", "-c", "tar -cP --transform 's,^,../,' payload | docker cp - box:/tmp"]).fail()?;
+        assert!(error.contains("outside of the directory"), "{state}: {error}");
+        host.sh("docker stop -t 0 box")?;
+    }
+    assert_eq!(host.sh("ls host")?, "secret");
+    Ok(())
+}
+
+#[test]
+fn a_reader_that_stalls_loses_no_output() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    // Longer than the stall timeout of a pod's attached reader.
+    assert_eq!(host.sh("docker run --rm busybox head -c 3000000 /dev/zero | (sleep 12; wc -c)")?, "3000000");
+    Ok(())
+}

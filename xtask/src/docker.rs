@@ -1,0 +1,123 @@
+//! `cargo xtask docker`: the tests of builds, the Docker API, the registry and compose, and the programs that they need.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+
+use crate::clients::{self, debian};
+use crate::run::{Cargo, output, step, target};
+use crate::testbox::{self, Item};
+use crate::{base_images, requirements, setup};
+
+const PYTHON_PACKAGES: &[&str] = &["docker==7.2.0", "testcontainers==4.15.0"];
+
+/// Runs the tests of nextest's profile `docker`; with filters, those whose names contain one.
+pub(crate) fn test(filters: &[&str]) -> Result<()> {
+    setup::machine()?;
+    setup::cargo_tool("cargo-nextest")?;
+    testbox::build()?;
+    let mut variables = vec![
+        ("CORTEN_BIN", target().join("debug/corten")),
+        ("CORTEN_TESTBOX", target().join("testbox")),
+        ("CORTEN_KUBECTL", clients::kubectl()?),
+        ("CORTEN_DOCKER_PYTHON", clients::virtual_environment("python-docker", PYTHON_PACKAGES)?),
+        (base_images::VARIABLE, base_images::build()?),
+    ];
+    variables.extend(programs()?);
+    step("Docker tests");
+    let tests = Cargo::new("nextest").args(["run", "--workspace", "--profile", "docker"]).args(filters);
+    variables
+        .into_iter()
+        .fold(tests, |tests, (name, path)| tests.env(name, path))
+        .env(requirements::MUST_RUN, "1")
+        .run()
+}
+
+/// Fetches the clients, dockerd and a registry, and returns their environment variables.
+pub(crate) fn programs() -> Result<[(&'static str, PathBuf); 3]> {
+    Ok([("CORTEN_DOCKER", client_tools()?), ("CORTEN_DOCKERD", dockerd()?), ("CORTEN_REGISTRY", clients::registry()?)])
+}
+
+/// Returns a static BusyBox.
+pub(crate) fn busybox() -> Result<PathBuf> {
+    debian("busybox-static", "bookworm", "bin/busybox")
+}
+
+/// Returns a directory with docker, crane and oras in `bin`, buildx and compose in `cli-plugins`, and the image
+/// `busybox.tar`.
+pub(crate) fn client_tools() -> Result<PathBuf> {
+    let dir = target().join("clients/docker");
+    for (package, program, link) in [
+        ("docker-cli", "usr/bin/docker", "bin/docker"),
+        ("crane", "usr/bin/crane", "bin/crane"),
+        ("oras", "usr/bin/oras", "bin/oras"),
+        ("docker-buildx", "usr/libexec/docker/cli-plugins/docker-buildx", "cli-plugins/docker-buildx"),
+        ("docker-compose", "usr/libexec/docker/cli-plugins/docker-compose", "cli-plugins/docker-compose"),
+    ] {
+        replace_link(&debian(package, "sid", program)?, &dir.join(link))?;
+    }
+    fs::write(dir.join("busybox.tar"), busybox_image()?)?;
+    Ok(dir)
+}
+
+fn busybox_image() -> Result<Vec<u8>> {
+    let program = busybox()?;
+    let (binary, applets) = (fs::read(&program)?, output(Command::new(&program).arg("--list"))?);
+    let links: Vec<String> =
+        applets.lines().filter(|name| *name != "busybox").map(|name| format!("bin/{name}")).collect();
+    let mut items = vec![
+        Item::Dir("bin/", 0o755),
+        Item::File("bin/busybox", &binary, 0o755),
+        Item::Dir("etc/", 0o755),
+        Item::File(
+            "etc/passwd",
+            b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/home:/bin/false\n",
+            0o644,
+        ),
+        Item::File("etc/group", b"root:x:0:\nnogroup:x:65534:\n", 0o644),
+        Item::Dir("root/", 0o755),
+        Item::Dir("tmp/", 0o1777),
+    ];
+    items.extend(links.iter().map(|link| Item::Link(link, "busybox")));
+    let config = json!({"Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "Cmd": ["sh"]});
+    testbox::image_archive("busybox:latest", &items, &config)
+}
+
+/// Returns a directory with dockerd and every program that it runs.
+fn dockerd() -> Result<PathBuf> {
+    let dir = target().join("clients/dockerd");
+    for (package, suite, program, link) in [
+        ("docker.io", "sid", "usr/sbin/dockerd", "dockerd"),
+        ("docker.io", "sid", "usr/sbin/docker-proxy", "docker-proxy"),
+        ("containerd", "sid", "usr/bin/containerd", "containerd"),
+        ("containerd", "sid", "usr/bin/containerd-shim-runc-v2", "containerd-shim-runc-v2"),
+        ("tini-static", "sid", "usr/bin/tini-static", "docker-init"),
+        // The newer one needs a newer C library.
+        ("runc", "bookworm", "usr/sbin/runc", "runc"),
+    ] {
+        replace_link(&debian(package, suite, program)?, &dir.join(link))?;
+    }
+    // iptables runs with the libraries that it was unpacked with.
+    let root = clients::firewalls()?;
+    let (root, libraries) = (root.display(), root.join("usr/lib/x86_64-linux-gnu").display().to_string());
+    for name in ["iptables", "ip6tables"] {
+        let script = format!(
+            "#!/bin/sh\nXTABLES_LIBDIR='{libraries}/xtables' exec '{libraries}/ld-linux-x86-64.so.2' --library-path \
+             '{libraries}' --argv0 {name} '{root}/usr/sbin/xtables-nft-multi' \"$@\"\n"
+        );
+        fs::write(dir.join(name), script)?;
+        fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(dir)
+}
+
+/// Creates or replaces a symlink, with its parent directories.
+pub(crate) fn replace_link(original: &Path, link: &Path) -> Result<()> {
+    fs::create_dir_all(link.parent().unwrap_or(link))?;
+    let _ = fs::remove_file(link);
+    symlink(original, link).with_context(|| format!("cannot create {}", link.display()))
+}
