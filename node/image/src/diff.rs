@@ -6,7 +6,10 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use crate::{Error, FileInfo, FileKind, Result, TarWriter, Tree};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+
+use crate::{Error, FileInfo, FileKind, Layer, Lease, Result, TarWriter, Tree};
 
 /// `PATH_MAX`. Longer paths could not be unpacked, and it bounds the recursion.
 const MAX_PATH_BYTES: usize = 4096;
@@ -89,6 +92,25 @@ pub fn list_changes(upper: &Path, lower: &[PathBuf], excluded: &[PathBuf]) -> Re
     Ok(changes)
 }
 
+impl Lease {
+    /// Moves an upper directory into the store as the last of `layers`, which [`write_diff`] made from it without
+    /// options. That saves unpacking the layer. The directory stays where it is if the store has the layer already or
+    /// is on another file system.
+    pub fn adopt_upper(&self, layers: &[Layer], upper: &Path) -> Result<()> {
+        let diff_ids: Vec<String> = layers.iter().map(|layer| layer.diff_id.clone()).collect();
+        let Some(directory) = self.store.chain_directories(&diff_ids)?.pop() else { return Ok(()) };
+        self.add_parts([&directory])?;
+        if directory.exists() {
+            return Ok(());
+        }
+        self.store.unsynced.mark(&directory)?;
+        match renameat_with(CWD, upper, CWD, &directory, RenameFlags::NOREPLACE) {
+            Ok(()) | Err(Errno::EXIST | Errno::XDEV) => Ok(()),
+            Err(error) => Err(Error::io("rename to", directory)(error.into())),
+        }
+    }
+}
+
 struct Entry<'a> {
     /// Relative to the upper directory.
     path: &'a Path,
@@ -123,7 +145,7 @@ fn walk_directory(
     for name in &parent.names()? {
         path.push(name);
         if path.as_os_str().len() >= MAX_PATH_BYTES {
-            return Err(rustix::io::Errno::NAMETOOLONG.into());
+            return Err(Errno::NAMETOOLONG.into());
         }
         if !excluded.contains(&path.as_path()) {
             let info = parent.info(name)?.map(|(info, _)| info);

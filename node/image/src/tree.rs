@@ -16,6 +16,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fgetxattr, lgetxattr, ll
 use rustix::io::Errno;
 
 const MAX_SYMLINKS: usize = 255;
+const MAX_XATTR_BYTES: usize = 64 << 10;
 /// Attributes of the host or of overlayfs, which do not belong in an image.
 const HOST_XATTRS: [&[u8]; 5] = [b"trusted.", b"user.overlay.", b"security.selinux", b"security.ima", b"security.evm"];
 
@@ -231,21 +232,27 @@ fn read_link(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<PathBuf> {
 }
 
 fn read_xattrs(path: &Path) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-    let mut names = match llistxattr(path, &mut [0_u8; 0][..]) {
-        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
-        length => vec![0; length?],
+    let names = match read_sized(|buffer| llistxattr(path, buffer)) {
+        Err(Errno::OPNOTSUPP) => Vec::new(),
+        names => names?,
     };
-    let length = llistxattr(path, &mut names[..])?;
     let mut xattrs = Vec::new();
-    for name in names[..length].split(|byte| *byte == 0) {
+    for name in names.split(|byte| *byte == 0) {
         if !name.is_empty() && !HOST_XATTRS.iter().any(|prefix| name.starts_with(prefix)) {
-            let mut value = vec![0; lgetxattr(path, name, &mut [0_u8; 0][..])?];
-            lgetxattr(path, name, &mut value[..])?;
-            xattrs.push((name.to_vec(), value));
+            xattrs.push((name.to_vec(), read_sized(|buffer| lgetxattr(path, name, buffer))?));
         }
     }
     xattrs.sort();
     Ok(xattrs)
+}
+
+/// Reads into a small buffer, or else into one of the kernel's maximum size.
+fn read_sized(read: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Errno> {
+    let with_size = |size| {
+        let mut buffer = vec![0; size];
+        read(&mut buffer).map(|length| buffer[..length].to_vec())
+    };
+    with_size(256).or_else(|error| if error == Errno::RANGE { with_size(MAX_XATTR_BYTES) } else { Err(error) })
 }
 
 fn path_in(parent: BorrowedFd<'_>, name: &OsStr) -> PathBuf {
