@@ -12,6 +12,8 @@ pub(crate) use words::Heredoc;
 
 use crate::{Error, Location, MAX_DOCKERFILE_BYTES, Result};
 
+const MAX_INSTRUCTIONS: usize = 5000;
+
 /// A parsed Dockerfile.
 #[derive(Debug)]
 pub(crate) struct Dockerfile {
@@ -22,7 +24,7 @@ pub(crate) struct Dockerfile {
 
 /// Parses instructions. The first need not be `FROM`.
 pub(crate) fn parse(file: &str, content: &[u8]) -> Result<Dockerfile> {
-    let text = decode(file, content)?;
+    let (text, is_lossy) = (decode(file, content)?, str::from_utf8(content).is_err());
     let locate = |line, end_line, text: &str| Location { file: file.to_owned(), line, end_line, text: text.to_owned() };
     let mut lines = (1..).zip(text.lines()).peekable();
     let mut dockerfile = Dockerfile { escape: '\\', instructions: Vec::new(), warnings: Vec::new() };
@@ -49,12 +51,18 @@ pub(crate) fn parse(file: &str, content: &[u8]) -> Result<Dockerfile> {
         if location.text.is_empty() {
             continue;
         }
-        if location.text.contains(['\0', char::REPLACEMENT_CHARACTER]) && str::from_utf8(content).is_err() {
-            return Err(Error::syntax("the line is not valid UTF-8; save the file as UTF-8").at(&location));
-        }
         let mut heredocs = instruction::heredocs(&location.text);
         for heredoc in &mut heredocs {
             location.end_line = read_heredoc(heredoc, &mut lines).map_err(|error| error.at(&location))?;
+        }
+        let is_damaged = |text: &str| is_lossy && text.contains(char::REPLACEMENT_CHARACTER);
+        if is_damaged(&location.text) || heredocs.iter().any(|heredoc| is_damaged(&heredoc.content)) {
+            return Err(Error::syntax("the instruction is not valid UTF-8; save the file as UTF-8").at(&location));
+        }
+        if dockerfile.instructions.len() == MAX_INSTRUCTIONS {
+            return Err(
+                Error::syntax(format!("a Dockerfile has at most {MAX_INSTRUCTIONS} instructions")).at(&location)
+            );
         }
         let instruction = Instruction::parse(location.clone(), heredocs, dockerfile.escape);
         dockerfile.instructions.push(instruction.map_err(|error| error.at(&location))?);

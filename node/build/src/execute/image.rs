@@ -62,9 +62,10 @@ impl Snapshot {
     fn config(&self, settings: &Value, epoch: Option<Timestamp>) -> Value {
         let mut history = self.base.1.clone();
         let last_time = |history: &[Value]| history.iter().rev().find_map(|entry| entry.get("created")).cloned();
-        for (index, (instruction, layer_time)) in self.history.iter().enumerate() {
-            // An entry without a layer has the time of the next layer, or else of the previous entry.
-            let time = epoch.or_else(|| self.history[index..].iter().find_map(|(_, time)| *time));
+        // An entry without a layer has the time of the previous new layer, or else of the first, or else of the base.
+        let mut time = self.history.iter().find_map(|(_, time)| *time);
+        for (instruction, layer_time) in &self.history {
+            time = epoch.or(*layer_time).or(time);
             let created = time.map(|time| json!(time)).or_else(|| last_time(&history));
             let mut entry = created.map_or_else(|| json!({}), |created| json!({"created": created}));
             entry["created_by"] = (**instruction).into();

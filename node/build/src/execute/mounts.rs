@@ -109,9 +109,10 @@ impl Build {
                             "secret {id}: not found; pass it with --secret id={id},src=FILE"
                         )));
                     }
-                    let Some(secret) = secret else { continue };
-                    mounts.env.extend(env.iter().map(|name| format!("{name}={}", String::from_utf8_lossy(&secret))));
-                    if !target.is_empty() {
+                    // The variable of a missing secret is empty, and its file does not exist.
+                    let text = String::from_utf8_lossy(secret.as_deref().unwrap_or_default());
+                    mounts.env.extend(env.iter().map(|name| format!("{name}={text}")));
+                    if let Some(secret) = secret.filter(|_| !target.is_empty()) {
                         mounts.file(&directories.volatile, target, secret, *access);
                     }
                 }

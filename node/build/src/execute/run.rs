@@ -89,12 +89,15 @@ impl Build {
                 return Err(Error { kind: ErrorKind::Exit { command, code }, message, location: None });
             }
         }
-        let upper = directories.work.join("upper");
+        let (upper, mut layers) = (directories.work.join("upper"), task.parent.layers.clone());
         self.blocking(move |build| {
             let base = Tree::open(&images[IMAGE]);
             base.and_then(|base| remove_stubs(&upper, &base, &targets))
                 .map_err(Error::context("cannot remove mount points"))?;
-            build.write_layer(|output| Ok(write_diff(&upper, &DiffOptions::default(), output)?))
+            let layer = build.write_layer(|output| Ok(write_diff(&upper, &DiffOptions::default(), output)?))?;
+            layers.push(layer.clone());
+            build.lease.adopt_upper(&layers, &upper)?;
+            Ok(layer)
         })
         .await
     }

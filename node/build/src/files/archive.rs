@@ -5,10 +5,13 @@ use std::path::{Path, PathBuf};
 
 use corten_image::{FileKind, TarWriter, Tree, extract_tar, is_tar};
 use tokio_util::sync::CancellationToken;
+use xz4rust::{XzDecoder, XzNextBlockResult};
 
 use super::select::unreadable;
 use super::{Cancellable, Opener, Selection, create_private_directory};
 use crate::{Error, Result};
+
+const MAX_XZ_DICTIONARY_BYTES: usize = 512 << 20;
 
 impl Selection {
     /// If this is a tar, whatever its name, extracts it into a new directory and selects that. `destination` is the
@@ -21,13 +24,19 @@ impl Selection {
     ) -> Result<Option<Self>> {
         let file = &self.entries[0];
         let open = || self.open(file, &mut Opener::default()).and_then(decompress).map_err(unreadable(&self.path));
-        if !matches!(file.info.kind, FileKind::File(_)) || !is_tar(open()?) {
+        let failed = |why: String| Error::invalid(format!("cannot extract {}: {why}", self.name.display()));
+        if !matches!(file.info.kind, FileKind::File(_)) {
+            return Ok(None);
+        }
+        // A file that cannot be decompressed may be a tar, so copying it as it is would be a guess.
+        let mut content = BufReader::new(open()?);
+        content.fill_buf().map_err(|error| failed(error.to_string()))?;
+        if !is_tar(content) {
             return Ok(None);
         }
         create_private_directory(directory)?;
-        extract_tar(Cancellable(open()?, cancel), directory, destination).map_err(|error| {
-            Error::invalid(format!("cannot extract {}: {}", self.name.display(), corten_base::chain(&error)))
-        })?;
+        extract_tar(Cancellable(open()?, cancel), directory, destination)
+            .map_err(|error| failed(corten_base::chain(&error)))?;
         Self::all(Tree::open(&[directory.to_owned()]).map_err(unreadable(directory))?, cancel).map(Some)
     }
 
@@ -66,7 +75,45 @@ fn decompress(input: impl Read + 'static) -> io::Result<Box<dyn Read>> {
     let mut input = BufReader::with_capacity(128 << 10, input);
     Ok(match input.fill_buf()? {
         [b'B', b'Z', b'h', _, b'1', b'A', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(input)),
-        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Box::new(xz4rust::XzReader::new(input)),
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
+            let decoder = XzDecoder::in_heap_with_alloc_dict_size(1 << 20, MAX_XZ_DICTIONARY_BYTES);
+            Box::new(Xz { input, decoder, is_in_stream: false })
+        }
         _ => Box::new(input),
     })
+}
+
+/// Decodes concatenated xz streams. The library's reader stops after the first.
+struct Xz<R> {
+    input: R,
+    decoder: Box<XzDecoder<'static>>,
+    is_in_stream: bool,
+}
+
+impl<R: BufRead> Read for Xz<R> {
+    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
+        let mut produced = 0;
+        while produced == 0 && !output.is_empty() {
+            let consumed;
+            (consumed, produced) = match self.input.fill_buf()? {
+                [] if self.is_in_stream => return Err(io::ErrorKind::UnexpectedEof.into()),
+                [] => break,
+                // Padding between streams.
+                [0, ..] if !self.is_in_stream => (1, 0),
+                input => match self.decoder.decode(input, output).map_err(io::Error::other)? {
+                    XzNextBlockResult::NeedMoreData(consumed, produced) => {
+                        self.is_in_stream = true;
+                        (consumed, produced)
+                    }
+                    XzNextBlockResult::EndOfStream(consumed, produced) => {
+                        self.is_in_stream = false;
+                        self.decoder.reset();
+                        (consumed, produced)
+                    }
+                },
+            };
+            self.input.consume(consumed);
+        }
+        Ok(produced)
+    }
 }

@@ -71,8 +71,25 @@ impl Selector<'_> {
             }
             paths = matches;
         }
-        let found = paths.iter().filter_map(|path| self.select(path, None).transpose()).collect::<Result<Vec<_>>>()?;
-        Ok(found.into_iter().filter(|found| !self.is_excluded(found)).collect())
+        let mut selections = Vec::new();
+        for path in &paths {
+            match self.select(path, None)? {
+                Some(found) => selections.extend(Some(found).filter(|found| !self.is_excluded(found))),
+                None if self.is_broken_link(path).map_err(unreadable(path))? => {
+                    return Err(self.not_found(&path.to_string_lossy()));
+                }
+                None => {}
+            }
+        }
+        Ok(selections)
+    }
+
+    /// Whether a path that selects nothing is a symlink that would have been copied.
+    fn is_broken_link(&self, path: &Path) -> io::Result<bool> {
+        let (parent, name) = (path.parent().unwrap_or(path), path.file_name().unwrap_or_default());
+        let info = info_at(&self.root.tree, &self.root.tree.resolve(parent)?.join(name))?;
+        let is_link = info.is_some_and(|(info, _)| matches!(info.kind, FileKind::Symlink(_)));
+        Ok(is_link && !self.is_ignored(path) && !self.excludes.matches(Path::new(name)))
     }
 
     /// Returns a file or directory that must exist. A symlink is followed.

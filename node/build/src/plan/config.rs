@@ -112,9 +112,7 @@ impl Editor<'_> {
             Command::User(user) => set(config, "User", expander.word(user)?),
             Command::Workdir(path) => {
                 let path = expander.word(path)?;
-                let slash =
-                    if path.starts_with('/') && path.ends_with('/') && !clean(&path).is_empty() { "/" } else { "" };
-                set(config, "WorkingDir", absolute(config, &path) + slash)
+                set(config, "WorkingDir", if path.starts_with('/') { path } else { absolute(config, &path) })
             }
             Command::StopSignal(signal) => {
                 let signal = expander.word(signal)?;
@@ -164,9 +162,15 @@ pub(super) fn environment(config: &Value) -> Variables {
 }
 
 pub(super) fn set_env(config: &mut Value, name: &str, value: &str) {
-    let mut variables = environment(config);
-    variables.set(name, value);
-    config["Env"] = variables.to_env().into();
+    let entry = Value::from(format!("{name}={value}"));
+    let Some(entries) = config["Env"].as_array_mut() else {
+        config["Env"] = json!([entry]);
+        return;
+    };
+    match entries.iter_mut().rfind(|old| old.as_str().is_some_and(|old| old.split('=').next() == Some(name))) {
+        Some(old) => *old = entry,
+        None => entries.push(entry),
+    }
 }
 
 pub(super) fn remove(config: &mut Value, field: &str) {

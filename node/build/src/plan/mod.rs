@@ -226,7 +226,7 @@ impl<'a> Planner<'a> {
         let count = self.definitions.len();
         match name.parse::<usize>() {
             Ok(index) if index < count => self.stage(index).map(Source::Stage),
-            Ok(_) => Err(Error::invalid(format!("invalid stage index {name}: the Dockerfile has {count} stages"))),
+            Ok(_) => Err(Error::invalid(format!("invalid stage index {name}: the last stage is {}", count - 1))),
             Err(_) if name.contains('$') => Err(Error::invalid(
                 "variable expansion is not supported for --from, define a new stage with FROM using ARG from global \
                  scope as a workaround",

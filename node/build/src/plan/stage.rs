@@ -169,7 +169,9 @@ fn step(
             (if creates { Action::Workdir { path, user: setting("User") } } else { Action::Metadata }, history)
         }
     };
-    Ok(PlannedStep { name, location: instruction.location.clone(), history: Some(history), action })
+    // BuildKit records no history for a trigger.
+    let history = Some(history).filter(|_| !matches!(instruction.command, Command::Onbuild(_)));
+    Ok(PlannedStep { name, location: instruction.location.clone(), history, action })
 }
 
 /// Applies `ARG`. Returns its history entry.

@@ -68,10 +68,50 @@ ENTRYPOINT echo hi
 CMD ["a", "b"]
 "#;
 
-/// The history and config are those of BuildKit 0.25.
+/// The history and config have the form that dockerd 28.5 gives them.
 #[test]
 fn every_instruction_is_planned() {
-    check(EVERYTHING, &Request::default(), &expect![]);
+    check(
+        EVERYTHING,
+        &Request::default(),
+        &expect![[r#"
+        [base 1/9] FROM docker.io/library/busybox:latest
+        [base 2/9] WORKDIR /app
+        [base 3/9] WORKDIR sub/../x
+        [base 4/9] RUN echo x  "hi"    there
+        [base 5/9] RUN ["echo", "x"]
+        [base 6/9] RUN <<EOT (echo x)
+        [base 7/9] RUN cat << A >/f && echo $(( 1 << 2 ))
+        [base 8/9] COPY --link --chown=1:2 a.txt /tmp/k/x
+        [base 9/9] ADD ["a.txt", "rel"]
+        ARG G=1
+        ARG A=x B C=q r
+        MAINTAINER me <a@b>
+        ENV K=v w L=x
+        ENV OLD=a  b c
+        LABEL a=b c d e=x
+        WORKDIR /app
+        WORKDIR /app/x
+        RUN |4 G=1 A=x B= C=q r /bin/sh -c echo $A  "hi"    there # buildkit
+        RUN |4 G=1 A=x B= C=q r echo $A # buildkit
+        RUN |4 G=1 A=x B= C=q r /bin/sh -c echo $A
+         # buildkit
+        RUN |4 G=1 A=x B= C=q r /bin/sh -c cat << A >/f && echo $(( 1 << 2 ))
+        x
+        A # buildkit
+        COPY --chown=1:2 a.txt /tmp/k/x # buildkit
+        ADD a.txt rel # buildkit
+        EXPOSE [1/tcp 53/udp 80/tcp 90/tcp 91/tcp]
+        VOLUME [/v /w]
+        USER 12:13
+        STOPSIGNAL SIGINT
+        HEALTHCHECK &{["CMD-SHELL" "echo  hi"] "5s" "0s" "1m0s" "0s" '\x02'}
+        SHELL [/bin/sh -ec]
+        ENTRYPOINT ["/bin/sh" "-ec" "echo hi"]
+        CMD ["a" "b"]
+        {"Env":["PATH=/bin","K=v w","L=x","OLD=a  b c"],"Labels":{"a":"b c","d e":"x"},"WorkingDir":"/app/x","ExposedPorts":{"1/tcp":{},"53/udp":{},"80/tcp":{},"90/tcp":{},"91/tcp":{}},"Volumes":{"/v":{},"/w":{}},"User":"12:13","StopSignal":"SIGINT","Healthcheck":{"Test":["CMD-SHELL","echo  hi"],"Interval":5000000000,"StartPeriod":60000000000,"Retries":2},"Shell":["/bin/sh","-ec"],"OnBuild":["run echo  on"],"Entrypoint":["/bin/sh","-ec","echo hi"],"ArgsEscaped":true,"Cmd":["a","b"]}
+    "#]],
+    );
 }
 
 #[test]
@@ -95,7 +135,20 @@ fn only_the_target_and_its_dependencies_are_planned() {
     let build_args =
         [("BASE", "b"), ("TYPO", ""), ("no_proxy", "")].map(|(name, value)| (name.into(), value.into())).into();
     let labels = [("l".to_owned(), "$v".to_owned())].into();
-    check(text, &Request { target: Some("C".to_owned()), build_args, labels, ..Request::default() }, &expect![]);
+    check(
+        text,
+        &Request { target: Some("C".to_owned()), build_args, labels, ..Request::default() },
+        &expect![[r#"
+        [tools 1/1] FROM docker.io/library/busybox:latest
+        [b 1/2] FROM docker.io/library/onbuild:latest
+        [b 2/2] ONBUILD COPY --from=tools /a /
+        [c 1/1] RUN echo $BASE   c:\dir
+        ARG TARGETOS=linux
+        RUN |2 INHERITED=c:\dir TARGETOS=linux /bin/sh -c echo $BASE   $INHERITED # buildkit
+        {"Env":["PATH=/bin","O=1"],"Entrypoint":["x"],"Labels":{"l":"$v"}}
+        warning: One or more build-args [TYPO] were not consumed
+    "#]],
+    );
 }
 
 #[test]
@@ -144,7 +197,47 @@ fn errors_name_the_line_and_the_text() {
         "ONBUILD FROM a",
     ];
     let messages = files.map(message).concat() + &lines.map(|line| message(&format!("FROM a\n{line}"))).concat();
-    expect![].assert_eq(&messages);
+    expect![[r#"
+        the Dockerfile cannot be empty
+        no build stage in current context: only ARG can come before the first FROM
+        invalid escape token 'x' does not match ` or \
+        the front end example.test/other is not supported: only docker/dockerfile is built in
+        base name ($UNSET) should not be blank
+        failed to parse stage name "Upper": invalid image name "Upper": couldn't parse image name: invalid reference format: repository name (library/Upper) must be lowercase
+        invalid name for build stage: "1st", name can't start with a number or contain symbols
+        FROM requires either one or three arguments
+        circular dependency detected on stage: y
+        invalid SOURCE_DATE_EPOCH: "today" is not a number of seconds since 1970
+        COPY requires at least two arguments, but only one was provided. Destination could not be determined
+        unknown flag: --form (did you mean from?)
+        expecting boolean value for flag --link, not: yes
+        variable expansion is not supported for --from, define a new stage with FROM using ARG from global scope as a workaround
+        invalid stage index 7: the last stage is 0
+        invalid chmod parameter: '999'. it should be octal string and between 0 and 07777, or symbolic like u+x
+        source can't be a URL for COPY: use ADD
+        cannot add https://xxxxx:xxxxx@example.test/a.git: Git repositories are not supported as sources; clone it in a RUN step
+        checksum requires HTTP(S) sources
+        unterminated heredoc: no line is exactly "EOF"
+        RUN --mount=type=ssh is not supported: pass a key with --mount=type=secret
+        the mount 'type=cache' has no target
+        unexpected key 'sharing' in 'type=tmpfs,target=/a,sharing=locked' for a tmpfs mount
+        RUN --security=insecure is not supported: steps always run in the sandbox
+        invalid network mode "other": use default, none or host
+        ENV must have two arguments
+        Syntax error - can't find = in "B". Must be of the form: name=value
+        failed to process "${B:?needed}": B: needed
+        invalid containerPort: 70000
+        invalid proto: http
+        when using JSON array syntax, arrays must be comprised of strings only
+        SHELL requires the arguments to be in JSON form
+        invalid signal: NOPE
+        invalid duration "5" for --interval: use a unit, as in 30s or 1m30s
+        Unknown type "TRUE" in HEALTHCHECK (try CMD)
+        FROM isn't allowed as an ONBUILD trigger
+    "#]].assert_eq(&messages);
+    let latin1 = try_plan(b"FROM a\nCOPY <<A /\ncaf\xe9\nA", &Request::default()).err().unwrap();
+    assert_eq!(latin1.message, "the instruction is not valid UTF-8; save the file as UTF-8");
+    assert_eq!(message(&"FROM a\n".repeat(5001)), "a Dockerfile has at most 5000 instructions\n");
     let other = Request { platform: Some("windows/amd64".to_owned()), ..Request::default() };
     assert!(try_plan(b"FROM a", &other).err().unwrap().message.starts_with("cannot build for platform"));
 }

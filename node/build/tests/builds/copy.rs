@@ -89,6 +89,7 @@ two
     for arguments in [
         "../outside /",
         "absolute /",
+        "abs* /",
         "up/outside /",
         "b.txt /",
         "to-ignored /",
@@ -100,6 +101,7 @@ two
     }
     expect![[r#"
         "/outside": not found in the build context
+        "/absolute": not found in the build context
         "/absolute": not found in the build context
         "/up/outside": not found in the build context
         "/b.txt": not found in the build context: .dockerignore excludes it
@@ -114,7 +116,7 @@ two
 #[tokio::test]
 async fn archives_are_extracted_and_urls_downloaded() {
     let Some(fixture) = Fixture::new().await else { return };
-    // Each holds the file tmp/NAME, with the owner 3:4 and no entry for its directory.
+    // Each holds the file tmp/NAME, with the owner 3:4 and no entry for its directory. The xz file has two streams.
     fixture.write("archives/gzip", include_bytes!("archives/gzip.tar.gz"));
     fixture.write("archives/bzip2", include_bytes!("archives/bzip2.tar.bz2"));
     fixture.write("archives/xz", include_bytes!("archives/xz.tar.xz"));
@@ -157,6 +159,9 @@ async fn archives_are_extracted_and_urls_downloaded() {
         assert!(error.message.contains(why), "{error}");
     }
     server.join().unwrap();
+    fixture.write("cut", &include_bytes!("archives/xz.tar.xz")[..140]);
+    let error = fixture.try_build(request("FROM base\nADD cut /")).await.unwrap_err();
+    assert!(error.message.starts_with("cannot extract cut"), "{error}");
 }
 
 #[tokio::test]

@@ -85,7 +85,8 @@ async fn mounts_and_secrets_stay_out_of_layers_and_the_cache() {
     let dockerfile = r#"
 FROM base
 RUN --mount=type=secret,id=token --mount=type=secret,id=token,env=TOKEN --mount=type=secret,id=absent \
-    ls /run/secrets; stat -c %a /run/secrets/token; cat /run/secrets/token; echo " $TOKEN"
+    --mount=type=secret,id=absent,env=ABSENT \
+    ls /run/secrets; stat -c %a /run/secrets/token; cat /run/secrets/token; echo " $TOKEN${ABSENT-unset}"
 RUN --mount=source=src,target=/a/b,rw --mount=source=src/kept,target=/etc/kept --mount=from=base,source=/bin,target=/x \
     --mount=type=tmpfs,target=/lib/t,size=1m \
     ls /a/b; /x/busybox cat /etc/kept; touch /a/b/new /lib/t/new /a/written; touch /etc/kept 2>/dev/null || echo read-only
@@ -114,8 +115,6 @@ RUN --mount=type=cache,id=/var/cache/x,target=/other,uid=5,sharing=locked cat /o
     "#]]
     .assert_eq(&fixture.layers(&built));
     assert!(!fixture.path("src/new").exists());
-    // Waits for the builder's background work, which renames no file but may still be listing them.
-    fixture.builder.cache_entries().await.unwrap();
     for directory in ["build", "images/blobs"] {
         assert!(!contains_secret(&fixture.dir.path().join(directory)), "{directory}");
     }
