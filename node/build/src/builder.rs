@@ -1,5 +1,6 @@
 //! The entry points of the builder.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use corten_base::{Clock, KeyedMutex, blocking, try_blocking};
 use corten_image::ImageStore;
 use corten_runtime::Engine;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::Cache;
@@ -39,6 +41,8 @@ pub(crate) struct Shared {
     pub(crate) temporary_dir: PathBuf,
     pub(crate) cache: Arc<Cache>,
     pub(crate) hashes: Hashes,
+    /// Digests of the sources of `COPY --from`, so that a cached step need not list their files.
+    pub(crate) layer_sources: Mutex<HashMap<String, String>>,
     /// Locks for steps by cache key, and for cache mounts.
     pub(crate) locks: KeyedMutex,
     pub(crate) clock: Clock,
@@ -60,7 +64,15 @@ impl Builder {
                 recreate_directory(&config.run_dir)?;
                 let cache = Arc::new(Cache::open(&config.dir, config.store.clone(), config.cache_limit_bytes)?);
                 let (hashes, locks, clock) = (Hashes::default(), KeyedMutex::default(), Clock::system());
-                Ok(Self(Arc::new(Shared { config, temporary_dir, cache, hashes, locks, clock })))
+                Ok(Self(Arc::new(Shared {
+                    config,
+                    temporary_dir,
+                    cache,
+                    hashes,
+                    layer_sources: Mutex::default(),
+                    locks,
+                    clock,
+                })))
             })
             .await
         })

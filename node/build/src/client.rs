@@ -13,8 +13,8 @@ pub trait Client: Send + Sync {
     /// Returns a directory on this host with at least the requested files of a context.
     ///
     /// A context is requested only if a step needs it, and at most twice, one call after the other: for
-    /// `.dockerignore`, then for the files of all steps. The last directory must exist until the build ends. The builder
-    /// never writes to it, applies the ignore patterns itself, and resolves symlinks as if it were the root.
+    /// `.dockerignore`, then for the files of all steps. The last directory must exist until the build ends. The
+    /// builder never writes to it, applies the ignore patterns itself, and resolves symlinks as if it were the root.
     async fn context(&self, request: ContextRequest) -> Result<PathBuf, String>;
 
     /// Returns a secret, or `None` if the caller has none with this ID.

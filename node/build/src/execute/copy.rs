@@ -6,13 +6,16 @@ use std::sync::Arc;
 use corten_image::{Layer, Tree};
 
 use super::stages::{Produced, Task};
-use super::{Build, describe};
+use super::{Build, describe, digest};
 use crate::files::{Destination, Layout, Root, Selection, Selector, resolve_owner};
-use crate::plan::{Copy, CopySource};
+use crate::plan::{Copy, CopySource, Source};
 use crate::{Error, Patterns, Result};
 
+/// Entries of [`crate::builder::Shared::layer_sources`], about 200 bytes each.
+const MAX_LAYER_SOURCES: usize = 4096;
+
 /// The files that one source matched.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Input {
     files: Arc<Vec<Selection>>,
     digest: String,
@@ -21,13 +24,12 @@ struct Input {
 impl Build {
     pub(super) async fn copy(self: &Arc<Self>, task: Task<'_>, copy: &Copy) -> Result<Produced> {
         let (root, copy) = (self.root(task.graph, &copy.from).await?, Arc::new(copy.clone()));
-        let mut inputs = Vec::new();
+        let (mut inputs, mut key) = (Vec::new(), Vec::new());
         for source in &copy.sources {
-            // A checksum identifies a download, which is then needed only on a cache miss.
-            let is_pinned = matches!(source, CopySource::Url { checksum: Some(_), .. });
-            inputs.push(if is_pinned { None } else { Some(self.input(&root, source, &copy.excludes).await?) });
+            let (digest, input) = self.identify(task, &root, &copy, source).await?;
+            key.push(digest);
+            inputs.push(input);
         }
-        let mut key: Vec<String> = inputs.iter().flatten().map(|input| input.digest.clone()).collect();
         key.push(describe(&*copy)?);
         let layers = task.parent.layers.clone();
         let is_plain =
@@ -43,7 +45,11 @@ impl Build {
         let make = async {
             let mut complete = Vec::new();
             for (input, source) in inputs.into_iter().zip(&copy.sources) {
-                complete.push(if let Some(input) = input { input } else { self.input(&root, source, &[]).await? });
+                complete.push(if let Some(input) = input {
+                    input
+                } else {
+                    self.input(&root, source, &copy.excludes).await?
+                });
             }
             let copy = Arc::clone(&copy);
             self.blocking(move |build| {
@@ -52,6 +58,37 @@ impl Build {
             .await
         };
         self.cached(task, &Vec::from_iter(key.iter().map(String::as_str)), Box::pin(make)).await
+    }
+
+    /// Returns the digest of a source, and its files unless the digest is known without them.
+    async fn identify(
+        self: &Arc<Self>,
+        task: Task<'_>,
+        root: &Root,
+        copy: &Copy,
+        source: &CopySource,
+    ) -> Result<(String, Option<Input>)> {
+        if let CopySource::Url { checksum: Some(checksum), .. } = source {
+            return Ok((checksum.clone(), None));
+        }
+        let mut name = None;
+        // Layers never change. The key of `--link` needs the files.
+        if !matches!(copy.from, Source::Context(_)) && !copy.link {
+            let layers = self.snapshot(task.graph, &copy.from).await?.key;
+            name = Some(digest(&[&layers, &describe(&(source, &copy.excludes))?]));
+        }
+        if let Some(known) = name.as_ref().and_then(|name| self.shared.layer_sources.lock().get(name).cloned()) {
+            return Ok((known, None));
+        }
+        let input = self.input(root, source, &copy.excludes).await?;
+        if let Some(name) = name {
+            let mut known = self.shared.layer_sources.lock();
+            if known.len() >= MAX_LAYER_SOURCES {
+                known.clear();
+            }
+            known.insert(name, input.digest.clone());
+        }
+        Ok((input.digest.clone(), Some(input)))
     }
 
     async fn input(self: &Arc<Self>, root: &Root, source: &CopySource, excludes: &[String]) -> Result<Input> {
@@ -68,9 +105,8 @@ impl Build {
                 CopySource::Url { .. } => vec![selector.path(&downloaded)?],
                 CopySource::Inline { .. } => Vec::new(),
             };
-            let digest =
-                files.iter().map(|files| files.digest(&build.shared.hashes, &build.cancel)).collect::<Result<_>>()?;
-            Ok(Input { files: Arc::new(files), digest })
+            let digests = files.iter().map(|files| files.digest(&build.shared.hashes, &build.cancel));
+            Ok(Input { digest: digest(&[&digests.collect::<Result<String>>()?]), files: Arc::new(files) })
         })
         .await
     }

@@ -243,6 +243,17 @@ fn errors_name_the_line_and_the_text() {
 }
 
 #[test]
+fn a_dockerfile_cut_anywhere_is_planned_or_rejected_at_its_last_instruction() {
+    let start = EVERYTHING.find("ARG G\n").unwrap();
+    for text in (start..EVERYTHING.len()).map(|end| &EVERYTHING[..end]) {
+        if let Err(error) = try_plan(text.as_bytes(), &Request::default()) {
+            let line = error.location.as_ref().map_or(0, |location| location.line);
+            assert!(line + 2 >= text.lines().count(), "{error} for {text}");
+        }
+    }
+}
+
+#[test]
 fn changes_edit_a_config() {
     let mut config = json!({"Hostname": "h", "Env": ["A=1"], "Cmd": ["sh"], "Labels": null});
     let changes = ["ENV B=$A A=2", "label x=y", "EXPOSE 80", "WORKDIR /w", "CMD run it"].map(str::to_owned);

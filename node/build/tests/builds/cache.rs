@@ -50,6 +50,10 @@ async fn only_changed_content_invalidates_steps() {
     assert_ne!(fixture.build(request(DOCKERFILE)).await.id, id);
     assert_eq!(fixture.client.steps(&Outcome::Done), STEPS);
 
+    // The digest of this source is known by now, but the step is new.
+    let built = fixture.build(request(&DOCKERFILE.replace("/out /\n", "/out /other\n"))).await;
+    assert_eq!(fixture.layers(&built), "layer\n  other 644 0:0 two\n");
+
     for (command, cached) in [("touch /a", 0), ("touch /b", 1), ("ln -s /tmp /linked", 0)] {
         fixture.build(request(&format!("FROM base\nRUN {command}\nCOPY --link src /linked"))).await;
         assert_eq!(fixture.client.steps(&Outcome::Cached).len(), cached, "{command}");

@@ -169,6 +169,10 @@ COPY --from=a /a /
         Dockerfile:3: process "/bin/sh -c true" did not complete successfully: unable to find user nobody: no matching entries in passwd file
           RUN true
     "#]].assert_eq(&messages);
+    let resources = corten_runtime::Resources { pids_limit: Some(3), ..Default::default() };
+    let forks = request("FROM base\nRUN sleep 9 & sleep 9 & sleep 9 & sleep 9 & true");
+    fixture.try_build(Request { resources, ..forks }).await.unwrap_err();
+    assert!(fixture.client.log().contains("can't fork"), "{}", fixture.client.log());
     assert_eq!(fixture.store.list().unwrap(), images);
 }
 
