@@ -74,8 +74,9 @@ impl PullRecords {
         match repositories.get(&repository(reference)) {
             Some(Some(keys)) => credentials.iter().flat_map(keys_of).any(|key| keys.contains(&key)),
             Some(None) => true,
-            // It was pulled from another repository and matches by digest or a second name.
-            None => false,
+            // It was pulled from another repository and matches by digest or a second name. If that repository is
+            // public, any pod may have the image anyway.
+            None => repositories.values().any(Option::is_none),
         }
     }
 
@@ -225,6 +226,7 @@ mod tests {
         current.end("r:5000/web:1", Some("id"), None).await;
         current.end("r:5000/web:1", Some("id"), Some(&joe)).await;
         assert!(records().allows("r:5000/web:2", "id", &[]), "the repository is public");
+        assert!(records().allows("built:latest", "id", &[]), "another name of a public image");
         current.end("web", Some("private"), Some(&jane)).await;
         assert!(current.allows("docker.io/library/web:1", "private", &[jane]), "that is its name in full");
     }
