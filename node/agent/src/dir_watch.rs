@@ -4,10 +4,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use corten_streams::register;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
-
-use crate::serve::fds::register;
 
 /// Events that count as a change.
 const CHANGES: WatchFlags = WatchFlags::CREATE

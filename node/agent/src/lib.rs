@@ -17,7 +17,6 @@ mod env;
 mod eviction;
 mod files;
 mod image;
-mod log_files;
 mod lookup;
 mod memory_qos;
 mod node;

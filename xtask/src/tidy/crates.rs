@@ -23,7 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-controllers", &["corten-api", "corten-client"]),
     ("corten-scheduler", &["corten-api", "corten-client"]),
     ("corten-network", &["corten-api", "corten-client"]),
-    ("corten-agent", &["corten-api", "corten-client", "corten-grpc", "corten-spec"]),
+    ("corten-agent", &["corten-api", "corten-client", "corten-grpc", "corten-spec", "corten-streams"]),
     ("corten-join", &["corten-api", "corten-client", "corten-pki"]),
     ("corten-cri", &["corten-agent", "corten-api", "corten-grpc"]),
     ("corten-hollow", &["corten-agent", "corten-api", "corten-client"]),

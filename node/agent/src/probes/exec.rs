@@ -4,12 +4,12 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_streams::AsyncFile;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use super::result::ProbeResult;
 use crate::ports::{ExecSpec, Runtime};
-use crate::serve::fds::AsyncFile;
 
 /// Maximum command output retained, in bytes.
 const OUTPUT_MAX: usize = 10 * 1024;

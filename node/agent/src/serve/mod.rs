@@ -7,7 +7,6 @@
 mod auth;
 mod endpoints;
 mod exec;
-pub(crate) mod fds;
 mod images;
 mod log_websocket;
 mod logs;

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_streams::AsyncFile;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::ports::{PortError, Session};
-use crate::serve::fds::AsyncFile;
 
 /// Bytes read at a time from a container.
 const CHUNK: usize = 32 * 1024;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::Container;
 use corten_base::{Timestamp, chain};
+use corten_streams::log_files;
 
 use super::super::admission::host_ports;
 use super::super::adopt::adopt_missed;
@@ -16,7 +17,6 @@ use super::super::signals;
 use super::{HookKind, Message, Worker};
 use crate::container::{self, container_spec, pod_spec};
 use crate::env::config_error;
-use crate::log_files;
 use crate::ports::{ContainerState, Exit, PortError};
 use crate::resources;
 use crate::volumes::VolumeError;

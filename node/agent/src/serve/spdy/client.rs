@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 use bytes::Bytes;
+use corten_streams::AsyncFile;
 use futures::future::join_all;
 use rustix::pipe::{PipeFlags, pipe_with};
 use serde_json::{Value, json};
@@ -15,7 +16,6 @@ use super::frame::{self, Frame};
 use super::headers::{Decompressor, Headers};
 use super::{channel_name, write};
 use crate::ports::Session;
-use crate::serve::fds::AsyncFile;
 use crate::serve::streams::Channel;
 
 /// Maximum size of the final status, in bytes.
