@@ -45,6 +45,7 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     {
         bail!("--cri-socket {} is the container runtime's socket: choose another path", socket.display());
     }
+    check_docker_socket(settings)?;
     crate::registries::check(settings)?;
     if let Some(range) = settings
         .load_balancer_pool
@@ -109,11 +110,11 @@ pub(crate) fn create_run_dir(settings: &Settings) -> anyhow::Result<()> {
     create_dir("--run-dir", &settings.run_dir, settings)
 }
 
-/// Checks the CRI socket path and the free disk space, then creates the data directory. A failed check creates nothing.
+/// Checks the socket paths and the free disk space, then creates the data directory. A failed check creates nothing.
 pub(crate) fn create_data_dir(settings: &Settings) -> anyhow::Result<()> {
     let dir = &settings.data_dir;
-    if let Some(socket) = &settings.cri_socket {
-        let option = || format!("--cri-socket {} cannot be used", socket.display());
+    for (option, socket) in settings.custom_sockets() {
+        let option = || format!("{option} {} cannot be used", socket.display());
         let will_be_created = |dir: &Path| dir == settings.run_dir || dir == settings.data_dir;
         if !socket.parent().is_some_and(|parent| parent.is_dir() || will_be_created(parent)) {
             return Err(anyhow::anyhow!("its directory does not exist")).with_context(option);
@@ -140,6 +141,21 @@ pub(crate) fn check_free_space(settings: &Settings) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+fn check_docker_socket(settings: &Settings) -> anyhow::Result<()> {
+    match (&settings.docker_socket, &settings.docker_group) {
+        (None, None) => Ok(()),
+        (None, Some(_)) => bail!("--docker-group needs --docker-socket, because only root may enter the run directory"),
+        (Some(_), _) if settings.foreign_runtime.is_some() => {
+            bail!("--docker-socket needs the built-in runtime: omit it, or --container-runtime-endpoint")
+        }
+        (Some(socket), _) if *socket == settings.docker().socket || Some(socket) == settings.cri_socket.as_ref() => {
+            bail!("--docker-socket {} is another socket of corten: choose another path", socket.display())
+        }
+        (Some(_), None) => Ok(()),
+        (Some(_), Some(group)) => corten_roles::sockets::group_id(group).map(drop).context("invalid --docker-group"),
+    }
 }
 
 #[cfg(test)]

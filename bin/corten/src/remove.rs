@@ -126,7 +126,7 @@ pub(crate) fn count_orphans(settings: &Settings) -> anyhow::Result<usize> {
 
 /// Removes the sockets and pods that the new settings would orphan.
 pub(crate) fn clean_up_after_change(before: &Settings, now: &Settings) -> anyhow::Result<()> {
-    if let Some(socket) = before.cri_socket.as_ref().filter(|socket| now.cri_socket.as_ref() != Some(socket)) {
+    for (_, socket) in before.custom_sockets().filter(|old| now.custom_sockets().all(|new| new != *old)) {
         // The path may have been reused by another program.
         let _ = corten_roles::sockets::remove_stale_socket(socket);
     }
@@ -212,10 +212,10 @@ impl StoppedCluster {
         self.settings.admin_kubeconfig().map_or(Ok(()), kubeconfig::remove)?;
         corten_agent::remove_pod_logs(&self.settings.agent_dir(), &[]).context("cannot remove the pods' logs")?;
         let mut foreign = Vec::new();
-        if let Some(socket) = &self.settings.cri_socket
-            && corten_roles::sockets::remove_stale_socket(socket).is_err()
-        {
-            foreign.push(socket.display().to_string());
+        for (_, socket) in self.settings.custom_sockets() {
+            if corten_roles::sockets::remove_stale_socket(socket).is_err() {
+                foreign.push(socket.display().to_string());
+            }
         }
         for (dir, names) in
             [(&self.settings.run_dir, &RUN_DIR_ENTRIES[..]), (&self.settings.data_dir, &DATA_DIR_ENTRIES[..])]

@@ -103,6 +103,12 @@ pub(crate) struct Settings {
     /// Socket of the built-in CRI server for `crictl`, if enabled.
     #[serde(default)]
     pub(crate) cri_socket: Option<PathBuf>,
+    /// A second socket of the Docker API.
+    #[serde(default)]
+    pub(crate) docker_socket: Option<PathBuf>,
+    /// Name or ID of the group that may use `docker_socket`.
+    #[serde(default)]
+    pub(crate) docker_group: Option<String>,
     /// Registry configuration in the format of k3s's registries.yaml, if `--private-registry` names one.
     #[serde(default)]
     pub(crate) private_registry: Option<PathBuf>,
@@ -261,10 +267,18 @@ impl Settings {
         self.engine().nested(CRI_SUBDIR)
     }
 
+    /// Returns the sockets whose paths the user has chosen, with their options.
+    pub(crate) fn custom_sockets(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
+        let all = [("--cri-socket", &self.cri_socket), ("--docker-socket", &self.docker_socket)];
+        all.into_iter().filter_map(|(option, path)| Some((option, path.as_ref()?)))
+    }
+
     /// Returns the configuration of the Docker API. Its engines are nested like the CRI socket's.
     pub(crate) fn docker(&self) -> corten_roles::DockerConfig {
         corten_roles::DockerConfig {
             socket: docker_socket(&self.run_dir),
+            public_socket: self.docker_socket.clone(),
+            group: self.docker_group.clone(),
             data_dir: self.data_dir.join("docker"),
             engine: self.engine().nested("docker"),
             build_engine: self.engine().nested("build"),
@@ -372,6 +386,8 @@ impl Settings {
             logs: LogLimits::default(),
             foreign_runtime: None,
             cri_socket: None,
+            docker_socket: None,
+            docker_group: None,
             private_registry: None,
             disable_firewall_rules: false,
             disable_image_sharing: false,

@@ -10,7 +10,7 @@ use crate::cluster_config::Membership;
 use crate::settings::{DATA_DIR, Settings};
 
 /// Flags that apply to later starts too, because omitting one would move the cluster or cut off its clients.
-pub(super) const SAVED: [&str; 18] = [
+pub(super) const SAVED: [&str; 20] = [
     "config",
     "node-name",
     "node-ip",
@@ -27,6 +27,8 @@ pub(super) const SAVED: [&str; 18] = [
     "pod-logs-dir",
     "pod-manifest-path",
     "private-registry",
+    "docker-socket",
+    "docker-group",
     "disable-firewall-rules",
     "disable-image-sharing",
 ];

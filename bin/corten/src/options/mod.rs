@@ -127,6 +127,12 @@ pub(crate) struct Options {
     /// Serve the CRI API on this socket, for crictl and similar tools
     #[arg(long, value_name = "FILE")]
     cri_socket: Option<PathBuf>,
+    /// Serve the Docker API on this socket too, such as /var/run/docker.sock [default: only docker.sock in --run-dir]
+    #[arg(long, value_name = "FILE")]
+    docker_socket: Option<PathBuf>,
+    /// Let the members of this group use --docker-socket, which amounts to root access
+    #[arg(long, value_name = "GROUP")]
+    docker_group: Option<String>,
     /// Registry mirrors, credentials and TLS settings [default: /etc/corten/registries.yaml, if it exists]
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
@@ -190,6 +196,8 @@ impl Configuration {
             pod_manifest_path: options.pod_manifest_path.clone().unwrap_or_else(|| options.data_dir.join("manifests")),
             shutdown_graces: options.shutdown_grace_period_by_pod_priority.clone(),
             cri_socket: options.cri_socket.clone(),
+            docker_socket: options.docker_socket.clone(),
+            docker_group: options.docker_group.clone(),
             private_registry: options.private_registry.clone(),
             disable_firewall_rules: options.disable_firewall_rules,
             disable_image_sharing: options.disable_image_sharing,

@@ -85,6 +85,10 @@ pub struct BuiltinRuntime {
 pub struct DockerConfig {
     /// Path of its socket.
     pub socket: PathBuf,
+    /// Path of a second socket.
+    pub public_socket: Option<PathBuf>,
+    /// Name or ID of the group that may use `public_socket`.
+    pub group: Option<String>,
     /// Directory for its persistent state.
     pub data_dir: PathBuf,
     /// The engine for its containers.

@@ -18,8 +18,8 @@ pub(super) fn serve(
     network: Arc<Network>,
     tasks: &Tasks,
 ) -> Option<Arc<Server>> {
-    let DockerConfig { socket, data_dir, engine, build_engine } = &builtin.docker;
-    let failed = |error: &anyhow::Error| tracing::warn!(error = format!("{error:#}"), "the Docker API is unavailable");
+    let DockerConfig { socket, public_socket, group, data_dir, engine, build_engine } = &builtin.docker;
+    let failed = |error: &anyhow::Error| tracing::warn!(error = format!("{error:#}"), "cannot serve a Docker socket");
     let listener = sockets::bind(socket).inspect_err(failed).ok()?;
     let config = Config {
         data_dir: data_dir.clone(),
@@ -34,5 +34,9 @@ pub(super) fn serve(
     };
     let server = Server::new(config, tasks.cancelled());
     tasks.spawn("docker", Arc::clone(&server).serve(listener));
+    let public = public_socket.as_ref().map(|path| sockets::bind_for_group(path, group.as_deref()).inspect_err(failed));
+    if let Some(Ok(listener)) = public {
+        tasks.spawn("docker-public", Arc::clone(&server).serve(listener));
+    }
     Some(server)
 }

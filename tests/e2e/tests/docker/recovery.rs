@@ -1,4 +1,4 @@
-//! Containers across a crash, a stop and a reset of corten, and hostile file systems.
+//! Containers across a crash, a stop and a reset of corten; the limits of access to them.
 
 use std::time::Duration;
 
@@ -93,5 +93,31 @@ fn a_reader_that_stalls_loses_no_output() -> Result<()> {
     let Some(host) = Host::start()? else { return Ok(()) };
     // Longer than the stall timeout of a pod's attached reader.
     assert_eq!(host.sh("docker run --rm busybox head -c 3000000 /dev/zero | (sleep 12; wc -c)")?, "3000000");
+    Ok(())
+}
+
+#[test]
+fn only_root_and_the_chosen_group_may_use_the_api() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let public = tempfile::tempdir()?;
+    std::fs::set_permissions(public.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+    let socket = public.path().join("docker.sock");
+    host.sandbox.corten("down", [""; 0]).run()?;
+    let up =
+        |group: &str| host.sandbox.up().args(["--detach", "--docker-group", group, "--docker-socket"]).args([&socket]);
+    assert!(up("no-such-group").fail()?.contains("there is no group \"no-such-group\""));
+    up("4242").run()?;
+    let ping = |gid: &str, socket: &std::path::Path| {
+        let user = ["setpriv", "--reuid", "4242", "--clear-groups", "--regid", gid];
+        host.sandbox
+            .inside(user)
+            .args(["curl", "-fsS", "--noproxy", "*", "http://docker/_ping", "--unix-socket"])
+            .args([socket])
+    };
+    assert_eq!(ping("4242", &socket).run()?, "OK");
+    ping("4243", &socket).fail()?;
+    ping("4242", &host.socket()).fail()?;
+    host.sandbox.corten("reset", ["--yes"]).run()?;
+    assert!(!socket.exists());
     Ok(())
 }
