@@ -68,7 +68,7 @@ fn row(pod: &Value, services: &[Value]) -> Value {
     let health = match () {
         () if container["readinessProbe"].is_null() || !pods::is_running(pod) => "",
         () if status["ready"] == true => "healthy",
-        () if status["started"] == true => "unhealthy",
+        () if status["started"] == true && has_had_all_checks(container, status) => "unhealthy",
         () => "starting",
     };
     let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
@@ -102,6 +102,14 @@ fn row(pod: &Value, services: &[Value]) -> Value {
         "Ports": publishers.iter().map(describe).collect::<Vec<_>>().join(", "),
         "Publishers": publishers,
     })
+}
+
+/// Returns whether a container has run long enough to use up the retries of its health check.
+fn has_had_all_checks(container: &Value, status: &Value) -> bool {
+    let probe = &container["readinessProbe"];
+    let seconds = number(&probe["periodSeconds"]) * number(&probe["failureThreshold"]);
+    let started = text(&status["state"]["running"]["startedAt"]).parse();
+    started.is_ok_and(|started| corten_base::Clock::system().since(started).as_secs() >= seconds)
 }
 
 fn publishers(pod: &Value, services: &[Value]) -> Vec<Value> {

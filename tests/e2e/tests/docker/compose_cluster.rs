@@ -287,6 +287,7 @@ fn failures_leave_nothing_and_orphans_are_reported() -> Result<()> {
         service("a", "healthcheck: {test: [CMD, /testbox, cat, /absent], interval: 1s, timeout: 2s, retries: 1}");
     let error = up(&sick).fail()?;
     assert!(error.contains("a is unhealthy"), "{error}");
+    assert!(compose(&host, &["ps"]).run()?.contains("Up (unhealthy)"));
     up(&service("a", "ports: ['8000:8080']")).run()?;
     let output = up(&service("b", "tty: true")).output()?;
     assert!(output.code == 0 && output.stderr.contains("found orphan services (a)"), "{}", output.all());

@@ -78,9 +78,9 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
     }
     // An evicted pod stays, but has a replacement.
     let has_live_pod = current.iter().any(|(pod, _)| pod["status"]["phase"] != "Failed");
-    let relevant =
+    let mut relevant =
         current.iter().filter(|(pod, _)| workload.is_job() || !has_live_pod || pod["status"]["phase"] != "Failed");
-    if let Some(failure) = relevant.into_iter().find_map(|(pod, age)| failure(workload, view.object, pod, *age)) {
+    if let Some(failure) = relevant.find_map(|(pod, age)| failure(workload, view.object, pod, *age)) {
         return Progress::Failed(failure);
     }
     if let Some(failed) =
@@ -173,6 +173,7 @@ mod tests {
         let workload = &manifests.workloads[0];
         let mut pod = workload.object["spec"]["template"].clone();
         pod["metadata"] = json!({"name": "a-1", "annotations": {names::REVISION: workload.revision}});
+        pod["spec"]["nodeName"] = json!("node-1");
         pod["status"] = json!({"containerStatuses": [status]});
         let slice = json!({
             "metadata": {"labels": {"kubernetes.io/service-name": "a"}},

@@ -135,8 +135,8 @@ impl<'a> Rollout<'a> {
         if let Some(old) = live.take_if(|live| must_replace(workload, live)) {
             cluster.delete(&old).await?;
         }
-        if live.is_none() {
-            // The pods of an earlier workload may still use the volumes.
+        if live.as_ref().is_none_or(|live| live["spec"]["replicas"] == 0) {
+            // The pods of a deleted or stopped workload may still use the volumes.
             cluster.wait_until_gone(Kind::Pod, |pod| pods::belongs_to(pod, &workload.id)).await?;
         }
         let is_serving =
