@@ -2,7 +2,9 @@
 //!
 //! Everything here blocks, except for renaming and [`Shared::release`].
 
-use std::io::Read;
+use std::fs::{File, Permissions};
+use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -119,7 +121,10 @@ impl Sandbox {
             .and_then(|()| self.follow_change(&before));
         if connected.is_ok() {
             self.shared.emit_for(&self.attachments.endpoints[index], "connect", &self.id);
-        } else if let Err(error) = self.leave(index) {
+            return Ok(());
+        }
+        self.attachments.published = before.published;
+        if let Err(error) = self.leave(index) {
             tracing::warn!(%error, container = self.name, "cannot undo a failed connection to a network");
         }
         connected
@@ -310,12 +315,15 @@ impl Sandbox {
     }
 
     fn write(&self, name: &str, content: &str) -> Result<()> {
-        use std::os::unix::fs::PermissionsExt;
         let path = self.dir.join(name);
-        // All users in the container must read it, whatever the umask.
-        std::fs::write(&path, content)
-            .and_then(|()| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)))
-            .map_err(Error::io(format_args!("write {}", path.display())))
+        let write = || {
+            // Not truncated first: the container must never find it empty.
+            let mut file = File::options().write(true).create(true).truncate(false).open(&path)?;
+            file.write_all(content.as_bytes())?;
+            file.set_len(content.len() as u64)?;
+            file.set_permissions(Permissions::from_mode(0o644)) // whatever the umask
+        };
+        write().map_err(Error::io(format_args!("write {}", path.display())))
     }
 }
 
@@ -405,6 +413,6 @@ fn require(netns: Option<&Path>) -> Result<&Path> {
 /// `None` if the file is missing or too large.
 fn read(path: &Path) -> Option<String> {
     let mut bytes = Vec::new();
-    let length = std::fs::File::open(path).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
+    let length = File::open(path).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
     ((length as u64) < MAX_FILE_BYTES).then(|| String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -230,8 +230,8 @@ impl Host {
     /// The overlay's links, addresses, routes, neighbours, FDB entries, sockets and rules.
     pub(super) fn overlay_state(&self) -> String {
         self.sh("ip -4 -brief address 2>/dev/null | grep -E '^corten-(vxlan|gw)' | awk '{ print $1, $3 }'
-            ip route show protocol 67 | grep via | sed 's/ linkdown//'
-            ip neighbour show nud permanent | grep corten-vxlan | sort
+            ip route show protocol 67 2>/dev/null | grep via | sed 's/ linkdown//'
+            ip neighbour show nud permanent 2>/dev/null | grep corten-vxlan | sort
             bridge fdb 2>/dev/null | grep corten-vxlan | sort
             ss -Huln | awk '$4 ~ /:(4789|8472)$/ { print \"udp\", $4 }'
             nft list tables | grep overlay || true")
