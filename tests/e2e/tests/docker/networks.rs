@@ -78,8 +78,9 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
     assert_fails(&host, "network rm b", "has active endpoints")?;
     assert_eq!(host.sh("docker network prune -f | xargs")?, "Deleted Networks: a");
     host.sh("docker rm -f web; docker network rm b")?;
-    let events =
-        host.sh("docker events --since 1 --until 0s -f type=network -f network=b --format '{{.Action}}' | xargs")?;
+    let events = host.sh(
+        "docker events --since 1 --until $(date +%s.%N) -f type=network -f network=b --format '{{.Action}}' | xargs",
+    )?;
     assert_eq!(events, "create connect disconnect destroy");
     eventually("the links are gone", TIMEOUT, || host.sh("! ip -o link | grep ': corten-[be]'")).map(drop)
 }
