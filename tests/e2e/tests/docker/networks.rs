@@ -124,7 +124,7 @@ fn names_resolve_on_shared_networks_only() -> Result<()> {
           web: {image: busybox, command: httpd -f -h /etc, hostname: site, networks: [a], stop_grace_period: 0s}
           client: {image: busybox, command: sleep 1000, networks: [a, b], stop_grace_period: 0s}\nnetworks: {a: {}, b: {internal: true}}",
     )?;
-    host.sh("cd app; docker compose up -d")?;
+    host.sh("cd app; docker compose up -d --pull never")?;
     assert_eq!(eventually("a response", TIMEOUT, || get(&host, "app-client-1", "web"))?, "site");
     assert_eq!(host.sh("cd app; docker compose down; docker network ls -qf name=app")?, "");
     Ok(())
