@@ -75,7 +75,7 @@ pub(super) struct HostConfig {
     container_id_file: String,
     pub(super) log_config: LogConfig,
     pub(super) network_mode: String,
-    port_bindings: Option<BTreeMap<String, Vec<PortBinding>>>,
+    pub(super) port_bindings: Option<BTreeMap<String, Vec<PortBinding>>>,
     pub(super) restart_policy: RestartPolicy,
     pub(super) auto_remove: bool,
     pub(super) volume_driver: String,
@@ -98,7 +98,7 @@ pub(super) struct HostConfig {
     pub(super) oom_score_adj: i32,
     pub(super) pid_mode: String,
     pub(super) privileged: bool,
-    publish_all_ports: bool,
+    pub(super) publish_all_ports: bool,
     pub(super) readonly_rootfs: bool,
     pub(super) security_opt: Option<Vec<String>>,
     #[serde(skip_serializing_if = "is_default")]
@@ -186,7 +186,7 @@ pub(super) struct LogConfig {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct PortBinding {
+pub(super) struct PortBinding {
     host_ip: String,
     host_port: String,
 }

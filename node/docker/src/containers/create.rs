@@ -39,6 +39,12 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result
     if body.host_config.memory_swap > 0 && !spec::has_swap_accounting() {
         warnings.push("Your kernel does not support swap limit capabilities. Memory limited without swap.");
     }
+    let host = &body.host_config;
+    if host.network_mode == "host"
+        && (host.publish_all_ports || host.port_bindings.iter().any(|ports| !ports.is_empty()))
+    {
+        warnings.push("Published ports are discarded when using host network mode");
+    }
     validate::host_config(&mut body.host_config, daemon.containers.engine.has_cgroup_v2())?;
     let image_id = images::resolve(daemon, &config.image).await?;
     let (containers, id) = (&daemon.containers, ids::generate(&daemon.config.random));
@@ -107,11 +113,11 @@ fn create(
         network_disabled: config.network_disabled,
     })?;
     if let Some(other) = host_config.pid_mode.strip_prefix("container:") {
-        host_config.pid_mode = format!("container:{}", daemon.containers.find(other)?.id);
+        host_config.pid_mode = format!("container:{}", peer(daemon, other, "PidMode")?.id);
     }
     if config.hostname.is_empty() {
         config.hostname = match attachments.mode() {
-            Mode::Container(other) => daemon.containers.find(other)?.record.lock().config.hostname.clone(),
+            Mode::Container(other) => peer(daemon, other, "NetworkMode")?.record.lock().config.hostname.clone(),
             Mode::Private if host_config.uts_mode != "host" => ids::short(id).to_owned(),
             _ => rustix::system::uname().nodename().to_string_lossy().into_owned(),
         };
@@ -149,6 +155,12 @@ fn create(
     Ok(record)
 }
 
+/// Finds a container to share something with. The status is not 404, on which clients would pull the image.
+fn peer(daemon: &Daemon, name: &str, option: &str) -> Result<Arc<Container>> {
+    let failed = |error| Error::bad_request(format!("invalid {option}: {error}"));
+    daemon.containers.find(name).map_err(failed)
+}
+
 /// Returns the mounts of the containers in `VolumesFrom`, whose entries are `NAME[:ro|:rw]`.
 fn inherited_mounts(daemon: &Daemon, host: &HostConfig) -> Result<Vec<MountPoint>> {
     let mut all = Vec::new();
@@ -157,7 +169,7 @@ fn inherited_mounts(daemon: &Daemon, host: &HostConfig) -> Result<Vec<MountPoint
         if !["ro", "rw", "z", "Z"].contains(&mode) {
             return Err(Error::bad_request(format!("invalid mode: {mode}")));
         }
-        for mut mount in daemon.containers.find(name)?.snapshot().mounts {
+        for mut mount in peer(daemon, name, "VolumesFrom")?.snapshot().mounts {
             mount.read_only |= mode == "ro";
             all.extend(mount.tmpfs().is_none().then_some(mount));
         }

@@ -93,9 +93,11 @@ pub(crate) async fn change_network(daemon: &Arc<Daemon>, name: &str, change: Cha
     let _guard = container.lock().await?;
     let (record, netns) = (container.snapshot(), running_netns(&container));
     let mut attachments = record.attachments.clone();
-    daemon.networks.change(record.member(&container.dir, netns.as_deref()), &mut attachments, change).await?;
+    let changed =
+        daemon.networks.change(record.member(&container.dir, netns.as_deref()), &mut attachments, change).await;
+    // A disconnection can fail after the link is gone.
     container.record.lock().attachments = attachments;
-    container.save().await
+    changed.and(container.save().await)
 }
 
 fn running_netns(container: &Container) -> Option<std::path::PathBuf> {
