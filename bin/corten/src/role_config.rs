@@ -81,13 +81,13 @@ fn network_config(settings: &Settings) -> corten_network::Config {
 fn runtime_config(settings: &Settings, clock: &Clock) -> anyhow::Result<RuntimeConfig> {
     let Some(external) = settings.foreign_runtime.clone() else {
         let file = settings.private_registry.clone();
-        return Ok(RuntimeConfig::Builtin(BuiltinRuntime {
+        return Ok(RuntimeConfig::Builtin(Box::new(BuiltinRuntime {
             engine: settings.engine(),
             cri_engine: settings.cri_engine(),
             docker: settings.docker(),
             images_dir: settings.images_dir(),
             load_registries: Arc::new(move || registries::load(file.as_deref())),
-        }));
+        })));
     };
     let cri = corten_cri::Config {
         runtime: external.socket,

@@ -36,7 +36,7 @@ impl Glob {
             match letter {
                 '*' if chars.next_if_eq(&'*').is_none() => tokens.push(Token::Name),
                 '*' if chars.next_if_eq(&'/').is_some() => {
-                    tokens.extend([Token::Optional, Token::Text, Token::Char('/')])
+                    tokens.extend([Token::Optional, Token::Text, Token::Char('/')]);
                 }
                 '*' => tokens.push(Token::Text),
                 '?' => tokens.push(Token::Class { is_negated: true, ranges: Vec::new() }),

@@ -57,7 +57,7 @@ impl NodeConfig {
 /// The container runtime of a node.
 pub enum RuntimeConfig {
     /// Corten's own runtime and image store.
-    Builtin(BuiltinRuntime),
+    Builtin(Box<BuiltinRuntime>),
     /// An external CRI runtime, such as containerd.
     External {
         /// The connection to the runtime.

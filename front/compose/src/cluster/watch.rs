@@ -65,7 +65,7 @@ impl Watcher {
         let objects = self.objects.entry(kind).or_default();
         match change {
             Change::List(list) => {
-                *objects = list.into_iter().map(|object| (name(&object).to_owned(), object)).collect()
+                *objects = list.into_iter().map(|object| (name(&object).to_owned(), object)).collect();
             }
             Change::Apply(object) => drop(objects.insert(name(&object).to_owned(), object)),
             Change::Delete(object) => drop(objects.remove(name(&object))),

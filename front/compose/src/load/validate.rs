@@ -92,7 +92,7 @@ fn report(node: &Node, keys: Keys, path: &str, warnings: &mut Vec<String>, error
         match find(keys, key) {
             Some(Rule::Object(keys)) => report(child, keys, &path, warnings, errors),
             Some(Rule::List(keys)) => {
-                child.items("").iter().for_each(|item| report(item, keys, &path, warnings, errors))
+                child.items("").iter().for_each(|item| report(item, keys, &path, warnings, errors));
             }
             Some(Rule::Named(keys)) => {
                 for (name, item) in child.entries("") {
@@ -100,7 +100,7 @@ fn report(node: &Node, keys: Keys, path: &str, warnings: &mut Vec<String>, error
                 }
             }
             Some(Rule::Ignored(reason)) if is_set => {
-                warnings.push(child.location.describe(format!("{path} is ignored: {reason}")))
+                warnings.push(child.location.describe(format!("{path} is ignored: {reason}")));
             }
             Some(Rule::Unsupported(reason)) if is_set => {
                 errors.push(child.error(format!("{path} is not supported: {reason}")).to_string());

@@ -113,7 +113,7 @@ impl Translator<'_> {
                 ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
                 ("apparmor", "unconfined") => context["appArmorProfile"] = json!({"type": "Unconfined"}),
                 ("apparmor", name) => {
-                    context["appArmorProfile"] = json!({"type": "Localhost", "localhostProfile": name})
+                    context["appArmorProfile"] = json!({"type": "Localhost", "localhostProfile": name});
                 }
                 _ => return Err(service.error("security_opt", &format!("`{option}` is not supported"))),
             }

@@ -168,7 +168,7 @@ impl Translator<'_> {
         if self.reserve(format!("{} {name}", kind.name()), &format!("{section}.{source}"), definition)? {
             match content {
                 None => {
-                    self.manifests.external.push(External { kind, name: name.clone(), definition: definition.clone() })
+                    self.manifests.external.push(External { kind, name: name.clone(), definition: definition.clone() });
                 }
                 Some(content) => {
                     let body = match (kind, std::str::from_utf8(content)) {

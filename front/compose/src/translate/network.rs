@@ -140,7 +140,7 @@ impl Translator<'_> {
             }
             None | Some("none") => {}
             Some("bridge" | "default") => {
-                self.warn(service, "network_mode", "the service is on no network, so any pod can reach it")
+                self.warn(service, "network_mode", "the service is on no network, so any pod can reach it");
             }
             Some("host") => {
                 spec["hostNetwork"] = json!(true);

@@ -123,7 +123,7 @@ impl Build {
                 }
                 // The run directory may be mounted with `noexec`.
                 MountKind::Script(text) => {
-                    mounts.file(&directories.work, target, text.clone().into(), Access { mode: 0o755, uid: 0, gid: 0 })
+                    mounts.file(&directories.work, target, text.clone().into(), Access { mode: 0o755, uid: 0, gid: 0 });
                 }
             }
         }

@@ -138,7 +138,7 @@ fn parse_bind(text: &str) -> Result<Planned> {
             // Containers get no SELinux label, and the consistency modes concern virtual machines.
             ("z" | "Z" | "consistent" | "cached" | "delegated", _) => {}
             (_, Source::Bind { propagation, .. }) if parse_propagation(option).is_some() => {
-                option.clone_into(propagation)
+                option.clone_into(propagation);
             }
             _ => return Err(Error::bad_request(format!("invalid mode: {mode}"))),
         }

@@ -254,7 +254,7 @@ fn log_limits(log: &LogConfig, mut limits: LogLimits) -> Result<LogLimits> {
             "max-size" => limits.size = parse_size(value).filter(|size| *size > 0).ok_or_else(invalid)?,
             // Rotation needs a second file.
             "max-file" => {
-                limits.files = value.parse::<u64>().ok().filter(|files| *files > 0).ok_or_else(invalid)?.max(2)
+                limits.files = value.parse::<u64>().ok().filter(|files| *files > 0).ok_or_else(invalid)?.max(2);
             }
             _ => return Err(Error::unsupported(format_args!("the log option {key:?} (valid: max-size, max-file)"))),
         }

@@ -118,7 +118,7 @@ impl<'a> Rollout<'a> {
                         .context(format!("a dependency of {} failed", workload.name)));
                 }
                 (Progress::Failed(failure), _) => {
-                    warnings.push(format!("optional dependency {} {}", other.name, failure.reason))
+                    warnings.push(format!("optional dependency {} {}", other.name, failure.reason));
                 }
                 _ => return Ok(false),
             }
@@ -307,10 +307,10 @@ impl<'a> Rollout<'a> {
                 match kind {
                     // The failed version may have the volumes that the old one lacks.
                     Kind::Deployment if applied.object["spec"]["strategy"]["type"] == "Recreate" => {
-                        object["spec"]["strategy"] = json!({"type": "Recreate"})
+                        object["spec"]["strategy"] = json!({"type": "Recreate"});
                     }
                     Kind::Service if applied.object["spec"]["strategy"]["type"] != "Recreate" => {
-                        object["spec"]["publishNotReadyAddresses"] = json!(false)
+                        object["spec"]["publishNotReadyAddresses"] = json!(false);
                     }
                     _ => {}
                 }
