@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::backend;
-use super::progress::Reporter;
+use super::progress::{Reporter, Update};
 use super::session::Session;
 use super::workspaces::Workspace;
 use crate::daemon::Daemon;
@@ -57,6 +57,7 @@ impl Job {
     /// Runs the build, and emits the events of its image.
     pub(super) async fn run(self, request: Request) -> corten_build::Result<Built> {
         let (daemon, tags, output) = (Arc::clone(&self.daemon), request.tags.clone(), request.output);
+        let reporter = self.reporter.clone();
         let built = backend(&daemon).await?.builder.build(request, Arc::new(self)).await?;
         if output == Output::Image {
             let config: Value = serde_json::from_slice(&built.config).unwrap_or_default();
@@ -66,6 +67,7 @@ impl Job {
                 let attributes = labels.clone().into_iter().chain([("name".to_owned(), name)]);
                 daemon.events.emit("image", action, &built.id, attributes.collect());
             }
+            reporter.send(Update::Stored { id: built.id.clone(), tags }).await;
         }
         Ok(built)
     }
@@ -80,7 +82,7 @@ impl Job {
         let key = format!("{} {} {:?}", session.shared_key, request.name, request.paths);
         let workspace = backend(&self.daemon).await?.workspaces.reusable(key, &request.name)?;
         let (workspace, bytes) = Box::pin(session.receive_files(&request, workspace)).await?;
-        self.reporter.detail(format!("transferring {}:", request.name), bytes).await;
+        self.reporter.send(Update::Transferred { context: request.name, bytes }).await;
         let directory = workspace.path().to_owned();
         self.workspaces.lock().push(workspace);
         Ok(directory)

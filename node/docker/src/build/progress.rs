@@ -1,6 +1,7 @@
 //! The bounded queue of progress updates between a build and its response.
 
 use corten_build::{Event, Location, Outcome, Step};
+use corten_image::ImageRef;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -11,8 +12,16 @@ const QUEUE_LENGTH: usize = 128;
 
 pub(super) enum Update {
     Event(Event),
-    /// A completed part of the step that started last and still runs, with its size in bytes if it has one.
-    Detail(String, u64),
+    /// Files of a context have arrived from a session.
+    Transferred {
+        context: String,
+        bytes: u64,
+    },
+    /// The last step has stored an image.
+    Stored {
+        id: String,
+        tags: Vec<ImageRef>,
+    },
 }
 
 /// Creates a queue that ends when `done` fires.
@@ -26,12 +35,12 @@ pub(super) fn channel(done: CancellationToken) -> (Reporter, Updates) {
 pub(super) struct Reporter(mpsc::Sender<Update>);
 
 impl Reporter {
-    pub(super) async fn event(&self, event: Event) {
-        let _ = self.0.send(Update::Event(event)).await;
+    pub(super) async fn send(&self, update: Update) {
+        let _ = self.0.send(update).await;
     }
 
-    pub(super) async fn detail(&self, text: String, bytes: u64) {
-        let _ = self.0.send(Update::Detail(text, bytes)).await;
+    pub(super) async fn event(&self, event: Event) {
+        self.send(Update::Event(event)).await;
     }
 
     pub(super) async fn warn(&self, message: String) {

@@ -33,8 +33,7 @@ fn failure(host: &Host, script: &str) -> Result<String> {
 
 /// Returns the output of a command in an image.
 fn run_in(host: &Host, image: &str, command: &str) -> Result<String> {
-    let dockerfile = format!("FROM {image} AS a\nRUN ({command}) > /out\nFROM scratch\nCOPY --from=a /out /\n");
-    host.program(["bash", "-o", "pipefail", "-c", "docker build -o - - | tar xO out"]).input(dockerfile).run()
+    host.docker(["run", "--rm", "--network", "none", image, "sh", "-c", command]).run()
 }
 
 fn corten_build(host: &Host, arguments: &str) -> Program {
@@ -119,7 +118,10 @@ fn buildx_transfers_only_needed_and_changed_files() -> Result<()> {
     host.sh("mkdir -p src/d; echo 1 > src/a; echo 2 > src/gone; echo 3 > 'ü b'; ln src/a src/hard; ln -s a src/link
         head -c 3000000 /dev/urandom | tee src/large src/ignored.log > unused; touch -d '2020-01-01 00:00:00.5' src/large")?;
     let first = log(&host, "docker build -t app --iidfile id --progress plain .")?;
-    assert_contains(&first, &["transferring context: 3.00MB", "[2/3] COPY src /src"]);
+    assert_contains(
+        &first,
+        &["transferring context: 3.00MB", "[2/3] COPY src /src", "naming to docker.io/library/app"],
+    );
     assert_eq!(host.sh("docker build -q .")?, fs::read_to_string(host.work_dir().join("id"))?);
 
     let second = log(&host, "echo 4 > src/a; rm src/gone; rmdir src/d; echo 5 > src/d; docker build -t app .")?;
@@ -135,7 +137,7 @@ fn buildx_transfers_only_needed_and_changed_files() -> Result<()> {
     log(&host, "docker builder prune -f --filter type=source.local")?;
     assert_contains(&log(&host, "docker build .")?, &["CACHED", "3.00MB"]);
     log(&host, "docker builder prune -af")?;
-    assert!(!log(&host, "docker build .")?.contains("COPY src /src\n#4 CACHED"));
+    assert!(!log(&host, "docker build .")?.contains("CACHED"));
     Ok(())
 }
 
@@ -162,6 +164,8 @@ RUN false
     let expected = "other\nsecret\nword\n10.1.2.3\tdb\n99\n0\n5000000";
     assert_eq!(host.sh("cd out; cat d/f link; stat -c %s empty large")?, expected);
     assert_eq!(host.sh("mkdir x; tar xf out.tar -C x; diff -r x out; readlink x/link")?, "text");
+
+    assert_eq!(host.sh(&format!("{build} -o - . | tar xO d/f"))?, "other");
 
     host.write("small/Dockerfile", "FROM busybox\nCOPY f /from-archive\n")?;
     host.write("small/f", "small\n")?;
@@ -207,6 +211,8 @@ fn compose_and_bake_share_contexts_and_results() -> Result<()> {
         log(&host, &format!("echo {number} > a; {command}"))?;
         assert_eq!(run_in(&host, "app", "echo $ORIGIN; cat /a /b")?, format!("base\n{number}\nb\n"), "{command}");
     }
+    host.write("compose.override.yaml", "services: {app: {command: cat /a /b}}\n")?;
+    assert_contains(&log(&host, "echo changed > a; docker compose up --build app")?, &["| changed\n", "| b\n"]);
     Ok(())
 }
 

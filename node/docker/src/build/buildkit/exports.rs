@@ -47,8 +47,9 @@ impl Exports {
                     ("moby" | "image", "name", _) => {
                         exports.tags.extend(options::tags(value.split(',').filter(|name| !name.is_empty()))?);
                     }
-                    // The client pushes the images of the exporter `moby` itself. Images are always unpacked.
-                    ("moby", "push", _) | (_, "unpack", _) | (_, "store", "true") => {}
+                    // The client pushes the images of the exporter `moby` itself. Images are always loaded and
+                    // unpacked.
+                    ("moby", "push" | "load", _) | (_, "unpack", _) | (_, "store", "true") => {}
                     (_, "push" | "platform-split" | "rewrite-timestamp", "false") => {}
                     // With SOURCE_DATE_EPOCH the times of files are always rewritten.
                     ("moby" | "image", "rewrite-timestamp", "true") | ("local" | "tar", "dest", _) => {}

@@ -51,20 +51,37 @@ impl Trace {
                 short: warning_text(&message, location.as_ref()).into_bytes(),
                 ..VertexWarning::default()
             }),
-            Update::Detail(id, bytes) => {
-                let (_, vertex) = self.running.last()?;
+            Update::Transferred { context, bytes } => {
+                let prefixes = [format!("[context {context}]"), "[internal] load build ".to_owned()];
+                let find = |prefix: &String| self.running.iter().find(|(_, vertex)| vertex.name.starts_with(prefix));
+                let (_, vertex) = prefixes.iter().find_map(find)?;
+                let status = completed(&vertex.digest, format!("transferring {context}:"), now);
                 response.statuses.push(VertexStatus {
-                    id,
-                    vertex: vertex.digest.clone(),
                     current: bytes.cast_signed(),
-                    timestamp: now,
                     started: vertex.started,
-                    completed: now,
-                    ..VertexStatus::default()
+                    ..status
                 });
+            }
+            // Scripts look for these words in the output of `docker build`.
+            Update::Stored { id, tags } => {
+                let names = tags.iter().map(|tag| format!("naming to {tag}"));
+                let texts = [format!("writing image {id}")].into_iter().chain(names);
+                response.statuses = texts.map(|text| completed(&self.latest, text, now)).collect();
             }
         }
         Some(response)
+    }
+}
+
+/// Returns a finished part of a vertex.
+fn completed(vertex: &str, id: String, now: Option<protobuf::Timestamp>) -> VertexStatus {
+    VertexStatus {
+        id,
+        vertex: vertex.to_owned(),
+        timestamp: now,
+        started: now,
+        completed: now,
+        ..VertexStatus::default()
     }
 }
 

@@ -29,7 +29,7 @@ impl Format {
     pub(super) fn update(&mut self, update: Update) -> Vec<Value> {
         match (self, update) {
             (Self::Text(text), Update::Event(event)) => text.event(event).iter().map(|text| stream(text)).collect(),
-            (Self::Text(_), Update::Detail(..)) => Vec::new(),
+            (Self::Text(_), _) => Vec::new(),
             (Self::BuildKit(trace), update) => {
                 let encoded = trace.update(update).map(|status| BASE64_STANDARD.encode(status.encode_to_vec()));
                 encoded.map(|status| json!({"id": "moby.buildkit.trace", "aux": status})).into_iter().collect()
