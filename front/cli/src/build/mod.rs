@@ -173,8 +173,10 @@ fn request(options: &Options, context: &str, source: &Source) -> Result<Value> {
         if value.starts_with("docker-image://") {
             frontend.insert(format!("context:{name}"), value.clone());
         } else {
-            directories.insert(format!("context {name}"), directory(Path::new(value))?);
-            frontend.insert(format!("context:{name}"), format!("local:context {name}"));
+            // The main context's directory has the name `context`.
+            let local = if name.trim_start_matches('_') == "context" { format!("_{name}") } else { name.clone() };
+            frontend.insert(format!("context:{name}"), format!("local:{local}"));
+            directories.insert(local, directory(Path::new(value))?);
         }
     }
     let secrets: BTreeMap<_, _> = options.secrets.iter().map(|(id, data)| (id, BASE64_STANDARD.encode(data))).collect();

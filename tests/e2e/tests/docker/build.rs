@@ -149,7 +149,7 @@ fn buildx_options_are_honoured_or_refused() -> Result<()> {
         "FROM base AS a
 ARG WORD
 COPY --from=other f /out/d/f
-RUN --mount=type=secret,id=s (cat /run/secrets/s; echo $WORD; grep db /etc/hosts; ulimit -n) > /out/text
+RUN --mount=type=secret,id=s (cat /run/secrets/s; echo $WORD; grep -w db /etc/hosts; ulimit -n) > /out/text
 RUN ln -s text /out/link && head -c 5000000 /dev/zero > /out/large && touch /out/empty
 FROM scratch AS files
 COPY --from=a /out /
@@ -246,7 +246,7 @@ fn corten_build_shows_progress_and_errors() -> Result<()> {
     host.write(
         "app/Dockerfile",
         "FROM busybox AS a\nARG WORD\nCOPY . /app\nCOPY --from=other f /\n\
-         RUN --mount=type=secret,id=s echo $WORD $(cat /run/secrets/s /f) $(ls /app) $(grep db /etc/hosts)\n\
+         RUN --mount=type=secret,id=s echo $WORD $(cat /run/secrets/s /f) $(ls /app) $(grep -w db /etc/hosts)\n\
          FROM a\nRUN echo reason; \\\n  exit 2\n",
     )?;
     host.write("app/Dockerfile.dockerignore", "Dockerfile*\n")?;
