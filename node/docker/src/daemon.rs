@@ -43,6 +43,7 @@ impl Daemon {
             events,
         });
         containers::recover(&daemon).await?;
+        crate::build::recover(&daemon).await;
         Ok(daemon)
     }
 

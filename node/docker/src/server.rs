@@ -31,7 +31,7 @@ impl Server {
     /// Adopts or restarts the existing containers, and serves requests until cancelled.
     pub fn serve(self: Arc<Self>, listener: UnixListener) -> futures::future::BoxFuture<'static, ()> {
         Box::pin(async move {
-            if containers::any_exist(&self.config)
+            if (containers::any_exist(&self.config) || crate::build::was_interrupted(&self.config))
                 && let Err(error) = self.daemon().await
             {
                 tracing::error!(%error, "cannot load the Docker containers");

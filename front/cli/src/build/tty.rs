@@ -68,10 +68,8 @@ fn printable(line: &str) -> String {
     let mut text = String::new();
     while let Some(character) = characters.next() {
         match character {
-            '\x1b' => {
-                if characters.next() == Some('[') {
-                    characters.find(|last| ('@'..='~').contains(last));
-                }
+            '\x1b' if characters.next() == Some('[') => {
+                characters.find(|last| ('@'..='~').contains(last));
             }
             '\t' | '\n' => text.push(' '),
             _ if character.is_control() => {}

@@ -68,6 +68,20 @@ pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Res
     }
 }
 
+/// Whether an earlier process ended during a `RUN` step, whose command may still be running.
+pub(crate) fn was_interrupted(config: &crate::Config) -> bool {
+    std::fs::read_dir(config.build_engine.run_dir.join("pods")).is_ok_and(|mut steps| steps.next().is_some())
+}
+
+/// Removes the steps of interrupted builds, which opening the builder does.
+pub(crate) async fn recover(daemon: &Daemon) {
+    if was_interrupted(&daemon.config)
+        && let Err(error) = backend(daemon).await
+    {
+        tracing::error!(%error, "cannot remove the steps of an interrupted build");
+    }
+}
+
 async fn backend(daemon: &Daemon) -> Result<&Backend> {
     daemon.builds.backend.get_or_try_init(|| open(daemon).boxed()).await
 }

@@ -282,7 +282,7 @@ fn corten_build_shows_progress_and_errors() -> Result<()> {
 }
 
 #[test]
-fn an_interrupted_client_cancels_its_build() -> Result<()> {
+fn an_interrupted_build_leaves_no_step_running() -> Result<()> {
     let Some(host) = Host::start()? else { return Ok(()) };
     // The name of the sandbox tells this test's process from all others on the machine.
     let marker = format!("step-of-{}", host.sandbox.name());
@@ -315,6 +315,13 @@ fn an_interrupted_client_cancels_its_build() -> Result<()> {
     wait_for_step(true)?;
     host.sh(&format!("{curl} -X POST 'http://docker/build/cancel?id=a'"))?;
     client.wait(TIMEOUT)?;
-    assert_contains(&fs::read_to_string(output)?, &["the build was cancelled"]);
+    assert_contains(&fs::read_to_string(&output)?, &["the build was cancelled"]);
+    wait_for_step(false)?;
+
+    let client = host.sandbox.in_background(&corten_build(&host, "app"), &output)?;
+    wait_for_step(true)?;
+    host.sandbox.kill()?;
+    assert_eq!(client.wait(TIMEOUT)?, 1);
+    host.sandbox.start()?;
     wait_for_step(false)
 }
