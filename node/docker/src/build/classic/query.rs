@@ -44,6 +44,11 @@ impl Query {
         let has_body = match request.param("remote") {
             None => true,
             Some("client-session") if is_buildkit && session.is_some() => false,
+            Some("upload-request") => {
+                return Err(Error::unsupported(
+                    "a context on standard input with DOCKER_BUILDKIT=1 but without buildx",
+                ));
+            }
             Some(remote) => return Err(crate::build::buildkit::remote_context(remote)),
         };
         refuse_unsupported(request)?;
