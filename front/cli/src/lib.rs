@@ -4,6 +4,7 @@
 
 pub mod build;
 mod client;
+pub mod credentials;
 
 pub use build::build;
 pub use client::{ApiError, Client, Request, Response};

@@ -5,11 +5,15 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 use sha2::{Digest, Sha256};
 
 use crate::manifest::MAX_DOCUMENT_BYTES;
 use crate::temporary::{ScratchDir, TempPath};
 use crate::{Error, Result};
+
+const CACHE_PREFIX: &str = "user.corten.";
+const MAX_CACHED_BYTES: usize = 128;
 
 /// A directory of blobs named by their SHA-256.
 #[derive(Clone, Debug)]
@@ -67,6 +71,20 @@ impl Blobs {
     pub(crate) fn open_blob(&self, digest: &str) -> Result<File> {
         let path = self.path(digest)?;
         File::open(&path).map_err(Error::io("open", path))
+    }
+
+    /// Reads a value that was derived from a blob's content.
+    pub(crate) fn cached(&self, digest: &str, key: &str) -> Option<String> {
+        let mut value = [0; MAX_CACHED_BYTES];
+        let length = getxattr(self.path(digest).ok()?, format!("{CACHE_PREFIX}{key}"), &mut value[..]).ok()?;
+        String::from_utf8(value[..length].to_vec()).ok()
+    }
+
+    /// Caches a value in an extended attribute, so that it is removed with the blob. Not all file systems can.
+    pub(crate) fn cache(&self, digest: &str, key: &str, value: &str) {
+        if let Ok(path) = self.path(digest) {
+            let _ = setxattr(path, format!("{CACHE_PREFIX}{key}"), value.as_bytes(), XattrFlags::empty());
+        }
     }
 
     /// Stores all of `content` under its digest.

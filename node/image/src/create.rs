@@ -47,7 +47,8 @@ impl ImageStore {
         target.map(|target| self.details_of(&target.manifest)).transpose()
     }
 
-    fn details_of(&self, manifest_digest: &str) -> Result<ImageDetails> {
+    /// Describes the image with this manifest.
+    pub fn details_of(&self, manifest_digest: &str) -> Result<ImageDetails> {
         let manifest = self.manifest(manifest_digest)?;
         let id = manifest.config.digest;
         let mut layers = Vec::new();
@@ -59,7 +60,7 @@ impl ImageStore {
         Ok(ImageDetails { id, manifest: manifest_digest.to_owned(), config, layers })
     }
 
-    fn media_type(&self, digest: &str) -> Result<&'static str> {
+    pub(crate) fn media_type(&self, digest: &str) -> Result<&'static str> {
         compression::media_type(self.blobs.open_blob(digest)?).map_err(|error| Error::invalid("layer", error))
     }
 

@@ -6,6 +6,7 @@
 //! Release 0.1.0 named directories by diff ID. Those may be mounted, so they stay unchanged until their image is
 //! removed or the machine reboots. New containers never get them.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -13,11 +14,13 @@ use std::path::{Path, PathBuf};
 
 use crate::blobs::{digest_hex, digest_of};
 use crate::store::Target;
-use crate::{Error, ImageStore, Result, unpack};
+use crate::{Error, ImageStore, Layer, Result, unpack};
 
 pub(crate) const CHAIN_PREFIX: &str = "chain-";
 /// The limit of overlayfs.
 const MAX_LAYERS: usize = 500;
+/// Cache key for the size of a blob's files.
+const SIZE_KEY: &str = "size";
 
 impl ImageStore {
     /// Unpacks the missing layers of an image. Returns all its layer directories, lowest first.
@@ -33,17 +36,30 @@ impl ImageStore {
 
     /// Like [`Self::unpack`], for the blobs `digests` with the content `diff_ids`.
     pub(crate) fn unpack_chain(&self, digests: &[String], diff_ids: &[String]) -> Result<Vec<PathBuf>> {
-        if digests.len() > MAX_LAYERS {
-            let why = format!("it has {} layers, and overlayfs mounts at most {MAX_LAYERS}", digests.len());
+        self.complete_chain(diff_ids, |index, directory, parents| {
+            let blob = self.blobs.open_blob(&digests[index])?;
+            let unpack = |temporary: &Path| unpack::layer(&blob, temporary, parents);
+            self.unpack_layer(&blob, &digests[index], &diff_ids[index], directory, unpack)
+        })
+    }
+
+    /// Calls `create` with the index, the directory and the parents of each layer that has no directory.
+    pub(crate) fn complete_chain(
+        &self,
+        diff_ids: &[String],
+        mut create: impl FnMut(usize, &Path, &[File]) -> Result<()>,
+    ) -> Result<Vec<PathBuf>> {
+        if diff_ids.len() > MAX_LAYERS {
+            let why = format!("it has {} layers, and overlayfs mounts at most {MAX_LAYERS}", diff_ids.len());
             return Err(Error::invalid("the image", why));
         }
         let directories = self.chain_directories(diff_ids)?;
         let mut parents = Vec::new();
-        for ((digest, diff_id), directory) in digests.iter().zip(diff_ids).zip(&directories) {
+        for (index, directory) in directories.iter().enumerate() {
             let held = loop {
                 match hold(directory) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                        self.unpack_layer(digest, diff_id, directory, &parents)?;
+                        create(index, directory, &parents)?;
                     }
                     result => break result.map_err(Error::io("open", directory))?,
                 }
@@ -53,16 +69,23 @@ impl ImageStore {
         Ok(directories)
     }
 
-    fn unpack_layer(&self, digest: &str, diff_id: &str, directory: &Path, parents: &[File]) -> Result<()> {
+    /// Creates a layer's directory with `unpack`, which returns the diff ID. `blob` stays locked until it is closed.
+    pub(crate) fn unpack_layer(
+        &self,
+        blob: &File,
+        digest: &str,
+        diff_id: &str,
+        directory: &Path,
+        unpack: impl FnOnce(&Path) -> Result<String>,
+    ) -> Result<()> {
         // Containers that start together wait for one unpacker.
-        let blob = self.blobs.open_blob(digest)?;
         blob.lock().map_err(Error::io("lock", self.blobs.path(digest)?))?;
         if directory.exists() {
             return Ok(());
         }
         let temporary = self.scratch.temp_path();
         fs::create_dir(temporary.path()).map_err(Error::io("create", temporary.path()))?;
-        let found = unpack::layer(&blob, temporary.path(), parents)?;
+        let found = unpack(temporary.path())?;
         if found != diff_id {
             let why = format!("its content is {found}, the config says {diff_id}");
             return Err(Error::invalid(format!("layer {digest}"), why));
@@ -73,6 +96,22 @@ impl ImageStore {
             Err(error) if !directory.exists() => Err(Error::io("rename to", directory)(error)),
             _ => Ok(()),
         }
+    }
+
+    /// Returns the size of the files in each layer of a chain, lowest first. A layer that is not unpacked counts with
+    /// the size of its blob.
+    pub fn unpacked_sizes(&self, layers: &[Layer]) -> Result<Vec<u64>> {
+        let diff_ids: Vec<String> = layers.iter().map(|layer| layer.diff_id.clone()).collect();
+        let size = |(layer, directory): (&Layer, PathBuf)| {
+            let cached = self.blobs.cached(&layer.digest, SIZE_KEY).and_then(|text| text.parse().ok());
+            let measure = || {
+                let size = tree_size(directory).ok()?;
+                self.blobs.cache(&layer.digest, SIZE_KEY, &size.to_string());
+                Some(size)
+            };
+            cached.or_else(measure).unwrap_or(layer.size)
+        };
+        Ok(layers.iter().zip(self.chain_directories(&diff_ids)?).map(size).collect())
     }
 
     /// All directories that containers of an image may have mounted.
@@ -91,6 +130,23 @@ impl ImageStore {
         }
         Ok(directories)
     }
+}
+
+/// Adds up the regular files below a directory, counting hard links once.
+fn tree_size(root: PathBuf) -> io::Result<u64> {
+    let (mut pending, mut linked, mut size) = (vec![root], BTreeSet::new(), 0_u64);
+    while let Some(directory) = pending.pop() {
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            let metadata = entry.metadata()?;
+            if metadata.is_dir() {
+                pending.push(entry.path());
+            } else if metadata.is_file() && (metadata.nlink() == 1 || linked.insert(metadata.ino())) {
+                size = size.saturating_add(metadata.len());
+            }
+        }
+    }
+    Ok(size)
 }
 
 /// Opens a layer directory with a shared lock, which protects it from removal.

@@ -1,11 +1,11 @@
-//! Images: a content store of blobs, references and unpacked layers, plus import, pull and sharing between nodes.
+//! Images: a content store of blobs, references and unpacked layers, plus import, pull, push and sharing.
 //!
 //! The store consists of plain files that are only added by rename, so any number of processes can use it concurrently:
 //! `corten image import` works next to a running node without contacting it.
 //!
 //! ```text
 //! <root>/blobs/sha256/<hex>      manifests, configs, compressed layers, as they were received
-//! <root>/refs/<escaped name>     JSON: the manifest and config that a name refers to, its origin and import time
+//! <root>/refs/<escaped name>     JSON: the manifest and config that a name refers to, its origin, import time and registry digest
 //! <root>/layers/chain-<hex>      one layer's files by chain ID, whiteouts in overlayfs' form
 //! <root>/layers/<hex of diffID>  the same from release 0.1.0; kept for running containers until the next boot
 //! <root>/empty/                  the lower directory of images without layers
@@ -31,11 +31,16 @@ mod import;
 mod layers;
 mod lease;
 mod manifest;
+mod names;
+mod pipeline;
 mod platform;
 mod pull;
+mod push;
 mod reference;
 mod registry;
+mod remote;
 mod remove;
+mod save;
 mod share;
 mod store;
 mod tar_writer;
@@ -49,10 +54,15 @@ pub use create::{ImageDetails, Layer, UNTAGGED_REPOSITORY};
 pub use diff::{Change, ChangeKind, DiffOptions, list_changes, write_diff};
 pub use extract::{extract_tar, is_tar};
 pub use lease::{Blob, BlobWriter, Lease};
+pub use names::NamedImage;
+pub use platform::Platform;
 pub use pull::{Progress, PullOptions};
+pub use push::{LayerState, PushOptions};
 pub use reference::ImageRef;
-pub use registry::{Registries, system_ca_certificates};
-pub use remove::Removed;
+pub use registry::{Login, Refusal, Registries, system_ca_certificates};
+pub use remote::RemoteManifest;
+pub use remove::{Removal, Removed};
+pub use save::Archive;
 pub use share::{ClusterRegistry, Peer, PeerClient, PeerPull, PeerResponse};
 pub use store::{Image, ImageStore, Origin};
 pub use tar_writer::TarWriter;
@@ -106,9 +116,24 @@ pub enum Error {
         /// The registry or network error.
         why: String,
     },
+    /// Another request to a registry failed.
+    #[error("cannot {action}: {why}")]
+    Registry {
+        /// The operation and its object, such as `push example.com/web:1`.
+        action: String,
+        /// The registry or network error.
+        why: String,
+    },
 }
 
 impl Error {
+    /// Returns the registry's refusal, if that caused the error.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Refusal> {
+        let (Self::Pull { why, .. } | Self::Registry { why, .. }) = self else { return None };
+        Refusal::find(why)
+    }
+
     pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }

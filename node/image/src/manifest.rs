@@ -13,6 +13,8 @@ use crate::{Error, Result};
 
 /// Limit for JSON documents, which are read into memory.
 pub(crate) const MAX_DOCUMENT_BYTES: u64 = 16 << 20;
+pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
+const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 pub(crate) const SCHEMA_1: &str =
     "Docker schema 1 manifests are not supported: push the image again with a current tool";
 
@@ -120,4 +122,10 @@ pub(crate) fn parse<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> 
 
 pub(crate) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(input: D) -> Result<T, D::Error> {
     Option::deserialize(input).map(Option::unwrap_or_default)
+}
+
+/// Returns the media type of a manifest or index, which need not state it.
+pub(crate) fn media_type(document: &serde_json::Value) -> &str {
+    let default = if document["manifests"].is_array() { OCI_INDEX } else { OCI_MANIFEST };
+    document["mediaType"].as_str().unwrap_or(default)
 }

@@ -10,10 +10,14 @@ use crate::{Error, Result};
 
 /// Indexes and manifests that are examined for one image.
 const MAX_DOCUMENTS: usize = 64;
+/// Architectures that may be named without an operating system.
+const ARCHITECTURES: [&str; 12] =
+    ["386", "i386", "amd64", "x86_64", "arm", "armhf", "arm64", "aarch64", "loong64", "ppc64le", "riscv64", "s390x"];
 
+/// An operating system, an architecture and its variant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(crate) struct Platform {
+pub struct Platform {
     #[serde(deserialize_with = "nullable")]
     os: String,
     #[serde(deserialize_with = "nullable")]
@@ -38,38 +42,37 @@ pub(crate) struct Selected {
 /// Searches `roots` and the indexes nested in them, depth first.
 ///
 /// An entry without a platform ranks last and is checked against its config. A single manifest outside any index is
-/// accepted for any platform, because the host may have an emulator for it.
+/// accepted for any platform, because the host may have an emulator for it. `wanted` replaces this machine's platform.
 pub(crate) async fn select<F>(
     name: &str,
     roots: Vec<Descriptor>,
+    wanted: Option<&Platform>,
     mut load: impl FnMut(DocumentRequest) -> F,
 ) -> Result<Selected>
 where
     F: Future<Output = Result<Vec<u8>>>,
 {
+    let wanted = &wanted.cloned().unwrap_or_else(Platform::native);
     let mut rejected = BTreeSet::new();
     let mut has_choice = roots.len() > 1;
-    let mut stack = if has_choice { candidates(roots, &mut rejected) } else { roots };
+    let mut stack = if has_choice { candidates(roots, wanted, &mut rejected) } else { roots };
     for _ in 0..MAX_DOCUMENTS {
         let Some(Descriptor { digest, platform, .. }) = stack.pop() else {
             let found = if rejected.is_empty() { "none".to_owned() } else { Vec::from_iter(rejected).join(", ") };
-            return Err(Error::invalid(
-                name,
-                format!("no match for platform linux/{} (found: {found})", architecture()),
-            ));
+            return Err(Error::invalid(name, format!("no match for platform {wanted} (found: {found})")));
         };
         let content = load(DocumentRequest::Manifest(digest.clone())).await?;
         match Document::parse(&format!("manifest {digest}"), &content)? {
             Document::Index(entries) => {
                 has_choice = true;
-                stack.extend(candidates(entries, &mut rejected));
+                stack.extend(candidates(entries, wanted, &mut rejected));
             }
             Document::Manifest(manifest) => {
                 if has_choice && platform.is_none() {
                     let config = load(DocumentRequest::Config(manifest.config.clone())).await?;
                     // The config of an artifact need not be JSON.
                     let platform: Platform = manifest::parse("image config", &config).unwrap_or_default();
-                    if platform.rank(architecture()).is_none() {
+                    if platform.rank(wanted).is_none() {
                         rejected.insert(platform.to_string());
                         continue;
                     }
@@ -81,11 +84,11 @@ where
     Err(Error::invalid(name, format!("no image among its first {MAX_DOCUMENTS} indexes and manifests")))
 }
 
-/// The entries that may run here, best last. Adds the platforms of the others to `rejected`.
-fn candidates(entries: Vec<Descriptor>, rejected: &mut BTreeSet<String>) -> Vec<Descriptor> {
+/// The entries that run on `wanted`, best last. Adds the platforms of the others to `rejected`.
+fn candidates(entries: Vec<Descriptor>, wanted: &Platform, rejected: &mut BTreeSet<String>) -> Vec<Descriptor> {
     let mut ranked = Vec::new();
     for Descriptor { digest, platform, .. } in entries {
-        match platform.as_ref().map_or(Some(usize::MAX), |platform| platform.rank(architecture())) {
+        match platform.as_ref().map_or(Some(usize::MAX), |platform| platform.rank(wanted)) {
             Some(rank) => ranked.push((rank, Descriptor { digest, platform, ..Descriptor::default() })),
             None if rejected.len() < MAX_DOCUMENTS => rejected.extend(platform.map(|platform| platform.to_string())),
             None => {}
@@ -96,6 +99,31 @@ fn candidates(entries: Vec<Descriptor>, rejected: &mut BTreeSet<String>) -> Vec<
 }
 
 impl Platform {
+    /// Returns the platform of this machine.
+    #[must_use]
+    pub fn native() -> Self {
+        Self { os: "linux".to_owned(), architecture: architecture().to_owned(), variant: String::new() }
+    }
+
+    /// Returns the platform in an image config.
+    #[must_use]
+    pub fn of_config(config: &serde_json::Value) -> Self {
+        Self::deserialize(config).unwrap_or_default()
+    }
+
+    /// Returns an image config that has only this platform.
+    #[must_use]
+    pub fn to_config(&self) -> serde_json::Value {
+        let fields = [("architecture", &self.architecture), ("os", &self.os), ("variant", &self.variant)];
+        fields.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| (key, value.clone())).collect()
+    }
+
+    /// Whether an image for this platform is the best match for `wanted`. An image without an architecture is.
+    #[must_use]
+    pub fn matches(&self, wanted: &Self) -> bool {
+        self.architecture.is_empty() || self.rank(wanted) == Some(0)
+    }
+
     /// Parses the displayed form, `os/architecture/variant`.
     pub(crate) fn parse(text: &str) -> Self {
         let mut parts = text.splitn(3, '/').map(str::to_owned);
@@ -105,16 +133,28 @@ impl Platform {
 
     /// Whether an image for this platform runs on this machine. An image without an architecture is assumed to.
     pub(crate) fn runs_here(&self) -> bool {
-        self.architecture.is_empty() || self.rank(architecture()).is_some()
+        self.architecture.is_empty() || self.rank(&Self::native()).is_some()
     }
 
-    /// Preference on a machine of architecture `host`, 0 being the best; `None` if it does not run there.
-    fn rank(&self, host: &str) -> Option<usize> {
-        if !self.os.is_empty() && !self.os.eq_ignore_ascii_case("linux") {
+    /// Preference on the machine `host`, 0 being the best; `None` if it does not run there.
+    fn rank(&self, host: &Self) -> Option<usize> {
+        if !self.os.is_empty() && !self.os.eq_ignore_ascii_case(&host.os) {
             return None;
         }
+        let (image_name, host_name) = (self.normalized(), host.normalized());
+        let family: &[&str] = match host_name.split('/').next() {
+            Some("amd64") => &["amd64/4", "amd64/3", "amd64/2", "amd64/", "386/"],
+            Some("arm64" | "arm") => &["arm64/", "arm/8", "arm/7", "arm/6", "arm/5"],
+            _ => &[],
+        };
+        let older = family.iter().skip_while(|name| **name != host_name).skip(1);
+        [host_name.as_str()].into_iter().chain(older.copied()).position(|name| name == image_name)
+    }
+
+    /// Returns `architecture/variant` without aliases.
+    fn normalized(&self) -> String {
         let (architecture, variant) = (self.architecture.to_ascii_lowercase(), self.variant.to_ascii_lowercase());
-        let normalized = match (architecture.as_str(), variant.trim_start_matches('v')) {
+        let (architecture, variant) = match (architecture.as_str(), variant.trim_start_matches('v')) {
             ("amd64" | "x86_64" | "x86-64", "" | "1") => ("amd64", ""),
             ("386" | "i386", _) => ("386", ""),
             ("arm64" | "aarch64", "" | "8" | "8.0") => ("arm64", ""),
@@ -122,13 +162,25 @@ impl Platform {
             ("armel", _) => ("arm", "6"),
             other => other,
         };
-        let supported: &[(&str, &str)] = match host {
-            "amd64" => &[("amd64", ""), ("386", "")],
-            "arm64" => &[("arm64", ""), ("arm", "8"), ("arm", "7"), ("arm", "6"), ("arm", "5")],
-            "arm" => &[("arm", "7"), ("arm", "6"), ("arm", "5")],
-            _ => &[(host, "")],
+        format!("{architecture}/{variant}")
+    }
+}
+
+/// Parses `OS/ARCHITECTURE[/VARIANT]`, `linux`, or a common architecture.
+impl std::str::FromStr for Platform {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let is_word = |part: &str| {
+            !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
         };
-        supported.iter().position(|platform| *platform == normalized)
+        let lowercase = text.to_ascii_lowercase();
+        match lowercase.split('/').collect::<Vec<_>>()[..] {
+            [os @ ("linux" | "windows")] => Ok(Self { os: os.to_owned(), ..Self::native() }),
+            [name] if ARCHITECTURES.contains(&name) => Ok(Self { architecture: name.to_owned(), ..Self::native() }),
+            ref parts @ ([_, _] | [_, _, _]) if parts.iter().copied().all(is_word) => Ok(Self::parse(&lowercase)),
+            _ => Err(Error::invalid(format!("platform {text:?}"), "unknown operating system or architecture")),
+        }
     }
 }
 
@@ -163,8 +215,11 @@ mod tests {
             architecture: name.into(),
             variant: variant.into(),
         });
-        let ranks = |host| offered.each_ref().map(|platform| platform.rank(host));
+        let ranks = |host: &str| offered.each_ref().map(|platform| platform.rank(&host.parse().unwrap()));
         assert_eq!(ranks("arm64"), [Some(3), Some(2), Some(0), None, None]);
         assert_eq!(ranks("arm"), [Some(1), Some(0), None, None, None]);
+        assert_eq!(ranks("linux/arm/v6"), [Some(0), None, None, None, None]);
+        assert_eq!(ranks("linux/amd64/v2"), [None, None, None, None, Some(1)]);
+        assert_eq!(ranks("windows/amd64"), [None; 5]);
     }
 }

@@ -1,4 +1,4 @@
-//! Pulls an image: resolves its name, selects a manifest, downloads the missing blobs, unpacks and names it.
+//! Pulls an image: resolves its name, selects a manifest, downloads and unpacks the missing layers, and names it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::blobs::digest_hex;
 use crate::download::{Download, DownloadError};
 use crate::manifest::{Descriptor, Manifest};
-use crate::platform::{self, DocumentRequest, Selected};
+use crate::pipeline::{Feed, Pipeline};
+use crate::platform::{self, DocumentRequest, Platform, Selected};
 use crate::registry::{Client, Failover, Resolved};
 use crate::share::Offer;
 use crate::store::Source;
@@ -28,6 +29,8 @@ pub struct PullOptions<'a> {
     pub registries: Registries,
     /// Username and password for the image's registry. They override those in `registries`.
     pub login: Option<(String, String)>,
+    /// The platform to select from an index, instead of this machine's.
+    pub platform: Option<Platform>,
     /// Time without data after which a request is retried.
     pub stall_timeout: Duration,
     /// Receives progress updates.
@@ -39,6 +42,7 @@ impl Default for PullOptions<'_> {
         Self {
             registries: Registries::default(),
             login: None,
+            platform: None,
             stall_timeout: Duration::from_secs(30),
             progress: &|_| {},
         }
@@ -48,6 +52,18 @@ impl Default for PullOptions<'_> {
 /// A step of a pull.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
+    /// The image exists and has a manifest for the platform.
+    Resolved {
+        /// Digest of the manifest or index that the name refers to.
+        digest: &'a str,
+        /// Digest of the config.
+        id: &'a str,
+    },
+    /// A layer is already in the store.
+    Exists {
+        /// Digest of its blob.
+        digest: &'a str,
+    },
     /// State of a blob that is not in the store yet. All layers are announced before the first download starts.
     Downloading {
         /// Digest of the blob.
@@ -56,6 +72,20 @@ pub enum Progress<'a> {
         received: u64,
         /// Bytes in total.
         size: u64,
+    },
+    /// A layer is being unpacked, which may begin during its download.
+    Extracting {
+        /// Digest of its blob.
+        digest: &'a str,
+        /// Bytes of the blob so far.
+        read: u64,
+        /// Bytes in total.
+        size: u64,
+    },
+    /// A layer is unpacked.
+    Extracted {
+        /// Digest of its blob.
+        digest: &'a str,
     },
     /// All blobs are in the store.
     Unpacking,
@@ -112,11 +142,18 @@ impl Pull<'_> {
         // A registry's indexes are not stored, but the manifest that was selected from one is named after it.
         let by_digest = self.reference.with_digest(&root.digest);
         let name = by_digest.clone();
-        let known = self.with_store(move |store| store.selected_manifest(&name)).await?;
+        let wanted = self.options.platform.clone().unwrap_or_else(Platform::native);
+        let known = self.with_store(move |store| {
+            Ok(store.selected_manifest(&name)?.filter(|digest| store.is_for_platform(digest, &wanted)))
+        });
+        let known = known.await?;
         let known = known.filter(|_| self.copy.is_none());
         let start = Descriptor { digest: known.unwrap_or_else(|| root.digest.clone()), ..Descriptor::default() };
+        let (name, wanted) = (self.reference.to_string(), self.options.platform.as_ref());
         let Selected { digest, manifest, content } =
-            platform::select(&self.reference.to_string(), vec![start], |request| self.load(request, &root)).await?;
+            platform::select(&name, vec![start], wanted, |request| self.load(request, &root)).await?;
+        (self.options.progress)(Progress::Resolved { digest: &root.digest, id: &manifest.config.digest });
+        let remote = self.copy.is_none().then(|| root.digest.clone());
         let mut names = vec![(self.reference.clone(), digest.clone())];
         if digest != root.digest {
             names.insert(0, (by_digest.parse()?, digest.clone()));
@@ -127,16 +164,19 @@ impl Pull<'_> {
             documents.extend(root.content.map(|content| (root.digest, content)));
         }
         for _ in 0..MAX_ROUNDS {
-            self.download_all(&manifest).await?;
-            (self.options.progress)(Progress::Unpacking);
-            let (names, documents) = (names.clone(), documents.clone());
+            self.fetch_all(&manifest).await?;
+            let (names, documents, remote) = (names.clone(), documents.clone(), remote.clone());
             let tagged = self.with_store(move |store| {
                 for (digest, content) in documents {
                     if !store.blobs.contains(&digest) {
                         store.blobs.write(&mut content.as_slice())?;
                     }
                 }
-                store.tag(&names, source)
+                let images = store.tag(&names, source)?;
+                if let Some(remote) = remote.filter(|_| images.is_some()) {
+                    names.iter().try_for_each(|(name, manifest)| store.set_remote(name, manifest, &remote))?;
+                }
+                Ok(images)
             });
             if let Some(image) = tagged.await?.and_then(|mut images| images.pop()) {
                 return Ok(image);
@@ -168,7 +208,7 @@ impl Pull<'_> {
             (DocumentRequest::Manifest(digest), Some(content)) if digest == root.digest => Ok(content.clone()),
             (DocumentRequest::Manifest(digest), _) => self.manifest(&digest).await,
             (DocumentRequest::Config(config), _) => {
-                self.download(&config).await?;
+                self.download(&config, None).await?;
                 self.with_store(move |store| store.blobs.read(&config.digest)).await
             }
         }
@@ -194,21 +234,41 @@ impl Pull<'_> {
         self.with_store(move |store| Ok(store.blobs.read_or_evict(&digest))).await
     }
 
-    async fn download_all(&self, manifest: &Manifest) -> Result<()> {
+    /// Downloads the missing blobs, and unpacks the layers meanwhile.
+    async fn fetch_all(&self, manifest: &Manifest) -> Result<()> {
         self.stored_document(&manifest.config.digest).await?;
         for blob in manifest.blobs() {
             if !self.store.blobs.path(&blob.digest)?.exists() {
                 self.report(blob, 0);
+            } else if blob.digest != manifest.config.digest {
+                (self.options.progress)(Progress::Exists { digest: &blob.digest });
             }
         }
-        let downloads = stream::iter(0..manifest.layers.len()).map(|index| self.download(&manifest.layers[index]));
-        downloads.buffer_unordered(MAX_PARALLEL_DOWNLOADS).try_collect::<()>().await?;
-        self.download(&manifest.config).await
+        // The layers are downloaded even if this fails, for the next attempt.
+        let config = self.download(&manifest.config, None).await;
+        let pipeline = Pipeline::new(self.store, manifest);
+        let downloads = async {
+            let download = |index| self.download(&manifest.layers[index], Some(pipeline.feed(index)));
+            let downloads = stream::iter(0..manifest.layers.len()).map(download);
+            let result = downloads.buffer_unordered(MAX_PARALLEL_DOWNLOADS).try_collect::<()>().await.and(config);
+            match result {
+                Ok(()) => (self.options.progress)(Progress::Unpacking),
+                Err(_) => pipeline.abort(),
+            }
+            result
+        };
+        let (result, directories) = futures::join!(downloads, pipeline.unpack(self.options.progress));
+        if result.is_err() {
+            self.with_store(move |store| store.discard(directories)).await?;
+        }
+        result
     }
 
-    async fn download(&self, blob: &Descriptor) -> Result<()> {
+    async fn download(&self, blob: &Descriptor, feed: Option<&Feed>) -> Result<()> {
         let _guard = self.store.downloads.lock(&blob.digest).await;
-        if self.store.blobs.path(&blob.digest)?.exists() && self.may_reuse(&blob.digest) {
+        let path = self.store.blobs.path(&blob.digest)?;
+        if path.exists() && self.may_reuse(&blob.digest) {
+            feed.inspect(|feed| feed.complete(&path));
             return Ok(());
         }
         let urls = blob.urls.iter().filter(|_| self.copy.is_none()).take(MAX_EXTERNAL_URLS);
@@ -218,8 +278,16 @@ impl Pull<'_> {
         let mut download = Download::new(blob, temporary.create()?);
         loop {
             let client = endpoints.next().await.map_err(|why| self.error(format!("blob {}: {why}", blob.digest)))?;
-            match download.attempt(client, |received| self.report(blob, received)).await {
-                Ok(()) => return self.store.blobs.commit(&temporary, &blob.digest).map(drop),
+            let progress = |received| {
+                feed.inspect(|feed| feed.grow(temporary.path(), received));
+                self.report(blob, received);
+            };
+            match download.attempt(client, progress).await {
+                Ok(()) => {
+                    self.store.blobs.commit(&temporary, &blob.digest)?;
+                    feed.inspect(|feed| feed.complete(&path));
+                    return Ok(());
+                }
                 Err(DownloadError::Remote(failure)) => endpoints.failed(failure),
                 Err(DownloadError::Disk(error)) => return Err(Error::io("write", temporary.path())(error)),
             }

@@ -26,17 +26,50 @@ pub struct ImageRef {
 }
 
 impl ImageRef {
-    pub(crate) fn registry(&self) -> &str {
+    /// Returns a placeholder name on a registry, for requests that concern no repository.
+    pub(crate) fn on_registry(host: &str) -> Option<Self> {
+        let registry = if host == DOCKER_INDEX { DOCKER_HUB } else { host }.to_owned();
+        is_host(host).then(|| Self { registry, repository: String::new(), version: String::new() })
+    }
+
+    /// Returns the registry's host and port.
+    #[must_use]
+    pub fn registry(&self) -> &str {
         &self.registry
     }
 
-    pub(crate) fn repository(&self) -> &str {
+    /// Returns the repository without its registry.
+    #[must_use]
+    pub fn repository(&self) -> &str {
         &self.repository
     }
 
-    /// The digest, or else the tag.
-    pub(crate) fn version(&self) -> &str {
+    /// Returns the digest, or else the tag.
+    #[must_use]
+    pub fn version(&self) -> &str {
         &self.version
+    }
+
+    /// Returns the repository as Docker shows it: `web` for `docker.io/library/web:1`.
+    #[must_use]
+    pub fn familiar_repository(&self) -> String {
+        if self.registry != DOCKER_HUB || split(&self.repository).1 != self.repository {
+            return format!("{}/{}", self.registry, self.repository);
+        }
+        let official = self.repository.strip_prefix("library/").filter(|name| !name.contains('/'));
+        official.unwrap_or(&self.repository).to_owned()
+    }
+
+    /// Returns the name as Docker shows it: `web:1` for `docker.io/library/web:1`.
+    #[must_use]
+    pub fn familiar(&self) -> String {
+        format!("{}{}{}", self.familiar_repository(), if self.digest().is_some() { '@' } else { ':' }, self.version)
+    }
+
+    /// Whether both names have the same registry and repository.
+    #[must_use]
+    pub fn is_same_repository(&self, other: &Self) -> bool {
+        (&self.registry, &self.repository) == (&other.registry, &other.repository)
     }
 
     /// Returns `sha256:…` if the reference is pinned to a digest.
@@ -100,7 +133,7 @@ fn is_path_component(text: &str) -> bool {
         && text.split(is_alphanumeric).all(is_separator)
 }
 
-fn is_tag(text: &str) -> bool {
+pub(crate) fn is_tag(text: &str) -> bool {
     (1..=MAX_TAG_BYTES).contains(&text.len())
         && !text.starts_with(['.', '-'])
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
@@ -178,6 +211,14 @@ mod tests {
             let parsed = name.parse::<ImageRef>().expect(name);
             assert_eq!(parsed.to_string(), full, "{name}");
             assert_eq!(full.parse::<ImageRef>().expect(full), parsed, "{name}");
+            assert_eq!(parsed.familiar().parse::<ImageRef>().expect(full), parsed, "{name}");
+        }
+    }
+
+    #[test]
+    fn familiar_names_omit_the_default_registry() {
+        for name in ["web:1", "team/web:1", "library/a/b:1", "localhost/web:1", "docker.io/a.b/web:1"] {
+            assert_eq!(name.parse::<ImageRef>().expect(name).familiar(), name);
         }
     }
 

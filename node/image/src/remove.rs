@@ -22,7 +22,34 @@ pub enum Removed {
     Image(String),
 }
 
+/// Keeps containers from starting in all processes, so that the caller can find the unused images and remove them.
+#[derive(Debug)]
+pub struct Removal {
+    store: ImageStore,
+    use_lock: File,
+}
+
+impl Removal {
+    /// Removes images under all their names. `in_use` is as for [`ImageStore::remove_named`]. Leased content stays.
+    pub fn remove(self, ids: &[String], in_use: &BTreeMap<String, String>) -> Result<()> {
+        let Self { store, use_lock } = self;
+        let targets = store.targets()?;
+        for id in ids {
+            store.check_unused(&targets, id, in_use).map_err(|why| Error::Remove { name: id.clone(), why })?;
+        }
+        let trash = store.move_to_trash(store.remove_references(|target| ids.contains(&target.config))?)?;
+        drop(use_lock);
+        drop(trash);
+        Ok(())
+    }
+}
+
 impl ImageStore {
+    /// Waits for the containers that are starting, and starts a removal.
+    pub fn begin_removal(&self) -> Result<Removal> {
+        Ok(Removal { store: self.clone(), use_lock: self.lock_exclusive(USE_LOCK)? })
+    }
+
     /// Blocks [`Self::remove_named`] in all processes until the result is dropped. Hold it while starting a container.
     pub fn block_removals(&self) -> Result<File> {
         self.lock_shared(USE_LOCK)
@@ -57,19 +84,24 @@ impl ImageStore {
             let container = lease.trim_start_matches(Self::PINNING_LEASE_PREFIX);
             return Err(refuse(format!("container {container:.12} uses it; remove the container first")));
         }
-        for (used, container) in in_use().map_err(refuse)? {
-            if used == *id {
-                return Err(refuse(format!("{container} uses it; delete the pod first")));
-            }
-            if !targets.iter().any(|target| target.config == used && self.describe(target).is_ok()) {
-                return Err(refuse(format!("it may share layers with the damaged image of {container}")));
-            }
-        }
+        self.check_unused(&targets, id, &in_use().map_err(refuse)?).map_err(refuse)?;
         let parts = self.remove_references(|target| target.config == *id)?;
         let trash = self.move_to_trash(parts)?;
         drop(use_lock);
         drop(trash);
         Ok(Removed::Image(id.clone()))
+    }
+
+    fn check_unused(&self, targets: &[Target], id: &str, in_use: &BTreeMap<String, String>) -> Result<(), String> {
+        for (used, container) in in_use {
+            if used == id {
+                return Err(format!("{container} uses it; delete the pod first"));
+            }
+            if !targets.iter().any(|target| target.config == *used && self.describe(target).is_ok()) {
+                return Err(format!("it may share layers with the damaged image of {container}"));
+            }
+        }
+        Ok(())
     }
 
     /// Removes an image under all its names, with the blobs and layers that no other image has. Idempotent. Its layers
@@ -162,7 +194,7 @@ impl ImageStore {
     }
 }
 
-fn by_id_prefix<'a>(targets: &'a [Target], text: &str) -> Result<&'a String, String> {
+pub(crate) fn by_id_prefix<'a>(targets: &'a [Target], text: &str) -> Result<&'a String, String> {
     let hex = text.strip_prefix("sha256:").unwrap_or(text);
     let prefix = format!("sha256:{hex}");
     let ids =

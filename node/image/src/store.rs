@@ -99,6 +99,9 @@ pub(crate) struct Target {
     /// Read it through [`Self::import`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) import: Option<Import>,
+    /// Digest of the manifest or index under which the name's repository has the image, after a pull or push.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) remote: Option<String>,
 }
 
 impl Target {
@@ -289,15 +292,15 @@ impl ImageStore {
                 return Ok(None);
             }
             let config = manifest.config.digest;
-            targets.push(Target { name: name.to_string(), manifest: digest.clone(), config, origin, import: None });
+            let (name, manifest) = (name.to_string(), digest.clone());
+            targets.push(Target { name, manifest, config, origin, import: None, remote: None });
         }
         Ok(Some(targets))
     }
 
     /// Points a name at an image. An imported image stays marked as such when it is also pulled.
-    fn write(&self, target: &Target) -> Result<()> {
-        let path = self.reference_path(&target.name);
-        let existing: Option<Target> = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    pub(crate) fn write(&self, target: &Target) -> Result<()> {
+        let existing = self.target(&target.name);
         let mut target = target.clone();
         if let Some(old) = existing.as_ref().filter(|old| old.config == target.config).and_then(Target::import) {
             target.import = Some(match target.import() {
@@ -306,10 +309,17 @@ impl ImageStore {
             });
             target.origin = Origin::Imported;
         }
-        if existing.as_ref() == Some(&target) {
-            return Ok(());
+        if target.remote.is_none() {
+            target.remote =
+                existing.as_ref().filter(|old| old.config == target.config).and_then(|old| old.remote.clone());
         }
-        let bytes = serde_json::to_vec(&target).map_err(|error| Error::invalid(target.name.clone(), error))?;
+        if existing.as_ref() == Some(&target) { Ok(()) } else { self.replace(&target) }
+    }
+
+    /// Writes a reference file. The caller holds `names.lock`.
+    pub(crate) fn replace(&self, target: &Target) -> Result<()> {
+        let path = self.reference_path(&target.name);
+        let bytes = serde_json::to_vec(target).map_err(|error| Error::invalid(target.name.clone(), error))?;
         let temp_path = self.scratch.temp_path();
         let mut file = temp_path.create()?;
         file.write_all(&bytes).and_then(|()| file.sync_data()).map_err(Error::io("write", temp_path.path()))?;
@@ -326,6 +336,11 @@ impl ImageStore {
 
     pub(crate) fn reference_path(&self, name: &str) -> PathBuf {
         self.root.join("refs").join(escape(name))
+    }
+
+    /// Reads the reference with exactly this name.
+    pub(crate) fn target(&self, name: &str) -> Option<Target> {
+        serde_json::from_slice(&fs::read(self.reference_path(name)).ok()?).ok()
     }
 
     pub(crate) fn targets(&self) -> Result<Vec<Target>> {

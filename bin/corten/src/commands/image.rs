@@ -1,5 +1,6 @@
-//! `corten image`: pull, import, list and remove images. Works with or without a running cluster.
+//! `corten image`: pull, push, import, save, tag, list and remove images. Works with or without a running cluster.
 
+mod export;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use corten_image::{ImageRef, ImageStore, Progress, PullOptions, Removed};
+use corten_image::{ImageRef, ImageStore, Progress, PullOptions, Registries, Removed};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -31,6 +32,41 @@ pub(super) enum Image {
         /// Do not show progress
         #[arg(short, long)]
         quiet: bool,
+        #[command(flatten)]
+        store: DataDir,
+    },
+    /// Push images to their registries
+    Push {
+        /// Image names, such as registry.example.com/app:1
+        #[arg(required = true, value_name = "IMAGE")]
+        images: Vec<ImageRef>,
+        /// Registry credentials and TLS settings [default: the cluster's]
+        #[arg(long, value_name = "FILE")]
+        private_registry: Option<PathBuf>,
+        /// Do not show progress
+        #[arg(short, long)]
+        quiet: bool,
+        #[command(flatten)]
+        store: DataDir,
+    },
+    /// Give an image another name
+    Tag {
+        /// Image name, ID or ID prefix
+        #[arg(value_name = "IMAGE")]
+        image: String,
+        /// The new name
+        name: ImageRef,
+        #[command(flatten)]
+        store: DataDir,
+    },
+    /// Write images to a tar archive for `corten image import` or `docker load`
+    Save {
+        /// Image names, IDs or ID prefixes
+        #[arg(required = true, value_name = "IMAGE")]
+        images: Vec<String>,
+        /// File to write [default: standard output]
+        #[arg(short, long, value_name = "FILE")]
+        output: Option<PathBuf>,
         #[command(flatten)]
         store: DataDir,
     },
@@ -63,11 +99,23 @@ pub(super) enum Image {
 }
 
 pub(super) fn run(command: Image) -> anyhow::Result<ExitCode> {
-    let (Image::Pull { store, .. } | Image::Import { store, .. } | Image::Ls { store, .. } | Image::Rm { store, .. }) =
-        &command;
+    let (Image::Pull { store, .. }
+    | Image::Import { store, .. }
+    | Image::Ls { store, .. }
+    | Image::Rm { store, .. }
+    | Image::Push { store, .. }
+    | Image::Tag { store, .. }
+    | Image::Save { store, .. }) = &command;
     let data_dir = &store.path()?;
     match command {
         Image::Pull { images, private_registry, quiet, store } => pull(&store, &images, private_registry, quiet),
+        Image::Push { images, private_registry, quiet, store } => {
+            export::push(&store, &images, private_registry, quiet)
+        }
+        Image::Tag { image, name, .. } => export::tag(data_dir, &image, &name).map(|()| ExitCode::SUCCESS),
+        Image::Save { images, output, .. } => {
+            export::save(data_dir, &images, output.as_deref()).map(|()| ExitCode::SUCCESS)
+        }
         Image::Import { file, name, .. } => import(data_dir, &file, name.as_ref()).map(|()| ExitCode::SUCCESS),
         Image::Ls { output, .. } => {
             let images = open_existing(data_dir)?.map(|store| store.list()).transpose()?;
@@ -84,22 +132,17 @@ fn pull(
     quiet: bool,
 ) -> anyhow::Result<ExitCode> {
     let data_dir = &location.path()?;
-    let settings = Settings::load(data_dir)?;
-    if let Some(notice) = settings.as_ref().and_then(external_runtime_notice) {
+    if let Some(notice) = Settings::load(data_dir)?.as_ref().and_then(external_runtime_notice) {
         bail!(notice);
     }
-    let registry_file = match registry_file.or_else(|| settings?.private_registry) {
-        Some(path) => Some(path),
-        None => file::load(location.config.as_deref())?.path("private-registry"),
-    };
-    let registries = registries::load(registry_file.as_deref())?;
+    let registries = load_registries(location, registry_file)?;
     let store = open(data_dir)?;
     // Shows failed mirrors.
     let warnings = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
     warnings.without_time().with_target(false).with_ansi(false).init();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(for_each(images, |name| {
-        let reporter = (!quiet).then(|| Mutex::new(Reporter::start(&name.to_string())));
+        let reporter = (!quiet).then(|| Mutex::new(Reporter::start(&format!("Pulling {name}"))));
         let progress = |progress: Progress<'_>| {
             if let Some(reporter) = &reporter {
                 reporter.lock().update(progress);
@@ -110,6 +153,16 @@ fn pull(
         say!("{name} {}", image.id);
         Ok(())
     }))
+}
+
+/// Loads `registry_file`, or else the file of the cluster or of its configuration.
+fn load_registries(location: &DataDir, registry_file: Option<PathBuf>) -> anyhow::Result<Registries> {
+    let settings = Settings::load(&location.path()?)?;
+    let registry_file = match registry_file.or_else(|| settings?.private_registry) {
+        Some(path) => Some(path),
+        None => file::load(location.config.as_deref())?.path("private-registry"),
+    };
+    Ok(registries::load(registry_file.as_deref())?)
 }
 
 fn import(data_dir: &Path, file: &Path, name: Option<&ImageRef>) -> anyhow::Result<()> {

@@ -17,7 +17,7 @@ use crate::blobs::Written;
 use crate::manifest::{self, Descriptor, Document, nullable};
 use crate::platform::{self, DocumentRequest};
 use crate::store::Source;
-use crate::{Error, Image, ImageRef, ImageStore, Result, compression};
+use crate::{Error, Image, ImageRef, ImageStore, Result, UNTAGGED_REPOSITORY, compression};
 use files::Files;
 
 /// Annotations that name an image in an OCI layout, the full name first.
@@ -40,6 +40,23 @@ struct DockerImage {
 /// A manifest or index at the top level of the source, with its name if it has one.
 type Root = (Option<String>, Descriptor);
 
+/// The images to import, and their names.
+#[derive(Clone, Copy)]
+enum Naming<'a> {
+    /// Those that have a name.
+    Named,
+    /// The only image, under this name.
+    Rename(&'a ImageRef),
+    /// Also those without a name.
+    All,
+}
+
+impl<'a> From<Option<&'a ImageRef>> for Naming<'a> {
+    fn from(name: Option<&'a ImageRef>) -> Self {
+        name.map_or(Self::Named, Self::Rename)
+    }
+}
+
 impl ImageStore {
     /// Imports the named images of an archive, named pipe or directory, and returns them with their names.
     ///
@@ -49,7 +66,7 @@ impl ImageStore {
         if !path.is_dir() {
             return self.import_stream(File::open(path).map_err(Error::io("open", path))?, &source, name);
         }
-        self.import_files(&source, name, |files| {
+        self.import_files(&source, Naming::from(name), |files| {
             files.directory = Some(path.to_owned());
             Ok(())
         })
@@ -62,25 +79,37 @@ impl ImageStore {
         source: &str,
         name: Option<&ImageRef>,
     ) -> Result<Vec<(ImageRef, Image)>> {
-        self.import_files(source, name, |files| files.read_archive(input))
+        self.import_files(source, Naming::from(name), |files| files.read_archive(input))
+    }
+
+    /// Imports all images of a tar stream. Those without a name get one in [`UNTAGGED_REPOSITORY`].
+    pub fn load(&self, input: impl Read, source: &str) -> Result<Vec<(ImageRef, Image)>> {
+        self.import_files(source, Naming::All, |files| files.read_archive(input))
     }
 
     fn import_files(
         &self,
         source: &str,
-        name: Option<&ImageRef>,
+        naming: Naming<'_>,
         read: impl FnOnce(&mut Files<'_>) -> Result<()>,
     ) -> Result<Vec<(ImageRef, Image)>> {
         // One at a time: a failed import removes the blobs that it added, which another may rely on.
         let _lock = self.lock_exclusive(LOCK)?;
         let mut files = Files::new(&self.blobs, source.to_owned());
-        let imported = read(&mut files).and_then(|()| self.add_images(&mut files, name));
+        let imported = read(&mut files).and_then(|()| self.add_images(&mut files, naming));
         self.discard_leftovers(files.added);
         imported
     }
 
-    fn add_images(&self, files: &mut Files<'_>, name: Option<&ImageRef>) -> Result<Vec<(ImageRef, Image)>> {
-        let groups = group_by_name(self.roots(files)?, name).map_err(|why| Error::invalid(&files.source, why))?;
+    fn add_images(&self, files: &mut Files<'_>, naming: Naming<'_>) -> Result<Vec<(ImageRef, Image)>> {
+        let mut roots = self.roots(files)?;
+        if matches!(naming, Naming::All) {
+            for (name, root) in roots.iter_mut().filter(|(name, root)| name.is_none() && is_runnable(root)) {
+                *name = Some(format!("{UNTAGGED_REPOSITORY}@{}", root.digest));
+            }
+        }
+        let rename = if let Naming::Rename(name) = naming { Some(name) } else { None };
+        let groups = group_by_name(roots, rename).map_err(|why| Error::invalid(&files.source, why))?;
         let (mut names, mut index_names) = (Vec::new(), Vec::new());
         for (name, roots) in groups {
             let reference: ImageRef = name.parse()?;
@@ -163,7 +192,7 @@ impl ImageStore {
         let load = |(DocumentRequest::Manifest(digest) | DocumentRequest::Config(Descriptor { digest, .. }))| {
             std::future::ready(files.require_blob(&digest).and_then(|_| self.blobs.read(&digest)))
         };
-        let selected = platform::select(name, roots, load).now_or_never().expect("`load` never waits")?;
+        let selected = platform::select(name, roots, None, load).now_or_never().expect("`load` never waits")?;
         for Descriptor { digest, size, .. } in selected.manifest.blobs() {
             let actual = files.require_blob(digest)?;
             if actual != *size {
@@ -190,6 +219,12 @@ fn group_by_name(roots: Vec<Root>, rename: Option<&ImageRef>) -> Result<Vec<(Str
         }
     }
     if groups.is_empty() { Err("it holds no image with a name: give one with --name") } else { Ok(groups) }
+}
+
+/// Whether an index entry may be an image for this machine, and not an attachment of another entry.
+fn is_runnable(entry: &Descriptor) -> bool {
+    !entry.annotations.contains_key("io.containerd.manifest.subject")
+        && entry.platform.as_ref().is_none_or(platform::Platform::runs_here)
 }
 
 fn descriptor(media_type: &str, blob: &Written) -> Value {

@@ -60,7 +60,7 @@ impl Challenge {
         self,
         transport: &Transport,
         url: &Url,
-        repository: &str,
+        needed_scope: Option<&str>,
         credential: Option<&Credential>,
     ) -> Result<Option<HeaderValue>, Failure> {
         let token = match (self, credential) {
@@ -77,11 +77,8 @@ impl Challenge {
                         "refusing to send credentials unencrypted to {server}: give the registry an HTTPS token realm"
                     )));
                 }
-                let pull = format!("repository:{repository}:pull");
                 let mut scopes: Vec<&str> = scope.iter().flat_map(|scope| scope.split_whitespace()).collect();
-                if !scopes.contains(&pull.as_str()) {
-                    scopes.push(&pull);
-                }
+                scopes.extend(needed_scope.filter(|needed| !scopes.contains(needed)));
                 let request = TokenRequest { transport, realm, service: service.as_deref(), scopes };
                 request.fetch(credential).await.map_err(|failure| Failure {
                     message: format!("cannot get a token from {server}: {}", failure.message),
@@ -147,7 +144,7 @@ impl TokenRequest<'_> {
             .append_pair("client_id", "corten")
             .finish();
         let headers = [(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"))];
-        self.transport.send(Method::POST, &self.realm, HeaderMap::from_iter(headers), Some(form)).await
+        self.transport.send(Method::POST, &self.realm, HeaderMap::from_iter(headers), Some(form.into())).await
     }
 }
 

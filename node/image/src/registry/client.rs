@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RANGE};
-use reqwest::{Method, Response, StatusCode};
+use reqwest::{Body, Method, Response, StatusCode};
 use tokio::sync::Mutex;
 use url::{Origin, Url};
 
@@ -26,11 +26,12 @@ const MAX_CHALLENGES: usize = 3;
 /// Servers for which a token is remembered.
 const MAX_AUTHORIZATIONS: usize = 16;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_UPLOAD_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 const MANIFEST_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.oci.image.index.v1+json, */*";
 
-/// Connections and tokens for one repository at one endpoint, for the duration of a pull.
+/// Connections and tokens for one repository at one endpoint, for the duration of a pull or push.
 pub(crate) struct Client {
     endpoint: Endpoint,
     kind: Kind,
@@ -44,6 +45,8 @@ pub(crate) struct Client {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Registry,
+    /// A registry whose tokens must allow pushing.
+    Push,
     /// The endpoint's URL is that of a single blob.
     External,
     /// Another node. Its redirects and challenges are not followed.
@@ -61,6 +64,11 @@ impl Client {
     pub(crate) fn new(endpoint: Endpoint, stall_timeout: Duration) -> Result<Self, String> {
         let transport = Transport::new(&endpoint.tls, stall_timeout)?;
         Ok(Self::with_transport(endpoint, Kind::Registry, transport))
+    }
+
+    /// A client for a push. It has no timeout for responses, which come only after the whole upload.
+    pub(crate) fn for_push(endpoint: Endpoint) -> Result<Self, String> {
+        Ok(Self { kind: Kind::Push, ..Self::new(endpoint, MAX_UPLOAD_TIME)? })
     }
 
     /// A client for an image on the node with this API root.
@@ -134,6 +142,22 @@ impl Client {
         self.require_success(response).await
     }
 
+    /// Checks the credentials at the API root.
+    pub(crate) async fn ping(&self) -> Result<(), Failure> {
+        let mut url = self.endpoint.url.clone();
+        url.set_path(&format!("{}/", url.path()));
+        self.require_success(self.exchange(Method::GET, url, HeaderMap::new(), None).await?).await.map(drop)
+    }
+
+    /// Requests the page of the repository's tags that follows the tag `last`.
+    pub(crate) async fn tags(&self, last: Option<&str>) -> Result<Response, Failure> {
+        let mut url = self.url("tags", "list");
+        if let Some(last) = last {
+            url.query_pairs_mut().append_pair("last", last);
+        }
+        self.require_success(self.exchange(Method::GET, url, HeaderMap::new(), None).await?).await
+    }
+
     /// Whether any request has succeeded.
     pub(super) fn has_worked(&self) -> bool {
         self.has_worked.load(Ordering::Relaxed)
@@ -148,7 +172,7 @@ impl Client {
         self.endpoint.is_tls_fallback
     }
 
-    async fn require_success(&self, response: Response) -> Result<Response, Failure> {
+    pub(super) async fn require_success(&self, response: Response) -> Result<Response, Failure> {
         if !response.status().is_success() {
             return Err(Failure::status(response, self.endpoint.credential.is_some()).await);
         }
@@ -156,7 +180,7 @@ impl Client {
         Ok(response)
     }
 
-    fn url(&self, collection: &str, name: &str) -> Url {
+    pub(super) fn url(&self, collection: &str, name: &str) -> Url {
         let Endpoint { url: root, repository, namespace, .. } = &self.endpoint;
         let mut url = root.clone();
         if self.kind != Kind::External {
@@ -175,16 +199,27 @@ impl Client {
         name: &str,
         headers: HeaderMap,
     ) -> Result<Response, Failure> {
-        let mut url = self.url(collection, name);
+        let url = self.url(collection, name);
         if self.kind == Kind::Peer {
             return self.transport.send(method, &url, headers, None).await;
         }
+        self.exchange(method, url, headers, None).await
+    }
+
+    /// Sends a request, following redirects and challenges. `body` is called each time that the request is sent.
+    pub(super) async fn exchange(
+        &self,
+        method: Method,
+        mut url: Url,
+        headers: HeaderMap,
+        body: Option<&(dyn Fn() -> Body + Sync)>,
+    ) -> Result<Response, Failure> {
         let (mut redirects, mut challenges) = (0, 0);
         while redirects <= MAX_REDIRECTS {
             let sent = self.authorizations.lock().await.get(&url.origin()).cloned();
             let mut headers = headers.clone();
             headers.extend(sent.clone().map(|value| (AUTHORIZATION, value)));
-            let response = self.transport.send(method.clone(), &url, headers, None).await?;
+            let response = self.transport.send(method.clone(), &url, headers, body.map(|body| body())).await?;
             // TLS servers respond to plain HTTP with 400.
             self.has_responded.fetch_or(response.status() != StatusCode::BAD_REQUEST, Ordering::Relaxed);
             if let Some(target) = redirect(&response) {
@@ -216,7 +251,10 @@ impl Client {
             return Ok(true);
         }
         let credential = self.endpoint.credential.as_ref().filter(|_| is_same_server(&self.endpoint.url, url));
-        let fresh = challenge.respond(&self.transport, url, &self.endpoint.repository, credential).await?;
+        let (repository, actions) =
+            (&self.endpoint.repository, if self.kind == Kind::Push { "pull,push" } else { "pull" });
+        let scope = (!repository.is_empty()).then(|| format!("repository:{repository}:{actions}"));
+        let fresh = challenge.respond(&self.transport, url, scope.as_deref(), credential).await?;
         let Some(fresh) = fresh.filter(|fresh| Some(fresh) != rejected.as_ref()) else { return Ok(false) };
         if authorizations.len() == MAX_AUTHORIZATIONS {
             authorizations.clear();
@@ -270,7 +308,7 @@ impl Transport {
         method: Method,
         url: &Url,
         headers: HeaderMap,
-        body: Option<String>,
+        body: Option<Body>,
     ) -> Result<Response, Failure> {
         let client = if proxy::is_exempt(url) { &self.direct } else { &self.proxied };
         let mut request = client.request(method, url.clone()).headers(headers).header(ACCEPT_ENCODING, "identity");

@@ -57,7 +57,63 @@ pub(crate) struct Endpoint {
     pub(super) is_tls_fallback: bool,
 }
 
+/// Credentials for one registry, as Docker's clients store and send them.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Login {
+    #[serde(alias = "Username")]
+    username: Option<String>,
+    #[serde(alias = "Password")]
+    password: Option<String>,
+    auth: Option<String>,
+    #[serde(alias = "IdentityToken")]
+    identitytoken: Option<String>,
+    #[serde(alias = "RegistryToken")]
+    registrytoken: Option<String>,
+}
+
+impl Login {
+    /// Whether it has no credentials.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.credential().is_none()
+    }
+
+    fn credential(&self) -> Option<Credential> {
+        let Self { username, password, auth, identitytoken, registrytoken } = self.clone();
+        let given = |text: Option<String>| text.filter(|text| !text.is_empty());
+        let pair = || Some(Credential::Password { user: given(username)?, password: password.unwrap_or_default() });
+        let encoded = || RawAuth { auth, ..RawAuth::default() }.validate().ok()?;
+        let token = given(registrytoken).map(Credential::Bearer).or(given(identitytoken).map(Credential::RefreshToken));
+        token.or_else(pair).or_else(encoded)
+    }
+}
+
 impl Registries {
+    /// Uses `login` for a registry (`HOST` or `HOST:PORT`) instead of its configured credentials, unless it is empty.
+    #[must_use]
+    pub fn with_login(mut self, registry: &str, login: &Login) -> Self {
+        let registry = if registry == DOCKER_INDEX { DOCKER_HUB } else { registry };
+        if let (Some(credential), Ok(origin)) = (login.credential(), endpoint_url(&format!("https://{registry}"))) {
+            let tls = self.host(&origin).map(|host| host.tls.clone()).unwrap_or_default();
+            self.hosts.insert(origin.authority().to_owned(), Host { credential: Some(credential), tls });
+        }
+        self
+    }
+
+    /// Whether credentials are configured for an image's registry.
+    #[must_use]
+    pub fn has_credentials(&self, image: &ImageRef) -> bool {
+        self.origins(image).is_ok_and(|origins| origins.iter().any(|origin| origin.credential.is_some()))
+    }
+
+    /// The endpoints of the image's registry itself, without mirrors.
+    pub(crate) fn origins(&self, image: &ImageRef) -> Result<Vec<Endpoint>, String> {
+        let mut endpoints = self.endpoints(image, None)?;
+        endpoints.retain(|endpoint| endpoint.namespace.is_none() && endpoint.url.path() == "/v2");
+        Ok(endpoints)
+    }
+
     /// Reads and validates a registries.yaml, and the certificates and keys that it names.
     pub fn load(path: &Path) -> Result<Self> {
         let invalid = |why: String| Error::invalid(path.display().to_string(), why);

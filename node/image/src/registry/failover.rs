@@ -82,6 +82,19 @@ impl<'a> Failover<'a> {
         candidate.last_error = Some(error);
     }
 
+    /// Runs `attempt` until it succeeds or no endpoint is left.
+    pub(crate) async fn run<T, F>(mut self, mut attempt: impl FnMut(&'a Client) -> F) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        loop {
+            match attempt(self.next().await?).await {
+                Ok(value) => return Ok(value),
+                Err(failure) => self.failed(failure),
+            }
+        }
+    }
+
     /// Logs the endpoints that were passed over: a broken mirror would otherwise go unnoticed.
     pub(crate) fn log_skipped(&self) {
         let used = self.candidates[self.current].client;

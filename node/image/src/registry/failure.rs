@@ -31,6 +31,30 @@ pub(crate) enum Retry {
     Resume,
 }
 
+/// A registry's definite response to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// Status 401.
+    Unauthorized,
+    /// Status 403.
+    Forbidden,
+    /// Status 404.
+    NotFound,
+}
+
+impl Refusal {
+    /// Finds the status of the last endpoint in the joined messages of a failover.
+    pub(crate) fn find(messages: &str) -> Option<Self> {
+        let last = messages.rsplit("; http").next()?;
+        let statuses = [
+            ("401 unauthorized", Self::Unauthorized),
+            ("403 forbidden", Self::Forbidden),
+            ("404 not found", Self::NotFound),
+        ];
+        statuses.into_iter().find(|(text, _)| last.contains(&format!(": {text}"))).map(|(_, refusal)| refusal)
+    }
+}
+
 impl Failure {
     pub(crate) fn permanent(message: impl Into<String>) -> Self {
         Self { message: message.into(), retry: Retry::Never }
@@ -112,7 +136,7 @@ impl Failure {
 }
 
 /// Reads a response body of at most `limit` bytes.
-pub(super) async fn read_body(mut response: Response, limit: u64) -> Result<Vec<u8>, Failure> {
+pub(crate) async fn read_body(mut response: Response, limit: u64) -> Result<Vec<u8>, Failure> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| Failure::transport(error, response.url()))? {
         if (body.len() + chunk.len()) as u64 > limit {

@@ -1,7 +1,7 @@
-//! Registry client: the pull side of the OCI distribution spec 1.1.
+//! Registry client: the OCI distribution spec 1.1.
 //!
 //! `config` reads registries.yaml and lists the endpoints for an image, `client` sends one request to one endpoint,
-//! and `failover` decides which endpoint is tried next, and when.
+//! and `failover` decides which endpoint is tried next, and when. `upload` has the requests of a push.
 
 mod auth;
 mod client;
@@ -10,9 +10,12 @@ mod failover;
 mod failure;
 mod proxy;
 mod tls;
+mod upload;
 
 pub(crate) use client::{Client, Resolved, Transport};
-pub use config::Registries;
+pub use config::{Login, Registries};
 pub(crate) use failover::Failover;
-pub(crate) use failure::{Failure, Retry};
+pub use failure::Refusal;
+pub(crate) use failure::{Failure, Retry, read_body};
 pub use tls::system_ca_certificates;
+pub(crate) use upload::Upload;

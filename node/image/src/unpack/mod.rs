@@ -38,7 +38,11 @@ const MAX_DEFERRED_BYTES: usize = 64 << 20;
 
 /// Unpacks a layer into `directory`, on top of the layers `lower` (lowest first). Returns its diff ID.
 pub(crate) fn layer(blob: impl Read, directory: &Path, lower: &[File]) -> Result<String> {
-    let content = decompress(blob).map_err(|error| Error::invalid("layer", error))?;
+    uncompressed(decompress(blob).map_err(|error| Error::invalid("layer", error))?, directory, lower)
+}
+
+/// Like [`layer`], for a plain tar.
+pub(crate) fn uncompressed(content: impl Read, directory: &Path, lower: &[File]) -> Result<String> {
     let mut content = Hashing { sink: content, hash: Sha256::new() };
     let mut reader = Reader::new(&mut content);
     let mut unpacker = Unpacker::open(directory, lower).map_err(Error::io("open", directory))?;

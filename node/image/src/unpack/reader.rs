@@ -11,6 +11,8 @@ use rustix::fs::{FileType, Timespec, makedev};
 use super::attributes::Attributes;
 use super::pax::{Pax, decimal};
 
+/// Bytes per write to an extracted file.
+const MAX_WRITE_BYTES: u64 = 256 << 10;
 const BLOCK: usize = 512;
 const MAX_EXTENSION_BYTES: u64 = 1 << 20;
 /// Offsets and lengths in the map of one sparse file.
@@ -203,10 +205,11 @@ impl<R: Read> Reader<R> {
 
     fn copy(&mut self, length: u64, output: &mut impl io::Write) -> io::Result<()> {
         self.remaining = self.remaining.checked_sub(length).ok_or_else(bad_sparse_map)?;
-        if io::copy(&mut (&mut self.input).take(length), output)? < length {
+        let mut output = io::BufWriter::with_capacity(length.min(MAX_WRITE_BYTES) as usize, output);
+        if io::copy(&mut (&mut self.input).take(length), &mut output)? < length {
             return Err(io::Error::other("the tar archive is truncated"));
         }
-        Ok(())
+        io::Write::flush(&mut output)
     }
 }
 

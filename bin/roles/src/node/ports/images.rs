@@ -37,7 +37,7 @@ pub(super) fn pull_failed(error: PortError) -> PortError {
 pub(super) fn port_error(error: Error) -> PortError {
     let reason = match error {
         Error::InvalidName { .. } => "InvalidImageName",
-        Error::Pull { .. } => "ErrImagePull",
+        Error::Pull { .. } | Error::Registry { .. } => "ErrImagePull",
         Error::Io { .. } | Error::Invalid { .. } | Error::Remove { .. } => "ImageInspectError",
     };
     PortError { reason, message: corten_base::chain(&error) }

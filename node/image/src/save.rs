@@ -1,0 +1,116 @@
+//! Writes images as a tar that is both an OCI layout and a docker-archive, as `docker save` does.
+//!
+//! Blobs are written as they are stored, so manifest digests survive, and equal images give equal archives.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+
+use serde_json::{Value, json};
+
+use crate::blobs::digest_hex;
+use crate::{Error, ImageDetails, ImageRef, ImageStore, Lease, NamedImage, Result, manifest};
+
+/// Images that are ready to be written. Their content is leased, so dropping it may block.
+pub struct Archive {
+    lease: Lease,
+    images: Vec<(ImageDetails, Vec<ImageRef>)>,
+}
+
+impl ImageStore {
+    /// Prepares an archive of images, each with the tags listed in it. An image may be listed several times.
+    pub fn archive(&self, selected: Vec<NamedImage>) -> Result<Archive> {
+        let lease = self.temporary_lease()?;
+        let mut images: Vec<(ImageDetails, Vec<ImageRef>)> = Vec::new();
+        for image in selected {
+            if !images.iter().any(|(known, _)| known.id == image.id) {
+                images.push((lease.add_manifest(&image.manifest)?, Vec::new()));
+            }
+            for (_, tags) in images.iter_mut().filter(|(known, _)| known.id == image.id) {
+                let new: Vec<_> = image.tags.iter().filter(|tag| !tags.contains(tag)).cloned().collect();
+                tags.extend(new);
+            }
+        }
+        Ok(Archive { lease, images })
+    }
+}
+
+impl Lease {
+    /// Holds a manifest and its blobs. Fails if one is missing.
+    pub(crate) fn add_manifest(&self, digest: &str) -> Result<ImageDetails> {
+        let manifest = self.store.manifest(digest)?;
+        let digests = manifest.blobs().map(|blob| blob.digest.as_str()).chain([digest]);
+        self.add_parts(&digests.map(|digest| self.store.blobs.path(digest)).collect::<Result<Vec<_>>>()?)?;
+        self.store.details_of(digest)
+    }
+}
+
+impl Archive {
+    /// Writes the tar and flushes `output`, which should be buffered.
+    pub fn write(&self, output: impl Write) -> Result<()> {
+        let failed = |error| Error::io("write", "the archive")(error);
+        let mut tar = tar::Builder::new(output);
+        let mut digests = BTreeSet::new();
+        for (image, _) in &self.images {
+            digests.extend(image.layers.iter().map(|layer| &layer.digest).chain([&image.id, &image.manifest]));
+        }
+        let documents = self.documents()?;
+        for directory in ["blobs/", "blobs/sha256/"] {
+            append(&mut tar, directory, 0, io::empty()).map_err(failed)?;
+        }
+        for digest in digests {
+            let blob = self.lease.store.open_blob(digest)?;
+            let size = blob.metadata().map_err(Error::io("read", digest))?.len();
+            append(&mut tar, &blob_path(digest), size, blob).map_err(failed)?;
+        }
+        for (name, document) in documents {
+            let text = document.to_string();
+            append(&mut tar, name, text.len() as u64, text.as_bytes()).map_err(failed)?;
+        }
+        tar.into_inner().and_then(|mut output| output.flush()).map_err(failed)
+    }
+
+    fn documents(&self) -> Result<Vec<(&'static str, Value)>> {
+        let (mut entries, mut images, mut repositories) = (Vec::new(), Vec::new(), Value::Null);
+        for (image, tags) in &self.images {
+            let content = self.lease.store.blobs.read(&image.manifest)?;
+            let media_type = manifest::media_type(&manifest::parse("manifest", &content)?).to_owned();
+            let descriptor = json!({"mediaType": media_type, "digest": image.manifest, "size": content.len()});
+            for tag in tags {
+                let mut entry = descriptor.clone();
+                entry["annotations"] = json!({"io.containerd.image.name": tag.to_string(), "org.opencontainers.image.ref.name": tag.version()});
+                entries.push(entry);
+                if let Some(top) = image.layers.last() {
+                    repositories[tag.familiar_repository()][tag.version()] = json!(digest_hex(&top.digest)?);
+                }
+            }
+            entries.extend(tags.is_empty().then_some(descriptor));
+            images.push(json!({
+                "Config": blob_path(&image.id),
+                "RepoTags": (!tags.is_empty()).then(|| tags.iter().map(ImageRef::familiar).collect::<Vec<_>>()),
+                "Layers": image.layers.iter().map(|layer| blob_path(&layer.digest)).collect::<Vec<_>>(),
+            }));
+        }
+        let index = json!({"schemaVersion": 2, "mediaType": manifest::OCI_INDEX, "manifests": entries});
+        let layout = json!({"imageLayoutVersion": "1.0.0"});
+        let mut documents = vec![("index.json", index), ("manifest.json", json!(images)), ("oci-layout", layout)];
+        documents.extend((!repositories.is_null()).then_some(("repositories", repositories)));
+        Ok(documents)
+    }
+}
+
+fn blob_path(digest: &str) -> String {
+    format!("blobs/{}", digest.replace(':', "/"))
+}
+
+/// Adds a file, or a directory if the name ends with a slash.
+fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, content: impl Read) -> io::Result<()> {
+    let (kind, mode) =
+        if name.ends_with('/') { (tar::EntryType::Directory, 0o755) } else { (tar::EntryType::Regular, 0o644) };
+    let mut header = tar::Header::new_ustar();
+    header.set_entry_type(kind);
+    header.set_mode(mode);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(size);
+    tar.append_data(&mut header, name, content)
+}
