@@ -1,36 +1,114 @@
-//! Image endpoints.
+//! Image endpoints, with the behaviour of dockerd's classic image store: an image's ID is the digest of its config.
 
+mod archive;
+mod create;
+mod inspect;
+mod list;
+mod names;
+mod progress;
+mod pull;
+mod push;
+mod registry;
+mod remove;
+
+use std::io::{self, Read};
 use std::sync::Arc;
 
-use serde_json::Value;
+use corten_image::{ImageRef, ImageStore, NamedImage};
+use http::StatusCode;
 
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
+use crate::filters::Labels;
 use crate::http::{Request, Response};
+pub(crate) use list::disk_usage;
 
-pub(crate) async fn handle(_daemon: &Arc<Daemon>, _request: Request) -> Result<Response> {
-    Err(Error::no_route())
+const MAX_DISCARDED_BYTES: u64 = 1 << 30;
+
+pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+    let (method, path) = (request.method.clone(), request.path.clone());
+    // Names contain slashes, so the action is the last segment.
+    let (resource, rest) = path.split_once('/').unwrap_or((&path, ""));
+    let (name, action) = rest.rsplit_once('/').unwrap_or(("", rest));
+    match (method.as_str(), resource, name, action) {
+        ("POST", "auth", "", "") => registry::login(daemon, request).await,
+        ("POST", "commit", "", "") => create::commit(daemon, request).await,
+        ("GET", "distribution", name, "json") => registry::inspect(daemon, &request, name).await,
+        ("DELETE", "images", ..) => remove::remove(daemon, &request, rest).await,
+        ("GET", "images", "", "json") => list::list(daemon, &request).await,
+        ("GET", "images", "", "get") => archive::save(daemon, &request, request_names(&request)).await,
+        ("GET", "images", "", "search") => Err(Error::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "image search is not supported by Corten: use the registry's web site",
+        )),
+        ("POST", "images", "", "create")
+            if request.param("fromImage").is_none() && request.param("fromSrc").is_some() =>
+        {
+            create::import(daemon, request).await
+        }
+        ("POST", "images", "", "create") => pull::pull(daemon, &request).await,
+        ("POST", "images", "", "load") => archive::load(daemon, request).await,
+        ("POST", "images", "", "prune") => remove::prune(daemon, &request).await,
+        (_, _, "", _) => Err(Error::no_route()),
+        ("GET", "images", name, "json") => inspect::inspect(daemon, &request, name).await,
+        ("GET", "images", name, "history") => inspect::history(daemon, &request, name).await,
+        ("GET", "images", name, "get") => archive::save(daemon, &request, vec![name.to_owned()]).await,
+        ("POST", "images", name, "push") => push::push(daemon, &request, name).await,
+        ("POST", "images", name, "tag") => names::tag(daemon, &request, name).await,
+        _ => Err(Error::no_route()),
+    }
 }
 
 /// Returns the ID of the image with this name, ID or ID prefix, or the 404 error `No such image: NAME`.
 pub(crate) async fn resolve(daemon: &Daemon, name: &str) -> Result<String> {
-    let (store, wanted) = (daemon.config.store.clone(), name.to_owned());
-    let image = corten_base::blocking(move || store.find(&wanted)).await??;
-    image.map(|image| image.id).ok_or_else(|| Error::not_found(format!("No such image: {name}")))
+    let name = name.to_owned();
+    with_store(daemon, move |store| store.resolve(&name).map_err(names::error)?.ok_or_else(|| names::not_found(&name)))
+        .await
 }
 
 /// Pulls an image without reporting progress, and returns its ID. `login` is a username and password.
-pub(crate) async fn pull(
-    daemon: &Daemon,
-    reference: &corten_image::ImageRef,
-    login: Option<(String, String)>,
-) -> Result<String> {
+pub(crate) async fn pull(daemon: &Daemon, reference: &ImageRef, login: Option<(String, String)>) -> Result<String> {
     let registries = (daemon.config.load_registries)()?;
     let options = corten_image::PullOptions { registries, login, ..corten_image::PullOptions::default() };
-    Ok(daemon.config.store.pull(reference, options).await?.id)
+    let image = daemon.config.store.pull(reference, options).await.map_err(|error| pull::error(reference, &error))?;
+    emit(daemon, "pull", &reference.familiar(), &reference.familiar_repository(), Labels::new());
+    Ok(image.id)
 }
 
-/// Returns the total size of the layers, and the entries for `GET /system/df`.
-pub(crate) async fn disk_usage(_daemon: &Arc<Daemon>) -> Result<(u64, Vec<Value>)> {
-    Ok((0, Vec::new()))
+fn request_names(request: &Request) -> Vec<String> {
+    request.params("names").map(str::to_owned).collect()
+}
+
+/// Like [`resolve`], with the image's names. It blocks.
+fn find(store: &ImageStore, name: &str) -> Result<NamedImage> {
+    store.named_image(name).map_err(names::error)?.ok_or_else(|| names::not_found(name))
+}
+
+/// Runs blocking work on the image store.
+async fn with_store<T: Send + 'static>(
+    daemon: &Daemon,
+    work: impl FnOnce(&ImageStore) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let store = daemon.config.store.clone();
+    corten_base::blocking(move || work(&store)).await?
+}
+
+/// Like [`with_store`], with the request's body. After an error the rest of the body is discarded, because a client that
+/// is still sending would report a broken pipe instead of the error.
+async fn with_upload<T: Send + 'static>(
+    daemon: &Daemon,
+    request: Request,
+    work: impl FnOnce(&ImageStore, &mut dyn Read) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let mut input = request.into_reader();
+    with_store(daemon, move |store| {
+        work(store, &mut input).inspect_err(|_| _ = io::copy(&mut input.take(MAX_DISCARDED_BYTES), &mut io::sink()))
+    })
+    .await
+}
+
+/// Records an image event. Its attributes are the image's labels and `name`.
+fn emit(daemon: &Daemon, action: &str, id: &str, name: &str, mut labels: Labels) {
+    labels.insert("name".to_owned(), name.to_owned());
+    daemon.events.emit("image", action, id, labels);
 }

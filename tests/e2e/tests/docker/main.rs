@@ -7,6 +7,7 @@ mod comparison;
 mod compose_cluster;
 mod compose_files;
 mod examples;
+mod images;
 mod networks;
 mod recovery;
 mod registry;

@@ -1,0 +1,209 @@
+//! New images from a container or a tar: `POST /commit` and `POST /images/create?fromSrc=-`.
+
+use std::io::{BufWriter, Write};
+use std::sync::Arc;
+
+use corten_base::Timestamp;
+use corten_image::{DiffOptions, ImageRef, ImageStore, Layer, Platform};
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::inspect::{self, RUN_CONFIG_FIELDS};
+use super::{emit, names, with_upload};
+use crate::containers::{self, ContainerView};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::filters::Labels;
+use crate::http::{Request, Response, response};
+
+const BUFFER_BYTES: usize = 256 << 10;
+/// The end marker alone.
+const EMPTY_TAR_BYTES: u64 = 1024;
+
+pub(super) async fn commit(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+    let overrides: Value = request.json().await?;
+    let container = request.param("container").ok_or_else(|| Error::bad_request("container is required"))?;
+    let draft = Draft::new(daemon, &request, request.param("comment").unwrap_or_default())?;
+    let (store, tag, pause) = (daemon.config.store.clone(), draft.tag.clone(), request.flag_or("pause", true));
+    let work = move |container| commit_container(&store, &container, &overrides, &draft);
+    let (id, labels) = containers::with_files(daemon, container, "commit", pause, work).await?;
+    if let Some(tag) = tag {
+        emit(daemon, "tag", &id, &tag.familiar(), labels);
+    }
+    Ok(response::created(&json!({"Id": id})))
+}
+
+pub(super) async fn import(daemon: &Daemon, request: Request) -> Result<Response> {
+    let prepared = prepare_import(daemon, &request);
+    let (id, labels, tag) = with_upload(daemon, request, move |store, input| {
+        let ((draft, config), lease) = (prepared?, store.temporary_lease()?);
+        let layer = lease.write_layer(&[], input).map_err(|error| match error {
+            corten_image::Error::Invalid { .. } => Error::bad_request(error.to_string()),
+            other => other.into(),
+        })?;
+        let (id, labels) = draft.store(store, config, json!({}), &[layer])?;
+        Ok((id, labels, draft.tag))
+    })
+    .await?;
+    if let Some(tag) = tag {
+        emit(daemon, "tag", &id, &tag.familiar(), labels.clone());
+    }
+    emit(daemon, "import", &id, &id, labels);
+    Ok(response::bytes(StatusCode::OK, response::JSON, format!("{}\r\n", json!({"status": id}))))
+}
+
+/// Returns the parameters and the initial config of an imported image.
+fn prepare_import(daemon: &Daemon, request: &Request) -> Result<(Draft, Value)> {
+    if request.param("fromSrc") != Some("-") {
+        return Err(Error::bad_request(
+            "importing from a URL is not supported by Corten: pipe it to `docker import -`",
+        ));
+    }
+    let draft = Draft::new(daemon, &request, request.param("message").unwrap_or("Imported from -"))?;
+    let mut config = inspect::platform(&request)?.unwrap_or_else(Platform::native).to_config();
+    config["config"] = json!({});
+    Ok((draft, config))
+}
+
+/// The parameters of a new image.
+struct Draft {
+    tag: Option<ImageRef>,
+    changes: Vec<String>,
+    comment: String,
+    author: String,
+    created: Timestamp,
+}
+
+impl Draft {
+    fn new(daemon: &Daemon, request: &Request, comment: &str) -> Result<Self> {
+        let draft = Self {
+            tag: names::new_tag(request)?,
+            changes: request.params("changes").filter(|change| !change.is_empty()).map(str::to_owned).collect(),
+            comment: comment.to_owned(),
+            author: request.param("author").unwrap_or_default().to_owned(),
+            created: daemon.now(),
+        };
+        // Fail before a container is paused or an archive is read.
+        draft.apply_changes(&mut json!({})).map(|()| draft)
+    }
+
+    fn apply_changes(&self, run_config: &mut Value) -> Result<()> {
+        corten_build::apply_changes(run_config, &self.changes)
+            .map_err(|error| Error::bad_request(corten_base::chain(&error)))
+    }
+
+    /// Completes `config` and its new history entry `step`, and stores the image. Returns its ID and labels.
+    fn store(
+        &self,
+        store: &ImageStore,
+        mut config: Value,
+        mut step: Value,
+        layers: &[Layer],
+    ) -> Result<(String, Labels)> {
+        self.apply_changes(&mut config["config"])?;
+        for (key, value) in
+            [("created", &self.created.to_string()), ("author", &self.author), ("comment", &self.comment)]
+        {
+            if !value.is_empty() {
+                (config[key], step[key]) = (json!(value), json!(value));
+            }
+        }
+        let mut history = config["history"].as_array().cloned().unwrap_or_default();
+        // Registries and scanners expect an entry for each layer.
+        let described = history.iter().chain([&step]).filter(|entry| entry["empty_layer"] != true).count();
+        history.extend((described..layers.len()).map(|_| json!({})).chain([step]));
+        config["history"] = history.into();
+        let diff_ids: Vec<_> = layers.iter().map(|layer| &layer.diff_id).collect();
+        config["rootfs"] = json!({"type": "layers", "diff_ids": diff_ids});
+        let image = store.create_image(config.to_string().as_bytes(), layers, self.tag.as_slice())?;
+        Ok((image.id, inspect::labels(&config)))
+    }
+}
+
+fn commit_container(
+    store: &ImageStore,
+    container: &ContainerView,
+    overrides: &Value,
+    draft: &Draft,
+) -> Result<(String, Labels)> {
+    let lease = store.temporary_lease()?;
+    let base = lease.add_image(&container.image_id)?.ok_or_else(|| {
+        Error::conflict(format!("cannot commit container {:.12}: its image has been removed", container.id))
+    })?;
+    let mut blob = lease.blob_writer()?;
+    let mut output = BufWriter::with_capacity(BUFFER_BYTES, &mut blob);
+    let options = DiffOptions { excluded: container.mount_points.clone(), ..DiffOptions::default() };
+    corten_image::write_diff(&container.upper_dir, &options, &mut output)?;
+    output.flush().map_err(Error::io("write the layer"))?;
+    drop(output);
+    let (mut layers, mut step) = (base.layers, json!({}));
+    if blob.written().size > EMPTY_TAR_BYTES {
+        layers.push(lease.describe_layer(&blob.commit(&lease)?)?);
+    } else {
+        step["empty_layer"] = json!(true);
+    }
+    let mut config = Platform::of_config(&base.config).to_config();
+    config["config"] = run_config(&container.config, overrides)?;
+    config["history"] = base.config["history"].clone();
+    (config["parent"], config["container"]) = (json!(base.id), json!(container.id));
+    config["container_config"] = container.config.clone();
+    let command: Vec<_> = container.config["Cmd"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    step["created_by"] = json!(command.join(" "));
+    draft.store(store, config, step, &layers)
+}
+
+/// Returns the image's part of a container's `Config`, with the non-empty fields of the request's body merged in.
+fn run_config(container: &Value, overrides: &Value) -> Result<Value> {
+    let is_set = |value: &&Value| ![Value::Null, json!(""), json!([]), json!({}), json!(false)].contains(value);
+    let given = |field: &str| {
+        let mut entries = overrides.as_object().into_iter().flatten();
+        entries.find(|(key, _)| key.eq_ignore_ascii_case(field)).map(|(_, value)| value).filter(is_set)
+    };
+    let mut config = json!({});
+    for field in RUN_CONFIG_FIELDS {
+        // A new entrypoint does not get the arguments of the old one.
+        let is_inherited = field != "Cmd" || given("Entrypoint").is_none();
+        let inherited = container.get(field).filter(is_set).filter(|_| is_inherited);
+        config[field] = match (inherited, given(field)) {
+            (None, None) => continue,
+            (Some(Value::Object(old)), Some(Value::Object(new))) => {
+                old.clone().into_iter().chain(new.clone()).collect()
+            }
+            (Some(Value::Array(old)), Some(Value::Array(new))) if field == "Env" => {
+                let name = |variable: &Value| variable.as_str()?.split('=').next().map(str::to_owned);
+                let kept = old.iter().filter(|old| !new.iter().any(|new| name(new) == name(old)));
+                new.iter().chain(kept).cloned().collect()
+            }
+            (_, Some(word @ Value::String(_))) if matches!(field, "Cmd" | "Entrypoint" | "Shell") => json!([word]),
+            (_, Some(value)) if !has_type_of(field, value) => {
+                return Err(Error::bad_request(format!("invalid JSON: {field} has the wrong type")));
+            }
+            (_, Some(value)) | (Some(value), None) => value.clone(),
+        };
+    }
+    Ok(config)
+}
+
+fn has_type_of(field: &str, value: &Value) -> bool {
+    match field {
+        "ArgsEscaped" => value.is_boolean(),
+        "StopSignal" | "User" | "WorkingDir" => value.is_string(),
+        "ExposedPorts" | "Healthcheck" | "Labels" | "Volumes" => value.is_object(),
+        _ => value.as_array().is_some_and(|items| items.iter().all(Value::is_string)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_request_overrides_the_container() {
+        let container =
+            json!({"Hostname": "h", "Cmd": ["a"], "Env": ["A=1", "B=1"], "Labels": {"a": "1"}, "User": "u"});
+        let overrides = json!({"entrypoint": "e", "Env": ["B=2"], "Labels": {"b": "2"}, "User": "", "Volumes": null});
+        let expected = json!({"Entrypoint": ["e"], "Env": ["B=2", "A=1"], "Labels": {"a": "1", "b": "2"}, "User": "u"});
+        assert_eq!(run_config(&container, &overrides).unwrap(), expected);
+        assert!(run_config(&container, &json!({"User": 1})).is_err());
+    }
+}

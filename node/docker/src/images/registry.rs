@@ -1,0 +1,64 @@
+//! Registry credentials in requests, `POST /auth` and `GET /distribution/NAME/json`.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corten_image::{ImageRef, Login, Refusal, Registries};
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::names;
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::http::{Request, Response, response};
+
+/// Loads the registry configuration, and adds the request's credentials for the registry of `name`.
+pub(super) fn registries(daemon: &Daemon, request: &Request, name: &ImageRef) -> Result<Registries> {
+    let login = request.header("x-registry-auth").and_then(decode).map(login_of).unwrap_or_default();
+    Ok((daemon.config.load_registries)()?.with_login(name.registry(), &login))
+}
+
+pub(super) async fn login(daemon: &Daemon, mut request: Request) -> Result<Response> {
+    let body = lowercase_keys(request.json().await?);
+    let address = body["serveraddress"].as_str().filter(|address| !address.is_empty()).unwrap_or("docker.io");
+    let host = address.split_once("://").map_or(address, |(_, rest)| rest).split('/').next().unwrap_or_default();
+    let login = login_of(body.clone());
+    if login.is_empty() {
+        return Err(Error::bad_request("a login needs a username and a password, or an identity token"));
+    }
+    match (daemon.config.load_registries)()?.check_login(host, &login).await {
+        Ok(()) => Ok(response::json(&json!({"IdentityToken": "", "Status": "Login Succeeded"}))),
+        Err(error) if matches!(error.refusal(), Some(Refusal::Unauthorized | Refusal::Forbidden)) => {
+            let status = if error.refusal() == Some(Refusal::Forbidden) { "403 Forbidden" } else { "401 Unauthorized" };
+            let message = format!("unauthorized: login attempt to {host} failed with status: {status}");
+            Err(Error::new(StatusCode::UNAUTHORIZED, message))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(super) async fn inspect(daemon: &Daemon, request: &Request, name: &str) -> Result<Response> {
+    let name = names::parse(name)?;
+    let found = registries(daemon, request, &name)?.describe(&name).await.map_err(|error| match error.refusal() {
+        Some(Refusal::NotFound) => Error::not_found(format!("manifest unknown: {error}")),
+        Some(Refusal::Unauthorized) => Error::new(StatusCode::UNAUTHORIZED, format!("unauthorized: {error}")),
+        Some(Refusal::Forbidden) => Error::forbidden(format!("denied: {error}")),
+        None => error.into(),
+    })?;
+    let descriptor = json!({"mediaType": found.media_type, "digest": found.digest, "size": found.size});
+    Ok(response::json(&json!({"Descriptor": descriptor, "Platforms": found.platforms})))
+}
+
+/// Decodes `X-Registry-Auth`. Clients send any base64 alphabet, and placeholders if they have no credentials.
+fn decode(header: &str) -> Option<Value> {
+    let text = header.trim_end_matches('=').replace('+', "-").replace('/', "_");
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
+}
+
+fn login_of(object: Value) -> Login {
+    serde_json::from_value(lowercase_keys(object)).unwrap_or_default()
+}
+
+fn lowercase_keys(object: Value) -> Value {
+    let Value::Object(entries) = object else { return Value::Null };
+    entries.into_iter().map(|(key, value)| (key.to_ascii_lowercase(), value)).collect()
+}

@@ -1,0 +1,205 @@
+//! `DELETE /images/NAME` and `POST /images/prune`.
+
+use std::collections::BTreeMap;
+
+use corten_image::{ImageRef, NamedImage, Removal};
+use serde_json::{Value, json};
+
+use super::inspect::{Described, labels_of};
+use super::list::LayerUsage;
+use super::progress::short_digest;
+use super::{emit, find, with_store};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::filters::Labels;
+use crate::http::{Request, Response, response};
+use crate::ids;
+
+pub(super) async fn remove(daemon: &Daemon, request: &Request, name: &str) -> Result<Response> {
+    if name.trim().is_empty() {
+        return Err(Error::bad_request("image name cannot be blank"));
+    }
+    if request.param("platforms").is_some() {
+        return Err(Error::unsupported("removing single platforms of an image"));
+    }
+    let (removal, pods) = begin(daemon).await?;
+    let (containers, name, force) = (daemon.containers.views(), name.to_owned(), request.flag("force"));
+    let (id, plan, labels) = with_store(daemon, move |store| {
+        let image = find(store, &name)?;
+        let container = |is_running| {
+            let found = containers.iter().find(|view| view.image_id == image.id && view.is_running == is_running);
+            found.map(|view| ids::short(&view.id))
+        };
+        let users = Users { running: container(true), stopped: container(false), pod: pods.get(&image.id) };
+        let (plan, labels) = (plan(&image, &name, &users, force)?, labels_of(store, &image));
+        if plan.delete {
+            removal.remove(std::slice::from_ref(&image.id), &pods).map_err(conflict)?;
+        } else {
+            store.remove_names(&image.id, &plan.untag)?;
+        }
+        Ok((image.id, plan, labels))
+    })
+    .await?;
+    Ok(response::json(&report(daemon, &id, &plan, &labels).into()))
+}
+
+pub(super) async fn prune(daemon: &Daemon, request: &Request) -> Result<Response> {
+    let filters = request.filters(&["dangling", "label", "label!", "until"])?;
+    let (dangling_only, until) = (filters.boolean("dangling")?.unwrap_or(true), filters.until(daemon.now())?);
+    // Measuring layers may be slow, and its results are cached, so it is done before containers are kept from starting.
+    with_store(daemon, Described::read_all).await?;
+    let (removal, pods) = begin(daemon).await?;
+    let containers = daemon.containers.views();
+    let (removed, reclaimed) = with_store(daemon, move |store| {
+        let (images, pinned) = (Described::read_all(store)?, store.pinned_images()?);
+        let size = LayerUsage::of(&images).total_size();
+        let (removed, kept): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| {
+            let id = &image.names.id;
+            let is_used =
+                pods.contains_key(id) || pinned.contains_key(id) || containers.iter().any(|view| view.image_id == *id);
+            !is_used
+                && (!dangling_only || image.names.tags.is_empty())
+                && until.is_none_or(|until| image.created().unwrap_or_default() <= until)
+                && filters.matches_labels(&image.labels())
+        });
+        let ids: Vec<_> = removed.iter().map(|image| image.names.id.clone()).collect();
+        removal.remove(&ids, &pods).map_err(conflict)?;
+        Ok((removed, size - LayerUsage::of(&kept).total_size()))
+    })
+    .await?;
+    let mut records = Vec::new();
+    for image in &removed {
+        let plan = Plan { untag: all_names(&image.names), delete: true };
+        records.extend(report(daemon, &image.names.id, &plan, &image.labels()));
+    }
+    daemon.events.emit("image", "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
+    let records = Some(records).filter(|records| !records.is_empty());
+    Ok(response::json(&json!({"ImagesDeleted": records, "SpaceReclaimed": reclaimed})))
+}
+
+/// Keeps pods from starting containers, and returns the images that they use.
+async fn begin(daemon: &Daemon) -> Result<(Removal, BTreeMap<String, String>)> {
+    let removal = with_store(daemon, |store| Ok(store.begin_removal()?)).await?;
+    let mut used = BTreeMap::new();
+    for engine in &daemon.config.pod_engines {
+        used.extend(corten_runtime::used_images(engine).await?);
+    }
+    Ok((removal, used))
+}
+
+fn conflict(error: corten_image::Error) -> Error {
+    match error {
+        corten_image::Error::Remove { .. } => Error::conflict(format!("conflict: {error}")),
+        other => other.into(),
+    }
+}
+
+/// Emits the events of a removal, and returns its entries in the response.
+fn report(daemon: &Daemon, id: &str, plan: &Plan, labels: &Labels) -> Vec<Value> {
+    let mut records = Vec::new();
+    for name in &plan.untag {
+        records.push(json!({"Untagged": name.familiar()}));
+        if name.digest().is_none() {
+            emit(daemon, "untag", id, id, labels.clone());
+        }
+    }
+    if plan.delete {
+        records.push(json!({"Deleted": id}));
+        emit(daemon, "delete", id, id, Labels::new());
+    }
+    records
+}
+
+/// One user of each kind, if the image has any.
+#[derive(Default)]
+struct Users<'a> {
+    running: Option<&'a str>,
+    stopped: Option<&'a str>,
+    pod: Option<&'a String>,
+}
+
+struct Plan {
+    untag: Vec<ImageRef>,
+    delete: bool,
+}
+
+/// Decides what `docker rmi TEXT` removes. A pod counts as a running container.
+fn plan(image: &NamedImage, text: &str, users: &Users<'_>, force: bool) -> Result<Plan> {
+    let (names, id) = (all_names(image), short_digest(&image.id));
+    let running = users.running.map(|container| format!("running container {container}")).or(users.pod.cloned());
+    let is_single = match (&image.tags[..], &image.digests[..]) {
+        ([] | [_], []) | ([], _) => true,
+        ([tag], digests) => digests.iter().any(|digest| digest.is_same_repository(tag)),
+        _ => false,
+    };
+    if let Some(name) = text.parse::<ImageRef>().ok().filter(|name| names.contains(name)) {
+        let mut untag = vec![name.clone()];
+        if name.digest().is_none() && !image.tags.iter().any(|tag| *tag != name && tag.is_same_repository(&name)) {
+            untag.extend(image.digests.iter().filter(|digest| digest.is_same_repository(&name)).cloned());
+        }
+        let is_last = untag.len() == names.len();
+        let user = users.running.or(users.stopped).map(|container| format!("container {container}"));
+        if let Some(user) = user.or(users.pod.cloned()).filter(|_| !force && (is_single || is_last)) {
+            return Err(Error::conflict(format!(
+                "conflict: unable to remove repository reference \"{text}\" (must force) - {user} is using its \
+                 referenced image {id}"
+            )));
+        }
+        return Ok(Plan { untag, delete: is_last && running.is_none() });
+    }
+    let (remedy, reason) = match (running, users.stopped) {
+        (Some(user), _) => ("cannot be forced", format!("is being used by {user}")),
+        _ if !force && !is_single => ("must be forced", "is referenced in multiple repositories".to_owned()),
+        (_, Some(container)) if !force => ("must be forced", format!("is being used by stopped container {container}")),
+        _ => return Ok(Plan { untag: names, delete: true }),
+    };
+    Err(Error::conflict(format!("conflict: unable to delete {id} ({remedy}) - image {reason}")))
+}
+
+fn all_names(image: &NamedImage) -> Vec<ImageRef> {
+    [image.tags.as_slice(), &image.digests].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removals_follow_dockers_rules() {
+        let digest = format!("sha256:{}", "0".repeat(64));
+        let pod = "pod default/web".to_owned();
+        let (unused, in_pod) = (Users::default(), Users { pod: Some(&pod), ..Users::default() });
+        let running = Users { running: Some("c1"), ..Users::default() };
+        let stopped = Users { stopped: Some("c2"), ..Users::default() };
+        for (names, text, users, force, expected) in [
+            ("a:1 a@", "a:1", &unused, false, "a:1 a@ delete"),
+            ("a:1 a:2 a@", "a:1", &running, false, "a:1"),
+            ("a:1 a@ b:1", "a:1", &unused, false, "a:1 a@"),
+            ("a:1 a@", "a@", &unused, false, "a@"),
+            ("a:1", "a:1", &stopped, false, "(must force) - container c2 is using its referenced image abcdef"),
+            ("a:1", "a:1", &in_pod, false, "(must force) - pod default/web is using its referenced image abcdef"),
+            ("a:1", "a:1", &stopped, true, "a:1 delete"),
+            ("a:1", "a:1", &running, true, "a:1"),
+            ("a:1", "a:1", &in_pod, true, "a:1"),
+            ("a:1 a@", "abcdef", &unused, false, "a:1 a@ delete"),
+            ("a:1 a:2", "abcdef", &unused, false, "(must be forced) - image is referenced in multiple repositories"),
+            ("a:1 b:1", "abcdef", &stopped, true, "a:1 b:1 delete"),
+            ("", "abcdef", &stopped, false, "(must be forced) - image is being used by stopped container c2"),
+            ("", "abcdef", &running, true, "(cannot be forced) - image is being used by running container c1"),
+            ("", "abcdef", &in_pod, true, "(cannot be forced) - image is being used by pod default/web"),
+        ] {
+            let expand = |name: &str| name.replace('@', &format!("@{digest}"));
+            let parsed = names.split_whitespace().map(|name| expand(name).parse::<ImageRef>().unwrap());
+            let (digests, tags) = parsed.partition(|name| name.digest().is_some());
+            let image = NamedImage { id: "sha256:abcdef".to_owned(), tags, digests, ..NamedImage::default() };
+            let outcome = match plan(&image, &expand(text), users, force) {
+                Ok(Plan { untag, delete }) => {
+                    let words = untag.iter().map(ImageRef::familiar).chain(delete.then(|| "delete".to_owned()));
+                    words.collect::<Vec<_>>().join(" ").replace(&digest, "")
+                }
+                Err(error) => error.message[error.message.find('(').unwrap()..].to_owned(),
+            };
+            assert_eq!(outcome, expected, "{names}: {text} {force}");
+        }
+    }
+}
