@@ -70,7 +70,7 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_REGISTRY",
         description: "docker-registry",
-        tests: &[(E2E, "images::distribution::")],
+        tests: &[(E2E, "images::distribution::"), (DOCKER, "images::"), (DOCKER, "cli::")],
         fetch: registry,
     },
     Client {

@@ -4,6 +4,7 @@
 
 pub mod build;
 mod client;
+pub mod containers;
 pub mod credentials;
 
 pub use build::build;

@@ -3,6 +3,7 @@
 mod build;
 mod completion;
 mod compose;
+mod containers;
 mod doctor;
 mod down;
 mod explain_scheduling;
@@ -65,6 +66,8 @@ enum Command {
     Hollow(hollow::Arguments),
     /// Build an image from a Dockerfile; pods can use it without a push
     Build(Box<build::Arguments>),
+    #[command(flatten)]
+    Containers(containers::Containers),
     /// Manage container images on this machine
     #[command(subcommand)]
     Image(image::Image),
@@ -97,6 +100,7 @@ impl Cli {
             Command::ExplainScheduling(arguments) => explain_scheduling::run(&arguments),
             Command::Hollow(arguments) => hollow::run(arguments),
             Command::Build(arguments) => build::run(&arguments),
+            Command::Containers(command) => containers::run(&command),
             Command::Image(image) => image::run(image),
             Command::Compose(arguments) => compose::run(&arguments),
             Command::Oci(arguments) => oci::run(*arguments),
