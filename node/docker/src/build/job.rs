@@ -62,7 +62,7 @@ impl Job {
         if output == Output::Image {
             let config: Value = serde_json::from_slice(&built.config).unwrap_or_default();
             let labels: Labels = serde_json::from_value(config["config"]["Labels"].clone()).unwrap_or_default();
-            let names = tags.iter().map(|tag| ("tag", familiar_name(tag)));
+            let names = tags.iter().map(|tag| ("tag", tag.familiar()));
             for (action, name) in [("create", built.id.clone())].into_iter().chain(names) {
                 let attributes = labels.clone().into_iter().chain([("name".to_owned(), name)]);
                 daemon.events.emit("image", action, &built.id, attributes.collect());
@@ -123,13 +123,6 @@ pub(super) fn registry_host(address: &str) -> &str {
         "docker.io" | "index.docker.io" => "registry-1.docker.io",
         host => host,
     }
-}
-
-/// Returns a name as Docker shows it: `app:1` for `docker.io/library/app:1`.
-pub(super) fn familiar_name(image: &ImageRef) -> String {
-    let name = image.to_string();
-    let official = name.strip_prefix("docker.io/library/").filter(|rest| !rest.contains('/'));
-    official.or_else(|| name.strip_prefix("docker.io/")).unwrap_or(&name).to_owned()
 }
 
 /// Reads the Dockerfile and its ignore file from a context into the request. Returns false if there is no Dockerfile.

@@ -75,8 +75,6 @@ pub(crate) struct ContainerView {
     pub(crate) config: Value,
     /// The overlayfs upper directory.
     pub(crate) upper_dir: PathBuf,
-    /// Absolute paths in `upper_dir` that exist only as mount points, and belong in no diff.
-    pub(crate) mount_points: Vec<PathBuf>,
 }
 
 impl Containers {
@@ -182,7 +180,6 @@ fn view(container: &Container) -> ContainerView {
         is_running: record.state.status.is_active(),
         config: json!(record.config),
         upper_dir: rootfs::upper_dir(&container.dir),
-        mount_points: Vec::new(),
     }
 }
 

@@ -132,7 +132,7 @@ fn commit_container(
     })?;
     let mut blob = lease.blob_writer()?;
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, &mut blob);
-    let options = DiffOptions { excluded: container.mount_points.clone(), ..DiffOptions::default() };
+    let options = DiffOptions::default();
     corten_image::write_diff(&container.upper_dir, &options, &mut output)?;
     output.flush().map_err(Error::io("write the layer"))?;
     drop(output);

@@ -1,5 +1,6 @@
 //! The acceptance scenario, as chapters of steps.
 
+mod examples;
 mod failures;
 mod inspection;
 mod nodes;
@@ -52,6 +53,14 @@ pub const UPDATE: Chapter = &[
     ("rolling update under load: no request fails", update::roll),
     ("kubectl rollout history and undo", update::undo),
 ];
+/// From two Dockerfiles to the cluster. Needs `$CORTEN_BASE_IMAGES`.
+pub const EXAMPLES: Chapter = &[
+    ("import base images for Java, Node.js and nginx", examples::import),
+    ("corten build: a Java service and a single-page application", examples::build),
+    ("deploy both, without a push", examples::deploy),
+    ("fetch the page, and the Java service through it", examples::fetch),
+    ("delete both", examples::delete),
+];
 /// Invalid manifests and failing pods.
 pub const FAILURES: Chapter = &[
     ("an invalid manifest is rejected with field paths", failures::manifest),
@@ -78,7 +87,7 @@ pub fn run_all(lan: &Lan) -> Result<()> {
     let start = Instant::now();
     run_chapters(start, lan.server(), &[SETUP, INSPECTION, SELF_HEALING, RESTART, UPDATE])?;
     run_chapters(start, lan, &[NODES])?;
-    run_chapters(start, lan.server(), &[FAILURES, TEARDOWN])
+    run_chapters(start, lan.server(), &[EXAMPLES, FAILURES, TEARDOWN])
 }
 
 /// Runs chapters and prints each step's summary, and its timing relative to `start`.

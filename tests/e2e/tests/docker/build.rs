@@ -233,6 +233,8 @@ fn base_images_are_pulled_with_the_credentials_of_the_client() -> Result<()> {
     for builder in ["DOCKER_BUILDKIT=0", "DOCKER_BUILDKIT=1"] {
         log(&host, &format!("{builder} docker build --pull app"))?;
     }
+    log(&host, "docker build --push -t localhost:5000/built app")?;
+    assert_eq!(host.sh("crane export localhost:5000/built | tar -xO f")?, "pushed");
     host.sh("crane auth logout localhost:5000")?;
     for builder in ["DOCKER_BUILDKIT=0", "DOCKER_BUILDKIT=1"] {
         assert_contains(&failure(&host, &format!("{builder} docker build --pull app"))?, &["localhost:5000/base"]);

@@ -61,7 +61,7 @@ async fn respond(
     let mut stream = Stream { head: Some((head, response)), sender: sender.clone(), withheld, withheld_bytes: 0 };
     let mut format =
         if query.is_buildkit { Format::BuildKit(Trace::new(&daemon)) } else { Format::Text(Text::default()) };
-    let names: Vec<String> = query.exports.tags.iter().map(job::familiar_name).collect();
+    let names: Vec<String> = query.exports.tags.iter().map(corten_image::ImageRef::familiar).collect();
     let done = CancellationToken::new();
     let (reporter, mut updates) = progress::channel(done.clone());
     let built = Box::pin(async {
