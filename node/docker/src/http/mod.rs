@@ -1,5 +1,6 @@
 //! Requests and responses.
 
+mod body;
 pub(crate) mod go_json;
 mod request;
 pub(crate) mod response;

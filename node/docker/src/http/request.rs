@@ -10,6 +10,7 @@ use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::body::Body;
 use super::go_json;
 use crate::error::{Error, Result};
 use crate::filters::Filters;
@@ -61,11 +62,12 @@ pub(crate) struct Request {
     /// The decoded path without the version and the leading slash, such as `containers/web/start`.
     pub(crate) path: String,
     query: Vec<(String, String)>,
-    pub(crate) inner: http::Request<Incoming>,
+    pub(crate) inner: http::Request<Body>,
 }
 
 impl Request {
     pub(crate) fn new(inner: http::Request<Incoming>) -> Result<Self> {
+        let inner = inner.map(Body::new);
         let (version, path) = Version::split(inner.uri().path())?;
         let path = percent_encoding::percent_decode_str(path.trim_start_matches('/')).decode_utf8_lossy().into_owned();
         let query = url::form_urlencoded::parse(inner.uri().query().unwrap_or("").as_bytes()).into_owned().collect();
@@ -128,7 +130,7 @@ impl Request {
 }
 
 struct BodyReader {
-    body: Incoming,
+    body: Body,
     chunk: Bytes,
     runtime: tokio::runtime::Handle,
 }

@@ -1,5 +1,7 @@
 //! Containers across a crash, a stop and a reset of corten; the limits of access to them.
 
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -93,6 +95,20 @@ fn a_reader_that_stalls_loses_no_output() -> Result<()> {
     let Some(host) = Host::start()? else { return Ok(()) };
     // Longer than the stall timeout of a pod's attached reader.
     assert_eq!(host.sh("docker run --rm busybox head -c 3000000 /dev/zero | (sleep 12; wc -c)")?, "3000000");
+    Ok(())
+}
+
+#[test]
+fn an_error_reaches_a_client_that_is_still_sending() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let mut socket = UnixStream::connect(host.socket())?;
+    let body = vec![0; 4 << 20];
+    let head = "PUT /containers/missing/archive?path=/ HTTP/1.1\r\nHost: docker";
+    write!(socket, "{head}\r\nContent-Length: {}\r\n\r\n", body.len())?;
+    socket.write_all(&body)?;
+    let mut status = [0; 12];
+    socket.read_exact(&mut status)?;
+    assert_eq!(&status, b"HTTP/1.1 404");
     Ok(())
 }
 
