@@ -11,20 +11,20 @@ use crate::settings::Settings;
 use crate::{instance, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 10] =
-    ["store", "pki", "images", "agent", "runtime", "docker", "corten.json", "corten.tmp", "corten.lock", ".writable"];
-const RUN_DIR_ENTRIES: [&str; 10] = [
-    "runtime",
+const DATA_DIR_ENTRIES: [&str; 10] = [
+    "store",
+    "pki",
+    "images",
     "agent",
-    "api.sock",
-    "cni.sock",
-    "docker.sock",
-    "corten.log",
-    "corten.log.1",
-    "corten.pid",
+    "runtime",
+    "corten-docker",
+    "corten.json",
     "corten.tmp",
+    "corten.lock",
     ".writable",
 ];
+const RUN_DIR_ENTRIES: [&str; 9] =
+    ["runtime", "agent", "api.sock", "cni.sock", "corten.log", "corten.log.1", "corten.pid", "corten.tmp", ".writable"];
 
 /// An existing cluster, running or not.
 pub(crate) struct ExistingCluster {
@@ -217,6 +217,8 @@ impl StoppedCluster {
                 foreign.push(socket.display().to_string());
             }
         }
+        // If another program listens there, it is reported with the rest of the directory.
+        let _ = corten_roles::sockets::remove_stale_socket(&self.settings.docker().socket);
         for (dir, names) in
             [(&self.settings.run_dir, &RUN_DIR_ENTRIES[..]), (&self.settings.data_dir, &DATA_DIR_ENTRIES[..])]
         {

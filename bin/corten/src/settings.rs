@@ -279,7 +279,8 @@ impl Settings {
             socket: docker_socket(&self.run_dir),
             public_socket: self.docker_socket.clone(),
             group: self.docker_group.clone(),
-            data_dir: self.data_dir.join("docker"),
+            // Not `docker`: a data directory that is shared with other programs may have dockerd's.
+            data_dir: self.data_dir.join("corten-docker"),
             engine: self.engine().nested("docker"),
             build_engine: self.engine().nested("build"),
         }

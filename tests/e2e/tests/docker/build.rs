@@ -101,7 +101,7 @@ fn the_classic_protocol_builds_a_tar() -> Result<()> {
     }
 
     post(&host, "tar cP --transform s,^kept,../../escaped, Dockerfile kept", "")?;
-    let docker_dir = host.sandbox.data_dir().join("docker");
+    let docker_dir = host.sandbox.data_dir().join("corten-docker");
     assert!(!docker_dir.join("escaped").exists());
     assert_contains(&log(&host, "DOCKER_BUILDKIT=0 docker builder prune -f")?, &["Deleted build cache objects"]);
     eventually("the contexts are removed", TIMEOUT, || {
