@@ -4,7 +4,7 @@ section() { echo "== $1"; }
 
 # Runs a command that is expected to fail, and prints its first error line without IDs.
 try() {
-    "$@" 2>&1 >/dev/null | head -1 | sed -E 's/[0-9a-f]{64}/ID/g; s/cannot kill container: [^:]*: //'
+    "$@" 2>&1 >/dev/null | head -1 | sed -E 's/[0-9a-f]{12,64}/ID/g; s/cannot kill container: [^:]*: //'
     echo "exit ${PIPESTATUS[0]}"
 }
 

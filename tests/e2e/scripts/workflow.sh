@@ -14,7 +14,7 @@ FROM $BASE
 ENV PORT=80
 LABEL tier=web
 WORKDIR /www
-COPY --from=compile --chown=nobody /page index.html
+COPY --from=compile --chown=nobody:nogroup /page index.html
 COPY --from=compile /stamp .
 EXPOSE $PORT
 USER nobody
@@ -25,8 +25,8 @@ build() { docker build -q "$@" . >/dev/null 2>build.log || cat build.log; }
 stamp() { docker run --rm "$1" cat stamp; }
 build -t app:1; docker run --rm app:1 sh -c 'cat index.html; stat -c "%U %a" index.html; id -un'
 docker inspect -f '{{json .Config.Env}} {{.Config.Labels}} {{.Config.ExposedPorts}} {{.Config.Cmd}} {{.Config.Healthcheck.Test}}' app:1
-touch src/a.txt; build -t app:2; [ "$(stamp app:1)" = "$(stamp app:2)" ] && echo cached
-build -t app:3 --no-cache; [ "$(stamp app:1)" = "$(stamp app:3)" ] || echo rebuilt
+touch src/a.txt; build -t app:2; first=$(stamp app:1) && [ "$first" = "$(stamp app:2)" ] && echo cached
+build -t app:3 --no-cache; [ "$first" = "$(stamp app:3)" ] || echo rebuilt
 build -t app:stage --target compile --build-arg GREETING=hi; docker run --rm app:stage cat /page
 printf 'FROM busybox\nRUN exit 9\n' | docker build -q -t broken -f - . >/dev/null 2>&1 || echo "failed"
 docker images -q broken | wc -l
