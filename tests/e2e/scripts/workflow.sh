@@ -80,4 +80,4 @@ compose ps -a --format '{{.Service}} {{.State}} {{.Health}}'
 compose exec -T web cat index.html; compose run --rm -T --no-deps seed cat /data/state
 GREETING=changed compose up -d --build --wait web >/dev/null; curl -sS http://127.0.0.1:8081
 compose up -d --no-deps --no-recreate --scale worker=3 worker; compose ps -q worker | wc -l
-compose down -v; docker ps -aq; docker volume ls -q; docker network ls --format '{{.Name}}'
+compose down -v; docker ps -aqf label=com.docker.compose.project; docker volume ls -q; docker network ls --format '{{.Name}}'
