@@ -99,5 +99,5 @@ fn runtime_config(settings: &Settings, clock: &Clock) -> anyhow::Result<RuntimeC
         log_limits: (settings.logs.size, settings.logs.files),
         clock: clock.clone(),
     };
-    Ok(RuntimeConfig::External { cri, cgroup_root: settings.cgroup_root.clone() })
+    Ok(RuntimeConfig::External { cri: Box::new(cri), cgroup_root: settings.cgroup_root.clone() })
 }

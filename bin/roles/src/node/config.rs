@@ -61,7 +61,7 @@ pub enum RuntimeConfig {
     /// An external CRI runtime, such as containerd.
     External {
         /// The connection to the runtime.
-        cri: corten_cri::Config,
+        cri: Box<corten_cri::Config>,
         /// Parent of the pods' cgroups.
         cgroup_root: PathBuf,
     },

@@ -135,7 +135,7 @@ async fn copy_input(mut writer: impl AsyncWrite + Unpin, streams: Streams) {
         }
         let _ = writer.shutdown().await;
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 /// Reads on a thread of its own, because a read cannot be cancelled and must not delay the exit.

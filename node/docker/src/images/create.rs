@@ -59,8 +59,8 @@ fn prepare_import(daemon: &Daemon, request: &Request) -> Result<(Draft, Value)> 
             "importing from a URL is not supported by Corten: pipe it to `docker import -`",
         ));
     }
-    let draft = Draft::new(daemon, &request, request.param("message").unwrap_or("Imported from -"))?;
-    let mut config = inspect::platform(&request)?.unwrap_or_else(Platform::native).to_config();
+    let draft = Draft::new(daemon, request, request.param("message").unwrap_or("Imported from -"))?;
+    let mut config = inspect::platform(request)?.unwrap_or_else(Platform::native).to_config();
     config["config"] = json!({});
     Ok((draft, config))
 }

@@ -40,7 +40,7 @@ pub(crate) async fn containers(config: Arc<NodeConfig>) -> anyhow::Result<Contai
     let limits = config.settings.limits(&corten_agent::Machine::detect(&config.agent_dir));
     match &config.runtime {
         RuntimeConfig::Builtin(builtin) => open_builtin(&config, builtin, limits).await,
-        RuntimeConfig::External { cri, cgroup_root } => open_external(cri.clone(), cgroup_root, limits).await,
+        RuntimeConfig::External { cri, cgroup_root } => open_external((**cri).clone(), cgroup_root, limits).await,
     }
 }
 
