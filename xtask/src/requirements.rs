@@ -23,7 +23,7 @@ pub(crate) const BUILDS: &str = "corten-build::builds";
 pub(crate) const NETWORK: &str = "corten-network::network";
 
 /// Test binaries whose tests create namespaces.
-const ROOT_BINARIES: &[&str] = &[E2E, DOCKER, NETWORK, BUILDS, "corten-runtime::containers"];
+const ROOT_BINARIES: &[&str] = &[BUILDS, DOCKER, E2E, NETWORK, "corten-runtime::containers"];
 /// Unit tests that need root, for example to mount.
 const ROOT_UNIT_TESTS: &[Test] = &[
     ("corten", "existing_mounts_can_be_unmounted_after_sharing"),
@@ -35,7 +35,6 @@ const ROOT_UNIT_TESTS: &[Test] = &[
     ("corten-agent", "unresponsive_storage_server_times_out"),
     ("corten-image", "a_repeated_layer_gets_a_directory_for_each_position"),
     ("corten-image", "an_untagged_image_stays_available_by_digest_until_removed"),
-    ("corten-image", "an_upper_directory_survives_a_round_trip_through_a_layer"),
     ("corten-image", "both_archive_formats_give_the_same_image"),
     ("corten-image", "concurrent_imports_succeed"),
     ("corten-image", "files_directories_and_links_are_unpacked"),
@@ -238,7 +237,8 @@ mod tests {
 
     #[test]
     fn every_module_in_the_nextest_profiles_has_tests() {
-        let names = test_names(&packages().unwrap(), E2E);
+        let packages = packages().unwrap();
+        let names = [test_names(&packages, E2E), test_names(&packages, DOCKER)].concat();
         let profiles = fs::read_to_string(root().join(".config/nextest.toml")).unwrap();
         for pattern in profiles.split("test(/^").skip(1) {
             for module in pattern.split_once("::/").unwrap().0.trim_matches(['(', ')']).split('|') {
