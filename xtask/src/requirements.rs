@@ -35,6 +35,7 @@ const ROOT_UNIT_TESTS: &[Test] = &[
     ("corten-agent", "unresponsive_storage_server_times_out"),
     ("corten-image", "a_repeated_layer_gets_a_directory_for_each_position"),
     ("corten-image", "an_untagged_image_stays_available_by_digest_until_removed"),
+    ("corten-image", "an_upper_directory_survives_a_round_trip_through_a_layer"),
     ("corten-image", "both_archive_formats_give_the_same_image"),
     ("corten-image", "concurrent_imports_succeed"),
     ("corten-image", "files_directories_and_links_are_unpacked"),

@@ -47,13 +47,7 @@ const CASES: [Case; 6] = [
         command: "pull 127.0.0.1:5000/large",
         cleanup: "docker rmi 127.0.0.1:5000/large; sync",
     },
-    Case {
-        name: "docker version, which is the CLI's own time",
-        goal: 0.0,
-        samples: 15,
-        command: "version",
-        cleanup: "",
-    },
+    Case { name: "docker version", goal: 0.0, samples: 15, command: "version", cleanup: "" },
 ];
 
 /// Two stages, 500 source files of 8 KiB, and four RUN steps.
