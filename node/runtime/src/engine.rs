@@ -278,11 +278,17 @@ impl Engine {
         let (oci_resources, attach) = (options.oci_resources.take(), options.attach);
         let created = blocking(move || -> std::io::Result<_> {
             let procs = cgroups.create(&path, &resources)?;
-            if let Some(json) = oci_resources {
-                oci::write_resources(&cgroups, &path, &json).map_err(std::io::Error::other)?;
-            }
-            cgroups.enable_oom_group(&path);
-            Ok((procs, privileged || cgroups.restrict_devices(&path, &allowed)))
+            let more = if let Some(json) = oci_resources {
+                let written = oci::write_resources(&cgroups, &path, &json);
+                written.and_then(|()| oci::allowed_devices(&json)).map_err(std::io::Error::other)?
+            } else {
+                cgroups.enable_oom_group(&path);
+                Some(Vec::new())
+            };
+            Ok((
+                procs,
+                privileged || more.is_none_or(|more| cgroups.restrict_devices(&path, &[allowed, more].concat())),
+            ))
         });
         let (procs, restricted) = created.await?.map_err(failed("cannot create the container's cgroup"))?;
         if !restricted {
@@ -385,6 +391,12 @@ impl Engine {
     /// Returns the host PIDs of a container's processes.
     pub fn processes(&self, pod_uid: &str, id: &str) -> Result<Vec<i32>> {
         Ok(self.cgroups.processes(&self.cgroup_of(pod_uid, id)?))
+    }
+
+    /// Reads a file of a container's cgroup, from the hierarchy that has it.
+    #[must_use]
+    pub fn read_cgroup_file(&self, pod_uid: &str, id: &str, name: &str) -> Option<String> {
+        self.cgroups.read(&self.cgroup_of(pod_uid, id).ok()?, name)
     }
 
     /// Whether limits use cgroup v2.

@@ -35,8 +35,8 @@ pub use capabilities::for_container as container_capabilities;
 pub use cgroup::{can_limit_memory, cgroup_root};
 pub use connect::connect;
 pub use corten_shim::{
-    ContainerOptions, ExecOptions, Executable, Limit, LogLimits, MASKED_PATHS, PodOptions, READ_ONLY_PATHS, Tmpfs,
-    WritableLayer,
+    ContainerOptions, ExecOptions, Executable, Limit, LogLimits, MASKED_PATHS, PodOptions, READ_ONLY_PATHS,
+    SharedMemory, Tmpfs, WritableLayer, normalize,
 };
 pub use corten_spec::{
     AppArmor, ContainerSpec, ContainerState, Device, Event, ExecSpec, Exit, FileSystem, Identity, ImageFiles,

@@ -112,7 +112,9 @@ fn child(
         // Join the cgroups first, so that all later resource use is accounted and limited.
         groups.enter()?;
         rustix::process::setsid().map_err(|error| context("cannot start a session")(error.into()))?;
-        sys::unshare(libc::CLONE_NEWCGROUP).map_err(context("cannot create a cgroup namespace"))?;
+        if !container.options.host_cgroup_namespace {
+            sys::unshare(libc::CLONE_NEWCGROUP).map_err(context("cannot create a cgroup namespace"))?;
+        }
         let _ = std::fs::write("/proc/self/oom_score_adj", container.oom_score_adj.to_string());
         let filter = Filter::for_container(container)?;
         app_armor::apply_on_exec(container.app_armor.as_deref())?;
@@ -242,7 +244,7 @@ fn environment(container: &Container, home: &str, tty: bool) -> Vec<String> {
         }
     };
     set_default("HOME", home);
-    if !container.bare_env {
+    if !container.bare_env && !container.options.exact_environment {
         set_default("PATH", DEFAULT_PATH);
         set_default("HOSTNAME", &rustix::system::uname().nodename().to_string_lossy());
         if tty {

@@ -7,6 +7,7 @@
 pub mod bundle;
 mod executable;
 mod options;
+mod paths;
 mod socket_path;
 
 use std::path::PathBuf;
@@ -15,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 pub use corten_spec::{ContainerState, Exit, Identity, Propagation, User};
 pub use executable::Executable;
-pub use options::{ContainerOptions, ExecOptions, PodOptions, Tmpfs, WritableLayer};
+pub use options::{ContainerOptions, ExecOptions, PodOptions, SharedMemory, Tmpfs, WritableLayer};
+pub use paths::normalize;
 pub use socket_path::SocketPath;
 
 /// Shim configuration, passed as JSON on stdin. The shim's argument, the pod's `namespace/name`, is only informational.

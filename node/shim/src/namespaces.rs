@@ -18,9 +18,13 @@ pub(crate) fn enter(config: &PodConfig) -> Result<Option<UserNamespace>, String>
         (libc::CLONE_NEWIPC, config.host_ipc),
     ];
     let namespaces = shared.into_iter().filter(|(_, is_shared)| !is_shared).fold(0, |all, (flag, _)| all | flag);
-    if let Some(path) = &options.network_namespace {
-        let joined = File::open(path).and_then(|namespace| sys::setns(namespace.as_fd(), libc::CLONE_NEWNET));
-        joined.map_err(context("cannot join the network namespace"))?;
+    for (path, kind, failure) in [
+        (&options.network_namespace, libc::CLONE_NEWNET, "cannot join the network namespace"),
+        (&options.ipc_namespace, libc::CLONE_NEWIPC, "cannot join the IPC namespace"),
+    ] {
+        if let Some(path) = path {
+            File::open(path).and_then(|namespace| sys::setns(namespace.as_fd(), kind)).map_err(context(failure))?;
+        }
     }
     let users = match config.first_id {
         Some(first) => UserNamespace::for_pod(first, namespaces).map(Some),

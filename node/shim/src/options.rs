@@ -12,6 +12,8 @@ use crate::{Limit, LogLimits, User};
 pub struct PodOptions {
     /// A network namespace to use in place of the node's. The pod must be a host-network pod.
     pub network_namespace: Option<PathBuf>,
+    /// An IPC namespace to use in place of the node's. The pod must be a host-IPC pod.
+    pub ipc_namespace: Option<PathBuf>,
     /// Uses the node's UTS namespace, and so its host name.
     pub host_uts: bool,
     /// NIS domain name; empty for none.
@@ -38,13 +40,42 @@ pub struct ContainerOptions {
     pub exact_output: bool,
     /// Joins the PID namespace of this host process.
     pub pid_namespace_of: Option<i32>,
+    /// The source of `/dev/shm`.
+    pub shared_memory: SharedMemory,
+    /// Stays in the node's cgroup namespace.
+    pub host_cgroup_namespace: bool,
+    /// Mounts `/sys/fs/cgroup` writable, also without privileges.
+    pub writable_cgroups: bool,
+    /// Paths to mask, in place of the defaults.
+    pub masked_paths: Option<Vec<PathBuf>>,
+    /// Paths to make read-only, in place of the defaults.
+    pub read_only_paths: Option<Vec<PathBuf>>,
+    /// The targets of the host paths that are mounted without the mounts below them.
+    pub non_recursive_mounts: Vec<PathBuf>,
+    /// Applies the seccomp filter even to a privileged container.
+    pub always_seccomp: bool,
+    /// Adds no default variable to the environment other than `HOME`.
+    pub exact_environment: bool,
     /// Log rotation limits, in place of the engine's.
     #[serde(skip)]
     pub log_limits: Option<LogLimits>,
     /// Cgroup limits as the `linux.resources` object of the OCI runtime specification, in JSON. The engine applies
-    /// them, and fails if the kernel rejects one.
+    /// them, and fails if the kernel rejects one. Its device rules add to the container's devices. As under Docker, the
+    /// OOM killer then kills single processes and not the whole container.
     #[serde(skip)]
     pub oci_resources: Option<String>,
+}
+
+/// The source of a container's `/dev/shm`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SharedMemory {
+    /// A new tmpfs.
+    #[default]
+    Private,
+    /// Nothing is mounted.
+    None,
+    /// That of this host process.
+    Of(i32),
 }
 
 /// A writable layer that belongs to the caller. It holds a plain diff, without redirects or metadata-only copies.

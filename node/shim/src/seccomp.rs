@@ -42,7 +42,7 @@ pub(crate) struct Filter {
 impl Filter {
     /// Returns the container's filter, if it has one.
     pub(crate) fn for_container(container: &Container) -> Result<Option<Self>, String> {
-        if !container.seccomp || container.privileged {
+        if !container.seccomp || (container.privileged && !container.options.always_seccomp) {
             return Ok(None);
         }
         let Some(custom) = &container.seccomp_profile else {

@@ -31,6 +31,7 @@ pub use corten_shim::bundle::{State, Status};
 use corten_spec::{Resources, Usage};
 
 use crate::cgroup::Cgroups;
+use crate::devices::AllowedDevice;
 use crate::state_dirs::is_valid_id;
 use cgroup_paths::CgroupPaths;
 use config::Config;
@@ -334,6 +335,13 @@ impl Bundles {
 pub(crate) fn write_resources(cgroups: &Cgroups, path: &Path, json: &str) -> Result<()> {
     let limits = config::Resources::parse(json.as_bytes()).map_err(|why| format!("invalid resources: {why}"))?;
     cgroups.write(path, &limits::values(&limits, cgroups.is_v2())?).map_err(|error| error.to_string())
+}
+
+/// Returns the devices that the rules of a `linux.resources` object allow, or `None` if they allow all. Unlike in a
+/// bundle, no rules allow none.
+pub(crate) fn allowed_devices(json: &str) -> Result<Option<Vec<AllowedDevice>>> {
+    let limits = config::Resources::parse(json.as_bytes()).map_err(|why| format!("invalid resources: {why}"))?;
+    if limits.devices.is_empty() { Ok(Some(Vec::new())) } else { limits::devices(&limits.devices) }
 }
 
 /// Returns the huge page limits, which `Cgroups` sets itself.

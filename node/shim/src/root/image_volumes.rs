@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use corten_shim::bundle::MountAttrs;
-use corten_shim::{Container, Mount};
+use corten_shim::{Container, Mount, normalize};
 use rustix::io::Errno;
 
 use super::{Result, clone_tree, copy, io_context, layers, mount_point};
@@ -16,7 +16,7 @@ use crate::sys;
 /// Creates the volumes and returns their detached mounts with their targets. The image is mounted on the container's
 /// directory; `storage` is that directory underneath. `owner` is the host's id of the container's root.
 pub(super) fn create(container: &Container, storage: &OwnedFd, owner: u32) -> Result<Vec<(OwnedFd, PathBuf)>> {
-    let targets: BTreeSet<PathBuf> = container.image_volumes.iter().map(|path| normalize(Path::new(path))).collect();
+    let targets: BTreeSet<PathBuf> = container.image_volumes.iter().map(normalize).collect();
     let is_needed =
         |target: &PathBuf| target.parent().is_some() && !container.mounts.iter().any(|mount| replaces(mount, target));
     let mut volumes = Vec::new();
@@ -53,17 +53,4 @@ fn replaces(mount: &Mount, target: &Path) -> bool {
     let has_files =
         |directory| fs::read_dir(layers::fd_path(&directory)).is_ok_and(|mut entries| entries.next().is_some());
     rest.as_os_str().is_empty() || mount_point::find(&mount.source, rest).is_ok_and(has_files)
-}
-
-/// An absolute path without `.` and `..`.
-pub(super) fn normalize(path: &Path) -> PathBuf {
-    let mut result = PathBuf::from("/");
-    for component in path.components() {
-        match component {
-            Component::Normal(name) => result.push(name),
-            Component::ParentDir => drop(result.pop()),
-            _ => {}
-        }
-    }
-    result
 }

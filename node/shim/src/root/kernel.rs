@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use corten_shim::{Container, MASKED_PATHS, READ_ONLY_PATHS};
+use corten_shim::{Container, ContainerOptions, MASKED_PATHS, READ_ONLY_PATHS, SharedMemory};
 use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 
 use super::devices::{self, Device};
@@ -62,12 +62,18 @@ pub(super) fn mount_all(
         MountFlags::NOSUID | MountFlags::NOEXEC,
         &format!("newinstance,ptmxmode=0666,mode=0620,gid={}", owner + 5),
     )?;
-    mount_fs("shm", "/dev/shm", "tmpfs", safe, &with_owner("mode=1777,size=65536k"))?;
+    if container.options.shared_memory == SharedMemory::Private {
+        mount_fs("shm", "/dev/shm", "tmpfs", safe, &with_owner("mode=1777,size=65536k"))?;
+    }
     mount_fs("mqueue", "/dev/mqueue", "mqueue", safe, "")?;
     create_dev_symlinks()?;
     let read_only = if container.privileged { MountFlags::empty() } else { MountFlags::RDONLY };
     mount_fs("sysfs", "/sys", "sysfs", safe | read_only, "")?;
-    mount_cgroups(Path::new(CGROUPS), hierarchies, safe | read_only);
+    mount_cgroups(
+        Path::new(CGROUPS),
+        hierarchies,
+        if container.options.writable_cgroups { safe } else { safe | read_only },
+    );
     Ok(())
 }
 
@@ -101,12 +107,13 @@ fn ensure_dir(path: &str) -> Result<()> {
     }
 }
 
-/// Applies the default masked and read-only paths of an unprivileged container.
-pub(super) fn confine() -> Result<()> {
+/// Applies the masked and read-only paths of an unprivileged container.
+pub(super) fn confine(options: &ContainerOptions) -> Result<()> {
     let processors = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
     let thermal = processors.map(|processor| processor.path().join("thermal_throttle"));
-    mask_paths(MASKED_PATHS.into_iter().map(PathBuf::from).chain(thermal))?;
-    make_read_only(READ_ONLY_PATHS)
+    let defaults = || MASKED_PATHS.into_iter().map(PathBuf::from).chain(thermal).collect();
+    mask_paths(options.masked_paths.clone().unwrap_or_else(defaults))?;
+    options.read_only_paths.as_ref().map_or_else(|| make_read_only(READ_ONLY_PATHS), make_read_only)
 }
 
 /// Masks these paths.

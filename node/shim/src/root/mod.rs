@@ -16,9 +16,9 @@ mod source;
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use corten_shim::{Container, WritableLayer};
+use corten_shim::{Container, Mount, SharedMemory, WritableLayer, normalize};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount, mount_change, move_mount,
@@ -42,7 +42,14 @@ fn io_context(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> String 
 
 /// Builds the root file system and pivots into it. Runs in the container's new mount namespace, as host root.
 pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Result<()> {
-    let found = container.mounts.iter().map(|spec| source::clone_host_path(spec, users)).collect::<Result<Vec<_>>>()?;
+    let options = &container.options;
+    let clone =
+        |spec: &Mount| source::clone_host_path(spec, users, !options.non_recursive_mounts.contains(&spec.target));
+    let found = container.mounts.iter().map(clone).collect::<Result<Vec<_>>>()?;
+    let shared_memory = match options.shared_memory {
+        SharedMemory::Of(pid) => Some((source::shared_memory_of(pid)?, PathBuf::from("/dev/shm"))),
+        SharedMemory::Private | SharedMemory::None => None,
+    };
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
         .map_err(errno_context("cannot make mounts private"))?;
     // Mount over the container's directory, in this namespace only. That saves a mkdir, which costs more than a mount.
@@ -59,18 +66,19 @@ pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Res
     let devices = if container.privileged { devices::host_devices() } else { devices::defaults() };
     let mut mounts = image_volumes::create(container, &storage, owner)?;
     drop(storage);
+    mounts.extend(shared_memory);
     mounts.extend(sources.into_iter().zip(container.mounts.iter().map(|spec| spec.target.clone())));
-    for tmpfs in &container.options.tmpfs {
+    for tmpfs in &options.tmpfs {
         mounts.push((source::tmpfs_with_options(tmpfs)?, tmpfs.target.clone()));
     }
-    if !container.image_volumes.is_empty() || !container.options.tmpfs.is_empty() {
+    if !container.image_volumes.is_empty() || !options.tmpfs.is_empty() {
         // Parents first, so that no mount hides another.
-        mounts.sort_by_key(|(_, target)| image_volumes::normalize(target).components().count());
+        mounts.sort_by_key(|(_, target)| normalize(target).components().count());
     }
     change_root(root)?;
     kernel::mount_all(container, &devices, &hierarchies, owner)?;
     if !container.privileged && !container.unmasked {
-        kernel::confine()?;
+        kernel::confine(options)?;
     }
     // Before mounting the volumes, so that no device node is left in one.
     container.devices.iter().try_for_each(|device| devices::create_allocated(device, owner))?;

@@ -1,14 +1,14 @@
 //! Mount sources of a pod's container: a host path, an image volume or a new tmpfs. Each becomes a detached mount.
 
-use std::fs;
+use std::fs::{self, File};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use corten_shim::{Mount, Propagation, ResolvedImage, Tmpfs};
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags, fsconfig_create, fsconfig_set_flag,
-    fsconfig_set_string, fsmount, fsopen, mount, unmount,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, OpenTreeFlags, UnmountFlags, fsconfig_create,
+    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount, open_tree, unmount,
 };
 
 use super::{Result, clone_file_mount, clone_tree, errno_context, io_context, layers};
@@ -17,7 +17,7 @@ use crate::user_namespace::UserNamespace;
 
 /// Returns a detached clone of a host path, or `None` for other sources. Must be called before this mount namespace is
 /// made private, so that the clone can keep its propagation.
-pub(super) fn clone_host_path(spec: &Mount, users: Option<&UserNamespace>) -> Result<Option<OwnedFd>> {
+pub(super) fn clone_host_path(spec: &Mount, users: Option<&UserNamespace>, recursive: bool) -> Result<Option<OwnedFd>> {
     let path = &spec.source;
     if path.as_os_str().is_empty() || spec.image.is_some() {
         return Ok(None);
@@ -34,7 +34,9 @@ pub(super) fn clone_host_path(spec: &Mount, users: Option<&UserNamespace>) -> Re
     {
         return Err(format!("path {path:?} is mounted on {mounted_on:?} but it is not {what}"));
     }
-    let detached = clone_tree(path).map_err(errno_context(format!("cannot mount {}", path.display())))?;
+    let alone = || open_tree(CWD, path, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC);
+    let detached = if recursive { clone_tree(path) } else { alone() };
+    let detached = detached.map_err(errno_context(format!("cannot mount {}", path.display())))?;
     sys::set_propagation(detached.as_fd(), propagation)
         .map_err(io_context(format!("cannot set the mount propagation of {}", path.display())))?;
     if let Some(users) = users {
@@ -42,6 +44,20 @@ pub(super) fn clone_host_path(spec: &Mount, users: Option<&UserNamespace>) -> Re
     }
     apply_read_only(&detached, spec)?;
     Ok(Some(detached))
+}
+
+/// Returns a detached clone of another container's `/dev/shm`. A mount can be cloned only from inside its namespace.
+pub(super) fn shared_memory_of(pid: i32) -> Result<OwnedFd> {
+    let clone = || {
+        let (own, other) = (File::open("/proc/self/ns/mnt")?, File::open(format!("/proc/{pid}/ns/mnt"))?);
+        sys::setns(other.as_fd(), libc::CLONE_NEWNS)?;
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let directory = openat2(CWD, "/dev/shm", flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
+        let detached = clone_file_mount(&directory)?;
+        sys::setns(own.as_fd(), libc::CLONE_NEWNS)?;
+        Ok(detached)
+    };
+    clone().map_err(io_context("cannot share /dev/shm of the other container"))
 }
 
 /// Returns the mount point of the mount that contains `path`, if its mountinfo entry has none of these propagation
@@ -143,6 +159,9 @@ fn new_tmpfs(options: &[String]) -> rustix::io::Result<OwnedFd> {
     ];
     let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_set_string(context.as_fd(), "mode", "1777")?;
+    if !options.iter().any(|option| option.starts_with("source=")) {
+        fsconfig_set_string(context.as_fd(), "source", "tmpfs")?;
+    }
     let mut attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
     for option in options {
         match (ATTRIBUTES.iter().find(|(on, off, _)| option == on || option == off), option.split_once('=')) {
