@@ -90,7 +90,7 @@ pub(crate) const CLIENTS: &[Client] = &[
         variable: "CORTEN_NODE",
         description: "Kubernetes' JavaScript client",
         tests: &[(E2E, "javascript::")],
-        fetch: javascript,
+        fetch: || npm_packages("node", &[NODE_PACKAGE]),
     },
     Client {
         variable: "CORTEN_FIREWALLS",
@@ -136,7 +136,7 @@ pub(crate) fn virtual_environment(name: &str, requirements: &[&str]) -> Result<P
     if fs::read_to_string(&stamp).is_ok_and(|installed| installed == packages) {
         return Ok(program);
     }
-    step("download the Python clients");
+    step(format!("download {packages}"));
     run(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
     run(Command::new(&program).args(["-m", "pip", "install", "-q"]).args(requirements))?;
     fs::write(&stamp, packages)?;
@@ -162,22 +162,22 @@ fn containerd() -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Returns a directory whose node_modules contains [`NODE_PACKAGE`].
-fn javascript() -> Result<PathBuf> {
-    let dir = target().join("clients/node");
+/// Returns a directory whose node_modules contains these packages.
+pub(crate) fn npm_packages(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let (dir, list) = (target().join("clients").join(name), packages.join(" "));
     let stamp = dir.join("package");
-    if fs::read_to_string(&stamp).is_ok_and(|installed| installed == NODE_PACKAGE) {
+    if fs::read_to_string(&stamp).is_ok_and(|installed| installed == list) {
         return Ok(dir);
     }
-    step("download the JavaScript client");
+    step(format!("download {list}"));
     if !is_on_path("node") || !is_on_path("npm") {
         let install = ["install", "-q", "-y", "--no-install-recommends", "nodejs", "npm"];
         run(Command::new("apt-get").env("DEBIAN_FRONTEND", "noninteractive").args(install))?;
     }
     fs::create_dir_all(&dir)?;
     let quiet = ["--no-audit", "--no-fund", "--no-save", "--ignore-scripts"];
-    run(Command::new("npm").args(["install", "--prefix"]).arg(&dir).args(quiet).arg(NODE_PACKAGE))?;
-    fs::write(&stamp, NODE_PACKAGE)?;
+    run(Command::new("npm").args(["install", "--prefix"]).arg(&dir).args(quiet).args(packages))?;
+    fs::write(&stamp, list)?;
     Ok(dir)
 }
 

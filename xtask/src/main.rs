@@ -5,6 +5,7 @@ mod clients;
 mod dist;
 mod docker;
 mod fuzz;
+mod lint;
 mod metadata;
 mod requirements;
 mod run;

@@ -114,6 +114,10 @@ impl Unmet {
         }
     }
 
+    pub(crate) fn linter(name: &str, error: &anyhow::Error) -> Self {
+        Self { reason: format!("{name}, whose download failed: {error:#}"), filters: Vec::new() }
+    }
+
     pub(crate) fn client(client: &Client, error: &anyhow::Error) -> Self {
         Self {
             reason: format!("tests with {}, whose download failed: {error:#}", client.description),

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use crate::requirements::{self, Unmet};
 use crate::run::{Cargo, step, target};
-use crate::{clients, setup, testbox, tidy};
+use crate::{clients, lint, setup, testbox, tidy};
 
 /// The policy for tests whose requirements this machine does not meet.
 #[derive(Clone, Copy, PartialEq)]
@@ -17,10 +17,12 @@ pub(crate) enum OnUnmet {
 pub(crate) fn run(filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
     setup::machine()?;
     setup::cargo_tool("cargo-nextest")?;
+    let mut unmet = Vec::new();
     if filters.is_empty() {
         step("fmt");
         Cargo::new("fmt").args(["--all", "--check"]).run()?;
         tidy::check()?;
+        unmet = lint::scripts()?;
         step("clippy");
         Cargo::new("clippy").args(["--workspace", "--all-targets", "--", "-D", "warnings"]).run()?;
     }
@@ -31,7 +33,6 @@ pub(crate) fn run(filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
         .env("CORTEN_BIN", target().join("debug/corten"))
         .env("CORTEN_TESTBOX", target().join("testbox"))
         .env("CORTEN_KUBECTL", clients::kubectl()?);
-    let mut unmet = Vec::new();
     match requirements::reference_data() {
         Some(directory) => tests = tests.env(requirements::REFERENCE_DATA, directory),
         None => unmet.push(Unmet::reference_data()),

@@ -1,0 +1,42 @@
+//! The linters of the Python and JavaScript files.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::clients;
+use crate::requirements::Unmet;
+use crate::run::{root, run, step};
+
+const RUFF: &str = "ruff==0.17.8";
+const ESLINT: &[&str] = &["eslint@9.39.5", "@eslint/js@9.39.5", "globals@17.15.1"];
+const DIRECTORIES: [&str; 2] = ["examples", "tests"];
+
+/// Runs Ruff and ESLint. Returns those that cannot be downloaded.
+pub(crate) fn scripts() -> Result<Vec<Unmet>> {
+    let mut unmet = Vec::new();
+    for (name, command) in [("Ruff", ruff()), ("ESLint", eslint())] {
+        step(name);
+        match command {
+            Ok(mut command) => run(command.args(DIRECTORIES))?,
+            Err(error) => unmet.push(Unmet::linter(name, &error)),
+        }
+    }
+    Ok(unmet)
+}
+
+fn ruff() -> Result<Command> {
+    let mut command = Command::new(clients::virtual_environment("ruff", &[RUFF])?);
+    command.args(["-m", "ruff", "check", "--no-cache", "--line-length=120"]);
+    Ok(command)
+}
+
+fn eslint() -> Result<Command> {
+    let dir = clients::npm_packages("eslint", ESLINT)?;
+    let config = dir.join("eslint.config.mjs");
+    fs::copy(root().join("xtask/eslint.config.mjs"), &config)?;
+    let mut command = Command::new(dir.join("node_modules/.bin/eslint"));
+    command.arg("--config").arg(config);
+    Ok(command)
+}
