@@ -13,7 +13,7 @@ use crate::run::{Cargo, output, step, target};
 use crate::testbox::{self, Item};
 use crate::{base_images, requirements, setup};
 
-const PYTHON_PACKAGES: &[&str] = &["docker==7.2.0", "testcontainers==4.15.0"];
+const PYTHON_PACKAGES: &[&str] = &["docker==7.2.0", "testcontainers==4.15.0", "websocket-client==1.8.0"];
 
 /// Runs the tests of nextest's profile `docker`; with filters, those whose names contain one.
 pub(crate) fn test(filters: &[&str]) -> Result<()> {

@@ -23,8 +23,18 @@ const DATA_DIR_ENTRIES: [&str; 10] = [
     "corten.lock",
     ".writable",
 ];
-const RUN_DIR_ENTRIES: [&str; 9] =
-    ["runtime", "agent", "api.sock", "cni.sock", "corten.log", "corten.log.1", "corten.pid", "corten.tmp", ".writable"];
+const RUN_DIR_ENTRIES: [&str; 10] = [
+    "runtime",
+    "agent",
+    "docker-volumes",
+    "api.sock",
+    "cni.sock",
+    "corten.log",
+    "corten.log.1",
+    "corten.pid",
+    "corten.tmp",
+    ".writable",
+];
 
 /// An existing cluster, running or not.
 pub(crate) struct ExistingCluster {
@@ -117,8 +127,12 @@ pub(crate) fn count_orphans(settings: &Settings) -> anyhow::Result<usize> {
                 .await
                 .with_context(|| format!("cannot list the cluster's running pods at {}", external.socket.display())),
             None => {
-                let cri_pods = corten_runtime::running_pods(&settings.cri_engine()).await;
-                Ok(cri_pods + corten_runtime::running_pods(&settings.engine()).await)
+                let mut count = 0;
+                // Each running Docker container is a pod of its engine.
+                for engine in [settings.engine(), settings.cri_engine(), settings.docker().engine] {
+                    count += corten_runtime::running_pods(&engine).await;
+                }
+                Ok(count)
             }
         }
     })

@@ -24,6 +24,12 @@ pub(crate) fn summary(settings: &Settings, problems: &[Problem]) -> String {
             ),
         ],
     };
+    if settings.foreign_runtime.is_none() {
+        lines.push(format!(
+            "Use this machine with docker:\n    export DOCKER_HOST=unix://{}",
+            settings.docker().socket.display()
+        ));
+    }
     lines.extend(problems.iter().map(Problem::to_string));
     lines.join("\n")
 }

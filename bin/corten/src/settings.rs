@@ -281,6 +281,7 @@ impl Settings {
             group: self.docker_group.clone(),
             // Not `docker`: a data directory that is shared with other programs may have dockerd's.
             data_dir: self.data_dir.join("corten-docker"),
+            mount_dir: self.run_dir.join("docker-volumes"),
             engine: self.engine().nested("docker"),
             build_engine: self.engine().nested("build"),
         }

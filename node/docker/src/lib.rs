@@ -40,6 +40,8 @@ pub use server::Server;
 pub struct Config {
     /// Directory for persistent state.
     pub data_dir: PathBuf,
+    /// Directory for the mounts of volumes that are file systems of their own.
+    pub mount_dir: PathBuf,
     /// The engine for containers.
     pub engine: EngineConfig,
     /// The engine for build steps.

@@ -68,6 +68,9 @@ impl Server {
         // stream their response, and notice the disconnection there.
         let handled = tokio::spawn(async move {
             let request = Request::new(request)?;
+            if request.method == http::Method::OPTIONS {
+                return Ok(response::empty(http::StatusCode::OK));
+            }
             if request.path == "_ping" {
                 return Ok(system::ping(&request));
             }

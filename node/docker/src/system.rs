@@ -16,7 +16,7 @@ const ENGINE_VERSION: &str = "28.5.2";
 pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
     match (&request.method, request.path.as_str()) {
         (&Method::GET, "version") => Ok(response::json(&version())),
-        (&Method::GET, "info") => Ok(response::json(&info(daemon).await?)),
+        (&Method::GET, "info") => Ok(response::json(&info(daemon, request.version).await?)),
         (&Method::GET, "events") => daemon.events.handle(&request),
         (&Method::GET, "system/df") => Ok(response::json(&disk_usage(daemon, &request).await?)),
         _ => Err(Error::no_route()),
@@ -77,7 +77,7 @@ fn version() -> Value {
     document
 }
 
-async fn info(daemon: &Arc<Daemon>) -> Result<Value> {
+async fn info(daemon: &Arc<Daemon>, version: Version) -> Result<Value> {
     let (store, engine) = (daemon.config.store.clone(), &daemon.containers.engine);
     let images = corten_base::blocking(move || store.list()).await??.len();
     let (machine, uname) = (engine.machine().await?, rustix::system::uname());
@@ -103,7 +103,7 @@ async fn info(daemon: &Arc<Daemon>) -> Result<Value> {
         "OperatingSystem": os("PRETTY_NAME"),
         "OSVersion": os("VERSION_ID"),
         "CgroupVersion": if engine.has_cgroup_v2() { "2" } else { "1" },
-        "OomKillDisable": !engine.has_cgroup_v2(),
+        "IPv4Forwarding": std::fs::read("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.starts_with(b"1")),
         "DockerRootDir": daemon.config.data_dir,
         "ServerVersion": ENGINE_VERSION,
     });
@@ -124,16 +124,36 @@ async fn info(daemon: &Arc<Daemon>) -> Result<Value> {
         "Labels": [],
         "Warnings": null,
         "Debug": false,
+        "LiveRestoreEnabled": true,
         "ExperimentalBuild": false,
     });
     for (key, value) in constant.as_object().into_iter().flatten() {
         document[key] = value.clone();
     }
-    let features = ["MemoryLimit", "SwapLimit", "CpuCfsPeriod", "CpuCfsQuota", "CPUShares", "CPUSet", "PidsLimit"];
-    for key in features.into_iter().chain(["IPv4Forwarding", "LiveRestoreEnabled"]) {
-        document[key] = json!(true);
+    let controllers = cgroup_controllers(engine.has_cgroup_v2());
+    let has = |name: &str| controllers.split_whitespace().any(|controller| controller == name);
+    for (key, is_available) in [
+        ("MemoryLimit", has("memory")),
+        ("SwapLimit", has("memory") && containers::has_swap_accounting()),
+        ("OomKillDisable", has("memory") && !engine.has_cgroup_v2()),
+        ("CpuCfsPeriod", has("cpu")),
+        ("CpuCfsQuota", has("cpu")),
+        ("CPUShares", has("cpu")),
+        ("CPUSet", has("cpuset")),
+        ("PidsLimit", has("pids")),
+    ] {
+        document[key] = json!(is_available);
+    }
+    if version < Version(1, 50) {
+        (document["BridgeNfIptables"], document["BridgeNfIp6tables"]) = (json!(false), json!(false));
     }
     Ok(document)
+}
+
+/// Returns the names of the host's cgroup controllers, among other words.
+fn cgroup_controllers(has_cgroup_v2: bool) -> String {
+    let path = if has_cgroup_v2 { "/sys/fs/cgroup/cgroup.controllers" } else { "/proc/self/cgroup" };
+    std::fs::read_to_string(path).unwrap_or_default().replace([':', ','], " ")
 }
 
 async fn disk_usage(daemon: &Arc<Daemon>, request: &Request) -> Result<Value> {

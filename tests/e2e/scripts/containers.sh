@@ -21,6 +21,31 @@ docker run --rm -m 32m --cpus 0.5 --pids-limit 9 busybox sh -c \
 docker run --name oom -m 8m --memory-swap 8m busybox tail /dev/zero; docker inspect -f '{{.State.OOMKilled}} {{.State.ExitCode}}' oom
 docker rm oom
 
+docker run --rm -m 16m --memory-swap 16m busybox sh -c 'tail /dev/zero; echo "only the child was killed: $?"' 2>/dev/null
+docker run --rm -w /tmp/ -e HOME= -e HOSTNAME busybox env | sort
+docker run --name tagged -l a=1,2 -e B=2 --log-opt labels=a --log-opt env-regex=^B busybox echo line; docker logs --details tagged
+docker rm tagged
+
+section "run: isolation"
+docker run -d --name donor --ipc shareable busybox sh -c 'echo shared > /dev/shm/file; sleep 99' >/dev/null
+until_output shared docker run --rm --ipc container:donor busybox cat /dev/shm/file
+[ "$(docker run --rm --ipc container:donor busybox readlink /proc/1/ns/ipc)" = "$(docker exec donor readlink /proc/1/ns/ipc)" ]; echo "same IPC: $?"
+docker rm -f donor
+docker run --rm --ipc none busybox grep -c /dev/shm /proc/mounts
+for mode in host private; do
+    [ "$(docker run --rm --cgroupns $mode busybox readlink /proc/1/ns/cgroup)" = "$(readlink /proc/self/ns/cgroup)" ]; echo "$mode: $?"
+done
+# 1:11 is /dev/kmsg. It is only opened.
+for rule in 'c 1:10 rw' 'c 1:* rw'; do docker run --rm --device-cgroup-rule "$rule" busybox sh -c 'mknod /k c 1 11 && : > /k && echo opened'; done
+echo '{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
+    {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO", "excludes": {"caps": ["CAP_SYS_NICE"]}},
+    {"name": "sethostname", "action": "SCMP_ACT_ERRNO"}]}' > profile.json
+for option in --cap-add=CHOWN --cap-add=SYS_NICE --privileged; do
+    docker run --rm --security-opt seccomp=profile.json $option busybox sh -c 'mkdir /made; hostname box; ls -d /made' 2>&1 | sort
+done
+docker run --rm --security-opt systempaths=unconfined busybox grep -c ' /proc/' /proc/mounts
+docker run --rm --mount type=bind,src=/dev,dst=/all --mount type=bind,src=/dev,dst=/top,bind-recursive=disabled busybox ls /all/pts/ptmx /top/pts
+
 section "lifecycle"
 since=$(date +%s.%N)
 docker create --name life -l app=demo busybox sh -c 'echo run >> /count; trap "exit 7" TERM; wc -l < /count; sleep 99 & wait' >/dev/null
@@ -61,6 +86,8 @@ docker cp box:/tmp/in/. - | tar -t | sort
 try docker cp box:/nope .
 docker diff box | sort
 docker export box | tar -t | grep -E '^(tmp/in|bin/vi$|escaped)' | sort
+docker create --name new -h named -w /app/dir busybox cat file >/dev/null; docker cp -q in/sub/file new:/app/dir/; docker start -a new
+docker cp new:/etc/hostname - | tar -xO; docker rm new
 docker kill box; docker cp -q in/sub/file box:/stopped; docker cp box:/stopped - | tar -xO; docker rm box
 
 section "volumes"
@@ -73,6 +100,13 @@ docker inspect -f '{{range .Mounts}}{{println .Type .Destination .RW}}{{end}}' u
 docker run --rm --volumes-from user busybox cat /d/note
 try docker volume rm data; docker volume ls -q | wc -l; docker rm -v user; docker volume ls -q
 docker volume prune -f; docker volume prune -af | head -2; try docker volume inspect data
+docker volume create -o type=tmpfs -o device=tmpfs -o o=size=1m,uid=7,noexec memory
+docker run -d --name holder -v memory:/m busybox sleep 99 >/dev/null
+docker run --rm -v memory:/m busybox sh -c 'echo shared > /m/file; stat -c %u /m; grep " /m " /proc/mounts | grep -o noexec'
+docker exec holder cat /m/file; docker rm -f holder; docker run --rm -v memory:/m busybox ls /m; docker volume rm memory
+docker volume create -o type=none -o "device=$PWD/in" -o o=bind,ro bound
+docker run --rm -v bound:/b busybox sh -c 'cat /b/link; touch /b/x' 2>&1 | sort; docker volume rm bound; ls in
+docker volume create gone; rm -r "$(dirname "$(docker volume inspect -f '{{.Mountpoint}}' gone)")"; docker volume rm -f gone
 
 section "restart policies and health checks"
 docker run -d --name flaky --restart on-failure:2 busybox sh -c 'echo try; exit 1' >/dev/null
@@ -89,5 +123,6 @@ docker container prune -f | grep -c '^[0-9a-f]\{64\}$'; docker rm -f checked
 section "invalid options"
 try docker run -m 1m busybox; try docker run --entrypoint= busybox; try docker run --name a busybox
 try docker run -v /tmp:/a -v /etc:/a busybox; try docker run --mount type=bind,src=/nope,dst=/a busybox
-try docker run --rm -u nope busybox
+try docker run --rm -u nope busybox; try docker run --cpuset-cpus 1-0 busybox; try docker run --log-driver nope busybox
+try docker run --log-opt nope=1 busybox; try docker run --ipc nope busybox
 docker ps -aq | wc -l

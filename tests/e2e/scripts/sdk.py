@@ -1,6 +1,7 @@
 """Uses the Docker SDK for Python and testcontainers. The output must be the same on Corten and dockerd."""
 
 import io
+import os
 import socket
 import tarfile
 import time
@@ -8,6 +9,7 @@ import urllib.request
 from pathlib import Path
 
 import docker
+import websocket
 from testcontainers.core.container import DockerContainer
 from testcontainers.core.image import DockerImage
 from testcontainers.core.network import Network
@@ -45,6 +47,13 @@ def containers():
     print(next(box.logs(stream=True, follow=True)))
     stream._sock.shutdown(socket.SHUT_RDWR)
 
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(os.environ["DOCKER_HOST"].removeprefix("unix://"))
+        url = f"ws://docker/containers/{box.id}/attach/ws?stream=1&stdin=1&stdout=1"
+        session = websocket.create_connection(url, socket=connection, timeout=30)
+        session.send("over a WebSocket\n")
+        print(session.recv())
+
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as tar:
         info = tarfile.TarInfo("note")
@@ -52,7 +61,8 @@ def containers():
         tar.addfile(info, io.BytesIO(b"text"))
     print(box.put_archive("/tmp", archive.getvalue()))
     chunks, stat = box.get_archive("/tmp/note")
-    print(stat["name"], stat["size"], tarfile.open(fileobj=io.BytesIO(b"".join(chunks))).extractfile("note").read())
+    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
+        print(stat["name"], stat["size"], tar.extractfile("note").read())
     print(box.stats(stream=False)["memory_stats"]["limit"], box.top()["Processes"][0][-1])
     attempt(box.remove)
     box.kill()

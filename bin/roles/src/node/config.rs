@@ -91,6 +91,8 @@ pub struct DockerConfig {
     pub group: Option<String>,
     /// Directory for its persistent state.
     pub data_dir: PathBuf,
+    /// Directory for the mounts of volumes that are file systems of their own.
+    pub mount_dir: PathBuf,
     /// The engine for its containers.
     pub engine: EngineConfig,
     /// The engine for build steps.

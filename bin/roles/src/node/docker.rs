@@ -18,11 +18,12 @@ pub(super) fn serve(
     network: Arc<Network>,
     tasks: &Tasks,
 ) -> Option<Arc<Server>> {
-    let DockerConfig { socket, public_socket, group, data_dir, engine, build_engine } = &builtin.docker;
+    let DockerConfig { socket, public_socket, group, data_dir, mount_dir, engine, build_engine } = &builtin.docker;
     let failed = |error: &anyhow::Error| tracing::warn!(error = format!("{error:#}"), "cannot serve a Docker socket");
     let listener = sockets::bind(socket).inspect_err(failed).ok()?;
     let config = Config {
         data_dir: data_dir.clone(),
+        mount_dir: mount_dir.clone(),
         engine: engine.clone(),
         build_engine: build_engine.clone(),
         pod_engines: vec![builtin.engine.clone(), builtin.cri_engine.clone()],

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::container::Container;
 use super::tar::{ExtractOptions, extract_tar, write_tar};
-use super::{mounts, rootfs};
+use super::{requested_name, rootfs};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
@@ -59,23 +59,23 @@ fn requested_path(request: &Request) -> Result<String> {
     request.param("path").map(str::to_owned).ok_or_else(|| Error::bad_request("bad parameter: path cannot be empty"))
 }
 
-fn path_error(path: &str, container: &Container) -> impl FnOnce(io::Error) -> Error + use<> {
-    let (path, name) = (path.to_owned(), container.record.lock().name.clone());
+fn path_error(path: &str, request: &Request) -> impl FnOnce(io::Error) -> Error + use<> {
+    let (path, name) = (path.to_owned(), requested_name(request));
     move |error| match error.kind() {
         io::ErrorKind::NotFound => Error::not_found(format!("Could not find the file {path} in container {name}")),
-        io::ErrorKind::ReadOnlyFilesystem => {
-            Error::forbidden(format!("container rootfs or volume is marked read-only: {error}"))
+        io::ErrorKind::ReadOnlyFilesystem if error.get_ref().is_none() => {
+            Error::bad_request("container rootfs is marked read-only")
         }
-        io::ErrorKind::InvalidInput | io::ErrorKind::NotADirectory | io::ErrorKind::UnexpectedEof => {
-            Error::bad_request(format!("{path}: {error}"))
-        }
+        io::ErrorKind::ReadOnlyFilesystem => Error::bad_request(format!("mounted volume is marked read-only: {error}")),
+        io::ErrorKind::NotADirectory => Error::bad_request(format!("{path}: not a directory")),
+        io::ErrorKind::InvalidInput | io::ErrorKind::UnexpectedEof => Error::bad_request(format!("{path}: {error}")),
         _ => Error::internal(format!("{path}: {error}")),
     }
 }
 
 /// Finds a file. A final symlink is followed only if the path ends in `/` or `/.`.
 fn locate(tree: &Tree, text: &str) -> io::Result<Located> {
-    let path = mounts::normalize(text);
+    let path = corten_runtime::normalize(text);
     let wants_directory = text.ends_with('/') || text.ends_with("/.");
     let target = tree.resolve(&path)?;
     let resolved = match path.parent().zip(path.file_name()) {
@@ -128,7 +128,7 @@ fn stream_tar(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'sta
 
 pub(super) async fn get(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
     let (path, view) = (requested_path(&request)?, open(daemon, &container).await?);
-    let (failed, is_head) = (path_error(&path, &container), request.method == Method::HEAD);
+    let (failed, is_head) = (path_error(&path, &request), request.method == Method::HEAD);
     // The view is dropped on a blocking thread, because unmounting may sync the file system.
     let found = blocking(move || {
         locate(&view.tree, &path).map(|located| (located.stat.clone(), (!is_head).then_some((located, view))))
@@ -157,7 +157,7 @@ pub(super) async fn get(daemon: &Arc<Daemon>, container: Arc<Container>, request
 pub(super) async fn put(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
     let (path, record) = (requested_path(&request)?, container.snapshot());
     let (keep_types, as_user) = (request.flag("noOverwriteDirNonDir"), request.flag("copyUIDGID"));
-    let (view, failed, input) = (open(daemon, &container).await?, path_error(&path, &container), request.into_reader());
+    let (view, failed, input) = (open(daemon, &container).await?, path_error(&path, &request), request.into_reader());
     try_blocking(move || {
         let view = view;
         let user = Some(record.config.user.as_str()).filter(|user| as_user && !user.is_empty());

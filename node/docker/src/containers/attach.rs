@@ -8,9 +8,9 @@ use http::StatusCode;
 use tokio_util::sync::CancellationToken;
 
 use super::container::Container;
-use super::logs;
 use super::record::Status;
 use super::streams::{self, Client, Selection};
+use super::{logs, websocket};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
@@ -35,7 +35,11 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, mut 
         tty: record.config.tty,
     };
     let (replays, follows) = (request.flag("logs"), request.flag("stream"));
-    let (response, client) = streams::connect(&mut request, selection, keys);
+    let (response, client) = if request.path.ends_with("/attach/ws") {
+        websocket::connect(&mut request, selection, keys)?
+    } else {
+        streams::connect(&mut request, selection, keys)
+    };
     container.emit(daemon, "attach", &[]);
     if replays && record.state.started_at.is_some() {
         let daemon = Arc::clone(daemon);
@@ -123,8 +127,13 @@ pub(super) async fn resize(daemon: &Arc<Daemon>, container: Arc<Container>, requ
 
 /// Returns the columns and rows of a resize request.
 pub(super) fn requested_size(request: &Request) -> Result<(u16, u16)> {
-    request
-        .number("w")?
-        .zip(request.number("h")?)
-        .ok_or_else(|| Error::bad_request("a resize needs the parameters w and h"))
+    let dimension = |parameter, name| {
+        let text = request.param(parameter).unwrap_or_default();
+        let invalid = |why| Error::bad_request(format!("invalid resize {name} {text:?}: {why}"));
+        let number: i128 = text.parse().map_err(|_| invalid("invalid syntax"))?;
+        let number = u32::try_from(number).map_err(|_| invalid("value out of range"))?;
+        Ok::<_, Error>(u16::try_from(number).unwrap_or(u16::MAX))
+    };
+    let rows = dimension("h", "height")?;
+    Ok((dimension("w", "width")?, rows))
 }

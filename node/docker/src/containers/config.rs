@@ -83,7 +83,7 @@ pub(super) struct HostConfig {
     /// Rows and columns.
     pub(super) console_size: [u16; 2],
     #[serde(skip_serializing_if = "is_default")]
-    annotations: Labels,
+    pub(super) annotations: Labels,
     pub(super) cap_add: Option<Vec<String>>,
     pub(super) cap_drop: Option<Vec<String>>,
     pub(super) cgroupns_mode: String,
@@ -113,7 +113,7 @@ pub(super) struct HostConfig {
     pub(super) sysctls: Labels,
     pub(super) runtime: String,
     pub(super) isolation: String,
-    pub(super) cpu_shares: u64,
+    pub(super) cpu_shares: i64,
     pub(super) memory: i64,
     pub(super) nano_cpus: i64,
     cgroup_parent: String,
@@ -132,7 +132,7 @@ pub(super) struct HostConfig {
     pub(super) cpuset_cpus: String,
     pub(super) cpuset_mems: String,
     pub(super) devices: Option<Vec<DeviceMapping>>,
-    device_cgroup_rules: Value,
+    pub(super) device_cgroup_rules: Option<Vec<String>>,
     device_requests: Value,
     #[serde(skip_serializing_if = "is_default")]
     kernel_memory: i64,
@@ -159,7 +159,7 @@ pub(super) struct HostConfig {
 }
 
 /// The fields of [`HostConfig`] that must be unset.
-pub(super) const UNSUPPORTED_FIELDS: [&str; 14] = [
+pub(super) const UNSUPPORTED_FIELDS: [&str; 13] = [
     "BlkioWeightDevice",
     "Cgroup",
     "CgroupParent",
@@ -167,7 +167,6 @@ pub(super) const UNSUPPORTED_FIELDS: [&str; 14] = [
     "CpuPercent",
     "CpuRealtimePeriod",
     "CpuRealtimeRuntime",
-    "DeviceCgroupRules",
     "DeviceRequests",
     "IOMaximumBandwidth",
     "IOMaximumIOps",
@@ -316,6 +315,9 @@ impl Config {
             if value.is_empty() {
                 *value = default;
             }
+        }
+        if self.working_dir.starts_with('/') {
+            self.working_dir = corten_runtime::normalize(&self.working_dir).to_string_lossy().into_owned();
         }
         for entry in image.env.unwrap_or_default() {
             if !items(&self.env).iter().any(|set| variable_name(set) == variable_name(&entry)) {

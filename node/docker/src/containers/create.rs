@@ -11,10 +11,10 @@ use super::config::{Config, HostConfig, items};
 use super::container::Container;
 use super::mounts::{self, MountPoint, Planned, Source};
 use super::record::{self, Record, State};
-use super::{lease_name, names, remove, rootfs, spec, validate};
+use super::{lease_name, names, remove, rootfs, validate};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
-use crate::http::{Request, Response, go_json, response};
+use crate::http::{Request, Response, Version, go_json, response};
 use crate::networks::{Mode, Requested};
 use crate::{ids, images, records, system};
 
@@ -30,22 +30,21 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result
     let document: Value = request.json().await?;
     let invalid = |error| Error::bad_request(format!("invalid JSON: {error}"));
     let config: Config = go_json::from_value(document.clone()).map_err(invalid)?;
+    let is_empty = !validate::is_set(&document);
     let mut body: Body = go_json::from_value(document).map_err(invalid)?;
     if config.image.is_empty() {
-        return Err(Error::bad_request("config cannot be empty in order to create a container: Image is missing"));
+        let message = if is_empty {
+            "config cannot be empty in order to create a container"
+        } else {
+            "no image and no command specified"
+        };
+        return Err(Error::bad_request(message));
     }
     check_platform(request.param("platform"))?;
-    let mut warnings = Vec::new();
-    if body.host_config.memory_swap > 0 && !spec::has_swap_accounting() {
-        warnings.push("Your kernel does not support swap limit capabilities. Memory limited without swap.");
+    if request.version < Version(1, 40) && body.host_config.ipc_mode.is_empty() {
+        "shareable".clone_into(&mut body.host_config.ipc_mode);
     }
-    let host = &body.host_config;
-    if host.network_mode == "host"
-        && (host.publish_all_ports || host.port_bindings.iter().any(|ports| !ports.is_empty()))
-    {
-        warnings.push("Published ports are discarded when using host network mode");
-    }
-    validate::host_config(&mut body.host_config, daemon.containers.engine.has_cgroup_v2())?;
+    let warnings = validate::host_config(&mut body.host_config, daemon.containers.engine.has_cgroup_v2())?;
     let image_id = images::resolve(daemon, &config.image).await?;
     let (containers, id) = (&daemon.containers, ids::generate(&daemon.config.random));
     let name = match request.param("name") {
@@ -82,7 +81,8 @@ fn check_platform(platform: Option<&str>) -> Result<()> {
     if platform.split('/').take(2).all(|part| native.contains(&part)) {
         return Ok(());
     }
-    Err(Error::unsupported(format_args!("the platform {platform} on a linux/{} host", system::architecture())))
+    let error = Error::unsupported(format_args!("the platform {platform} on a linux/{} host", system::architecture()));
+    Err(Error::not_found(error.message))
 }
 
 /// Creates the files. The record comes last, so a directory without one is a leftover. Blocks.
@@ -105,6 +105,15 @@ fn create(
             Error::bad_request(format!("the config of image {} is invalid: {error}", config.image))
         })?);
     validate::config(&config)?;
+    // By ID, so that the other container may be renamed. One that does not exist yet is looked up at the start.
+    for mode in [&mut host_config.network_mode, &mut host_config.ipc_mode] {
+        if let Some(other) = mode.strip_prefix("container:").and_then(|name| daemon.containers.find(name).ok()) {
+            *mode = format!("container:{}", other.id);
+        }
+    }
+    if let Some(other) = host_config.pid_mode.strip_prefix("container:") {
+        host_config.pid_mode = format!("container:{}", peer(daemon, other, "PidMode")?.id);
+    }
     let attachments = daemon.networks.prepare(Requested {
         host_config: &json!(host_config),
         networking_config,
@@ -112,12 +121,12 @@ fn create(
         mac_address: &config.mac_address,
         network_disabled: config.network_disabled,
     })?;
-    if let Some(other) = host_config.pid_mode.strip_prefix("container:") {
-        host_config.pid_mode = format!("container:{}", peer(daemon, other, "PidMode")?.id);
-    }
     if config.hostname.is_empty() {
         config.hostname = match attachments.mode() {
-            Mode::Container(other) => peer(daemon, other, "NetworkMode")?.record.lock().config.hostname.clone(),
+            Mode::Container(other) => match daemon.containers.find(other) {
+                Ok(other) => other.record.lock().config.hostname.clone(),
+                Err(_) => ids::short(id).to_owned(),
+            },
             Mode::Private if host_config.uts_mode != "host" => ids::short(id).to_owned(),
             _ => rustix::system::uname().nodename().to_string_lossy().into_owned(),
         };
@@ -125,15 +134,19 @@ fn create(
     let planned = mounts::plan(&config, &host_config, inherited_mounts(daemon, &host_config)?)?;
     let layers = lease.add_layers(&image.layers)?;
     rootfs::create(&dir, &layers, &config.hostname).map_err(Error::io("create the container's file system"))?;
+    rootfs::check_working_dir(&layers, &config.working_dir)?;
     let mut mounts = Vec::new();
     for Planned { mut mount, volume, populate } in planned {
-        if let Source::Volume { name, .. } = &mut mount.source {
+        if let Source::Volume { name, subpath, .. } = &mut mount.source {
             let is_new = name.is_empty();
             *name = daemon.volumes.create(volume, Some(id))?;
             anonymous_volumes.extend(is_new.then(|| name.clone()));
             if populate {
-                let copied = rootfs::populate_volume(&layers, &mount.destination, &daemon.volumes.source(name));
-                copied.map_err(Error::io(format_args!("copy {} into volume {name}", mount.destination.display())))?;
+                let directory =
+                    || daemon.volumes.acquire(name, id).map(|root| mounts::find_subpath(&root, subpath).ok());
+                let copied = rootfs::populate_volume(&layers, &mount.destination, directory);
+                daemon.volumes.release_mounts(id);
+                copied?;
             }
         }
         mounts.push(mount);

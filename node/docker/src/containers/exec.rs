@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::container::Container;
 use super::streams::{self, Client, STDOUT, Selection};
-use super::{attach, rootfs, spec, start, validate};
+use super::{attach, requested_name, rootfs, spec, start, validate};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
@@ -102,6 +102,11 @@ impl Execs {
         self.0.lock().iter().filter(is_listed).map(|exec| exec.id.clone()).collect()
     }
 
+    /// Removes the instances that a container's exit has made useless.
+    pub(super) fn remove_unstarted(&self, container: &str) {
+        self.0.lock().retain(|exec| exec.container.id != container || !matches!(*exec.state.borrow(), State::Created));
+    }
+
     pub(super) fn remove_all_of(&self, container: &str) {
         self.0.lock().retain(|exec| exec.container.id != container);
     }
@@ -133,9 +138,8 @@ impl Exec {
 }
 
 /// Returns the current run of a container that can take a command.
-fn require_unpaused(container: &Container) -> Result<String> {
+fn require_unpaused(container: &Container, name: &str) -> Result<String> {
     if container.status().is_paused() {
-        let name = container.record.lock().name.clone();
         return Err(Error::conflict(format!("Container {name} is paused, unpause the container before exec")));
     }
     container.require_running()
@@ -146,7 +150,8 @@ pub(super) async fn create(daemon: &Arc<Daemon>, container: Arc<Container>, mut 
     if config.cmd.is_empty() {
         return Err(Error::bad_request("No exec command specified"));
     }
-    require_unpaused(&container)?;
+    require_unpaused(&container, &requested_name(&request))?;
+    validate::user(&config.user)?;
     validate::environment(&config.env)?;
     streams::detach_keys(&config.detach_keys)?;
     if !config.user.is_empty() {
@@ -167,7 +172,7 @@ pub(super) async fn create(daemon: &Arc<Daemon>, container: Arc<Container>, mut 
 
 pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) -> Result<Response> {
     let (options, exec): (StartOptions, _) = (request.json().await?, daemon.containers.execs.find(id)?);
-    let (config, run) = (&exec.config, require_unpaused(&exec.container)?);
+    let (config, run) = (&exec.config, require_unpaused(&exec.container, &exec.container.id)?);
     let is_first = exec.state.send_if_modified(|state| {
         let is_created = matches!(state, State::Created);
         if is_created {

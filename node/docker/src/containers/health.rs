@@ -108,23 +108,25 @@ async fn probe(daemon: &Daemon, run: &str, args: Vec<String>, timeout: Duration)
         Ok(session) => session,
         Err(error) => return (-1, error.message),
     };
+    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
     // Dropping the exit receiver kills the command.
-    let finished = async { tokio::join!(session.exit, read_output(session.stdout), read_output(session.stderr)) };
-    match tokio::time::timeout(timeout, finished).await {
-        Ok((code, stdout, stderr)) => {
-            (code.unwrap_or(-1), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
-        }
-        Err(_) => (-1, format!("Health check exceeded timeout ({timeout:?})")),
+    let finished = async {
+        tokio::join!(session.exit, read_output(session.stdout, &mut stdout), read_output(session.stderr, &mut stderr)).0
+    };
+    let finished = tokio::time::timeout(timeout, finished).await;
+    let output = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
+    let separator = if output.is_empty() { "" } else { ": " };
+    match finished {
+        Ok(code) => (code.unwrap_or(-1), output),
+        Err(_) => (-1, format!("Health check exceeded timeout ({timeout:?}){separator}{output}")),
     }
 }
 
-async fn read_output(stream: Option<OwnedFd>) -> Vec<u8> {
-    let mut output = Vec::new();
+async fn read_output(stream: Option<OwnedFd>, output: &mut Vec<u8>) {
     if let Some(Ok(mut stream)) = stream.map(AsyncFile::new) {
-        let _ = (&mut stream).take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await;
+        let _ = (&mut stream).take(MAX_OUTPUT_BYTES).read_to_end(output).await;
         let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
     }
-    output
 }
 
 #[cfg(test)]

@@ -1,13 +1,15 @@
 //! Describes and lists containers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_base::{Timestamp, blocking};
+use corten_image::ImageDetails;
 use serde_json::{Value, json};
 
 use super::container::Container;
 use super::record::{Record, State, Status};
-use super::{rootfs, spec};
+use super::{log_options, rootfs};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::filters::Filters;
@@ -48,7 +50,7 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, requ
         "ResolvConfPath": file("resolv.conf"),
         "HostnamePath": file("hostname"),
         "HostsPath": file("hosts"),
-        "LogPath": record.state.started_at.and(spec::log_path(&record.host_config, &container.dir)).unwrap_or_default(),
+        "LogPath": record.state.started_at.and(log_options::path(&record.host_config, &container.dir)).unwrap_or_default(),
         "Name": format!("/{}", record.name),
         "RestartCount": record.state.restart_count,
         "Driver": "overlay2",
@@ -126,28 +128,49 @@ pub(super) async fn list(daemon: &Arc<Daemon>, request: Request) -> Result<Respo
         value.map(|value| Ok::<_, Error>(daemon.containers.find(value)?.record.lock().created)).transpose()
     };
     let (before, since, is_task) = (created("before")?, created("since")?, filters.boolean("is-task")?);
-    let mut ancestors = Vec::new();
-    for name in filters.values("ancestor") {
-        let Ok(id) = images::resolve(daemon, name).await else { continue };
-        let store = daemon.config.store.clone();
-        ancestors.extend(blocking(move || store.details(&id)).await??);
-    }
     let mut found: Vec<Record> = daemon.containers.all().iter().map(|container| container.snapshot()).collect();
+    let images = match filters.values("ancestor") {
+        [] => None,
+        names => Some(descendants(daemon, names, &found).await?),
+    };
     found.retain(|record| {
-        let descends = |image: &corten_image::ImageDetails| {
-            record.image_id == image.id
-                || (record.layers.len() > image.layers.len() && record.layers.starts_with(&image.layers))
-        };
         (all || record.state.status.is_active())
             && before.is_none_or(|before| record.created < before)
             && since.is_none_or(|since| record.created > since)
             && is_task != Some(true)
-            && (filters.values("ancestor").is_empty() || ancestors.iter().any(descends))
+            && images.as_ref().is_none_or(|images| images.contains(&record.image_id))
             && matches(record, &filters)
     });
     found.sort_by_key(|record| std::cmp::Reverse(record.created));
     found.truncate(limit.unwrap_or(usize::MAX));
     Ok(response::json(&json!(summarize(daemon, &found, request.flag("size")).await?)))
+}
+
+/// Returns those of the containers' images that are, or were built on, one of the named images.
+async fn descendants(daemon: &Arc<Daemon>, names: &[String], records: &[Record]) -> Result<BTreeSet<String>> {
+    let mut ancestors = Vec::new();
+    for name in names {
+        ancestors.extend(images::resolve(daemon, name).await.ok());
+    }
+    let (store, mut ids) =
+        (daemon.config.store.clone(), BTreeSet::from_iter(records.iter().map(|record| record.image_id.clone())));
+    let select = move || {
+        let details = |id: &String| store.details(id).ok().flatten();
+        let history = |image: &ImageDetails| image.config["history"].as_array().cloned().unwrap_or_default();
+        let bases: Vec<_> = ancestors.iter().filter_map(details).collect();
+        // A build step adds to the history, and may add no layer.
+        let extends = |image: &ImageDetails, base: &ImageDetails| {
+            let (steps, base_steps) = (history(image), history(base));
+            image.layers.starts_with(&base.layers)
+                && (image.layers.len() > base.layers.len()
+                    || (steps.len() > base_steps.len() && steps.starts_with(&base_steps)))
+        };
+        ids.retain(|id| {
+            ancestors.contains(id) || details(id).is_some_and(|image| bases.iter().any(|base| extends(&image, base)))
+        });
+        ids
+    };
+    Ok(blocking(select).await?)
 }
 
 /// Returns the entries for `GET /system/df`.
@@ -159,9 +182,7 @@ pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
 /// Applies the filters that need only the container itself.
 fn matches(record: &Record, filters: &Filters) -> bool {
     let state = &record.state;
-    let has_volume = |value: &str| {
-        record.mounts.iter().any(|mount| mount.volume() == Some(value) || mount.destination.as_os_str() == value)
-    };
+    let has_volume = |value: &str| record.mounts.iter().any(|mount| mount.is_called(value));
     let has_network = |value: &str| {
         let settings = record.attachments.inspect();
         let mut networks = settings["Networks"].as_object().into_iter().flatten();
@@ -192,7 +213,7 @@ fn matches(record: &Record, filters: &Filters) -> bool {
 }
 
 async fn summarize(daemon: &Arc<Daemon>, records: &[Record], with_sizes: bool) -> Result<Vec<Value>> {
-    let (mut all, mut resolved) = (Vec::new(), std::collections::BTreeMap::new());
+    let (mut all, mut resolved) = (Vec::new(), BTreeMap::new());
     for record in records {
         let name = &record.config.image;
         if !resolved.contains_key(name) {
@@ -216,6 +237,9 @@ async fn summarize(daemon: &Arc<Daemon>, records: &[Record], with_sizes: bool) -
             "NetworkSettings": {"Networks": record.attachments.inspect()["Networks"]},
             "Mounts": mounts(daemon, record),
         });
+        if !record.host_config.annotations.is_empty() {
+            document["HostConfig"]["Annotations"] = json!(record.host_config.annotations);
+        }
         if with_sizes {
             add_sizes(daemon, record, &mut document).await?;
         }

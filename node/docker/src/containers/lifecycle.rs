@@ -54,6 +54,7 @@ pub(super) fn on_exit(
             remove_pod(&daemon, &run).await;
         }
         start::release_resources(&daemon, &container).await;
+        daemon.containers.execs.remove_unstarted(&container.id);
         let (delay, record) = {
             let mut record = container.record.lock();
             let (policy, state) = (record.host_config.restart_policy.clone(), &mut record.state);

@@ -10,7 +10,7 @@ use http::StatusCode;
 use tokio_util::sync::CancellationToken;
 
 use super::container::Container;
-use super::spec;
+use super::log_options;
 use super::streams::{STDERR, STDOUT, Selection};
 use crate::error::{Error, Result};
 use crate::http::response::{self, Sender};
@@ -24,8 +24,8 @@ struct Filter {
     since: Option<Timestamp>,
     until: Option<Timestamp>,
     timestamps: bool,
-    /// The `details` option adds the attributes of each line, of which there are none.
-    details: bool,
+    /// The text between a line's time and its content.
+    details: String,
 }
 
 pub(super) fn handle(container: &Container, request: &Request) -> Result<Response> {
@@ -35,7 +35,7 @@ pub(super) fn handle(container: &Container, request: &Request) -> Result<Respons
         return Err(Error::bad_request("Bad parameters: you must choose at least one stream"));
     }
     let no_log = || Error::new(StatusCode::NOT_IMPLEMENTED, "configured logging driver does not support reading");
-    let path = spec::log_path(&record.host_config, &container.dir).ok_or_else(no_log)?;
+    let path = log_options::path(&record.host_config, &container.dir).ok_or_else(no_log)?;
     let now = Clock::system().now();
     let time = |name| request.param(name).filter(|text| *text != "0").map(|text| time::parse(text, now)).transpose();
     let filter = Filter {
@@ -43,7 +43,11 @@ pub(super) fn handle(container: &Container, request: &Request) -> Result<Respons
         since: time("since")?,
         until: time("until")?,
         timestamps: request.flag("timestamps"),
-        details: request.flag("details"),
+        details: if request.flag("details") {
+            log_options::details(&record.host_config.log_config, &record.config) + " "
+        } else {
+            String::new()
+        },
     };
     // Anything but a count means all lines.
     let tail = request.param("tail").and_then(|text| text.parse().ok());
@@ -70,7 +74,7 @@ pub(super) fn handle(container: &Container, request: &Request) -> Result<Respons
 
 /// Sends the whole log to an attached client.
 pub(super) async fn replay(container: &Container, selection: Selection, body: &Sender) {
-    let Some(path) = spec::log_path(&container.record.lock().host_config, &container.dir) else { return };
+    let Some(path) = log_options::path(&container.record.lock().host_config, &container.dir) else { return };
     if let Err(error) = send(&path, None, &Filter { selection, ..Filter::default() }, None, body).await {
         body.abort(error).await;
     }
@@ -114,11 +118,10 @@ impl Filter {
                 continue;
             }
             let time: [&[u8]; 2] = if self.timestamps { [entry.time, b" "] } else { [b"", b""] };
-            let details: &[u8] = if self.details { b" " } else { b"" };
             self.selection.encode(
                 &mut out,
                 if entry.is_stderr { STDERR } else { STDOUT },
-                &[time[0], time[1], details, entry.text],
+                &[time[0], time[1], self.details.as_bytes(), entry.text],
             );
         }
         out

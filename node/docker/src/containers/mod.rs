@@ -12,14 +12,17 @@ mod exec;
 mod health;
 mod inspect;
 mod lifecycle;
+mod log_options;
 mod logs;
 mod mounts;
 mod names;
 mod record;
 mod recovery;
 mod remove;
+mod resources;
 mod rootfs;
 mod routes;
+mod seccomp;
 mod spec;
 mod start;
 mod stats;
@@ -27,6 +30,7 @@ mod streams;
 mod tar;
 mod update;
 mod validate;
+mod websocket;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,13 +45,15 @@ use serde_json::{Value, json};
 
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
+use crate::http::Request;
 use crate::{Config, ids};
 use container::Container;
 pub(crate) use inspect::disk_usage;
+pub(crate) use log_options::DRIVERS as LOG_DRIVERS;
 pub(crate) use recovery::{any_exist, recover, stop_all};
+pub(crate) use resources::has_swap_accounting;
 pub(crate) use routes::handle;
 pub(crate) use update::change_network;
-pub(crate) use validate::LOG_DRIVERS;
 
 /// All containers.
 pub(crate) struct Containers {
@@ -185,6 +191,11 @@ fn view(container: &Container) -> ContainerView {
 
 fn directory(config: &Config) -> PathBuf {
     config.data_dir.join("containers")
+}
+
+/// Returns the name or ID by which a request refers to its container. Clients expect it in error messages.
+fn requested_name(request: &Request) -> String {
+    request.path.split('/').filter(|segment| !segment.is_empty()).nth(1).unwrap_or_default().to_owned()
 }
 
 /// Returns the name of the lease on a container's image.

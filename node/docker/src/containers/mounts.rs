@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-use corten_runtime::{Mount, Propagation, Tmpfs};
+use corten_runtime::{Mount, Propagation, Tmpfs, normalize};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -28,6 +28,9 @@ pub(super) enum Source {
         propagation: String,
         create: bool,
         recursive_read_only: bool,
+        /// Leaves out the mounts below the path.
+        #[serde(default)]
+        non_recursive: bool,
     },
     /// The name of an anonymous volume is empty until it is created.
     Volume {
@@ -90,7 +93,8 @@ fn volume(name: &str) -> Source {
 }
 
 fn bind(path: &str, create: bool) -> Source {
-    Source::Bind { path: normalize(path), propagation: "rprivate".to_owned(), create, recursive_read_only: true }
+    let (path, propagation) = (normalize(path), "rprivate".to_owned());
+    Source::Bind { path, propagation, create, recursive_read_only: true, non_recursive: false }
 }
 
 fn planned(source: Source, destination: &str, read_only: bool) -> Result<Planned, String> {
@@ -101,21 +105,11 @@ fn planned(source: Source, destination: &str, read_only: bool) -> Result<Planned
     if mount.destination.parent().is_none() {
         return Err("invalid specification: destination can't be '/'".to_owned());
     }
+    if mount.volume().is_some() && mount.destination.starts_with("/proc") {
+        return Err("invalid specification: a volume cannot be mounted in /proc".to_owned());
+    }
     let volume = NewVolume { name: mount.volume().unwrap_or_default().to_owned(), ..NewVolume::default() };
     Ok(Planned { populate: mount.volume().is_some(), mount, volume })
-}
-
-/// Returns an absolute path without `.` and `..`.
-pub(super) fn normalize(path: &str) -> PathBuf {
-    let mut result = PathBuf::from("/");
-    for component in Path::new(path).components() {
-        match component {
-            Component::Normal(name) => result.push(name),
-            Component::ParentDir => drop(result.pop()),
-            _ => {}
-        }
-    }
-    result
 }
 
 /// Parses `[SOURCE:]DESTINATION[:OPTIONS]`.
@@ -140,6 +134,11 @@ fn parse_bind(text: &str) -> Result<Planned> {
             (_, Source::Bind { propagation, .. }) if parse_propagation(option).is_some() => {
                 option.clone_into(propagation);
             }
+            _ if parse_propagation(option).is_some() => {
+                return Err(invalid(format!(
+                    "invalid mount config for type \"volume\": {option} is only for bind mounts"
+                )));
+            }
             _ => return Err(Error::bad_request(format!("invalid mode: {mode}"))),
         }
     }
@@ -148,13 +147,17 @@ fn parse_bind(text: &str) -> Result<Planned> {
 
 fn from_spec(spec: &MountSpec) -> Result<Planned> {
     let invalid = |why: String| Error::bad_request(format!("invalid mount config for type {:?}: {why}", spec.kind));
-    let options = [
-        ("bind", spec.bind_options.is_some()),
-        ("volume", spec.volume_options.is_some()),
-        ("tmpfs", spec.tmpfs_options.is_some()),
-    ];
-    if let Some((kind, _)) = options.into_iter().find(|(kind, is_set)| *is_set && *kind != spec.kind) {
-        return Err(invalid(format!("the options of type {kind:?} must not be specified")));
+    if spec.target.is_empty() {
+        return Err(invalid("field Target must not be empty".to_owned()));
+    }
+    for (kind, field, is_set) in [
+        ("bind", "BindOptions", spec.bind_options.is_some()),
+        ("volume", "VolumeOptions", spec.volume_options.is_some()),
+        ("tmpfs", "TmpfsOptions", spec.tmpfs_options.is_some()),
+    ] {
+        if is_set && kind != spec.kind {
+            return Err(invalid(format!("field {field} must not be specified")));
+        }
     }
     let volume_options = spec.volume_options.clone().unwrap_or_default();
     let source = match spec.kind.as_str() {
@@ -174,11 +177,17 @@ fn from_spec(spec: &MountSpec) -> Result<Planned> {
             Source::Tmpfs { options, is_listed: true }
         }
         "tmpfs" => return Err(invalid("field Source must not be specified".to_owned())),
-        other => return Err(Error::unsupported(format_args!("the mount type {other:?}"))),
+        other @ ("image" | "cluster" | "npipe") => {
+            return Err(Error::unsupported(format_args!("the mount type {other:?}")));
+        }
+        _ => return Err(invalid("mount type unknown".to_owned())),
     };
     let mut entry = planned(source, &spec.target, spec.read_only).map_err(invalid)?;
     let driver = volume_options.driver_config.unwrap_or_default();
-    entry.populate &= !volume_options.no_copy && volume_options.subpath.is_empty();
+    entry.populate &= !volume_options.no_copy;
+    if spec.kind == "volume" {
+        "z".clone_into(&mut entry.mount.mode);
+    }
     entry.volume =
         NewVolume { driver: driver.name, driver_opts: driver.options, labels: volume_options.labels, ..entry.volume };
     Ok(entry)
@@ -187,17 +196,23 @@ fn from_spec(spec: &MountSpec) -> Result<Planned> {
 fn bind_source(spec: &MountSpec) -> Result<Source, String> {
     let (options, source) = (spec.bind_options.clone().unwrap_or_default(), &spec.source);
     let propagation = if options.propagation.is_empty() { "rprivate".to_owned() } else { options.propagation };
-    if !source.starts_with('/') {
+    if source.is_empty() {
+        Err("field Source must not be empty".to_owned())
+    } else if !source.starts_with('/') {
         Err(format!("invalid mount path: '{source}' mount path must be absolute"))
     } else if !options.create_mountpoint && !Path::new(source).exists() {
         Err(format!("bind source path does not exist: {source}"))
-    } else if options.non_recursive {
-        Err("NonRecursive is not supported by Corten".to_owned())
     } else if parse_propagation(&propagation).is_none() {
         Err(format!("invalid propagation mode: {propagation}"))
     } else {
         let (create, recursive_read_only) = (options.create_mountpoint, !options.read_only_non_recursive);
-        Ok(Source::Bind { path: normalize(source), propagation, create, recursive_read_only })
+        Ok(Source::Bind {
+            path: normalize(source),
+            propagation,
+            create,
+            recursive_read_only,
+            non_recursive: options.non_recursive,
+        })
     }
 }
 
@@ -210,7 +225,30 @@ fn parse_propagation(name: &str) -> Option<Propagation> {
     }
 }
 
+/// Resolves a path in a volume, which it may not leave. Blocks.
+pub(super) fn find_subpath(root: &Path, subpath: &Path) -> Result<PathBuf> {
+    let path = root.join(subpath);
+    let missing = |error| Error::not_found(format!("cannot access path {}: {error}", path.display()));
+    let resolved = path.canonicalize().map_err(missing)?;
+    if !root.canonicalize().is_ok_and(|root| resolved.starts_with(root)) {
+        return Err(Error::bad_request(format!(
+            "path concatenation escapes the base directory: the subpath {subpath:?} leads outside its volume"
+        )));
+    }
+    Ok(resolved)
+}
+
 impl MountPoint {
+    pub(super) fn is_non_recursive(&self) -> bool {
+        matches!(self.source, Source::Bind { non_recursive: true, .. })
+    }
+
+    /// Whether `text` is its volume, its host path or its destination.
+    pub(super) fn is_called(&self, text: &str) -> bool {
+        let is_source = matches!(&self.source, Source::Bind { path, .. } if path.as_os_str() == text);
+        is_source || self.volume() == Some(text) || self.destination.as_os_str() == text
+    }
+
     /// Returns the name of its volume, if it has one.
     pub(super) fn volume(&self) -> Option<&str> {
         if let Source::Volume { name, .. } = &self.source { Some(name) } else { None }
@@ -248,12 +286,13 @@ impl MountPoint {
         Some(Tmpfs { target: self.destination.clone(), options: [&defaults, &options[..]].concat() })
     }
 
-    /// Returns the runtime's mount for a host path or volume, and creates a missing host directory. Blocks.
-    pub(super) fn bind(&self, volumes: &Volumes) -> Result<Option<Mount>> {
+    /// Returns the runtime's mount for a host path or volume, and creates a missing host directory. The container
+    /// must call [`Volumes::release_mounts`] later. Blocks.
+    pub(super) fn bind(&self, volumes: &Volumes, container: &str) -> Result<Option<Mount>> {
         let mount = Mount { target: self.destination.clone(), read_only: self.read_only, ..Mount::default() };
         Ok(match &self.source {
             Source::Tmpfs { .. } => None,
-            Source::Bind { path, propagation, create, recursive_read_only } => {
+            Source::Bind { path, propagation, create, recursive_read_only, .. } => {
                 if *create && path.symlink_metadata().is_err() {
                     std::fs::create_dir_all(path)
                         .map_err(Error::io(format_args!("create mount source path {path:?}")))?;
@@ -262,14 +301,7 @@ impl MountPoint {
                 Some(Mount { source: path.clone(), propagation, recursive: *recursive_read_only, ..mount })
             }
             Source::Volume { name, subpath, .. } => {
-                let root = volumes.source(name);
-                let missing =
-                    |error| Error::not_found(format!("cannot access path {}: {error}", root.join(subpath).display()));
-                let source = root.join(subpath).canonicalize().map_err(missing)?;
-                if !root.canonicalize().is_ok_and(|root| source.starts_with(root)) {
-                    return Err(Error::bad_request(format!("the subpath {subpath:?} leads outside volume {name}")));
-                }
-                Some(Mount { source, ..mount })
+                Some(Mount { source: find_subpath(&volumes.acquire(name, container)?, subpath)?, ..mount })
             }
         })
     }

@@ -98,6 +98,10 @@ impl Record {
         !self.host_config.auto_remove
     }
 
+    pub(super) fn has_mount_at(&self, target: &Path) -> bool {
+        self.mounts.iter().any(|mount| mount.destination == target)
+    }
+
     pub(super) fn writable_layer(&self, dir: &Path) -> WritableLayer {
         WritableLayer { dir: dir.to_owned(), durable: self.is_durable() }
     }

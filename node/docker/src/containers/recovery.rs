@@ -93,6 +93,9 @@ fn register(daemon: &Daemon, record: Record) -> Result<()> {
     }
     for name in record.mounts.iter().filter_map(|mount| mount.volume()) {
         daemon.volumes.create(NewVolume { name: name.to_owned(), ..NewVolume::default() }, Some(&record.id))?;
+        if record.state.status.run().is_some() {
+            daemon.volumes.adopt_mount(name, &record.id);
+        }
     }
     daemon.containers.reserve_name(&record.name, &record.id)?;
     let (id, dir) = (record.id.clone(), daemon.containers.dir.join(&record.id));

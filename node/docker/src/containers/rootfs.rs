@@ -3,12 +3,12 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use corten_image::{FileKind, Tree};
-use corten_runtime::BindMount;
+use corten_runtime::{BindMount, Mount};
 
 use super::config::items;
 use super::lease_name;
@@ -62,18 +62,41 @@ pub(super) fn mount(daemon: &Daemon, record: &Record, dir: &Path) -> Result<Owne
     if let Some(pid) = record.state.status.pid() {
         return mount_running(pid);
     }
-    let mut binds = Vec::new();
+    let mounted = mount_stopped(daemon, record, dir);
+    daemon.volumes.release_mounts(&record.id);
+    mounted
+}
+
+fn mount_stopped(daemon: &Daemon, record: &Record, dir: &Path) -> Result<OwnedFd> {
+    let mut mounts = system_files(record, dir, dir);
+    mounts.retain(|mount| mount.source.exists());
     for mount in &record.mounts {
-        let bind = mount.bind(&daemon.volumes)?;
-        binds.extend(bind.map(|bind| BindMount {
-            source: bind.source,
-            target: bind.target,
-            read_only: bind.read_only,
-        }));
+        mounts.extend(mount.bind(&daemon.volumes, &record.id)?);
     }
+    mounts.sort_by_key(|mount| mount.target.components().count());
+    let bind = |Mount { source, target, read_only, .. }| BindMount { source, target, read_only };
+    let binds: Vec<BindMount> = mounts.into_iter().map(bind).collect();
     let (lower, writable) = (lower_dirs(daemon, record, dir)?, record.writable_layer(dir));
-    corten_runtime::mount_root_with(&lower, Some(&writable), &binds)
-        .map_err(Error::io("mount the container's file system"))
+    let root = corten_runtime::mount_root_with(&lower, Some(&writable), &binds)
+        .map_err(Error::io("mount the container's file system"))?;
+    if record.state.started_at.is_none() {
+        // Clients copy files there before the start, which would create it, and which reports a failure.
+        let create = || fs::DirBuilder::new().recursive(true).mode(0o755).create(&record.config.working_dir);
+        let _ = corten_runtime::in_root(root.as_fd(), create);
+    }
+    Ok(root)
+}
+
+/// Returns the mounts of the files in /etc that the daemon writes. `network_dir` has `hosts` and `resolv.conf`.
+pub(super) fn system_files(record: &Record, dir: &Path, network_dir: &Path) -> Vec<Mount> {
+    let files = [(dir, "hostname"), (network_dir, "hosts"), (network_dir, "resolv.conf")];
+    let mounts = files.into_iter().map(|(dir, name)| Mount {
+        source: dir.join(name),
+        target: Path::new("/etc").join(name),
+        read_only: record.host_config.readonly_rootfs,
+        ..Mount::default()
+    });
+    mounts.filter(|mount| !record.has_mount_at(&mount.target)).collect()
 }
 
 /// [`mount`] for a running container, which needs no lock for a short read.
@@ -126,20 +149,44 @@ pub(super) fn owner(tree: &Tree, user: &str) -> Result<(u32, u32)> {
     Ok((uid, group.map_or_else(|| Ok(field(3).unwrap_or(0)), |group| group_id(tree, group))?))
 }
 
-/// Copies a directory of the image, with its owner and mode, into a volume that is empty. Blocks.
-pub(super) fn populate_volume(layers: &[PathBuf], path: &Path, volume: &Path) -> io::Result<()> {
-    let tree = Tree::open(layers)?;
-    let source = tree.descend(&tree.resolve(path)?)?;
-    // A volume that is bound to a missing directory fails at the start.
-    if source.info(OsStr::new("."))?.is_none()
-        || !fs::read_dir(volume).is_ok_and(|mut entries| entries.next().is_none())
-    {
-        return Ok(());
+/// Opens a directory of an image.
+fn image_directory(layers: &[PathBuf], path: &Path) -> io::Result<Tree> {
+    let root = Tree::open(layers)?;
+    root.descend(&root.resolve(path)?)
+}
+
+/// Refuses a working directory that is a file in the image. Blocks.
+pub(super) fn check_working_dir(layers: &[PathBuf], path: &str) -> Result<()> {
+    let kind = || {
+        let root = Tree::open(layers).ok()?;
+        let resolved = root.resolve(Path::new(path)).ok()?;
+        Some(root.descend(resolved.parent()?).ok()?.info(resolved.file_name()?).ok()??.0.kind)
+    };
+    if !path.is_empty() && kind().is_some_and(|kind| kind != FileKind::Directory) {
+        return Err(Error::bad_request(format!("invalid working directory: {path} is not a directory")));
     }
-    let (reader, writer) = io::pipe()?;
-    std::thread::scope(|scope| {
-        let written = scope.spawn(|| write_tar(&source, OsStr::new("."), Path::new("."), writer));
-        let extracted = extract_tar(&File::open(volume)?.into(), Path::new("/"), reader, ExtractOptions::default());
-        extracted.and(written.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    })
+    Ok(())
+}
+
+/// Copies a directory of the image, with its owner and mode, into a volume that is empty. `volume` returns the volume's
+/// directory, if that exists; it is called only if the image has `path`. Blocks.
+pub(super) fn populate_volume(
+    layers: &[PathBuf],
+    path: &Path,
+    volume: impl FnOnce() -> Result<Option<PathBuf>>,
+) -> Result<()> {
+    let exists = |tree: &Tree| tree.info(OsStr::new(".")).is_ok_and(|info| info.is_some());
+    let Some(source) = image_directory(layers, path).ok().filter(exists) else { return Ok(()) };
+    let is_empty = |volume: &PathBuf| fs::read_dir(volume).is_ok_and(|mut entries| entries.next().is_none());
+    let Some(volume) = volume()?.filter(is_empty) else { return Ok(()) };
+    let copy = || {
+        let (reader, writer) = io::pipe()?;
+        std::thread::scope(|scope| {
+            let written = scope.spawn(|| write_tar(&source, OsStr::new("."), Path::new("."), writer));
+            let extracted =
+                extract_tar(&File::open(&volume)?.into(), Path::new("/"), reader, ExtractOptions::default());
+            extracted.and(written.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
+    };
+    copy().map_err(Error::io(format_args!("copy {} into its volume", path.display())))
 }

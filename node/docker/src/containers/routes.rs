@@ -22,7 +22,9 @@ pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Res
         ("POST", ["containers", "create"]) => create::handle(daemon, request).boxed(),
         ("POST", ["containers", "prune"]) => remove::prune(daemon, request).boxed(),
         ("DELETE", ["containers", name]) => remove::handle(daemon, daemon.containers.find(name)?, request).boxed(),
-        (_, ["containers", _, "attach", "ws"]) => return Err(Error::unsupported("attaching over a WebSocket")),
+        ("GET", ["containers", name, "attach", "ws"]) => {
+            attach::handle(daemon, daemon.containers.find(name)?, request).boxed()
+        }
         (_, ["containers", _, "checkpoints", ..]) => return Err(Error::unsupported("checkpointing")),
         (method, ["containers", name, action]) => {
             route(daemon, daemon.containers.find(name)?, (method, action), request)?

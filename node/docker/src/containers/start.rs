@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corten_base::try_blocking;
-use corten_runtime::{ContainerOptions, ContainerSpec, ImageLayers, Mount};
+use corten_base::{blocking, try_blocking};
+use corten_runtime::{ContainerOptions, ContainerSpec, ImageLayers, Mount, SharedMemory};
 
 use super::container::{Container, Run};
 use super::record::{Record, Status};
@@ -13,6 +13,8 @@ use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::networks::Mode;
 use crate::time;
+
+const SHM: &str = "/dev/shm";
 
 /// Starts a container and resets its restart policy. Returns false if it is running already.
 pub(super) async fn by_user(daemon: &Arc<Daemon>, container: &Arc<Container>) -> Result<bool> {
@@ -60,8 +62,12 @@ pub(super) fn container_of(run: &str) -> &str {
     run.split_once('-').map_or(run, |(id, _)| id)
 }
 
-/// Releases the network of a container that has exited or failed to start.
-pub(super) async fn release_resources(daemon: &Daemon, container: &Container) {
+/// Releases the network and the volumes of a container that has exited or failed to start.
+pub(super) async fn release_resources(daemon: &Arc<Daemon>, container: &Container) {
+    if container.record.lock().mounts.iter().any(|mount| mount.volume().is_some()) {
+        let (daemon, id) = (Arc::clone(daemon), container.id.clone());
+        let _ = blocking(move || daemon.volumes.release_mounts(&id)).await;
+    }
     let mut attachments = container.record.lock().attachments.clone();
     daemon.networks.stop(&container.id, &mut attachments).await;
     container.record.lock().attachments = attachments;
@@ -85,12 +91,17 @@ async fn launch(daemon: &Arc<Daemon>, container: &Arc<Container>, run: &str) -> 
     let (pod, mut pod_options) = spec::pod(&record, run);
     let mut network_dir = container.dir.clone();
     if let Mode::Container(name) = record.attachments.mode() {
-        let (other, pid) = running_peer(daemon, name, "network")?;
+        let (other, pid) = running_peer(daemon, container, name, "network")?;
         pod_options.network_namespace = Some(format!("/proc/{pid}/ns/net").into());
         network_dir.clone_from(&other.dir);
     }
-    let pid_peer = record.host_config.pid_mode.strip_prefix("container:").map(|name| running_peer(daemon, name, "PID"));
-    let pid_namespace_of = pid_peer.transpose()?.map(|(_, pid)| pid);
+    let peer_pid = |mode: &str, namespace| {
+        let peer = mode.strip_prefix("container:").map(|name| running_peer(daemon, container, name, namespace));
+        peer.transpose().map(|peer| peer.map(|(_, pid)| pid))
+    };
+    let (pid_namespace_of, ipc_peer) =
+        (peer_pid(&record.host_config.pid_mode, "PID")?, peer_pid(&record.host_config.ipc_mode, "IPC")?);
+    pod_options.ipc_namespace = ipc_peer.map(|pid| format!("/proc/{pid}/ns/ipc").into());
     let (shared, copy, dir, id) = (Arc::clone(daemon), record.clone(), container.dir.clone(), run.to_owned());
     let translated = try_blocking(move || translate(&shared, &copy, &id, &dir, &network_dir));
     let (translated, pod) = tokio::join!(translated, engine.create_pod_with(pod, pod_options));
@@ -102,6 +113,7 @@ async fn launch(daemon: &Arc<Daemon>, container: &Arc<Container>, run: &str) -> 
     }
     let clients = std::mem::take(&mut *container.pending.lock());
     (options.attach, options.pid_namespace_of) = (!clients.is_empty(), pid_namespace_of);
+    options.shared_memory = ipc_peer.map_or(options.shared_memory, SharedMemory::Of);
     let layers = ImageLayers::from([(record.image_id.clone(), layers)]);
     let (started, session) =
         engine.start_with(spec, &layers, options).await.map_err(|error| match error.reason.as_str() {
@@ -131,11 +143,19 @@ async fn launch(daemon: &Arc<Daemon>, container: &Arc<Container>, run: &str) -> 
     Ok(())
 }
 
-/// Finds the running container whose namespace is joined, and its PID.
-fn running_peer(daemon: &Daemon, name: &str, namespace: &str) -> Result<(Arc<Container>, i32)> {
-    let other = daemon.containers.find(name)?;
-    let stopped = || Error::conflict(format!("cannot join {namespace} namespace of a non running container: {name}"));
-    let pid = other.status().pid().ok_or_else(stopped)?;
+/// Finds the running container whose namespace `container` joins, and its PID.
+fn running_peer(daemon: &Daemon, container: &Container, name: &str, namespace: &str) -> Result<(Arc<Container>, i32)> {
+    let failed = |why: String| Error::internal(format!("failed to join {namespace} namespace: {why}"));
+    let other = daemon.containers.find(name).map_err(|error| failed(error.message))?;
+    if other.id == container.id {
+        return Err(Error::bad_request(format!("cannot join own {namespace} namespace")));
+    }
+    let pid = other.status().pid().ok_or_else(|| failed(format!("container {name} is not running")))?;
+    if namespace == "IPC" && ["private", "none"].contains(&other.record.lock().host_config.ipc_mode.as_str()) {
+        return Err(failed(format!(
+            "container {name}: non-shareable IPC (hint: use IpcMode:shareable for the donor container)"
+        )));
+    }
     Ok((other, pid))
 }
 
@@ -150,18 +170,15 @@ fn translate(
     let (mut spec, mut options) = spec::container(record, run, dir, daemon.config.engine.logs)?;
     let layers = rootfs::lower_dirs(daemon, record, dir)?;
     spec.user.groups = rootfs::additional_groups(record, dir, &layers)?;
-    let mut defaults = vec![(dir.join("hostname"), "/etc/hostname")];
-    defaults.extend([(network_dir.join("hosts"), "/etc/hosts"), (network_dir.join("resolv.conf"), "/etc/resolv.conf")]);
-    defaults.extend((record.host_config.ipc_mode == "host").then(|| (PathBuf::from("/dev/shm"), "/dev/shm")));
-    let is_replaced = |target: &Path| record.mounts.iter().any(|mount| mount.destination == target);
-    options.tmpfs.retain(|tmpfs| !is_replaced(&tmpfs.target));
-    for (source, target) in defaults.into_iter().filter(|(_, target)| !is_replaced(Path::new(target))) {
-        let read_only = record.host_config.readonly_rootfs && target.starts_with("/etc");
-        spec.mounts.push(Mount { source, target: target.into(), read_only, ..Mount::default() });
+    spec.mounts = rootfs::system_files(record, dir, network_dir);
+    if record.host_config.ipc_mode == "host" && !record.has_mount_at(Path::new(SHM)) {
+        spec.mounts.push(Mount { source: SHM.into(), target: SHM.into(), ..Mount::default() });
     }
+    options.tmpfs.retain(|tmpfs| !record.has_mount_at(&tmpfs.target));
     for mount in &record.mounts {
-        spec.mounts.extend(mount.bind(&daemon.volumes)?);
+        spec.mounts.extend(mount.bind(&daemon.volumes, &record.id)?);
         options.tmpfs.extend(mount.tmpfs());
+        options.non_recursive_mounts.extend(mount.is_non_recursive().then(|| mount.destination.clone()));
     }
     spec.mounts.sort_by_key(|mount| mount.target.components().count());
     Ok((spec, options, layers))

@@ -86,11 +86,42 @@ async fn sample(daemon: &Daemon, container: &Container, previous: &Value) -> Val
             "pgmajfault": usage.major_faults,
         },
     });
+    let read = |name| engine.read_cgroup_file(run, run, name);
+    if let Some(text) = read("cpuacct.usage_percpu") {
+        document["cpu_stats"]["cpu_usage"]["percpu_usage"] =
+            text.split_whitespace().filter_map(|nanos| nanos.parse::<u64>().ok()).collect();
+    }
+    if let Some(text) = read("blkio.throttle.io_service_bytes_recursive").or_else(|| read("io.stat")) {
+        document["blkio_stats"]["io_service_bytes_recursive"] = json!(block_io(&text));
+    }
+    if let Some(limit) = record.host_config.pids_limit.filter(|limit| *limit > 0) {
+        document["pids_stats"]["limit"] = json!(limit);
+    }
     if !pod.network.is_empty() {
         document["networks"] =
             pod.network.iter().map(|interface| (interface.name.clone(), traffic(interface))).collect();
     }
     document
+}
+
+/// Parses lines such as `8:0 Read 4096` (cgroup v1) and `8:0 rbytes=4096 wbytes=0 rios=1` (v2).
+fn block_io(text: &str) -> Vec<Value> {
+    let mut entries = Vec::new();
+    for line in text.lines() {
+        let words: Vec<&str> = line.split([' ', ':', '=']).collect();
+        let [major, minor, counters @ ..] = &words[..] else { continue };
+        for pair in counters.chunks_exact(2) {
+            let operation = match pair[0] {
+                "rbytes" => "read",
+                "wbytes" => "write",
+                name @ ("Read" | "Write") => name,
+                _ => continue,
+            };
+            let [major, minor, value] = [major, minor, pair[1]].map(|text| text.parse::<u64>().unwrap_or(0));
+            entries.push(json!({"major": major, "minor": minor, "op": operation, "value": value}));
+        }
+    }
+    entries
 }
 
 fn traffic(interface: &Interface) -> Value {
@@ -139,4 +170,19 @@ fn select_rows(text: &str, pids: &[i32]) -> Result<Value> {
         is_selected.then(|| fixed.iter().map(|&word| word.to_owned()).chain([last.join(" ")]).collect::<Vec<_>>())
     };
     Ok(json!({"Processes": lines.filter_map(row).collect::<Vec<_>>(), "Titles": titles}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_io_is_read_from_both_cgroup_versions() {
+        let entry = |op, value| json!({"major": 8, "minor": 16, "op": op, "value": value});
+        assert_eq!(
+            block_io("8:16 Read 1\n8:16 Write 2\n8:16 Total 3\nTotal 3\n"),
+            [entry("Read", 1), entry("Write", 2)]
+        );
+        assert_eq!(block_io("8:16 rbytes=1 wbytes=2 rios=3 wios=4\n"), [entry("read", 1), entry("write", 2)]);
+    }
 }

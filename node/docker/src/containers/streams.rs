@@ -41,7 +41,7 @@ pub(super) struct Selection {
 pub(super) struct Client {
     pub(super) selection: Selection,
     pub(super) output: Sender,
-    input: Option<mpsc::Receiver<Bytes>>,
+    pub(super) input: Option<mpsc::Receiver<Bytes>>,
 }
 
 impl Selection {
@@ -86,7 +86,7 @@ pub(super) fn connect(request: &mut Request, selection: Selection, detach_keys: 
         return (response, Client { selection, output, input: None });
     }
     let ((output, chunks), (keys, input)) = (response::channel(), mpsc::channel(4));
-    let detacher = Detacher { keys: if selection.tty { detach_keys } else { Vec::new() }, matched: 0 };
+    let detacher = Detacher::new(selection, detach_keys);
     tokio::spawn(serve_connection(hyper::upgrade::on(&mut request.inner), chunks, keys, detacher));
     let mut response = response::upgrade("tcp");
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -139,15 +139,20 @@ async fn serve_connection(
 }
 
 /// Finds the detach keys in a terminal's input.
-struct Detacher {
+pub(super) struct Detacher {
     keys: Vec<u8>,
     /// The number of keys that have been typed and held back.
     matched: usize,
 }
 
 impl Detacher {
+    /// Only a terminal has detach keys.
+    pub(super) fn new(selection: Selection, keys: Vec<u8>) -> Self {
+        Self { keys: if selection.tty { keys } else { Vec::new() }, matched: 0 }
+    }
+
     /// Returns the input for the process, and whether the client has detached.
-    fn filter(&mut self, bytes: Vec<u8>) -> (Vec<u8>, bool) {
+    pub(super) fn filter(&mut self, bytes: Vec<u8>) -> (Vec<u8>, bool) {
         if self.keys.is_empty() {
             return (bytes, false);
         }

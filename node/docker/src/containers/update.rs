@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::config::HostConfig;
 use super::container::Container;
-use super::{spec, validate};
+use super::{resources, validate};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
@@ -35,8 +35,8 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, mut 
     validate::resources(&mut host, engine.has_cgroup_v2())?;
     if let Some(run) = record.state.status.run() {
         let failed = |error| Error::internal(format!("Cannot update container {}: {error}", container.id));
-        engine.update_from_oci(run, run, spec::resources(&host)?.to_string()).await.map_err(failed)?;
-        engine.update(run, None, spec::pod_resources(&host)).await.map_err(failed)?;
+        engine.update_from_oci(run, run, resources::to_oci(&host)?.to_string()).await.map_err(failed)?;
+        engine.update(run, None, resources::of_pod(&host)).await.map_err(failed)?;
     }
     container.record.lock().host_config = host;
     container.save().await?;
@@ -61,6 +61,23 @@ fn apply(current: &HostConfig, changes: &HostConfig) -> Result<HostConfig> {
     if changes.memory_swap == 0 && host.memory_swap > 0 && host.memory > host.memory_swap {
         return Err(Error::conflict(
             "Memory limit should be smaller than already set memoryswap limit, update the memoryswap at the same time",
+        ));
+    }
+    for (changed, set, conflicts) in [
+        ("CPU Quota", "NanoCPUs", changes.cpu_quota > 0 && current.nano_cpus > 0),
+        ("CPU Period", "NanoCPUs", changes.cpu_period > 0 && current.nano_cpus > 0),
+        ("Nano CPUs", "CPU Quota", changes.nano_cpus > 0 && current.cpu_quota > 0),
+        ("Nano CPUs", "CPU Period", changes.nano_cpus > 0 && current.cpu_period > 0),
+    ] {
+        if conflicts {
+            return Err(Error::conflict(format!(
+                "Conflicting options: {changed} cannot be updated as {set} has already been set"
+            )));
+        }
+    }
+    if host.auto_remove && !["", "no"].contains(&host.restart_policy.name.as_str()) {
+        return Err(Error::conflict(
+            "Restart policy cannot be updated because AutoRemove is enabled for the container",
         ));
     }
     Ok(host)

@@ -4,10 +4,9 @@ use corten_runtime::{MASKED_PATHS, READ_ONLY_PATHS};
 use serde_json::{Value, json};
 
 use super::config::{Config, HostConfig, RestartPolicy, UNSUPPORTED_FIELDS, items, variable_name};
-use super::spec;
+use super::{log_options, resources, spec};
 use crate::error::{Error, Result};
 
-pub(crate) const LOG_DRIVERS: [&str; 3] = ["json-file", "local", "none"];
 pub(super) const DEFAULT_SHM_BYTES: i64 = 64 << 20;
 const MIN_MEMORY_BYTES: i64 = 6 << 20;
 const MAX_HOSTNAME_BYTES: usize = 64;
@@ -31,6 +30,7 @@ pub(super) fn config(config: &Config) -> Result<()> {
         format!("invalid hostname {hostname:?}: it may have at most {MAX_HOSTNAME_BYTES} bytes, and no spaces"),
     )?;
     environment(items(&config.env))?;
+    user(&config.user)?;
     spec::stop_signal(config)?;
     let Some(check) = &config.healthcheck else { return Ok(()) };
     for (name, time) in [
@@ -49,6 +49,15 @@ pub(super) fn config(config: &Config) -> Result<()> {
     )
 }
 
+/// Checks the numbers in `USER[:GROUP]`.
+pub(super) fn user(text: &str) -> Result<()> {
+    let mut numbers = text.split(':').filter_map(|part| part.parse::<i128>().ok());
+    require(
+        numbers.all(|id| (0..=i32::MAX.into()).contains(&id)),
+        format!("invalid user {text:?}: uids and gids must be in range 0-{}", i32::MAX),
+    )
+}
+
 pub(super) fn environment(entries: &[String]) -> Result<()> {
     entries.iter().try_for_each(|entry| {
         require(
@@ -58,32 +67,40 @@ pub(super) fn environment(entries: &[String]) -> Result<()> {
     })
 }
 
-/// Fills in the defaults of a `HostConfig`, and checks it. Mounts and networks are checked by their modules.
-pub(super) fn host_config(host: &mut HostConfig, has_cgroup_v2: bool) -> Result<()> {
+/// Fills in the defaults of a `HostConfig`, checks it, and returns warnings. Mounts and networks are checked by their
+/// modules.
+pub(super) fn host_config(host: &mut HostConfig, has_cgroup_v2: bool) -> Result<Vec<String>> {
     for (name, value, allowed) in [
-        ("LogConfig.Type", &mut host.log_config.driver, &LOG_DRIVERS[..]),
-        ("CgroupnsMode", &mut host.cgroupns_mode, &["private"]),
-        ("IpcMode", &mut host.ipc_mode, &["private", "shareable", "host"]),
-        ("UTSMode", &mut host.uts_mode, &["", "host"]),
-        ("UsernsMode", &mut host.userns_mode, &["", "host"]),
-        ("Runtime", &mut host.runtime, &["runc", "io.containerd.runc.v2"]),
-        ("Isolation", &mut host.isolation, &["", "default"]),
+        ("cgroup namespace mode", &mut host.cgroupns_mode, &["private", "host"][..]),
+        ("IPC mode", &mut host.ipc_mode, &["private", "shareable", "host", "none", "container:"]),
+        ("PID mode", &mut host.pid_mode, &["", "host", "container:"]),
+        ("UTS mode", &mut host.uts_mode, &["", "host"]),
+        ("USER mode", &mut host.userns_mode, &["", "host"]),
+        ("runtime name", &mut host.runtime, &["runc", "io.containerd.runc.v2"]),
+        ("isolation", &mut host.isolation, &["", "default"]),
     ] {
         if value.is_empty() {
             allowed[0].clone_into(value);
         }
-        if !allowed.contains(&value.as_str()) {
-            return Err(Error::unsupported(format_args!("HostConfig.{name} {value:?} (valid: {allowed:?})")));
-        }
+        let kind = value.split_inclusive(':').next().unwrap_or_default();
+        require(allowed.contains(&kind) && !value.ends_with(':'), format!("invalid {name}: {value}"))?;
     }
     if ["", "default"].contains(&host.network_mode.as_str()) {
         "bridge".clone_into(&mut host.network_mode);
     }
-    let pid_mode = host.pid_mode.as_str();
     require(
-        ["", "host"].contains(&pid_mode) || pid_mode.starts_with("container:"),
-        format!("invalid PID mode: {pid_mode}"),
+        !host.annotations.contains_key(""),
+        "invalid Annotations: the empty string is not permitted as an annotation key",
     )?;
+    let mut warnings = log_options::check(&mut host.log_config)?;
+    if host.memory_swap > 0 && !resources::has_swap_accounting() {
+        warnings.push("Your kernel does not support swap limit capabilities. Memory limited without swap.".to_owned());
+    }
+    let publishes = host.publish_all_ports || host.port_bindings.iter().any(|ports| !ports.is_empty());
+    if host.network_mode == "host" && publishes {
+        warnings.push("Published ports are discarded when using host network mode".to_owned());
+    }
+    host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
     require(host.shm_size >= 0, "SHM size can not be less than 0")?;
     if host.shm_size == 0 {
         host.shm_size = DEFAULT_SHM_BYTES;
@@ -91,7 +108,7 @@ pub(super) fn host_config(host: &mut HostConfig, has_cgroup_v2: bool) -> Result<
     let score = host.oom_score_adj;
     require(
         (-1000..=1000).contains(&score),
-        format!("Invalid value {score}, range for oom score adj is [-1000, 1000]"),
+        format!("Invalid value {score}, range for oom score adj is [-1000, 1000]."),
     )?;
     kernel_paths(host)?;
     sysctls(host)?;
@@ -105,7 +122,7 @@ pub(super) fn host_config(host: &mut HostConfig, has_cgroup_v2: bool) -> Result<
             *name = if upper == "ALL" || upper.starts_with("CAP_") { upper } else { format!("CAP_{upper}") };
         }
     }
-    spec::check(host)
+    spec::check(host).map(|()| warnings)
 }
 
 /// Checks the fields that `docker update` can change, and refuses the unsupported ones.
@@ -116,7 +133,10 @@ pub(super) fn resources(host: &mut HostConfig, has_cgroup_v2: bool) -> Result<()
     }
     restart_policy(&mut host.restart_policy, host.auto_remove)?;
     host.memory_swappiness = host.memory_swappiness.filter(|value| *value != -1);
-    host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
+    host.pids_limit = host.pids_limit.map(|limit| limit.max(0));
+    let shares = host.cpu_shares;
+    require(shares >= 0, format!("invalid CPU shares ({shares}): value must be a positive integer"))?;
+    resources::check_cpusets(host)?;
     let HostConfig { memory, memory_swap, memory_reservation, nano_cpus, cpu_period, cpu_quota, .. } = *host;
     for (is_valid, message) in [
         (memory == 0 || memory >= MIN_MEMORY_BYTES, "Minimum memory limit allowed is 6MB"),
@@ -191,19 +211,19 @@ fn restart_policy(policy: &mut RestartPolicy, auto_remove: bool) -> Result<()> {
     require(name == "no" || !auto_remove, "can't create 'AutoRemove' container with restart policy")
 }
 
-/// Allows the default lists of masked and read-only paths, or none of either.
+/// Fills in the default masked and read-only paths.
 fn kernel_paths(host: &mut HostConfig) -> Result<()> {
-    let is_unmasked =
-        host.privileged || [&host.masked_paths, &host.readonly_paths].iter().all(|list| list.as_deref() == Some(&[]));
     for (name, list, defaults) in [
         ("MaskedPaths", &mut host.masked_paths, &MASKED_PATHS[..]),
         ("ReadonlyPaths", &mut host.readonly_paths, &READ_ONLY_PATHS),
     ] {
-        if let Some(path) = items(list).iter().find(|path| !defaults.contains(&path.as_str())) {
-            return Err(Error::unsupported(format_args!("the path {path} in HostConfig.{name}")));
+        if let Some(path) = items(list).iter().find(|path| !path.starts_with('/')) {
+            return Err(Error::bad_request(format!("invalid {name}: the path {path:?} must be absolute")));
         }
-        if !is_unmasked {
-            *list = Some(defaults.iter().map(|&path| path.to_owned()).collect());
+        if host.privileged {
+            *list = None;
+        } else {
+            list.get_or_insert_with(|| defaults.iter().map(|&path| path.to_owned()).collect());
         }
     }
     Ok(())
@@ -211,11 +231,11 @@ fn kernel_paths(host: &mut HostConfig) -> Result<()> {
 
 /// Allows only the sysctls of namespaces that the container does not share.
 fn sysctls(host: &HostConfig) -> Result<()> {
-    let has_network = host.network_mode != "host" && !host.network_mode.starts_with("container:");
+    let is_own = |mode: &str| mode != "host" && !mode.starts_with("container:");
     for name in host.sysctls.keys() {
         let is_ipc =
             ["kernel.msg", "kernel.sem", "kernel.shm", "fs.mqueue."].iter().any(|prefix| name.starts_with(prefix));
-        let is_private = (name.starts_with("net.") && has_network) || (is_ipc && host.ipc_mode != "host");
+        let is_private = (name.starts_with("net.") && is_own(&host.network_mode)) || (is_ipc && is_own(&host.ipc_mode));
         require(
             is_private && !name.contains(['/', '\0']),
             format!("sysctl {name:?} is not allowed: it is not in a namespace of the container alone"),
@@ -237,9 +257,12 @@ mod tests {
                 "HostConfig.DeviceRequests ([{\"Count\":-1}]) is not supported",
             ),
             (json!({"cgroupParent": "x"}), "HostConfig.CgroupParent"),
-            (json!({"LogConfig": {"Type": "syslog"}}), "HostConfig.LogConfig.Type \"syslog\""),
-            (json!({"LogConfig": {"Config": {"tag": "x"}}}), "log option \"tag\""),
-            (json!({"IpcMode": "container:db"}), "HostConfig.IpcMode"),
+            (json!({"IpcMode": "container:"}), "invalid IPC mode: container:"),
+            (json!({"UTSMode": "container:db"}), "invalid UTS mode: container:db"),
+            (json!({"DeviceCgroupRules": ["c 1:x r"]}), "invalid device cgroup rule format: 'c 1:x r'"),
+            (json!({"CpusetCpus": "3-1"}), "Invalid value 3-1 for cpuset cpus"),
+            (json!({"CpuShares": -1}), "invalid CPU shares (-1)"),
+            (json!({"MaskedPaths": ["proc"]}), "must be absolute"),
             (json!({"Memory": 1024}), "Minimum memory limit"),
             (json!({"Sysctls": {"vm.swappiness": "1"}}), "sysctl \"vm.swappiness\""),
             (json!({"Sysctls": {"net.ipv4.ip_forward": "0"}, "NetworkMode": "host"}), "sysctl"),

@@ -119,6 +119,14 @@ impl Request {
             Error::bad_request(format!("cannot read the request body: {error}"))
         })?;
         let bytes = body.to_bytes();
+        let content_type = self.header("content-type").unwrap_or_default();
+        let media_type = content_type.split(';').next().unwrap_or_default().trim();
+        if !bytes.is_empty() && !media_type.eq_ignore_ascii_case(super::response::JSON) {
+            let problem = if content_type.is_empty() { "malformed" } else { "unsupported" };
+            return Err(Error::bad_request(format!(
+                "{problem} Content-Type header ({content_type}): must be 'application/json'"
+            )));
+        }
         let value = if bytes.trim_ascii().is_empty() { Ok(Value::Null) } else { serde_json::from_slice(&bytes) };
         value.and_then(go_json::from_value).map_err(|error| Error::bad_request(format!("invalid JSON: {error}")))
     }

@@ -40,7 +40,12 @@ pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
     let daemon = Arc::clone(daemon);
     let with_usage = move |volumes: &Volumes, volume: &Volume| {
         let mut document = describe(volumes, volume);
-        let size = records::size_of_dir(&volumes.mount_point(&volume.name));
+        // The size of another file system is unknown.
+        let size = if volume.options.is_some() {
+            json!(-1)
+        } else {
+            json!(records::size_of_dir(&volumes.mount_point(&volume.name)))
+        };
         document["UsageData"] = json!({"RefCount": volume.users.len(), "Size": size});
         document
     };

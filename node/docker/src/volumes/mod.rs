@@ -1,10 +1,12 @@
 //! Volumes: named directories that outlive containers.
 
 mod api;
+mod mounts;
+mod options;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use corten_base::Timestamp;
@@ -41,6 +43,8 @@ pub(crate) struct Volume {
     /// IDs of the containers that refer to it, running or not.
     #[serde(skip)]
     users: BTreeSet<String>,
+    #[serde(skip)]
+    holders: mounts::Holders,
 }
 
 /// The body of `POST /volumes/create`.
@@ -70,21 +74,10 @@ impl NewVolume {
                 "create {name}: plugin {driver:?} not found: the only driver is {DRIVER}"
             )));
         }
-        match &self.driver_opts {
-            Some(options) if !options.is_empty() && bind_source(options).is_none() => Err(Error::bad_request(format!(
-                "create {name}: the options {options:?} are not supported by Corten: mount the file system on the host, \
-                 and use type=none, o=bind and device=DIRECTORY"
-            ))),
-            _ => Ok(()),
-        }
+        let options = self.driver_opts.as_ref().filter(|options| !options.is_empty());
+        let parsed = options.map(options::FileSystem::parse).transpose();
+        parsed.map(drop).map_err(|why| Error::bad_request(format!("create {name}: {why}")))
     }
-}
-
-/// Returns the host directory of a volume whose options describe a bind mount.
-fn bind_source(options: &Labels) -> Option<&Path> {
-    let is_bind = options.get("o")?.split(',').all(|option| ["bind", "rbind", "rw"].contains(&option));
-    let are_known = options.keys().all(|key| ["type", "o", "device"].contains(&key.as_str()));
-    Some(Path::new(options.get("device")?)).filter(|path| is_bind && are_known && path.is_absolute())
 }
 
 impl Volumes {
@@ -144,13 +137,6 @@ impl Volumes {
         }
     }
 
-    /// Returns the directory that containers mount.
-    pub(crate) fn source(&self, name: &str) -> PathBuf {
-        let all = self.all.lock();
-        let bound = all.get(name).and_then(|volume| bind_source(volume.options.as_ref()?));
-        bound.map_or_else(|| self.mount_point(name), Path::to_owned)
-    }
-
     pub(crate) fn mount_point(&self, name: &str) -> PathBuf {
         self.dir.join(name).join("_data")
     }
@@ -181,8 +167,13 @@ impl Volumes {
         }
         // Renamed first, so that a crash leaves no partly deleted volume.
         let trash = self.dir.join(format!("{TRASH_PREFIX}{}", ids::generate(&self.config.random)));
-        fs::rename(self.dir.join(name), &trash).map_err(Error::io(format_args!("remove volume {name}")))?;
+        match fs::rename(self.dir.join(name), &trash) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            renamed => renamed.map_err(Error::io(format_args!("remove volume {name}")))?,
+        }
         all.remove(name);
+        // A crash may have left it mounted.
+        self.unmount(name);
         drop(all);
         self.emit("destroy", name, []);
         records::remove_dir(&trash)
@@ -192,7 +183,7 @@ impl Volumes {
 impl Volume {
     fn new(name: String, created: Timestamp, labels: Option<Labels>, options: Option<Labels>) -> Self {
         let [labels, options] = [labels, options].map(|map| map.filter(|map| !map.is_empty()));
-        Self { name, created, labels, options, users: BTreeSet::new() }
+        Self { name, created, labels, options, users: BTreeSet::new(), holders: Arc::default() }
     }
 }
 

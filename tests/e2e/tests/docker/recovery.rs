@@ -64,6 +64,49 @@ fn containers_survive_a_crash_and_follow_their_policies_after_a_stop() -> Result
 }
 
 #[test]
+fn containers_that_vanish_as_in_a_power_loss_follow_their_policies() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.sh("docker run -d --init --name kept --restart on-failure busybox sh -c 'echo run >> /runs; sleep 999'
+             docker run -d --name once busybox sleep 999
+             docker run -d --name removed --rm -v /anonymous busybox sleep 999")?;
+    wait_for(&host, "docker exec kept cat /runs", "run")?;
+    let pids = host.sh("docker inspect -f '{{.State.Pid}}' kept once removed | xargs")?;
+    host.sandbox.kill()?;
+    // The shims go first, so that they record no exit.
+    host.sh(&format!("kill -9 $(ps -o ppid= -p '{pids}'); kill -9 {pids} || true"))?;
+    std::fs::remove_dir_all(host.sandbox.run_dir().join("runtime/docker"))?;
+    host.sandbox.start()?;
+    wait_for(&host, "docker exec kept cat /runs", "run\nrun")?;
+    assert_eq!(
+        host.sh("docker wait once; docker ps -a --format '{{.Names}}'; docker volume ls -q")?,
+        "255\nonce\nkept"
+    );
+    host.sandbox.corten("reset", ["--yes"]).run()?;
+    assert_eq!(host.sandbox.leftovers(), [""; 0]);
+    Ok(())
+}
+
+#[test]
+fn a_mounted_volume_outlives_a_crash_and_a_reset_keeps_its_files() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write("share/file", "kept")?;
+    host.sh("docker volume create -o type=tmpfs -o device=tmpfs memory
+             docker volume create -o type=none -o device=$PWD/share -o o=bind,noexec share
+             docker run -d --init --name first -v memory:/memory busybox sleep 999
+             docker run -d --init -v share:/share busybox sleep 999
+             docker exec first touch /memory/shared")?;
+    host.sandbox.kill()?;
+    assert!(host.sandbox.corten("shutdown", [""; 0]).fail()?.contains("2 pods still run"));
+    host.sandbox.start()?;
+    let list = "docker run --rm -v memory:/memory busybox ls /memory";
+    assert_eq!(host.sh(&format!("{list}; {list}; docker stop first; {list}"))?, "shared\nshared\nfirst");
+    host.sandbox.kill()?;
+    host.sandbox.corten("reset", ["--yes"]).run()?;
+    assert_eq!((host.sandbox.leftovers(), host.sh("cat share/file")?), (Vec::new(), "kept".to_owned()));
+    Ok(())
+}
+
+#[test]
 fn copies_stay_inside_the_container() -> Result<()> {
     let Some(host) = Host::start()? else { return Ok(()) };
     host.write("host/secret", "host")?;
