@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::guest::{Guest, HOST_ADDRESS, WEB_URL};
+use super::guest::{CONTAINER_URL, Guest, HOST_ADDRESS, WEB_URL};
 use super::mirror;
 use crate::run::{self, output, root, step, wait_for};
 use crate::{clients, dist};
@@ -70,6 +70,12 @@ fn follow_readme(guest: &Guest) -> Result<()> {
     guest.run(&format!(
         "{KUBECTL} apply -f slow-stop.yaml\n{KUBECTL} wait --for=condition=Ready --timeout=120s pod/slow-stop"
     ))?;
+    guest.run(
+        "mkdir site
+         printf 'FROM nginx\\nRUN date > /built\\n' > site/Dockerfile
+         corten build -t site site
+         corten run -d --restart always -p 8081:80 site",
+    )?;
     wait_until_serving(guest, REPAIR_TIMEOUT)?;
     guest.run("corten doctor | grep 'no problems found'\ngrep 'GET / ' /var/log/containers/web-*.log").map(drop)
 }
@@ -121,11 +127,13 @@ fn remove(guest: &Guest) -> Result<()> {
     Ok(())
 }
 
-/// Gets the page from outside the node, and from a pod by the Service's name.
+/// Gets the pages of the Service and the Docker container from outside the node, and the Service's from a pod by name.
 fn wait_until_serving(guest: &Guest, timeout: Duration) -> Result<()> {
     let is_page = |text: String| text.contains("Welcome to nginx!").then_some(()).context(text);
-    wait_for("the page from outside", timeout, || is_page(output(mirror::curl(WEB_URL).args(["--max-time", "3"]))?))?;
-    eprintln!("Got the page from outside the node.");
+    for url in [WEB_URL, CONTAINER_URL] {
+        wait_for(url, timeout, || is_page(output(mirror::curl(url).args(["--max-time", "3"]))?))?;
+    }
+    eprintln!("Got both pages from outside the node.");
     let get = r#"exec 3<>/dev/tcp/web/80 && printf "GET / HTTP/1.0\r\n\r\n" >&3 && grep "<title>" <&3"#;
     let from_pod = format!("{KUBECTL} exec slow-stop -- timeout 10 bash -c '{get}'");
     wait_for("the page from a pod", timeout, || is_page(guest.run(&from_pod)?))

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::system;
 use crate::run::{Cargo, find, root, run, step, target};
-use crate::{clients, dist, requirements, setup, testbox};
+use crate::{clients, dist, docker, requirements, setup, testbox};
 
 const KERNEL_OPTIONS: &str =
     "quiet loglevel=3 hugepages=8 systemd.wants=tests.service systemd.mask=serial-getty@ttyS0.service";
@@ -47,6 +47,8 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
     fs::copy(clients::kubectl()?, exchange.join("kubectl"))?;
     fs::create_dir_all(root().join("target/nextest"))?;
     let (root, target) = (root().display().to_string(), target().display().to_string());
+    let variables = docker::programs()?.into_iter().chain([("CORTEN_BUSYBOX", docker::busybox()?)]);
+    let variables = variables.map(|(name, path)| format!("{name}='{}'", path.display())).collect::<Vec<_>>().join(" ");
     let (must_run, filters) = (requirements::MUST_RUN, filters.join(" "));
     let script = format!(
         "mount --mkdir -t 9p -o ro,cache=loose,msize=512000 root '{root}'
@@ -54,7 +56,7 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
          mount -t tmpfs reports '{root}/target/nextest'
          cp /mnt/cargo-nextest /mnt/kubectl '{target}/release/corten' /usr/local/bin/
          export CORTEN_BIN=/usr/local/bin/corten CORTEN_KUBECTL=kubectl CORTEN_TESTBOX='{target}/testbox'
-         export HOME=/root TERM=dumb CORTEN_VM=1 {must_run}=1
+         export HOME=/root TERM=dumb CORTEN_VM=1 {must_run}=1 {variables}
          cargo-nextest nextest run --profile vm --show-progress counter \
              --binaries-metadata /mnt/binaries.json --cargo-metadata /mnt/cargo.json {filters}
          touch /mnt/passed"

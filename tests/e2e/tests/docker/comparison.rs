@@ -9,7 +9,8 @@ use corten_testkit::{Program, Sandbox};
 
 use crate::common::Host;
 
-const TIMEOUT: Duration = Duration::from_secs(400);
+/// Enough for an emulated machine.
+const TIMEOUT: Duration = Duration::from_secs(900);
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
 
 /// Compares the output of a program that prints `done` last.

@@ -12,4 +12,5 @@ mod images;
 mod networks;
 mod recovery;
 mod registry;
+mod server;
 mod smoke;

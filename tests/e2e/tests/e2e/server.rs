@@ -87,12 +87,7 @@ fn requested_huge_pages_are_provided() {
 fn nfs_volume_writes_persist_on_the_server() {
     check(|sandbox| {
         let export = sandbox.dir().join("export");
-        fs::create_dir(&export)?;
-        // The kernel runs one NFS server per network namespace, controlled through an nfsd mount created there.
-        let serve = "mount -t nfsd nfsd /proc/fs/nfsd && exportfs -o rw,no_root_squash,fsid=0 \"*:$0\" \
-                     && rpc.nfsd -N 3 --grace-time 10 1 && exec rpc.mountd --foreground -N 3";
-        let serve = sandbox.inside(["unshare", "--mount", "sh", "-c", serve]).args([&export]);
-        let _server = sandbox.in_background(&serve, &sandbox.dir().join("nfs.log"))?;
+        let _server = sandbox.serve_nfs(&export)?;
         sandbox.start()?;
         start_pod(sandbox, &json!({}), &json!({"name": "data", "nfs": {"server": sandbox.address(), "path": "/"}}))?;
         kubectl(sandbox, &["exec", "one", "--", "/testbox", "write", "/data/file", "kept"])?;

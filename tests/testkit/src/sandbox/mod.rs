@@ -304,6 +304,19 @@ impl Sandbox {
         Background::start(program, prepare)
     }
 
+    /// Creates a directory and exports it as the root of an NFS 4 server.
+    pub fn serve_nfs(&self, export: &Path) -> Result<Background> {
+        fs::create_dir(export)?;
+        // The kernel runs one NFS server per network namespace, controlled through an nfsd mount created there.
+        let serve = "mount -t nfsd nfsd /proc/fs/nfsd && mount -t tmpfs none /var/lib/nfs && touch /var/lib/nfs/etab \
+                     && exportfs -o rw,no_root_squash,fsid=0 \"*:$0\" && rpc.nfsd -N 3 --grace-time 10 1 \
+                     && touch \"$0.ready\" && exec rpc.mountd --foreground -N 3";
+        let serve = self.inside(["unshare", "--mount", "sh", "-c", serve]).args([export]);
+        let server = self.in_background(&serve, &self.dir().join("nfs.log"))?;
+        eventually("the NFS server listens", START_TIMEOUT, || Ok(fs::metadata(export.with_extension("ready"))?))?;
+        Ok(server)
+    }
+
     /// The real kubectl.
     pub fn kubectl<W: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Program {
         self.inside([&self.kubectl])
