@@ -1,6 +1,6 @@
 //! Validation of manifests and indexes. They are stored and served byte for byte.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,6 +13,9 @@ pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
 const MEDIA_TYPES: [&str; 4] = [OCI_MANIFEST, OCI_INDEX, DOCKER_MANIFEST, DOCKER_LIST];
+/// Prefixes of the media types of layers that clients do not push.
+const NON_DISTRIBUTABLE: [&str; 2] =
+    ["application/vnd.oci.image.layer.nondistributable.", "application/vnd.docker.image.rootfs.foreign."];
 
 /// The fields of a manifest or index that the registry uses.
 #[derive(Debug)]
@@ -20,6 +23,8 @@ pub(crate) struct Manifest {
     pub(crate) media_type: &'static str,
     /// The config and the layers.
     pub(crate) blobs: Vec<Digest>,
+    /// The blobs that the repository must have: all but the non-distributable layers that have `urls`.
+    pub(crate) required_blobs: BTreeSet<Digest>,
     /// The entries of an index.
     pub(crate) children: Vec<Digest>,
     pub(crate) subject: Option<Digest>,
@@ -46,9 +51,16 @@ struct Document {
 struct Descriptor {
     media_type: Option<String>,
     digest: String,
+    urls: Option<Vec<String>>,
 }
 
 impl Descriptor {
+    fn is_external(&self) -> bool {
+        let media_type = self.media_type.as_deref().unwrap_or_default();
+        self.urls.as_ref().is_some_and(|urls| !urls.is_empty())
+            && NON_DISTRIBUTABLE.iter().any(|prefix| media_type.starts_with(prefix))
+    }
+
     fn digest(&self) -> Result<Digest> {
         let invalid = |_| Code::ManifestInvalid.error(format!("{:?} is not a digest", self.digest));
         Digest::parse(&self.digest).map_err(invalid)
@@ -81,10 +93,13 @@ impl Manifest {
             (true, ..) => return Err(invalid("an index must have neither config nor layers")),
             (false, ..) => return Err(invalid("an image manifest must have a config, and no manifests")),
         }
-        let blobs = document.config.iter().chain(document.layers.iter().flatten());
+        let layers = document.layers.iter().flatten();
+        let blobs = document.config.iter().chain(layers.clone());
+        let required = document.config.iter().chain(layers.filter(|layer| !layer.is_external()));
         Ok(Self {
             media_type,
             blobs: blobs.map(Descriptor::digest).collect::<Result<_>>()?,
+            required_blobs: required.map(Descriptor::digest).collect::<Result<_>>()?,
             children: document.manifests.iter().flatten().map(Descriptor::digest).collect::<Result<_>>()?,
             subject: document.subject.as_ref().map(Descriptor::digest).transpose()?,
             artifact_type: non_empty(document.artifact_type).or_else(|| non_empty(document.config?.media_type)),

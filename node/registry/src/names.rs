@@ -1,11 +1,15 @@
 //! Repository names, tags and digests. Each is validated, and so is safe in paths and headers.
 
 use std::fmt;
+use std::io::{self, Read};
 
 use corten_image::ImageRef;
-use sha2::{Digest as _, Sha256};
+use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
-use crate::error::{Code, Result};
+use crate::error::{Code, Error, Result};
+
+/// The digest algorithms, each with the number of its hexadecimal digits.
+const ALGORITHMS: [(&str, usize); 3] = [("sha256", 64), ("sha384", 96), ("sha512", 128)];
 
 /// A repository name, such as `team/app`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,7 +18,7 @@ pub(crate) struct Name(String);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tag(String);
 
-/// `ALGORITHM:HEX`. Only SHA-256 content can be stored.
+/// `ALGORITHM:HEX`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Digest(String);
 
@@ -50,6 +54,12 @@ impl Tag {
         is_image_name("image", text).then(|| Self(text.to_owned()))
     }
 
+    /// Returns the error of a push to an invalid tag.
+    pub(crate) fn invalid(text: &str) -> Error {
+        Code::ManifestInvalid
+            .error(format!("the tag {text:?} must have 1 to 128 letters, digits, _ . and -, and not start with . or -"))
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
@@ -58,10 +68,11 @@ impl Tag {
 impl Digest {
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let (algorithm, hex) = text.split_once(':').unwrap_or_default();
-        let is_valid = matches!((algorithm, hex.len()), ("sha256", 64) | ("sha384", 96) | ("sha512", 128))
+        let is_valid = ALGORITHMS.contains(&(algorithm, hex.len()))
             && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         is_valid.then(|| Self(text.to_owned())).ok_or_else(|| {
-            Code::DigestInvalid.error(format!("{text:?} must be sha256: and 64 lowercase hexadecimal digits"))
+            Code::DigestInvalid
+                .error(format!("{text:?} must be sha256:, sha384: or sha512: and the hash in lowercase hexadecimal"))
         })
     }
 
@@ -69,12 +80,28 @@ impl Digest {
         Self(format!("sha256:{}", hex::encode(Sha256::digest(content))))
     }
 
-    /// Fails unless content can be stored under this digest.
-    pub(crate) fn check_algorithm(&self) -> Result<()> {
-        if self.0.starts_with("sha256:") {
+    /// Fails unless `name` is a supported algorithm.
+    pub(crate) fn check_algorithm(name: &str) -> Result<()> {
+        if ALGORITHMS.iter().any(|(known, _)| *known == name) {
             return Ok(());
         }
-        Err(Code::DigestInvalid.error(format!("the algorithm of {self} is unsupported; use sha256")))
+        Err(Code::DigestInvalid.error(format!("the algorithm {name:?} is unsupported; use sha256, sha384 or sha512")))
+    }
+
+    /// Whether it has the algorithm of the image store.
+    pub(crate) fn is_sha256(&self) -> bool {
+        self.0.starts_with("sha256:")
+    }
+
+    /// Hashes `content` with this digest's algorithm, and fails unless it has this digest.
+    pub(crate) fn verify_content(&self, content: impl Read) -> Result<()> {
+        let (algorithm, _) = self.0.split_once(':').unwrap_or_default();
+        let hex = match algorithm {
+            "sha384" => hash::<Sha384>(content),
+            "sha512" => hash::<Sha512>(content),
+            _ => hash::<Sha256>(content),
+        };
+        self.verify(&format!("{algorithm}:{}", hex?))
     }
 
     /// Fails unless the content that was received has this digest.
@@ -88,6 +115,16 @@ impl Digest {
 
     pub(crate) fn as_str(&self) -> &str {
         &self.0
+    }
+}
+
+fn hash<H: sha2::Digest>(mut content: impl Read) -> io::Result<String> {
+    let (mut hasher, mut buffer) = (H::new(), vec![0; 64 << 10]);
+    loop {
+        match content.read(&mut buffer)? {
+            0 => return Ok(hex::encode(hasher.finalize())),
+            count => hasher.update(&buffer[..count]),
+        }
     }
 }
 
@@ -135,8 +172,8 @@ mod tests {
             assert_eq!(Tag::parse(tag), None, "{tag}");
         }
         let hex = &longest[..64];
-        assert!(Digest::parse(&format!("sha256:{hex}")).unwrap().check_algorithm().is_ok());
-        assert!(Digest::parse(&format!("sha512:{hex}{hex}")).unwrap().check_algorithm().is_err());
+        assert!(Digest::parse(&format!("sha256:{hex}")).unwrap().is_sha256());
+        assert!(!Digest::parse(&format!("sha512:{hex}{hex}")).unwrap().is_sha256());
         for digest in [hex, "sha256:12", &format!("md5:{hex}"), &format!("sha256:{}", hex.to_uppercase())] {
             assert_eq!(Digest::parse(digest).unwrap_err().code, Code::DigestInvalid, "{digest}");
         }

@@ -3,10 +3,11 @@
 //! ```text
 //! <images>/registry/<name, + for />/manifests/<digest>   the media type of a manifest
 //! <images>/registry/<name, + for />/tags/<tag>           the digest of a manifest
+//! <images>/registry/<name, + for />/blobs/<digest>       content whose digest is not SHA-256; a mount is a hard link
 //! ```
 //!
-//! The content of blobs and manifests is in the image store. The repository's lease there both protects it and is the
-//! list of the blobs that the repository's clients may use.
+//! All other content of blobs and manifests is in the image store. The repository's lease there both protects it and is
+//! the list of the blobs that the repository's clients may use.
 //!
 //! Invariant: a crash leaves at most unreferenced blobs. The directory is created before the lease and removed after
 //! it, content is linked before its manifest is recorded, and a manifest outlives its tags.
@@ -16,12 +17,13 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use corten_image::{ImageStore, Lease};
+use corten_image::{BlobWriter, ImageStore, Lease};
 
 use crate::error::{Code, Error, Result};
 use crate::manifest::Manifest;
 use crate::names::{Digest, Name, Reference, Tag};
 
+const BLOBS: &str = "blobs";
 const MANIFESTS: &str = "manifests";
 const TAGS: &str = "tags";
 /// The file that is being written. There is one writer at a time.
@@ -47,7 +49,7 @@ pub(crate) fn names(parent: &Path) -> Result<Vec<Name>> {
 
 impl Repository {
     pub(crate) fn new(store: ImageStore, parent: &Path, name: Name) -> Self {
-        Self { dir: parent.join(name.as_str().replace('/', "+")), store, name }
+        Self { dir: parent.join(directory_name(&name)), store, name }
     }
 
     /// Fails unless the repository exists.
@@ -55,20 +57,29 @@ impl Repository {
         if self.dir.try_exists()? { Ok(()) } else { Err(Code::NameUnknown.error(&self.name)) }
     }
 
-    /// Creates the repository if necessary, and lets `add` add blobs to its lease.
-    pub(crate) fn link<T>(&self, add: impl FnOnce(&Lease) -> corten_image::Result<T>) -> Result<T> {
-        if !self.dir.join(TAGS).try_exists()? {
-            [MANIFESTS, TAGS].into_iter().try_for_each(|name| fs::create_dir_all(self.dir.join(name)))?;
-            self.dir.ancestors().take(2).try_for_each(sync_dir)?;
+    /// Adds content whose digest has been verified.
+    pub(crate) fn add_blob(&self, digest: &Digest, content: BlobWriter) -> Result<()> {
+        if digest.is_sha256() {
+            return self.link(|lease| content.commit(lease)).map(drop);
         }
-        let lease = self.store.persistent_lease(&self.lease_name())?;
-        let added = add(&lease)?;
-        lease.sync()?;
-        Ok(added)
+        content.sync()?;
+        Ok(self.link_file(content.path(), digest)?)
+    }
+
+    /// Adds a blob that the repository `source` has. Returns false if it has been deleted meanwhile.
+    pub(crate) fn mount(&self, digest: &Digest, source: &Name) -> Result<bool> {
+        if digest.is_sha256() {
+            return Ok(self.link(|lease| lease.add_blob(digest.as_str()))?.is_some());
+        }
+        let path = self.dir.with_file_name(directory_name(source)).join(BLOBS).join(digest.as_str());
+        Ok(none_if_missing(self.link_file(&path, digest))?.is_some())
     }
 
     /// Opens a blob of this repository.
     pub(crate) fn blob(&self, digest: &Digest) -> Result<Option<File>> {
+        if !digest.is_sha256() {
+            return Ok(none_if_missing(File::open(self.blob_path(digest)))?);
+        }
         if !self.lease()?.is_some_and(|lease| lease.has_blob(digest.as_str())) {
             return Ok(None);
         }
@@ -81,13 +92,18 @@ impl Repository {
     /// Returns the digests of all blobs, including the content of manifests.
     pub(crate) fn blobs(&self) -> Result<Vec<Digest>> {
         let digests = self.lease()?.map(|lease| lease.blobs()).transpose()?.unwrap_or_default();
-        digests.iter().map(|digest| Digest::parse(digest)).collect()
+        let files = entries(&self.dir.join(BLOBS), |entry| Digest::parse(entry).ok())?;
+        digests.iter().map(|digest| Digest::parse(digest)).chain(files.into_iter().map(Ok)).collect()
     }
 
     /// Unlinks blobs. The store deletes those that nothing else uses.
     pub(crate) fn unlink<'a>(&self, digests: impl IntoIterator<Item = &'a Digest>) -> Result<()> {
+        let (leased, files): (Vec<&Digest>, Vec<_>) = digests.into_iter().partition(|digest| digest.is_sha256());
+        for digest in files {
+            remove(&self.blob_path(digest))?;
+        }
         let Some(lease) = self.lease()? else { return Ok(()) };
-        Ok(lease.remove_blobs(digests.into_iter().map(Digest::as_str))?)
+        Ok(lease.remove_blobs(leased.into_iter().map(Digest::as_str))?)
     }
 
     pub(crate) fn has_manifest(&self, digest: &Digest) -> Result<bool> {
@@ -109,7 +125,8 @@ impl Repository {
             return Ok(None);
         };
         let mut content = Vec::new();
-        self.store.open_blob(digest.as_str())?.read_to_end(&mut content)?;
+        let missing = || Code::Unknown.error(format!("the content of {digest} is missing; push it again"));
+        self.blob(&digest)?.ok_or_else(missing)?.read_to_end(&mut content)?;
         Ok(Some(Stored { digest, media_type, content }))
     }
 
@@ -121,10 +138,12 @@ impl Repository {
     }
 
     /// Stores a manifest whose blobs and children have been checked.
-    pub(crate) fn put_manifest(&self, stored: &Stored, tag: Option<&Tag>) -> Result<()> {
-        self.link(|lease| lease.write_blob(&mut stored.content.as_slice()))?;
+    pub(crate) fn put_manifest(&self, stored: &Stored, tags: &[Tag]) -> Result<()> {
+        let mut content = self.store.blob_writer()?;
+        content.write_all(&stored.content)?;
+        self.add_blob(&stored.digest, content)?;
         self.write(&self.manifest_path(&stored.digest), &stored.media_type)?;
-        tag.map_or(Ok(()), |tag| self.write(&self.tag_path(tag), stored.digest.as_str()))
+        tags.iter().try_for_each(|tag| self.write(&self.tag_path(tag), stored.digest.as_str()))
     }
 
     /// Removes a manifest whose tags have been removed. Its content stays linked.
@@ -162,6 +181,35 @@ impl Repository {
         Ok(())
     }
 
+    fn create(&self) -> io::Result<()> {
+        if !self.dir.join(TAGS).try_exists()? {
+            [MANIFESTS, TAGS].into_iter().try_for_each(|name| fs::create_dir_all(self.dir.join(name)))?;
+            self.dir.ancestors().take(2).try_for_each(sync_dir)?;
+        }
+        Ok(())
+    }
+
+    /// Creates the repository if necessary, and lets `add` add blobs to its lease.
+    fn link<T>(&self, add: impl FnOnce(&Lease) -> corten_image::Result<T>) -> Result<T> {
+        self.create()?;
+        let lease = self.store.persistent_lease(&self.lease_name())?;
+        let added = add(&lease)?;
+        lease.sync()?;
+        Ok(added)
+    }
+
+    /// Creates the repository if necessary, and adds a synced file as a blob that the image store cannot hold.
+    fn link_file(&self, file: &Path, digest: &Digest) -> io::Result<()> {
+        self.create()?;
+        let path = self.blob_path(digest);
+        if !path.try_exists()? {
+            fs::create_dir_all(self.dir.join(BLOBS))?;
+            fs::hard_link(file, &path)?;
+            path.ancestors().skip(1).take(2).try_for_each(sync_dir)?;
+        }
+        Ok(())
+    }
+
     fn resolve(&self, tag: &Tag) -> Result<Option<Digest>> {
         let digest = none_if_missing(fs::read_to_string(self.tag_path(tag)))?;
         Ok(digest.and_then(|digest| Digest::parse(&digest).ok()))
@@ -174,6 +222,10 @@ impl Repository {
     /// A hash, because the name alone may fill a file name.
     fn lease_name(&self) -> String {
         Digest::of(self.name.as_str().as_bytes()).as_str().replace("sha256:", "registry-")
+    }
+
+    fn blob_path(&self, digest: &Digest) -> PathBuf {
+        self.dir.join(BLOBS).join(digest.as_str())
     }
 
     fn manifest_path(&self, digest: &Digest) -> PathBuf {
@@ -193,6 +245,10 @@ impl Repository {
         fs::rename(temporary, path)?;
         Ok(path.parent().map_or(Ok(()), sync_dir)?)
     }
+}
+
+fn directory_name(name: &Name) -> String {
+    name.as_str().replace('/', "+")
 }
 
 /// Removes a file durably. Returns whether it existed.

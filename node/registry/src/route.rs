@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::Verb;
 use crate::error::{Code, Error, Result};
-use crate::names::{Digest, Name, Reference};
+use crate::names::{Digest, Name, Reference, Tag};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -102,9 +102,7 @@ fn manifest(method: &str, reference: &str) -> Result<Operation> {
         ("GET", Some(reference)) => Ok(Operation::GetManifest(reference)),
         ("PUT", Some(reference)) => Ok(Operation::PutManifest(reference)),
         (_, Some(reference)) => Ok(Operation::DeleteManifest(reference)),
-        ("PUT", None) => Err(Code::ManifestInvalid.error(format!(
-            "the tag {reference:?} must have 1 to 128 letters, digits, _ . and -, and not start with . or -"
-        ))),
+        ("PUT", None) => Err(Tag::invalid(reference)),
         (_, None) => Err(Code::ManifestUnknown.error(format!("{reference:?} is not a tag"))),
     }
 }

@@ -69,7 +69,10 @@ impl Storage {
     }
 
     /// Returns the sorted names of the repositories that `keep` accepts.
-    pub(crate) async fn repositories(&self, keep: fn(&Repository) -> Result<bool>) -> Result<Vec<Name>> {
+    pub(crate) async fn repositories(
+        &self,
+        keep: impl Fn(&Repository) -> Result<bool> + Send + 'static,
+    ) -> Result<Vec<Name>> {
         let (store, dir) = (self.store().await?, self.dir());
         try_blocking(move || {
             let mut names = Vec::new();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
+use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
@@ -54,6 +55,12 @@ impl Lease {
 }
 
 impl BlobWriter {
+    /// Returns the temporary file. A hard link to it outlives the writer.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Writes the data to disk, which makes [`Self::commit`] fast.
     pub fn sync(&self) -> Result<()> {
         self.sink.sink.sync_data().map_err(Error::io("write", &self.path))

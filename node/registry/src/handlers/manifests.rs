@@ -1,6 +1,5 @@
 //! Pulls, pushes and deletions of manifests and tags.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -9,11 +8,13 @@ use http::header::{CONTENT_TYPE, HeaderName, LOCATION};
 use super::{Handlers, Request, content_headers};
 use crate::error::{Code, Error, Result};
 use crate::manifest::Manifest;
-use crate::names::{Digest, Name, Reference};
+use crate::names::{Digest, Name, Reference, Tag};
 use crate::repository::{Repository, Stored};
 use crate::response::{self, CONTENT_DIGEST, Response};
 
 const SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
+const TAG: HeaderName = HeaderName::from_static("oci-tag");
+const MAX_TAG_PARAMETERS: usize = 100;
 
 impl Handlers {
     pub(super) async fn get_manifest(
@@ -40,18 +41,20 @@ impl Handlers {
         reference: Reference,
         mut request: Request<'_>,
     ) -> Result<Response> {
+        let mut tags = tag_parameters(&request)?;
+        let mut headers: Vec<_> = tags.iter().map(|tag| (TAG, tag.as_str().to_owned())).collect();
         let content = self.read_manifest(&mut request).await?;
         let content_type = request.header(CONTENT_TYPE).unwrap_or_default().to_owned();
         let (storage, collector, limits) =
             (Arc::clone(&self.storage), Arc::clone(&self.collector), self.limits.clone());
         let put = move |repository: &Repository| -> Result<_> {
-            let (name, digest) = (&repository.name, Digest::of(&content));
-            let tag = match &reference {
-                Reference::Tag(tag) => Some(tag),
-                Reference::Digest(expected) => {
-                    expected.check_algorithm().and_then(|()| expected.verify(digest.as_str()))?;
-                    None
+            let name = &repository.name;
+            let digest = match reference {
+                Reference::Tag(tag) => {
+                    tags.push(tag);
+                    Digest::of(&content)
                 }
+                Reference::Digest(digest) => digest.verify_content(content.as_slice()).map(|()| digest)?,
             };
             let manifest = Manifest::parse(&content_type, &content)?;
             check_references(repository, &manifest)?;
@@ -59,13 +62,12 @@ impl Handlers {
             // In case the content is stored, but not its record.
             collector.keep(name, &digest, limits.delete_grace);
             let stored = Stored { digest, media_type: manifest.media_type.to_owned(), content };
-            repository.put_manifest(&stored, tag)?;
+            repository.put_manifest(&stored, &tags)?;
             collector.manifest_pushed(name, &stored.digest, &manifest);
             Ok((stored.digest, manifest.subject))
         };
         let (digest, subject) = self.storage.write(name, put).await?;
-        let mut headers =
-            vec![(LOCATION, format!("/v2/{name}/manifests/{digest}")), (CONTENT_DIGEST, digest.to_string())];
+        headers.extend([(LOCATION, format!("/v2/{name}/manifests/{digest}")), (CONTENT_DIGEST, digest.to_string())]);
         headers.extend(subject.map(|subject| (SUBJECT, subject.to_string())));
         Ok(response::empty(StatusCode::CREATED, headers))
     }
@@ -103,10 +105,20 @@ impl Handlers {
     }
 }
 
-/// Fails unless the repository has all that a manifest refers to. The subject may be pushed later.
+/// Parses the `tag` parameters of a push. They are the only way to tag a manifest whose digest is not SHA-256.
+fn tag_parameters(request: &Request<'_>) -> Result<Vec<Tag>> {
+    let tags = request.parameters("tag");
+    if tags.len() > MAX_TAG_PARAMETERS {
+        let why = format!("a request may set at most {MAX_TAG_PARAMETERS} tags");
+        return Err(Code::ManifestInvalid.error(why).with_status(StatusCode::URI_TOO_LONG));
+    }
+    tags.iter().map(|tag| Tag::parse(tag).ok_or_else(|| Tag::invalid(tag))).collect()
+}
+
+/// Fails unless the repository has all that a manifest requires. The subject may be pushed later.
 fn check_references(repository: &Repository, manifest: &Manifest) -> Result<()> {
     let missing = |digest| Code::ManifestBlobUnknown.error(format!("push {digest} to {} first", repository.name));
-    for digest in manifest.blobs.iter().collect::<BTreeSet<_>>() {
+    for digest in &manifest.required_blobs {
         repository.blob(digest)?.ok_or_else(|| missing(digest))?;
     }
     for digest in &manifest.children {

@@ -64,8 +64,13 @@ impl Request<'_> {
 
     /// Returns a query parameter, unless it is missing or empty.
     fn parameter(&self, name: &str) -> Option<String> {
-        let mut pairs = url::form_urlencoded::parse(self.head.uri.query()?.as_bytes());
-        pairs.find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.into_owned())
+        self.parameters(name).into_iter().find(|value| !value.is_empty())
+    }
+
+    /// Returns all values of a query parameter.
+    fn parameters(&self, name: &str) -> Vec<String> {
+        let pairs = url::form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
+        pairs.filter(|(key, _)| key == name).map(|(_, value)| value.into_owned()).collect()
     }
 
     fn content_length(&self) -> Option<u64> {

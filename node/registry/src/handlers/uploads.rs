@@ -1,5 +1,6 @@
 //! Blob uploads, monolithic, chunked and streamed, and cross-repository mounts.
 
+use std::fs::File;
 use std::io::Write;
 use std::sync::Arc;
 
@@ -26,9 +27,7 @@ impl Handlers {
         if let Some(digest) = self.mount(name, &mut request).await? {
             return Ok(created(name, &digest));
         }
-        if let Some(algorithm) = request.parameter("digest-algorithm").filter(|algorithm| algorithm != "sha256") {
-            return Err(Code::DigestInvalid.error(format!("the algorithm {algorithm:?} is unsupported; use sha256")));
-        }
+        request.parameter("digest-algorithm").as_deref().map_or(Ok(()), Digest::check_algorithm)?;
         let digest = digest_parameter(&request)?;
         let store = self.storage.store().await?;
         let writer = try_blocking(move || -> Result<_> { Ok(store.blob_writer()?) }).await?;
@@ -72,21 +71,25 @@ impl Handlers {
         Ok(response::empty(StatusCode::NO_CONTENT, Vec::new()))
     }
 
-    /// Links a blob of another repository, if the request asks for that. A blob that the user may not read is treated
-    /// like a missing one: the client uploads it.
+    /// Links a blob of the repository `from`, or else of any repository, if the request asks for that. A blob that the
+    /// user may not read is treated like a missing one: the client uploads it.
     async fn mount(&self, name: &Name, request: &mut Request<'_>) -> Result<Option<Digest>> {
-        let digest = request.parameter("mount").and_then(|digest| Digest::parse(&digest).ok());
-        let source = request.parameter("from").and_then(|source| Name::parse(&source).ok());
-        let source = source.filter(|source| request.user.authorize(Verb::Pull, source.as_str()).is_ok());
-        let Some((digest, source)) = digest.zip(source) else { return Ok(None) };
-        let wanted = digest.clone();
-        if self.storage.read(&source, move |source| source.blob(&wanted)).await?.is_none() {
+        let Some(digest) = request.parameter("mount").and_then(|digest| Digest::parse(&digest).ok()) else {
             return Ok(None);
-        }
+        };
+        let wanted = digest.clone();
+        let has_blob = move |source: &Repository| Ok(source.blob(&wanted)?.is_some());
+        let sources = match request.parameter("from").map(|source| Name::parse(&source)) {
+            None => self.storage.repositories(has_blob).await?,
+            Some(Ok(source)) => Vec::from_iter(self.storage.read(&source, has_blob).await?.then_some(source)),
+            Some(Err(_)) => Vec::new(),
+        };
+        let may_read = |source: &Name| request.user.authorize(Verb::Pull, source.as_str()).is_ok();
+        let Some(source) = sources.into_iter().find(may_read) else { return Ok(None) };
         let (collector, grace) = (Arc::clone(&self.collector), self.limits.push_grace);
         let link = move |repository: &Repository| -> Result<_> {
             collector.keep(&repository.name, &digest, grace);
-            Ok(repository.link(|lease| lease.add_blob(digest.as_str()))?.map(|_| digest))
+            Ok(repository.mount(&digest, &source)?.then_some(digest))
         };
         self.storage.write(name, link).await
     }
@@ -153,7 +156,12 @@ impl Handlers {
         let (writer, expected) = (self.uploads.end(&mut upload)?, digest.clone());
         // The slow part does not hold the repository's lock.
         let writer = try_blocking(move || -> Result<_> {
-            expected.verify(&writer.written().digest)?;
+            if expected.is_sha256() {
+                expected.verify(&writer.written().digest)?;
+            } else {
+                // Clients need not state the algorithm before the last request, so the data is read again.
+                expected.verify_content(File::open(writer.path())?)?;
+            }
             writer.sync()?;
             Ok(writer)
         });
@@ -162,7 +170,7 @@ impl Handlers {
             (created(name, &digest), Arc::clone(&self.collector), self.limits.push_grace);
         let link = move |repository: &Repository| {
             collector.keep(&repository.name, &digest, grace);
-            repository.link(|lease| writer.commit(lease))
+            repository.add_blob(&digest, writer)
         };
         self.storage.write(name, link).await?;
         Ok(response)
@@ -170,9 +178,7 @@ impl Handlers {
 }
 
 fn digest_parameter(request: &Request<'_>) -> Result<Option<Digest>> {
-    let Some(text) = request.parameter("digest") else { return Ok(None) };
-    let digest = Digest::parse(&text)?;
-    digest.check_algorithm().map(|()| Some(digest))
+    request.parameter("digest").as_deref().map(Digest::parse).transpose()
 }
 
 /// Returns the headers that describe an open upload. Locations are relative, so they do not depend on `Host`.

@@ -59,6 +59,9 @@ async fn a_digest_gives_no_access_to_other_blobs_of_the_store() {
         registry.call("PUT", "b/x/manifests/v1").user("b").body(&claim).fails(400, "MANIFEST_BLOB_UNKNOWN").await;
     }
 
+    let search = format!("b/y/blobs/uploads/?mount={}", digest("{}"));
+    registry.call("POST", &search).user("b").expect(201).await;
+
     let mount = format!("a/y/blobs/uploads/?mount={}&from=a%2Fx", digest("private"));
     let mounted = registry.call("POST", &mount).user("a").expect(201).await.header("location");
     registry.call("DELETE", &format!("a/x/blobs/{}", digest("private"))).expect(202).await;

@@ -169,6 +169,10 @@ impl Reply {
         self.headers.get(name).map(|value| value.to_str().expect("text").to_owned()).unwrap_or_default()
     }
 
+    pub(crate) fn all_headers(&self, name: &str) -> Vec<&str> {
+        self.headers.get_all(name).iter().map(|value| value.to_str().expect("text")).collect()
+    }
+
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.body).expect("JSON")
     }

@@ -3,5 +3,6 @@
 mod access;
 mod blobs;
 mod common;
+mod digests;
 mod garbage;
 mod manifests;

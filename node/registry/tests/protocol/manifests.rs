@@ -131,3 +131,21 @@ async fn referrers_are_listed_and_filtered_before_their_subject_exists() {
     registry.call("DELETE", &format!("a/manifests/{}", expected[0]["digest"].as_str().unwrap())).expect(202).await;
     assert_eq!(pages(&registry, &filtered, "manifests").await, json!([[expected[1]]]));
 }
+
+#[tokio::test]
+async fn only_non_distributable_layers_with_urls_may_be_missing() {
+    let registry = Fixture::new(limits());
+    let mut image = registry.image("a", "{}", "layer").await;
+    registry.push_blob("b", "external").await;
+    let (foreign, urls) = ("application/vnd.oci.image.layer.nondistributable.v1.tar", ["https://layers.invalid/1"]);
+    for (media_type, urls, status) in [
+        (foreign, &urls[..], 201),
+        ("application/vnd.docker.image.rootfs.foreign.diff.tar.gzip", &urls, 201),
+        (foreign, &[], 400),
+        ("application/vnd.oci.image.layer.v1.tar", &urls, 400),
+    ] {
+        image["layers"] = json!([{"mediaType": media_type, "digest": digest("external"), "urls": urls}]);
+        registry.call("PUT", "a/manifests/v1").body(&image.to_string()).expect(status).await;
+    }
+    registry.call("GET", &format!("a/blobs/{}", digest("external"))).fails(404, "BLOB_UNKNOWN").await;
+}
