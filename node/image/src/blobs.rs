@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::manifest::MAX_DOCUMENT_BYTES;
 use crate::temporary::{ScratchDir, TempPath};
-use crate::{Error, Result};
+use crate::{Blob, Error, Result};
 
 const CACHE_PREFIX: &str = "user.corten.";
 const MAX_CACHED_BYTES: usize = 128;
@@ -20,17 +20,6 @@ const MAX_CACHED_BYTES: usize = 128;
 pub(crate) struct Blobs {
     dir: PathBuf,
     scratch: Arc<ScratchDir>,
-}
-
-/// A blob that was just written.
-#[derive(Clone, Debug)]
-pub(crate) struct Written {
-    /// `sha256:<hex>`.
-    pub(crate) digest: String,
-    /// Size in bytes.
-    pub(crate) size: u64,
-    /// Whether the blob was not there before.
-    pub(crate) new: bool,
 }
 
 impl Blobs {
@@ -88,23 +77,26 @@ impl Blobs {
     }
 
     /// Stores all of `content` under its digest.
-    pub(crate) fn write(&self, content: &mut dyn Read) -> Result<Written> {
+    pub(crate) fn write(&self, content: &mut dyn Read) -> Result<Blob> {
+        self.write_with(content, |_| Ok(()))
+    }
+
+    /// Like [`Self::write`]. `hold` is called with the blob's path before the file is moved there.
+    pub(crate) fn write_with(&self, content: &mut dyn Read, hold: impl FnOnce(PathBuf) -> Result<()>) -> Result<Blob> {
         let temporary = self.scratch.temp_path();
         let mut sink = Hashing { sink: temporary.create()?, hash: Sha256::new() };
         let written = io::copy(content, &mut sink).and_then(|size| sink.sink.sync_data().map(|()| size));
         let size = written.map_err(Error::io("write", temporary.path()))?;
         let digest = format!("sha256:{}", hex::encode(sink.hash.finalize()));
-        let new = self.commit(&temporary, &digest)?;
-        Ok(Written { digest, size, new })
+        hold(self.path(&digest)?)?;
+        self.commit(&temporary, &digest).map(|()| Blob { digest, size })
     }
 
-    /// Renames a complete file into the store. Returns false if the blob already existed. The content must be synced,
-    /// because a named blob is assumed to be complete even after a power loss.
-    pub(crate) fn commit(&self, complete: &TempPath<'_>, digest: &str) -> Result<bool> {
+    /// Renames a complete file into the store. The content must be synced, because a named blob is assumed to be
+    /// complete even after a power loss.
+    pub(crate) fn commit(&self, complete: &TempPath<'_>, digest: &str) -> Result<()> {
         let target = self.path(digest)?;
-        let new = !target.exists();
-        fs::rename(complete.path(), &target).map_err(Error::io("rename to", target))?;
-        Ok(new)
+        fs::rename(complete.path(), &target).map_err(Error::io("rename to", target))
     }
 }
 

@@ -163,11 +163,6 @@ impl Lease {
         self.store.blobs.path(digest).is_ok_and(|path| self.entry(&path).exists())
     }
 
-    /// Stops holding a blob, and deletes it if nothing else refers to it. Idempotent.
-    pub fn remove_blob(&self, digest: &str) -> Result<()> {
-        self.remove_blobs([digest])
-    }
-
     /// Stores and holds all of `content`.
     pub fn write_blob(&self, content: &mut dyn Read) -> Result<Blob> {
         let mut writer = self.blob_writer()?;

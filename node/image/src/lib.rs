@@ -14,8 +14,7 @@
 //! <root>/registry/               the manifests and tags of each repository of corten-registry
 //! <root>/tmp/<number>/           temporary files of one store handle; locked while it is open
 //! <root>/names.lock              held while references change; referenced blobs and layers are not removed
-//! <root>/import.lock             held during an import
-//! <root>/pull.lock               shared by pulls, exclusive for a sweep
+//! <root>/pull.lock               shared by pulls and imports, exclusive for a sweep
 //! <root>/use.lock                shared by starting containers, exclusive for a removal by the user
 //! ```
 //!

@@ -15,7 +15,7 @@ use crate::share::Offer;
 use crate::store::Source;
 use crate::{Error, Image, ImageRef, ImageStore, Registries, Result};
 
-/// Shared by running pulls, so that their blobs are not swept.
+/// Shared by running pulls and imports, so that their blobs and layers are not swept.
 pub(crate) const LOCK: &str = "pull.lock";
 
 /// Times that blobs are downloaded if the removal of another image deletes them during the pull.

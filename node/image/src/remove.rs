@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use crate::store::Target;
 use crate::temporary::TempPath;
-use crate::{Error, ImageRef, ImageStore, Result, import, pull};
+use crate::{Error, ImageRef, ImageStore, Result, pull};
 
 const USE_LOCK: &str = "use.lock";
 /// A shorter ID prefix is more likely a mistyped name, such as `db`.
@@ -128,8 +128,8 @@ impl ImageStore {
     /// Removes blobs and layers that belong to no lease and no intact image, such as those left by a failed pull for
     /// its next attempt. Does nothing during a pull or import. No container may be running an unlisted image.
     pub fn sweep(&self) -> Result<()> {
-        let locks = [self.lock_file(import::LOCK)?, self.lock_file(pull::LOCK)?];
-        if locks.iter().any(|lock| lock.try_lock().is_err()) {
+        let lock = self.lock_file(pull::LOCK)?;
+        if lock.try_lock().is_err() {
             return Ok(());
         }
         self.remove_references(|target| matches!(none_if_damaged(self.describe(target)), Ok(None)))?;

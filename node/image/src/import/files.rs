@@ -1,40 +1,32 @@
 //! The files of an archive or directory, copied into the content store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use crate::blobs::{Blobs, Written, digest_hex};
+use crate::blobs::digest_hex;
 use crate::compression::decompress;
-use crate::{Error, Result};
+use crate::{Blob, Error, Lease, Result};
 
 /// Bytes read after the end of an archive, so that the writer of a pipe can finish its padding.
 const MAX_TRAILER_BYTES: u64 = 16 << 20;
 
-pub(super) struct Files<'a> {
-    blobs: &'a Blobs,
+pub(super) struct Files {
+    /// Protects the blobs from the removal of other images, and removes those that no image refers to in the end.
+    lease: Lease,
     /// Names the source in errors.
     pub(super) source: String,
     /// If the source is a directory, its files are copied on demand.
     pub(super) directory: Option<PathBuf>,
-    by_name: BTreeMap<String, Written>,
+    by_name: BTreeMap<String, Blob>,
     /// Old versions of `docker save` write repeated layers as links.
     links: BTreeMap<String, String>,
-    /// Blobs that were not in the store before.
-    pub(super) added: BTreeSet<PathBuf>,
 }
 
-impl<'a> Files<'a> {
-    pub(super) fn new(blobs: &'a Blobs, source: String) -> Self {
-        Self {
-            blobs,
-            source,
-            directory: None,
-            by_name: BTreeMap::new(),
-            links: BTreeMap::new(),
-            added: BTreeSet::new(),
-        }
+impl Files {
+    pub(super) fn new(lease: Lease, source: String) -> Self {
+        Self { lease, source, directory: None, by_name: BTreeMap::new(), links: BTreeMap::new() }
     }
 
     /// Stores every file of a tar stream, in one pass.
@@ -69,16 +61,12 @@ impl<'a> Files<'a> {
         Ok(())
     }
 
-    /// Stores a blob, which is removed again unless an image refers to it in the end.
-    pub(super) fn write(&mut self, content: &mut dyn Read) -> Result<Written> {
-        let written = self.blobs.write(content)?;
-        if written.new {
-            self.added.insert(self.blobs.path(&written.digest)?);
-        }
-        Ok(written)
+    /// Stores and holds a blob. One that exists is replaced, so that an import repairs a damaged image.
+    pub(super) fn write(&self, content: &mut dyn Read) -> Result<Blob> {
+        self.lease.store.blobs.write_with(content, |path| self.lease.add_parts([&path]))
     }
 
-    pub(super) fn get(&mut self, name: &str) -> Result<Option<Written>> {
+    pub(super) fn get(&mut self, name: &str) -> Result<Option<Blob>> {
         let name = normalize(name);
         if let Some(written) = self.by_name.get(self.links.get(&name).unwrap_or(&name)) {
             return Ok(Some(written.clone()));
@@ -91,15 +79,14 @@ impl<'a> Files<'a> {
         Ok(Some(written))
     }
 
-    pub(super) fn require(&mut self, name: &str) -> Result<Written> {
+    pub(super) fn require(&mut self, name: &str) -> Result<Blob> {
         self.get(name)?.ok_or_else(|| self.missing(&format!("{name:?}")))
     }
 
     /// Ensures that a blob of an OCI layout is in the store, and returns its size.
     pub(super) fn require_blob(&mut self, digest: &str) -> Result<u64> {
         self.get(&format!("blobs/sha256/{}", digest_hex(digest)?))?;
-        let metadata = self.blobs.path(digest)?.metadata();
-        metadata.map(|metadata| metadata.len()).map_err(|_| self.missing(&format!("blob {digest}, or it is corrupt")))
+        self.lease.add_blob(digest)?.ok_or_else(|| self.missing(&format!("blob {digest}, or it is corrupt")))
     }
 
     fn missing(&self, what: &str) -> Error {

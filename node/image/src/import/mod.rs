@@ -13,18 +13,14 @@ use futures::FutureExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::blobs::Written;
 use crate::manifest::{self, Descriptor, Document, nullable};
 use crate::platform::{self, DocumentRequest};
 use crate::store::Source;
-use crate::{Error, Image, ImageRef, ImageStore, Result, UNTAGGED_REPOSITORY, compression};
+use crate::{Blob, Error, Image, ImageRef, ImageStore, Result, UNTAGGED_REPOSITORY, compression, pull};
 use files::Files;
 
 /// Annotations that name an image in an OCI layout, the full name first.
 const NAME_ANNOTATIONS: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
-
-/// Held during an import.
-pub(crate) const LOCK: &str = "import.lock";
 
 /// One image in the `manifest.json` of a docker-archive.
 #[derive(Deserialize)]
@@ -91,17 +87,15 @@ impl ImageStore {
         &self,
         source: &str,
         naming: Naming<'_>,
-        read: impl FnOnce(&mut Files<'_>) -> Result<()>,
+        read: impl FnOnce(&mut Files) -> Result<()>,
     ) -> Result<Vec<(ImageRef, Image)>> {
-        // One at a time: a failed import removes the blobs that it added, which another may rely on.
-        let _lock = self.lock_exclusive(LOCK)?;
-        let mut files = Files::new(&self.blobs, source.to_owned());
-        let imported = read(&mut files).and_then(|()| self.add_images(&mut files, naming));
-        self.discard_leftovers(files.added);
-        imported
+        let _lock = self.lock_shared(pull::LOCK)?;
+        let mut files = Files::new(self.temporary_lease()?, source.to_owned());
+        read(&mut files)?;
+        self.add_images(&mut files, naming)
     }
 
-    fn add_images(&self, files: &mut Files<'_>, naming: Naming<'_>) -> Result<Vec<(ImageRef, Image)>> {
+    fn add_images(&self, files: &mut Files, naming: Naming<'_>) -> Result<Vec<(ImageRef, Image)>> {
         let mut roots = self.roots(files)?;
         if matches!(naming, Naming::All) {
             for (name, root) in roots.iter_mut().filter(|(name, root)| name.is_none() && is_runnable(root)) {
@@ -128,7 +122,7 @@ impl ImageStore {
         Ok(names.into_iter().map(|(name, _)| name).zip(images).collect())
     }
 
-    fn roots(&self, files: &mut Files<'_>) -> Result<Vec<Root>> {
+    fn roots(&self, files: &mut Files) -> Result<Vec<Root>> {
         let docker: Option<Vec<DockerImage>> = match files.get("manifest.json")? {
             Some(list) => Some(manifest::parse("manifest.json", &self.blobs.read(&list.digest)?)?),
             None => None,
@@ -143,7 +137,7 @@ impl ImageStore {
         }
     }
 
-    fn oci_roots(&self, index: &Written, docker: &[DockerImage]) -> Result<Vec<Root>> {
+    fn oci_roots(&self, index: &Blob, docker: &[DockerImage]) -> Result<Vec<Root>> {
         let Document::Index(entries) = Document::parse("index.json", &self.blobs.read(&index.digest)?)? else {
             return Err(Error::invalid("index.json", "it lists no manifests"));
         };
@@ -161,7 +155,7 @@ impl ImageStore {
     }
 
     /// A docker-archive has no manifests, so they are created here.
-    fn docker_roots(&self, files: &mut Files<'_>, images: Vec<DockerImage>) -> Result<Vec<Root>> {
+    fn docker_roots(&self, files: &mut Files, images: Vec<DockerImage>) -> Result<Vec<Root>> {
         let mut roots = Vec::new();
         for image in images {
             let mut layers = Vec::new();
@@ -188,7 +182,7 @@ impl ImageStore {
     }
 
     /// Selects the manifest for this machine, checks its blobs and returns its digest.
-    fn select_manifest(&self, files: &mut Files<'_>, name: &str, roots: Vec<Descriptor>) -> Result<String> {
+    fn select_manifest(&self, files: &mut Files, name: &str, roots: Vec<Descriptor>) -> Result<String> {
         let load = |(DocumentRequest::Manifest(digest) | DocumentRequest::Config(Descriptor { digest, .. }))| {
             std::future::ready(files.require_blob(&digest).and_then(|_| self.blobs.read(&digest)))
         };
@@ -227,7 +221,7 @@ fn is_runnable(entry: &Descriptor) -> bool {
         && entry.platform.as_ref().is_none_or(platform::Platform::runs_here)
 }
 
-fn descriptor(media_type: &str, blob: &Written) -> Value {
+fn descriptor(media_type: &str, blob: &Blob) -> Value {
     json!({"mediaType": media_type, "digest": blob.digest, "size": blob.size})
 }
 

@@ -295,3 +295,23 @@ fn invalid_archives_are_rejected_with_their_file_name() {
         assert!(error.contains("image.tar"), "{error}");
     }
 }
+
+#[test]
+fn an_import_keeps_its_blobs_while_other_images_come_and_go() {
+    /// Calls a function when it is read.
+    struct Pause<F>(F);
+    impl<F: FnMut()> Read for Pause<F> {
+        fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
+            (self.0)();
+            Ok(0)
+        }
+    }
+    let manifest = json!([{"Config": "config.json", "RepoTags": ["empty"], "Layers": []}]).to_string();
+    let archive = tar_of(&[("config.json", br#"{"rootfs": {}}"#.to_vec()), ("manifest.json", manifest.into_bytes())]);
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = ImageStore::open(dir.path().join("store")).expect("a store");
+    let import_and_remove = || store.remove(&store.load(&archive[..], "other").unwrap()[0].1.id).unwrap();
+    let (config, rest) = archive.split_at(1024);
+    store.load(config.chain(Pause(import_and_remove)).chain(rest), "slow").expect("imported");
+    assert_eq!(counts(dir.path()), [1, 2, 0]);
+}

@@ -34,7 +34,7 @@ impl Lease {
         Ok(digests.filter(|digest| digest_hex(digest).is_ok()).collect())
     }
 
-    /// [`Self::remove_blob`] for several blobs, at the cost of one.
+    /// Stops holding blobs, and deletes those that nothing else refers to. Idempotent.
     pub fn remove_blobs<'a>(&self, digests: impl IntoIterator<Item = &'a str>) -> Result<()> {
         let paths = digests.into_iter().map(|digest| self.store.blobs.path(digest)).collect::<Result<BTreeSet<_>>>()?;
         for entry in paths.iter().map(|path| self.entry(path)) {

@@ -45,11 +45,7 @@ impl ImageStore {
         let Some((offer, target)) = self.offer(reference)? else { return Ok(None) };
         let platform: Platform = manifest::parse("image config", &self.blobs.read(&target.config)?)?;
         let document: Value = manifest::parse("manifest", &self.blobs.read(&offer.digest)?)?;
-        let media_type = match document["mediaType"].as_str() {
-            Some(media_type) => media_type,
-            None if document["manifests"].is_array() => "application/vnd.oci.image.index.v1+json",
-            None => "application/vnd.oci.image.manifest.v1+json",
-        };
+        let media_type = manifest::media_type(&document);
         let mut response = self.blob_response(&offer.digest, None)?;
         response.headers.extend([
             ("content-type", media_type.escape_default().to_string()),
