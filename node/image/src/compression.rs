@@ -1,54 +1,125 @@
-//! Detects gzip and zstd by their first bytes, without seeking.
+//! Detects compression by its first bytes, without seeking.
+//!
+//! Archives may have gzip, zstd, bzip2 or xz compression. OCI has media types only for layers with the first two.
 
-use std::io::{self, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use bzip2::bufread::MultiBzDecoder;
 use flate2::bufread::MultiGzDecoder;
+use xz4rust::{XzDecoder, XzNextBlockResult};
 
 const BUFFER_BYTES: usize = 128 << 10;
 /// 512 MiB. The library's default rejects the output of `zstd --long=28` and above.
 const MAX_ZSTD_WINDOW_LOG: u32 = 29;
+const MAX_XZ_DICTIONARY_BYTES: usize = 512 << 20;
 
+#[derive(Clone, Copy)]
 enum Compression {
     None,
     Gzip,
     Zstd,
+    Bzip2,
+    Xz,
 }
 
-/// Returns a reader of the uncompressed content of a plain, gzip or zstd stream.
-pub fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let (compression, head) = detect(&mut input)?;
-    let input = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(head).chain(input));
-    Ok(match compression {
-        Compression::None => Box::new(input),
-        Compression::Gzip => Box::new(MultiGzDecoder::new(input)),
-        Compression::Zstd => {
-            let mut decoder = zstd::stream::read::Decoder::with_buffer(input)?;
-            decoder.window_log_max(MAX_ZSTD_WINDOW_LOG)?;
-            Box::new(decoder)
-        }
-    })
+/// Returns a reader of the uncompressed content of a plain, gzip, zstd, bzip2 or xz stream.
+pub fn decompress<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let (compression, input) = detect(input)?;
+    compression.decoder(Box::new(input))
+}
+
+/// Like [`decompress`], but fails unless a layer may have this compression.
+pub(crate) fn decompress_layer<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let (compression, input) = detect(input)?;
+    compression.media_type().and_then(|_| compression.decoder(Box::new(input)))
+}
+
+/// Removes the compression of a tar unless a layer may have it.
+pub(crate) fn to_layer<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let (compression, input) = detect(input)?;
+    if compression.media_type().is_ok() { Ok(Box::new(input)) } else { compression.decoder(Box::new(input)) }
 }
 
 /// OCI media type of a layer blob.
 pub(crate) fn media_type(blob: impl Read) -> io::Result<&'static str> {
-    Ok(match detect(blob)?.0 {
-        Compression::None => "application/vnd.oci.image.layer.v1.tar",
-        Compression::Gzip => "application/vnd.oci.image.layer.v1.tar+gzip",
-        Compression::Zstd => "application/vnd.oci.image.layer.v1.tar+zstd",
-    })
+    detect(blob)?.0.media_type()
 }
 
-fn detect(input: impl Read) -> io::Result<(Compression, Vec<u8>)> {
+/// Returns the compression of a stream, and all of the stream.
+fn detect(mut input: impl Read) -> io::Result<(Compression, impl Read)> {
     let mut head = Vec::new();
-    input.take(6).read_to_end(&mut head)?;
+    input.by_ref().take(6).read_to_end(&mut head)?;
     let compression = match head[..] {
         [0x1f, 0x8b, ..] => Compression::Gzip,
         // The second is a skippable frame.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Compression::Zstd,
-        [0xfd, b'7', b'z', b'X', b'Z', 0] | [b'B', b'Z', b'h', _, b'1', b'A'] => {
-            return Err(io::Error::other("xz and bzip2 are not supported: decompress it first"));
-        }
+        [b'B', b'Z', b'h', _, b'1', b'A'] => Compression::Bzip2,
+        [0xfd, b'7', b'z', b'X', b'Z', 0] => Compression::Xz,
         _ => Compression::None,
     };
-    Ok((compression, head))
+    Ok((compression, Cursor::new(head).chain(input)))
+}
+
+impl Compression {
+    fn media_type(self) -> io::Result<&'static str> {
+        match self {
+            Self::None => Ok("application/vnd.oci.image.layer.v1.tar"),
+            Self::Gzip => Ok("application/vnd.oci.image.layer.v1.tar+gzip"),
+            Self::Zstd => Ok("application/vnd.oci.image.layer.v1.tar+zstd"),
+            Self::Bzip2 | Self::Xz => Err(io::Error::other("xz and bzip2 layers are not supported: use gzip or zstd")),
+        }
+    }
+
+    fn decoder<'a>(self, input: Box<dyn Read + 'a>) -> io::Result<Box<dyn Read + 'a>> {
+        let input = BufReader::with_capacity(BUFFER_BYTES, input);
+        Ok(match self {
+            Self::None => Box::new(input),
+            Self::Gzip => Box::new(MultiGzDecoder::new(input)),
+            Self::Zstd => {
+                let mut decoder = zstd::stream::read::Decoder::with_buffer(input)?;
+                decoder.window_log_max(MAX_ZSTD_WINDOW_LOG)?;
+                Box::new(decoder)
+            }
+            Self::Bzip2 => Box::new(MultiBzDecoder::new(input)),
+            Self::Xz => {
+                let decoder = XzDecoder::in_heap_with_alloc_dict_size(1 << 20, MAX_XZ_DICTIONARY_BYTES);
+                Box::new(Xz { input, decoder, is_in_stream: false })
+            }
+        })
+    }
+}
+
+/// Decodes concatenated xz streams. The library's reader stops after the first.
+struct Xz<R> {
+    input: R,
+    decoder: Box<XzDecoder<'static>>,
+    is_in_stream: bool,
+}
+
+impl<R: BufRead> Read for Xz<R> {
+    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
+        let mut produced = 0;
+        while produced == 0 && !output.is_empty() {
+            let consumed;
+            (consumed, produced) = match self.input.fill_buf()? {
+                [] if self.is_in_stream => return Err(io::ErrorKind::UnexpectedEof.into()),
+                [] => break,
+                // Padding between streams.
+                [0, ..] if !self.is_in_stream => (1, 0),
+                input => match self.decoder.decode(input, output).map_err(io::Error::other)? {
+                    XzNextBlockResult::NeedMoreData(consumed, produced) => {
+                        self.is_in_stream = true;
+                        (consumed, produced)
+                    }
+                    XzNextBlockResult::EndOfStream(consumed, produced) => {
+                        self.is_in_stream = false;
+                        self.decoder.reset();
+                        (consumed, produced)
+                    }
+                },
+            };
+            self.input.consume(consumed);
+        }
+        Ok(produced)
+    }
 }

@@ -118,9 +118,10 @@ impl Lease {
         self.store.lower_directories(self.store.unpack_chain(&digests, &diff_ids)?)
     }
 
-    /// Stores a tar archive (plain, gzip or zstd) as a layer, unpacks it on top of `parents`, and holds all of them.
+    /// Stores a tar, which may be compressed, as a layer, unpacks it on top of `parents`, and holds all of them.
     pub fn write_layer(&self, parents: &[Layer], tar: &mut dyn Read) -> Result<Layer> {
-        let layer = self.describe_layer(&self.write_blob(tar)?)?;
+        let mut content = compression::to_layer(tar).map_err(Error::io("read", "the archive"))?;
+        let layer = self.describe_layer(&self.write_blob(&mut content)?)?;
         self.add_layers(&[parents, std::slice::from_ref(&layer)].concat())?;
         Ok(layer)
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::compression::decompress;
 use crate::{Error, Result, Tree, unpack};
 
-/// Returns whether the input starts with a tar header, after removing gzip or zstd compression.
+/// Returns whether the input starts with a tar header, after removing its compression.
 pub fn is_tar(input: impl Read) -> bool {
     let mut header = tar::Header::new_old();
     if decompress(input).and_then(|mut content| content.read_exact(header.as_mut_bytes())).is_err() {
@@ -17,9 +17,10 @@ pub fn is_tar(input: impl Read) -> bool {
     recorded.is_some() && recorded == header.cksum().ok()
 }
 
-/// Extracts a tar, which may have gzip or zstd compression, into an empty directory. No entry reaches outside it.
+/// Extracts a tar, which may be compressed, into an empty directory. No entry reaches outside it.
 /// Directories that the tar does not list get the attributes that they have in `defaults`.
 pub fn extract_tar(input: impl Read, directory: &Path, defaults: &Tree) -> Result<()> {
     let lower = defaults.lower_directories().map_err(Error::io("extract into", directory))?;
-    unpack::layer(input, directory, &lower).map(drop)
+    let content = decompress(input).map_err(|error| Error::invalid("the archive", error))?;
+    unpack::uncompressed(content, directory, &lower).map(drop)
 }

@@ -14,7 +14,7 @@ use std::thread;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::compression::decompress;
+use crate::compression::decompress_layer;
 use crate::manifest::Manifest;
 use crate::{Error, ImageStore, Progress, Result, unpack};
 
@@ -182,7 +182,7 @@ impl Subscription {
 }
 
 fn decompress_into(blob: impl Read, sender: &mpsc::SyncSender<io::Result<Vec<u8>>>) {
-    let copied = decompress(blob).and_then(|mut content| {
+    let copied = decompress_layer(blob).and_then(|mut content| {
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
             if content.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? == 0 || sender.send(Ok(chunk)).is_err() {

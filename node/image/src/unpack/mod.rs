@@ -25,7 +25,7 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
 use crate::blobs::Hashing;
-use crate::compression::decompress;
+use crate::compression::decompress_layer;
 use crate::{Error, Result};
 use attributes::{Attributes, path_in, timestamps};
 use paths::{clean, open_directory, resolve};
@@ -38,7 +38,7 @@ const MAX_DEFERRED_BYTES: usize = 64 << 20;
 
 /// Unpacks a layer into `directory`, on top of the layers `lower` (lowest first). Returns its diff ID.
 pub(crate) fn layer(blob: impl Read, directory: &Path, lower: &[File]) -> Result<String> {
-    uncompressed(decompress(blob).map_err(|error| Error::invalid("layer", error))?, directory, lower)
+    uncompressed(decompress_layer(blob).map_err(|error| Error::invalid("layer", error))?, directory, lower)
 }
 
 /// Like [`layer`], for a plain tar.

@@ -65,6 +65,8 @@ fn images_are_listed_tagged_imported_and_removed() -> Result<()> {
     let old = host.sh(&format!("{import} team/app:1"))?;
     assert_eq!(host.sh("docker image inspect -f '{{.Size}} {{.Config.Cmd}} {{.Comment}}' team/app:1")?, "5 [x] note");
     assert_eq!(host.sh("docker history --format '{{.Size}} {{.Comment}}' team/app:1")?, "5B note");
+    let from_xz = host.sh("tar -C files -cJ a | docker import -")?;
+    assert_eq!(host.sh(&format!("docker history --format '{{{{.Size}}}}' {from_xz}; docker rmi {from_xz} >&2"))?, "5B");
     fails(&host, "docker import -c 'RUN true' - < /dev/null", "not a valid change command")?;
     fails(&host, "docker import - junk < <(seq 1000)", "layer")?;
     let new = host.sh(&format!("{import} team/app:1"))?;
@@ -114,7 +116,7 @@ fn saved_images_load_with_and_without_names() -> Result<()> {
     assert_eq!(host.sh(LIST)?, "<none>:<none>");
     fails(&host, "docker load < <(head -c 100000 all.tar)", "the archive")?;
     let loaded = "Loaded image: busybox:2\nLoaded image: busybox:latest\nLoaded image: localhost/testbox:v1";
-    assert_eq!(host.sh("gzip -1 < all.tar | docker load")?, loaded);
+    assert_eq!(host.sh("xz -0 < all.tar | docker load")?, loaded);
     assert_eq!(id(&host, "busybox:2")?, busybox);
     Ok(())
 }
