@@ -31,8 +31,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use corten_base::{Clock, Random};
-use corten_image::{ImageStore, Registries};
+use corten_image::{ClusterRegistry, ImageStore, Registries};
 use corten_runtime::EngineConfig;
+use futures::future::BoxFuture;
 
 pub use server::Server;
 
@@ -52,6 +53,8 @@ pub struct Config {
     pub store: ImageStore,
     /// Called before every request to a registry, so that edits apply without a restart.
     pub load_registries: Arc<dyn Fn() -> corten_image::Result<Registries> + Send + Sync>,
+    /// Returns the cluster's registry if the given `HOST` or `HOST:PORT` is one of its names.
+    pub find_cluster_registry: Box<dyn Fn(String) -> BoxFuture<'static, Option<ClusterRegistry>> + Send + Sync>,
     /// The node's network.
     pub network: Arc<corten_network::Network>,
     /// Source of time.

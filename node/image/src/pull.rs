@@ -95,18 +95,9 @@ impl ImageStore {
     /// Pulls and unpacks an image. The registry is always asked, so success proves that the credentials give access.
     pub async fn pull(&self, reference: &ImageRef, options: PullOptions<'_>) -> Result<Image> {
         let mut pull = Pull { store: self, reference, options: &options, clients: Vec::new(), copy: None };
-        let endpoints = options.registries.endpoints(reference, options.login.as_ref());
-        for endpoint in endpoints.map_err(|why| pull.error(why))? {
-            let client = Client::new(endpoint, options.stall_timeout).map_err(|why| pull.error(why))?;
-            pull.clients.push(client);
-        }
+        let clients = options.registries.clients(reference, options.login.as_ref(), options.stall_timeout);
+        pull.clients = Box::pin(clients).await.map_err(|why| pull.error(why))?;
         Box::pin(pull.run()).await
-    }
-
-    /// Pulls an image from one registry, whichever its name has.
-    pub(crate) async fn pull_from(&self, reference: &ImageRef, client: Client) -> Result<Image> {
-        let options = PullOptions::default();
-        Box::pin(Pull { store: self, reference, options: &options, clients: vec![client], copy: None }.run()).await
     }
 
     /// Pulls an imported image from other nodes that all offer it.
@@ -267,11 +258,13 @@ impl Pull<'_> {
     async fn download(&self, blob: &Descriptor, feed: Option<&Feed>) -> Result<()> {
         let _guard = self.store.downloads.lock(&blob.digest).await;
         let path = self.store.blobs.path(&blob.digest)?;
-        if path.exists() && self.may_reuse(&blob.digest) {
+        // The cluster's registry accepts a manifest without such a layer, so it must show that the repository has it.
+        let is_cluster = self.options.registries.is_cluster();
+        if path.exists() && self.may_reuse(&blob.digest) && (!is_cluster || blob.urls.is_empty()) {
             feed.inspect(|feed| feed.complete(&path));
             return Ok(());
         }
-        let urls = blob.urls.iter().filter(|_| self.copy.is_none()).take(MAX_EXTERNAL_URLS);
+        let urls = blob.urls.iter().filter(|_| self.copy.is_none() && !is_cluster).take(MAX_EXTERNAL_URLS);
         let external: Vec<_> = urls.filter_map(|url| Client::external(url, self.options.stall_timeout)).collect();
         let mut endpoints = Failover::new(self.clients.iter().chain(&external));
         let temporary = self.store.scratch.temp_path();
@@ -312,6 +305,6 @@ impl Pull<'_> {
     }
 
     fn error(&self, why: String) -> Error {
-        Error::Pull { reference: self.reference.to_string(), why }
+        Error::Pull { reference: self.reference.to_string(), why: self.options.registries.explain(why) }
     }
 }

@@ -40,20 +40,19 @@ impl Registries {
 
     /// Lists the tags in the repository of `name`.
     pub async fn tags(&self, name: &ImageRef) -> Result<Vec<String>> {
-        let failed = |why| Error::Registry { action: format!("list the tags of {}", name.familiar_repository()), why };
-        let clients = self.clients(name).map_err(failed)?;
+        let failed = |why| Error::Registry {
+            action: format!("list the tags of {}", name.familiar_repository()),
+            why: self.explain(why),
+        };
+        let clients = self.clients(name, None, STALL_TIMEOUT).await.map_err(failed)?;
         Box::pin(Failover::new(&clients).run(list_tags)).await.map_err(failed)
     }
 
     /// Describes the manifest or index that a name refers to.
     pub async fn describe(&self, name: &ImageRef) -> Result<RemoteManifest> {
-        let failed = |why| Error::Registry { action: format!("inspect {name}"), why };
-        let clients = self.clients(name).map_err(failed)?;
+        let failed = |why| Error::Registry { action: format!("inspect {name}"), why: self.explain(why) };
+        let clients = self.clients(name, None, STALL_TIMEOUT).await.map_err(failed)?;
         Box::pin(Failover::new(&clients).run(|client| describe(client, name.version()))).await.map_err(failed)
-    }
-
-    fn clients(&self, name: &ImageRef) -> Result<Vec<Client>, String> {
-        self.endpoints(name, None)?.into_iter().map(|endpoint| Client::new(endpoint, STALL_TIMEOUT)).collect()
     }
 }
 

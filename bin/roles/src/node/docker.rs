@@ -7,6 +7,7 @@ use corten_docker::{Config, Server};
 use corten_image::ImageStore;
 use corten_network::Network;
 
+use super::ports::ClusterImages;
 use super::{BuiltinRuntime, DockerConfig, NodeConfig};
 use crate::sockets;
 
@@ -15,6 +16,7 @@ pub(super) fn serve(
     node: &NodeConfig,
     builtin: &BuiltinRuntime,
     store: ImageStore,
+    cluster: Arc<ClusterImages>,
     network: Arc<Network>,
     tasks: &Tasks,
 ) -> Option<Arc<Server>> {
@@ -29,6 +31,10 @@ pub(super) fn serve(
         pod_engines: vec![builtin.engine.clone(), builtin.cri_engine.clone()],
         store,
         load_registries: Arc::clone(&builtin.load_registries),
+        find_cluster_registry: Box::new(move |name| {
+            let cluster = Arc::clone(&cluster);
+            Box::pin(async move { cluster.registry_named(&name).await })
+        }),
         network,
         clock: node.clock.clone(),
         random: node.random.clone(),

@@ -56,7 +56,7 @@ impl OpeningNode {
             let NodeConnection { url, client, informers, pki, recreate_node } = connection;
             let config = &*self.config;
             let mut containers = join(self.containers).await.context("cannot start the container runtime")?;
-            containers.use_cluster_registry(&url, client.clone(), &pki)?;
+            let cluster = containers.use_cluster_registry(&url, client.clone(), &pki)?;
             let network = join(self.network).await.context("cannot set up the node's network")?;
             network.expect_run();
             let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));
@@ -96,7 +96,7 @@ impl OpeningNode {
             });
             let docker = match (&config.runtime, &containers.builtin_images) {
                 (RuntimeConfig::Builtin(builtin), Some(images)) => {
-                    docker::serve(config, builtin, images.store.clone(), Arc::clone(&network), tasks)
+                    docker::serve(config, builtin, images.store.clone(), cluster, Arc::clone(&network), tasks)
                 }
                 _ => None,
             };

@@ -68,7 +68,7 @@ pub(crate) async fn resolve(daemon: &Daemon, name: &str) -> Result<String> {
 
 /// Pulls an image without reporting progress, and returns its ID. `login` is a username and password.
 pub(crate) async fn pull(daemon: &Daemon, reference: &ImageRef, login: Option<(String, String)>) -> Result<String> {
-    let registries = (daemon.config.load_registries)()?;
+    let registries = registry::configured(daemon, reference.registry()).await?;
     let options = corten_image::PullOptions { registries, login, ..corten_image::PullOptions::default() };
     let image = daemon.config.store.pull(reference, options).await.map_err(|error| pull::error(reference, &error))?;
     emit(daemon, "pull", &reference.familiar(), &reference.familiar_repository(), Labels::new());

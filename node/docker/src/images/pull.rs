@@ -21,7 +21,7 @@ pub(super) async fn pull(daemon: &Arc<Daemon>, request: &Request) -> Result<Resp
         return Err(Error::bad_request("'scratch' is a reserved name"));
     }
     let all_tags = request.param("tag").is_none() && !names::has_version(text);
-    let (registries, platform) = (registry::registries(daemon, request, &name)?, inspect::platform(request)?);
+    let (registries, platform) = (registry::registries(daemon, request, &name).await?, inspect::platform(request)?);
     let daemon = Arc::clone(daemon);
     progress::stream(|lines| Pull { daemon, registries, platform, lines }.run(name, all_tags).boxed()).await
 }

@@ -18,7 +18,7 @@ pub(super) async fn push(daemon: &Arc<Daemon>, request: &Request, text: &str) ->
         return Err(Error::bad_request("cannot push a digest reference"));
     }
     let all_tags = request.param("tag").is_none() && !names::has_version(text);
-    let (registries, platform) = (registry::registries(daemon, request, &name)?, inspect::platform(request)?);
+    let (registries, platform) = (registry::registries(daemon, request, &name).await?, inspect::platform(request)?);
     let daemon = Arc::clone(daemon);
     progress::stream(|lines| Push { daemon, registries, platform, lines }.run(name, all_tags).boxed()).await
 }

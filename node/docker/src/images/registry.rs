@@ -11,10 +11,19 @@ use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
-/// Loads the registry configuration, and adds the request's credentials for the registry of `name`.
-pub(super) fn registries(daemon: &Daemon, request: &Request, name: &ImageRef) -> Result<Registries> {
+/// Loads the configuration for requests to one registry.
+pub(super) async fn configured(daemon: &Daemon, registry: &str) -> Result<Registries> {
+    let registries = (daemon.config.load_registries)()?;
+    Ok(match (daemon.config.find_cluster_registry)(registry.to_owned()).await {
+        Some(cluster) => registries.with_cluster(registry, cluster),
+        None => registries,
+    })
+}
+
+/// Like [`configured`] for the registry of `name`, with the request's credentials.
+pub(super) async fn registries(daemon: &Daemon, request: &Request, name: &ImageRef) -> Result<Registries> {
     let login = request.header("x-registry-auth").and_then(decode).map(login_of).unwrap_or_default();
-    Ok((daemon.config.load_registries)()?.with_login(name.registry(), &login))
+    Ok(configured(daemon, name.registry()).await?.with_login(name.registry(), &login))
 }
 
 pub(super) async fn login(daemon: &Daemon, mut request: Request) -> Result<Response> {
@@ -25,7 +34,7 @@ pub(super) async fn login(daemon: &Daemon, mut request: Request) -> Result<Respo
     if login.is_empty() {
         return Err(Error::bad_request("a login needs a username and a password, or an identity token"));
     }
-    match (daemon.config.load_registries)()?.check_login(host, &login).await {
+    match configured(daemon, host).await?.check_login(host, &login).await {
         Ok(()) => Ok(response::json(&json!({"IdentityToken": "", "Status": "Login Succeeded"}))),
         Err(error) if matches!(error.refusal(), Some(Refusal::Unauthorized | Refusal::Forbidden)) => {
             let status = if error.refusal() == Some(Refusal::Forbidden) { "403 Forbidden" } else { "401 Unauthorized" };
@@ -38,7 +47,8 @@ pub(super) async fn login(daemon: &Daemon, mut request: Request) -> Result<Respo
 
 pub(super) async fn inspect(daemon: &Daemon, request: &Request, name: &str) -> Result<Response> {
     let name = names::parse(name)?;
-    let found = registries(daemon, request, &name)?.describe(&name).await.map_err(|error| match error.refusal() {
+    let registries = registries(daemon, request, &name).await?;
+    let found = registries.describe(&name).await.map_err(|error| match error.refusal() {
         Some(Refusal::NotFound) => Error::not_found(format!("manifest unknown: {error}")),
         Some(Refusal::Unauthorized) => Error::new(StatusCode::UNAUTHORIZED, format!("unauthorized: {error}")),
         Some(Refusal::Forbidden) => Error::forbidden(format!("denied: {error}")),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,11 +14,12 @@ use regex::Regex;
 use serde::Deserialize;
 use url::Url;
 
+use super::Client;
 use super::auth::Credential;
 use super::proxy::is_loopback;
 use super::tls::Tls;
 use crate::reference::{DOCKER_HUB, DOCKER_INDEX, is_host};
-use crate::{Error, ImageRef, Result};
+use crate::{ClusterRegistry, Error, ImageRef, Result};
 
 const DOCKER_HUB_API: &str = "registry-1.docker.io";
 const WILDCARD: &str = "*";
@@ -28,6 +30,8 @@ const MAX_FILE_BYTES: u64 = 4 << 20;
 pub struct Registries {
     mirrors: BTreeMap<String, Mirror>,
     hosts: BTreeMap<String, Host>,
+    /// Replaces all endpoints for reading.
+    cluster: Option<ClusterRegistry>,
 }
 
 #[derive(Clone, Default)]
@@ -101,6 +105,40 @@ impl Registries {
         self
     }
 
+    /// Prepares requests to `registry`, which is a name of the cluster's. All reads then go there with the node's
+    /// certificate, whichever image they name. Pushes and logins keep their credentials, and trust the cluster's CA.
+    #[must_use]
+    pub fn with_cluster(mut self, registry: &str, cluster: ClusterRegistry) -> Self {
+        if let Ok(origin) = endpoint_url(&format!("https://{registry}")) {
+            let mut host = self.host(&origin).cloned().unwrap_or_default();
+            host.tls.trust(cluster.authority.clone());
+            self.hosts.insert(origin.authority().to_owned(), host);
+        }
+        Self { cluster: Some(cluster), ..self }
+    }
+
+    pub(crate) fn is_cluster(&self) -> bool {
+        self.cluster.is_some()
+    }
+
+    /// Returns the clients that read an image, in the order to try them. `login` is as for [`Self::endpoints`].
+    pub(crate) async fn clients(
+        &self,
+        image: &ImageRef,
+        login: Option<&(String, String)>,
+        stall_timeout: Duration,
+    ) -> Result<Vec<Client>, String> {
+        match &self.cluster {
+            Some(cluster) => Ok(vec![cluster.client(image).await?]),
+            None => self.endpoints(image, login)?.into_iter().map(|found| Client::new(found, stall_timeout)).collect(),
+        }
+    }
+
+    /// Completes an error message of the [`Self::clients`].
+    pub(crate) fn explain(&self, why: String) -> String {
+        self.cluster.as_ref().map(|cluster| cluster.with_address(&why)).unwrap_or(why)
+    }
+
     /// Whether credentials are configured for an image's registry.
     #[must_use]
     pub fn has_credentials(&self, image: &ImageRef) -> bool {
@@ -135,6 +173,7 @@ impl Registries {
         Ok(Self {
             mirrors: section("mirrors", mirrors, RawMirror::validate)?,
             hosts: section("configs", configs, |host| host.validate(directory))?,
+            cluster: None,
         })
     }
 

@@ -48,6 +48,11 @@ impl Tls {
         Ok(Self { authorities, identity, skip_verify })
     }
 
+    /// Trusts another CA.
+    pub(super) fn trust(&mut self, authority: CertificateDer<'static>) {
+        self.authorities.push(authority);
+    }
+
     pub(super) fn client_config(&self) -> Result<ClientConfig, Error> {
         let provider = ring::default_provider();
         let algorithms = provider.signature_verification_algorithms;

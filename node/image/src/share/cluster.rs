@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use reqwest::StatusCode;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use url::Url;
 
 use crate::registry::{Client, Transport};
-use crate::{Error, Image, ImageRef, ImageStore, PullOptions, Result};
+use crate::{Error, ImageRef, PullOptions, Result};
 
 /// The name that is verified. Only the API server has it in a certificate of the cluster's CA, so any address that
 /// leads to the server works.
@@ -14,68 +16,61 @@ const SERVER_NAME: &str = "kubernetes";
 const HTTPS_PORT: u16 = 443;
 
 /// Client for the registry of a node's API server. The registry in an image's name is never contacted.
+#[derive(Clone)]
 pub struct ClusterRegistry {
     host: String,
     port: u16,
     tls: Arc<rustls::ClientConfig>,
+    pub(crate) authority: CertificateDer<'static>,
 }
 
 impl ClusterRegistry {
-    /// Creates a client. `tls` must present this node's certificate, and trust only the cluster's CA.
-    #[must_use]
-    pub fn new(host: String, port: u16, tls: Arc<rustls::ClientConfig>) -> Self {
-        Self { host, port, tls }
+    /// Creates a client. `tls` must present this node's certificate, and trust only the cluster's CA, `ca_pem`.
+    pub fn new(host: String, port: u16, tls: Arc<rustls::ClientConfig>, ca_pem: &str) -> Result<Self> {
+        let authority = CertificateDer::from_pem_slice(ca_pem.as_bytes());
+        Ok(Self { host, port, tls, authority: authority.map_err(|error| Error::invalid("the cluster's CA", error))? })
     }
 
-    /// Whether an image can be in this registry, judging by its port alone. This excludes most public images.
+    /// Whether `registry` (`HOST` or `HOST:PORT`) can be this one, judging by its port alone. This excludes most others.
     #[must_use]
-    pub fn may_serve(&self, reference: &ImageRef) -> bool {
-        self.port == HTTPS_PORT || reference.registry().contains(':')
+    pub fn may_be(&self, registry: &str) -> bool {
+        self.port == HTTPS_PORT || registry.contains(':')
     }
 
-    /// Whether an image is in this registry. `names` are its `HOST:PORT` pairs besides the one that this node uses.
+    /// Whether `registry` is this one. `names` are its `HOST:PORT` pairs besides the one that this node uses.
     #[must_use]
-    pub fn serves(&self, reference: &ImageRef, names: &[String]) -> bool {
+    pub fn has_name(&self, registry: &str, names: &[String]) -> bool {
         let address = format!("{}:{}", self.host, self.port);
-        names.iter().chain([&address]).any(|name| is_named(reference, name))
+        names.iter().chain([&address]).any(|name| is_named(registry, name))
     }
 
     /// Whether the registry has a manifest for the name.
     pub async fn contains(&self, reference: &ImageRef) -> Result<bool> {
-        let response = self.client(reference).await?.head_manifest(reference.version()).await;
-        let response = response.map_err(|failure| self.error(reference, &failure.message))?;
+        let failed = |why: String| Error::Pull { reference: reference.to_string(), why: self.with_address(&why) };
+        let response = self.client(reference).await.map_err(failed)?.head_manifest(reference.version()).await;
+        let response = response.map_err(|failure| failed(failure.message))?;
         // A pull reports other errors.
         Ok(response.status() != StatusCode::NOT_FOUND)
     }
 
-    /// Pulls and unpacks an image.
-    pub async fn pull(&self, store: &ImageStore, reference: &ImageRef) -> Result<Image> {
-        store.pull_from(reference, self.client(reference).await?).await.map_err(|error| match error {
-            Error::Pull { why, .. } => self.error(reference, &why),
-            other => other,
-        })
-    }
-
-    async fn client(&self, reference: &ImageRef) -> Result<Client> {
-        let failed = |why: String| self.error(reference, &why);
+    pub(crate) async fn client(&self, reference: &ImageRef) -> Result<Client, String> {
         let addresses = tokio::net::lookup_host((self.host.as_str(), self.port)).await;
-        let addresses = addresses.map_err(|error| failed(format!("cannot resolve {}: {error}", self.host)))?;
+        let addresses = addresses.map_err(|error| format!("cannot resolve {}: {error}", self.host))?;
         let addresses: Vec<_> = addresses.collect();
         let transport = Transport::pinned(&self.tls, SERVER_NAME, &addresses, PullOptions::default().stall_timeout);
         let root = Url::parse(&format!("https://{SERVER_NAME}:{}/v2", self.port));
-        Ok(Client::peer(root.map_err(|error| failed(error.to_string()))?, reference, transport.map_err(failed)?))
+        Ok(Client::peer(root.map_err(|error| error.to_string())?, reference, transport?))
     }
 
-    fn error(&self, reference: &ImageRef, why: &str) -> Error {
+    /// Replaces the verified name in an error message by the server's address.
+    pub(crate) fn with_address(&self, message: &str) -> String {
         let Self { host, port, .. } = self;
-        let why = why.replace(&format!("{SERVER_NAME}:{port}"), &format!("{host}:{port}"));
-        Error::Pull { reference: reference.to_string(), why }
+        message.replace(&format!("{SERVER_NAME}:{port}"), &format!("{host}:{port}"))
     }
 }
 
 /// Whether the registry of an image is `name`, which has a port.
-fn is_named(reference: &ImageRef, name: &str) -> bool {
-    let registry = reference.registry();
+fn is_named(registry: &str, name: &str) -> bool {
     // `localhost/app` is the conventional name of an image that is in no registry.
     name.eq_ignore_ascii_case(registry)
         || (registry != "localhost" && name.eq_ignore_ascii_case(&format!("{registry}:{HTTPS_PORT}")))
@@ -98,7 +93,7 @@ mod tests {
             ("localhost/team/app", "localhost:443", false),
             ("kubernetes/pause", "kubernetes:443", false),
         ] {
-            assert_eq!(is_named(&image.parse().unwrap(), name), expected, "{image} {name}");
+            assert_eq!(is_named(image.parse::<ImageRef>().unwrap().registry(), name), expected, "{image} {name}");
         }
     }
 }

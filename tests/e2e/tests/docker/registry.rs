@@ -194,3 +194,30 @@ fn clients_push_discover_and_delete_within_their_permissions() -> Result<()> {
         .context("after the collection")
         .map(drop)
 }
+
+#[test]
+fn the_docker_api_pulls_as_the_node_and_pushes_as_the_user() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let client = Client { machine: &host.sandbox, server: &host.sandbox, tools: &host.tools };
+    let script = r#"kubectl create namespace team
+        docker tag busybox $R/team/app:1
+        fails 'no basic auth credentials' docker push $R/team/app:1
+        login ci corten:registry-editor
+        docker login $R -u any --password-stdin < ci.token
+        docker push $R/team/app:1
+        crane mutate $R/team/app:1 --env VERSION=2 -t $R/team/app:2
+
+        # The node has this layer, but the repository does not.
+        crane config $R/team/app:2 > config
+        config=sha256:$(sha256sum < config | cut -c-64)
+        as ci -f --data-binary @config "https://$R/v2/team/external/blobs/uploads/?digest=$config"
+        crane manifest $R/team/app:2 | sed 's|layer.v1.tar+gzip"|layer.nondistributable.v1.tar+gzip","urls":["http://127.0.0.1:1/"]|' |
+            as ci -f -X PUT --data-binary @- https://$R/v2/team/external/manifests/latest
+
+        docker logout $R
+        same "$(docker run --rm --network none localhost:6443/team/app:2 sh -c 'echo $VERSION')" 2
+        docker pull -a $R/team/app
+        fails "$R/v2/team/external: 404 not found" docker pull $R/team/external
+        same "$(grep -c 127.0.0.1:1/ error)" 0"#;
+    client.sh(&format!("export DOCKER_HOST='unix://{}'; {script}", host.socket().display())).map(drop)
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use async_trait::async_trait;
 use corten_agent::ports::{self, Image, PortError, SharedPull, SharedResponse};
-use corten_image::{ClusterRegistry, ImageRef, ImageStore};
+use corten_image::{ClusterRegistry, ImageRef, ImageStore, PullOptions, Registries};
 use corten_pki::NodePki;
 use parking_lot::Mutex;
 
@@ -20,7 +20,7 @@ const EXTERNAL_RUNTIME: &str = "this node's external runtime does not use the no
     registry: configure it to trust the cluster's CA, and give the pod imagePullSecrets with a token";
 
 /// The `Images` port of a node that is connected to its cluster.
-struct ClusterImages {
+pub(crate) struct ClusterImages {
     local: Arc<dyn ports::Images>,
     /// `None` with an external runtime.
     store: Option<ImageStore>,
@@ -37,33 +37,42 @@ impl Containers {
         url: &str,
         client: kube::Client,
         pki: &NodePki,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Arc<ClusterImages>> {
         let uri: http::Uri = url.parse().with_context(|| format!("invalid server URL {url}"))?;
         let (host, port) = uri.host().zip(uri.port_u16()).with_context(|| format!("{url} has no host or port"))?;
-        self.images = Arc::new(ClusterImages {
+        let images = Arc::new(ClusterImages {
             local: Arc::clone(&self.images),
             store: self.builtin_images.as_ref().map(|images| images.store.clone()),
-            registry: ClusterRegistry::new(host.to_owned(), port, pki.peer_tls()?),
+            registry: ClusterRegistry::new(host.to_owned(), port, pki.peer_tls()?, pki.ca().pem())?,
             client,
             names: Mutex::default(),
         });
-        Ok(())
+        self.images = Arc::clone(&images) as _;
+        Ok(images)
     }
 }
 
 impl ClusterImages {
-    /// Parses a reference if it names the cluster's registry.
-    async fn in_registry(&self, reference: &str) -> Option<ImageRef> {
-        let reference = reference.parse().ok().filter(|reference| self.registry.may_serve(reference))?;
-        if !self.registry.serves(&reference, &[]) {
+    /// Returns the cluster's registry if `name` (`HOST` or `HOST:PORT`) is one of its names.
+    pub(crate) async fn registry_named(&self, name: &str) -> Option<ClusterRegistry> {
+        if !self.registry.may_be(name) {
+            return None;
+        }
+        if !self.registry.has_name(name, &[]) {
             // Read for every pull, because the server may have restarted with other names.
             match self.download_names().await {
                 Ok(RegistryNames { names }) => *self.names.lock() = names,
                 Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot get the registry's names"),
             }
         }
-        let is_served = self.registry.serves(&reference, &self.names.lock());
-        is_served.then_some(reference)
+        let is_named = self.registry.has_name(name, &self.names.lock());
+        is_named.then(|| self.registry.clone())
+    }
+
+    /// Parses a reference if it names the cluster's registry.
+    async fn in_registry(&self, reference: &str) -> Option<ImageRef> {
+        let reference: ImageRef = reference.parse().ok()?;
+        self.registry_named(reference.registry()).await.map(|_| reference)
     }
 
     async fn download_names(&self) -> anyhow::Result<RegistryNames> {
@@ -79,7 +88,9 @@ impl ports::Images for ClusterImages {
         match (self.in_registry(reference).await, &self.store) {
             (None, _) => self.local.pull(reference, credential).await,
             (Some(parsed), Some(store)) => {
-                Box::pin(self.registry.pull(store, &parsed)).await.map(image).map_err(port_error).map_err(pull_failed)
+                let registries = Registries::default().with_cluster(parsed.registry(), self.registry.clone());
+                let options = PullOptions { registries, ..PullOptions::default() };
+                store.pull(&parsed, options).await.map(image).map_err(port_error).map_err(pull_failed)
             }
             (Some(_), None) => {
                 let explain =

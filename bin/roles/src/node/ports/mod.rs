@@ -18,6 +18,7 @@ use images::Images;
 use machine::Machine;
 use runtime::Runtime;
 
+pub(crate) use cluster_images::ClusterImages;
 pub(crate) use network::Network;
 
 /// The node's container runtime and image service.
