@@ -87,7 +87,7 @@ impl ImageStore {
             named.push((format!("{UNTAGGED_REPOSITORY}@{manifest}").parse()?, manifest.clone()));
         }
         let missing = || Error::invalid(format!("image {}", config.digest), "one of its layers is not in the store");
-        self.tag(&named, Source::Import)?.ok_or_else(missing)?;
+        self.tag(&named, Source::Tag)?.ok_or_else(missing)?;
         self.details_of(&manifest)
     }
 }

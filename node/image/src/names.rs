@@ -19,7 +19,7 @@ pub struct NamedImage {
     pub tags: Vec<ImageRef>,
     /// The repositories that it was pulled from or pushed to, each with its digest there.
     pub digests: Vec<ImageRef>,
-    /// Time of the latest tag or import, in microseconds since 1970.
+    /// Time of the latest tag, build or commit, in microseconds since 1970.
     pub tag_time: Option<u64>,
 }
 
@@ -40,9 +40,13 @@ impl ImageStore {
         }
         let targets = self.targets()?;
         let named = reference.and_then(|reference| {
-            targets
-                .iter()
-                .find(|target| target.matches(&reference) || target.remote_name().as_ref() == Some(&reference))
+            // Unlike for pods, a digest counts only in its own repository.
+            let is_named = |target: &&Target| {
+                (target.matches(&reference)
+                    || reference.digest().is_some_and(|digest| target.remote.as_deref() == Some(digest)))
+                    && target.name.parse::<ImageRef>().is_ok_and(|name| name.is_same_repository(&reference))
+            };
+            targets.iter().find(is_named)
         });
         Ok(named.map(|target| &target.config).or_else(|| by_id_prefix(&targets, text).ok()).cloned())
     }
@@ -58,7 +62,7 @@ impl ImageStore {
             image.tags.extend(target.name.parse::<ImageRef>().ok().filter(|name| name.digest().is_none()));
             let digest = target.remote_name().filter(|name| !image.digests.contains(name));
             image.digests.extend(digest);
-            image.tag_time = image.tag_time.max(target.import.map(|import| import.time));
+            image.tag_time = image.tag_time.max(target.tag_time);
         }
         Ok(images.into_values().collect())
     }
@@ -81,7 +85,7 @@ impl ImageStore {
             return Err(Error::InvalidName { name: tag.to_string(), why });
         }
         let missing = || Error::invalid(format!("image {}", image.id), "it is not in the store");
-        self.tag(&[(tag.clone(), image.manifest.clone())], Source::Import)?.map(drop).ok_or_else(missing)
+        self.tag(&[(tag.clone(), image.manifest.clone())], Source::Tag)?.map(drop).ok_or_else(missing)
     }
 
     /// Removes tags and registry digests from an image. The image stays, even without any name.
@@ -157,7 +161,7 @@ mod tests {
         for text in ["web:2", &by_digest, &created.id, &created.id[7..], &created.id[7..12], &created.id[..19]] {
             assert_eq!(store.resolve(text).unwrap().as_ref(), Some(&created.id), "{text}");
         }
-        for text in ["web", &created.id[7..9], &pushed] {
+        for text in ["web", &created.id[7..9], &pushed, &format!("other@{}", created.manifest)] {
             assert_eq!(store.resolve(text).unwrap(), None, "{text}");
         }
         let remove = |text: &str| {

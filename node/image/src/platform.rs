@@ -10,6 +10,8 @@ use crate::{Error, Result};
 
 /// Indexes and manifests that are examined for one image.
 const MAX_DOCUMENTS: usize = 64;
+/// Operating systems that may be named without an architecture.
+const OPERATING_SYSTEMS: [&str; 5] = ["linux", "windows", "darwin", "macos", "freebsd"];
 /// Architectures that may be named without an operating system.
 const ARCHITECTURES: [&str; 12] =
     ["386", "i386", "amd64", "x86_64", "arm", "armhf", "arm64", "aarch64", "loong64", "ppc64le", "riscv64", "s390x"];
@@ -166,7 +168,7 @@ impl Platform {
     }
 }
 
-/// Parses `OS/ARCHITECTURE[/VARIANT]`, `linux`, or a common architecture.
+/// Parses `OS/ARCHITECTURE[/VARIANT]`, or a common operating system or architecture, and replaces aliases.
 impl std::str::FromStr for Platform {
     type Err = Error;
 
@@ -174,13 +176,22 @@ impl std::str::FromStr for Platform {
         let is_word = |part: &str| {
             !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
         };
+        let invalid = |why: &str| Err(Error::invalid(format!("platform {text:?}"), why));
         let lowercase = text.to_ascii_lowercase();
-        match lowercase.split('/').collect::<Vec<_>>()[..] {
-            [os @ ("linux" | "windows")] => Ok(Self { os: os.to_owned(), ..Self::native() }),
-            [name] if ARCHITECTURES.contains(&name) => Ok(Self { architecture: name.to_owned(), ..Self::native() }),
-            ref parts @ ([_, _] | [_, _, _]) if parts.iter().copied().all(is_word) => Ok(Self::parse(&lowercase)),
-            _ => Err(Error::invalid(format!("platform {text:?}"), "unknown operating system or architecture")),
+        let mut platform = match lowercase.split('/').collect::<Vec<_>>()[..] {
+            [os, ..] if !is_word(os) => return invalid(&format!("{os:?} is an invalid OS component")),
+            [os] if OPERATING_SYSTEMS.contains(&os) => Self { os: os.to_owned(), ..Self::native() },
+            [name] if ARCHITECTURES.contains(&name) => Self { architecture: name.to_owned(), ..Self::native() },
+            ref parts @ ([_, _] | [_, _, _]) if parts.iter().copied().all(is_word) => Self::parse(&lowercase),
+            _ => return invalid("unknown operating system or architecture"),
+        };
+        if let Some((architecture, variant)) = platform.normalized().split_once('/')
+            && architecture != platform.architecture
+        {
+            architecture.clone_into(&mut platform.architecture);
+            platform.variant = if variant.is_empty() { String::new() } else { format!("v{variant}") };
         }
+        Ok(platform)
     }
 }
 
@@ -206,6 +217,19 @@ pub(crate) fn architecture() -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn aliases_are_replaced() {
+        for (text, expected) in [
+            ("Linux/x86_64", "linux/amd64"),
+            ("aarch64", "linux/arm64"),
+            ("linux/armhf", "linux/arm/v7"),
+            ("linux/arm64/v8", "linux/arm64/v8"),
+        ] {
+            assert_eq!(text.parse::<Platform>().unwrap().to_string(), expected);
+        }
+        assert!(["/", " ", "linux/", "console"].iter().all(|text| text.parse::<Platform>().is_err()));
+    }
 
     #[test]
     fn arm_machines_prefer_the_newest_variant_that_they_run() {

@@ -12,8 +12,8 @@ use crate::pipeline::{Feed, Pipeline};
 use crate::platform::{self, DocumentRequest, Platform, Selected};
 use crate::registry::{Client, Failover, Resolved};
 use crate::share::Offer;
-use crate::store::Source;
-use crate::{Error, Image, ImageRef, ImageStore, Registries, Result};
+use crate::store::{Source, Target};
+use crate::{Error, Image, ImageRef, ImageStore, Origin, Registries, Result};
 
 /// Shared by running pulls and imports, so that their blobs and layers are not swept.
 pub(crate) const LOCK: &str = "pull.lock";
@@ -144,6 +144,9 @@ impl Pull<'_> {
         let Selected { digest, manifest, content } =
             platform::select(&name, vec![start], wanted, |request| self.load(request, &root)).await?;
         (self.options.progress)(Progress::Resolved { digest: &root.digest, id: &manifest.config.digest });
+        if let Some(image) = self.pushed_image(&root.digest, &manifest).await? {
+            return Ok(image);
+        }
         let remote = self.copy.is_none().then(|| root.digest.clone());
         let mut names = vec![(self.reference.clone(), digest.clone())];
         if digest != root.digest {
@@ -174,6 +177,23 @@ impl Pull<'_> {
             }
         }
         Err(self.error("its blobs were removed while it was pulled".to_owned()))
+    }
+
+    /// Returns the name's image if it was pushed from here as `digest`. The push compressed its layers, so a download
+    /// would store them twice. The cluster's registry is excluded: pods should report the digest that it has.
+    async fn pushed_image(&self, digest: &str, manifest: &Manifest) -> Result<Option<Image>> {
+        if self.copy.is_some() || self.options.registries.is_cluster() {
+            return Ok(None);
+        }
+        let (name, digest, id) = (self.reference.to_string(), digest.to_owned(), manifest.config.digest.clone());
+        self.with_store(move |store| {
+            let is_pushed = |target: &Target| {
+                target.origin == Origin::Imported && target.config == id && target.remote.as_ref() == Some(&digest)
+            };
+            let is_complete = |target: &Target| store.details_of(&target.manifest).is_ok();
+            store.target(&name).filter(is_pushed).filter(is_complete).map(|target| store.describe(&target)).transpose()
+        })
+        .await
     }
 
     async fn resolve(&self) -> Result<Resolved> {

@@ -2,9 +2,10 @@
 //!
 //! Blobs are written as they are stored, so manifest digests survive, and equal images give equal archives.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
+use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::blobs::digest_hex;
@@ -49,22 +50,25 @@ impl Archive {
     pub fn write(&self, output: impl Write) -> Result<()> {
         let failed = |error| Error::io("write", "the archive")(error);
         let mut tar = tar::Builder::new(output);
-        let mut digests = BTreeSet::new();
+        let mut mtimes = BTreeMap::new();
         for (image, _) in &self.images {
-            digests.extend(image.layers.iter().map(|layer| &layer.digest).chain([&image.id, &image.manifest]));
+            let created = image.config["created"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
+            let mtime = created.and_then(|time| u64::try_from(time.as_second()).ok()).unwrap_or(0);
+            let digests = image.layers.iter().map(|layer| &layer.digest).chain([&image.id, &image.manifest]);
+            mtimes.extend(digests.map(|digest| (digest, mtime)));
         }
         let documents = self.documents()?;
         for directory in ["blobs/", "blobs/sha256/"] {
-            append(&mut tar, directory, 0, io::empty()).map_err(failed)?;
+            append(&mut tar, directory, 0, 0, io::empty()).map_err(failed)?;
         }
-        for digest in digests {
+        for (digest, mtime) in mtimes {
             let blob = self.lease.store.open_blob(digest)?;
             let size = blob.metadata().map_err(Error::io("read", digest))?.len();
-            append(&mut tar, &blob_path(digest), size, blob).map_err(failed)?;
+            append(&mut tar, &blob_path(digest), size, mtime, blob).map_err(failed)?;
         }
         for (name, document) in documents {
             let text = document.to_string();
-            append(&mut tar, name, text.len() as u64, text.as_bytes()).map_err(failed)?;
+            append(&mut tar, name, text.len() as u64, 0, text.as_bytes()).map_err(failed)?;
         }
         tar.into_inner().and_then(|mut output| output.flush()).map_err(failed)
     }
@@ -103,7 +107,7 @@ fn blob_path(digest: &str) -> String {
 }
 
 /// Adds a file, or a directory if the name ends with a slash.
-fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, content: impl Read) -> io::Result<()> {
+fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, mtime: u64, content: impl Read) -> io::Result<()> {
     let (kind, mode) =
         if name.ends_with('/') { (tar::EntryType::Directory, 0o755) } else { (tar::EntryType::Regular, 0o644) };
     let mut header = tar::Header::new_ustar();
@@ -112,5 +116,6 @@ fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, content: im
     header.set_uid(0);
     header.set_gid(0);
     header.set_size(size);
+    header.set_mtime(mtime);
     tar.append_data(&mut header, name, content)
 }

@@ -68,6 +68,8 @@ pub enum Origin {
 pub(crate) enum Source {
     Registry,
     Import,
+    /// Like an import, but from a tag, build or commit.
+    Tag,
     /// Another node, with the time of the import.
     Peer(u64),
 }
@@ -78,7 +80,7 @@ impl Source {
         let (time, is_copy) = match self {
             Self::Registry => return None,
             Self::Peer(time) => (time, true),
-            Self::Import => {
+            Self::Import | Self::Tag => {
                 let now = u64::try_from(Clock::system().now().as_microsecond()).unwrap_or(0);
                 // An import outranks the image that it replaces, even if a clock is wrong.
                 (now.max(previous.map_or(0, |previous| previous.time.saturating_add(1))), false)
@@ -102,6 +104,9 @@ pub(crate) struct Target {
     /// Digest of the manifest or index under which the name's repository has the image, after a pull or push.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) remote: Option<String>,
+    /// Time of the latest [`Source::Tag`] of this name and image, in microseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tag_time: Option<u64>,
 }
 
 impl Target {
@@ -266,6 +271,7 @@ impl ImageStore {
         let before = before.filter(|before| self.describe(before).is_ok());
         let previous = before.as_ref().and_then(Target::import);
         target.import = source.import(&target.manifest, previous.as_ref());
+        target.tag_time = target.import.as_ref().filter(|_| matches!(source, Source::Tag)).map(|import| import.time);
         let imports = previous.as_ref().zip(target.import.as_ref());
         if imports.is_some_and(|(previous, new)| new.is_copy && previous.offer() > new.offer()) {
             return Ok(before);
@@ -293,7 +299,7 @@ impl ImageStore {
             }
             let config = manifest.config.digest;
             let (name, manifest) = (name.to_string(), digest.clone());
-            targets.push(Target { name, manifest, config, origin, import: None, remote: None });
+            targets.push(Target { name, manifest, config, origin, import: None, remote: None, tag_time: None });
         }
         Ok(Some(targets))
     }
@@ -309,9 +315,9 @@ impl ImageStore {
             });
             target.origin = Origin::Imported;
         }
-        if target.remote.is_none() {
-            target.remote =
-                existing.as_ref().filter(|old| old.config == target.config).and_then(|old| old.remote.clone());
+        if let Some(old) = existing.as_ref().filter(|old| old.config == target.config) {
+            target.remote = target.remote.or_else(|| old.remote.clone());
+            target.tag_time = target.tag_time.or(old.tag_time);
         }
         if existing.as_ref() == Some(&target) { Ok(()) } else { self.replace(&target) }
     }

@@ -66,22 +66,34 @@ pub(super) async fn load(daemon: &Daemon, request: Request) -> Result<Response> 
         if has_platform {
             return Err(Error::unsupported("selecting a platform to load"));
         }
-        let images = store.load(input, "the archive")?;
-        let labels = |id: &str| Some(inspect::labels(&store.details(id).ok()??.config));
-        Ok(images.into_iter().map(|(name, image)| (name, labels(&image.id), image.id)).collect::<Vec<_>>())
-    });
-    let mut lines = Vec::new();
-    match loaded.await {
-        Err(error) => lines.push(error_line(&error)),
-        Ok(images) => {
-            for (name, labels, id) in images {
-                let is_named = name.familiar_repository() != UNTAGGED_REPOSITORY;
-                let text = if is_named { format!("image: {}", name.familiar()) } else { format!("image ID: {id}") };
-                lines.push(json!({"stream": format!("Loaded {text}\n")}));
-                emit(daemon, "load", &id, &id, labels.unwrap_or_default());
+        let before = store.named_images()?;
+        let (mut texts, mut events) = (Vec::new(), Vec::new());
+        for (name, image) in store.load(input, "the archive")? {
+            if let Some(old) = before.iter().find(|old| old.id != image.id && old.tags.contains(&name)) {
+                let (name, id) = (name.familiar(), &old.id);
+                texts.push(format!(
+                    "The image {name} already exists, renaming the old one with ID {id} to empty string\n"
+                ));
+            }
+            let is_named = name.familiar_repository() != UNTAGGED_REPOSITORY;
+            let text = if is_named { format!("image: {}", name.familiar()) } else { format!("image ID: {}", image.id) };
+            texts.push(format!("Loaded {text}\n"));
+            if !events.iter().any(|(id, _)| *id == image.id) {
+                let labels = store.details(&image.id)?.map(|details| inspect::labels(&details.config));
+                events.push((image.id, labels.unwrap_or_default()));
             }
         }
-    }
+        Ok((texts, events))
+    });
+    let lines = match loaded.await {
+        Err(error) => vec![error_line(&error)],
+        Ok((texts, events)) => {
+            for (id, labels) in events {
+                emit(daemon, "load", &id, &id, labels);
+            }
+            texts.into_iter().map(|text| json!({"stream": text})).collect()
+        }
+    };
     let body: String = lines.iter().flat_map(|line| [line.to_string(), "\r\n".to_owned()]).collect();
     Ok(response::bytes(StatusCode::OK, response::JSON, body))
 }

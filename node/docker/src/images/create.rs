@@ -61,6 +61,9 @@ fn prepare_import(daemon: &Daemon, request: &Request) -> Result<(Draft, Value)> 
     }
     let draft = Draft::new(daemon, request, request.param("message").unwrap_or("Imported from -"))?;
     let mut config = inspect::platform(request)?.unwrap_or_else(Platform::native).to_config();
+    if config["os"] != "linux" {
+        return Err(Error::bad_request(format!("operating system is not supported: {}", config["os"])));
+    }
     config["config"] = json!({});
     Ok((draft, config))
 }

@@ -62,13 +62,20 @@ pub(super) fn labels(config: &Value) -> Labels {
     labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect()
 }
 
-/// Parses the `platform` parameter: a JSON object, or `OS/ARCHITECTURE`.
 pub(super) fn platform(request: &Request) -> Result<Option<Platform>> {
+    platform_in(request, "platform")
+}
+
+/// Parses a parameter that is a JSON object, or `OS/ARCHITECTURE`.
+pub(super) fn platform_in(request: &Request, parameter: &str) -> Result<Option<Platform>> {
+    if request.params(parameter).count() > 1 {
+        return Err(Error::bad_request("multiple platform parameters not supported"));
+    }
     let parse = |text: &str| match serde_json::from_str::<Value>(text) {
         Ok(object) if object.is_object() => Ok(Platform::of_config(&object)),
         _ => text.parse().map_err(|error: corten_image::Error| Error::bad_request(error.to_string())),
     };
-    request.param("platform").map(parse).transpose()
+    request.param(parameter).map(parse).transpose()
 }
 
 /// Fails unless an image is for the `wanted` platform.

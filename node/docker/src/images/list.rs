@@ -14,6 +14,7 @@ use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::http::{Request, Response, Version, response};
+use crate::time;
 
 const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
@@ -22,14 +23,15 @@ pub(super) async fn list(daemon: &Daemon, request: &Request) -> Result<Response>
     let legacy_filter = request.param("filter").filter(|_| version < Version(1, 41));
     let patterns = filters.values("reference").iter().map(String::as_str).chain(legacy_filter);
     let patterns = patterns.map(glob).collect::<Result<Vec<_>>>()?;
-    let (until, with_shared_size) = (filters.until(daemon.now())?, request.flag("shared-size"));
-    let containers = container_counts(daemon);
+    let until = filters.values("until").iter().map(|text| time::parse(text, daemon.now()));
+    let until = until.collect::<Result<Vec<_>>>()?;
+    let (containers, with_shared_size) = (container_counts(daemon), request.flag("shared-size"));
     let list = with_store(daemon, move |store| {
-        let created = |name: &String| Ok(Described::read(store, find(store, name)?)?.created().unwrap_or_default());
+        let created = |name: &String| Ok(Described::read(store, find(store, name)?)?.created());
         let times = |filter| filters.values(filter).iter().map(created).collect::<Result<Vec<_>>>();
         let selection = Selection {
-            before: times("before")?.into_iter().chain(until).min(),
-            since: times("since")?.into_iter().max(),
+            before: times("before")?.into_iter().flatten().chain(until).min(),
+            since: times("since")?.into_iter().flatten().max(),
             dangling: filters.boolean("dangling")?,
             filters: &filters,
             patterns,
@@ -85,11 +87,11 @@ impl Selection<'_> {
         image.names.tags.retain(is_match);
         image.names.digests.retain(is_match);
         let has_name = !(image.names.tags.is_empty() && image.names.digests.is_empty());
-        let created = image.created().unwrap_or_default();
+        let created = image.created();
         (has_name || self.patterns.is_empty())
             && self.dangling.is_none_or(|wanted| if wanted { is_dangling } else { has_name })
-            && self.before.is_none_or(|before| created < before)
-            && self.since.is_none_or(|since| created > since)
+            && self.before.is_none_or(|before| created.is_some_and(|created| created < before))
+            && self.since.is_none_or(|since| created.is_some_and(|created| created > since))
             && self.filters.matches_labels(&image.labels())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use corten_image::{ImageRef, Platform, Progress, PullOptions, Refusal, Registries};
 use futures::FutureExt;
 use parking_lot::Mutex;
+use regex::Regex;
 use serde_json::json;
 
 use super::progress::{self, Lines};
@@ -16,9 +17,11 @@ use crate::http::{Request, Response};
 
 pub(super) async fn pull(daemon: &Arc<Daemon>, request: &Request) -> Result<Response> {
     let text = request.param("fromImage").ok_or_else(|| Error::bad_request("fromImage or fromSrc is required"))?;
+    // Some clients append a colon to a name without a tag.
+    let text = text.strip_suffix(':').unwrap_or(text);
     let name = names::with_version(text, request.param("tag"))?;
     if name.familiar_repository() == "scratch" {
-        return Err(Error::bad_request("'scratch' is a reserved name"));
+        return Err(Error::forbidden("'scratch' is a reserved name"));
     }
     let all_tags = request.param("tag").is_none() && !names::has_version(text);
     let (registries, platform) = (registry::registries(daemon, request, &name).await?, inspect::platform(request)?);
@@ -40,8 +43,16 @@ pub(super) fn error(name: &ImageRef, error: &corten_image::Error) -> Error {
         None if message.contains("no match for platform") => {
             Error::not_found(format!("no matching manifest: {message}"))
         }
-        None => Error::internal(message),
+        None => Error::internal(verification_failure(&message).unwrap_or_default() + &message),
     }
+}
+
+/// Returns dockerd's phrase if the message of a failed pull says that content did not match its descriptor.
+fn verification_failure(message: &str) -> Option<String> {
+    let pattern = Regex::new("(manifest|blob) (sha256:[0-9a-f]+): .*(digest mismatch|received only|received more)");
+    let found = pattern.ok()?.captures(message)?;
+    let subject = if &found[1] == "blob" { "filesystem layer" } else { "manifest" };
+    Some(format!("{subject} verification failed for digest {}: ", &found[2]))
 }
 
 struct Pull {

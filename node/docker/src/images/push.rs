@@ -68,7 +68,7 @@ impl Push {
         let manifest = self.daemon.config.store.push(name, options).await.map_err(|error| {
             let reason = match error.refusal() {
                 Some(Refusal::Unauthorized) if !self.registries.has_credentials(name) => {
-                    "unauthorized: no basic auth credentials; run `docker login`"
+                    "unauthorized: authentication required: no basic auth credentials; run `docker login`"
                 }
                 Some(Refusal::Unauthorized) => "unauthorized: authentication required",
                 Some(Refusal::Forbidden) => "denied: requested access to the resource is denied",

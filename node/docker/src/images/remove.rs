@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use corten_image::{ImageRef, NamedImage, Removal};
 use serde_json::{Value, json};
 
-use super::inspect::{Described, labels_of};
+use super::inspect::{self, Described, labels_of};
 use super::list::LayerUsage;
 use super::progress::short_digest;
 use super::{emit, find, with_store};
@@ -19,13 +19,14 @@ pub(super) async fn remove(daemon: &Daemon, request: &Request, name: &str) -> Re
     if name.trim().is_empty() {
         return Err(Error::bad_request("image name cannot be blank"));
     }
-    if request.param("platforms").is_some() {
-        return Err(Error::unsupported("removing single platforms of an image"));
-    }
+    let platform = inspect::platform_in(request, "platforms")?;
     let (removal, pods) = begin(daemon).await?;
     let (containers, name, force) = (daemon.containers.views(), name.to_owned(), request.flag("force"));
     let (id, plan, labels) = with_store(daemon, move |store| {
         let image = find(store, &name)?;
+        if platform.is_some() {
+            inspect::check_platform(&name, &store.details_of(&image.manifest)?.config, platform.as_ref())?;
+        }
         let container = |is_running| {
             let found = containers.iter().find(|view| view.image_id == image.id && view.is_running == is_running);
             found.map(|view| ids::short(&view.id))
@@ -59,7 +60,7 @@ pub(super) async fn prune(daemon: &Daemon, request: &Request) -> Result<Response
                 pods.contains_key(id) || pinned.contains_key(id) || containers.iter().any(|view| view.image_id == *id);
             !is_used
                 && (!dangling_only || image.names.tags.is_empty())
-                && until.is_none_or(|until| image.created().unwrap_or_default() <= until)
+                && until.is_none_or(|until| image.created().is_some_and(|created| created <= until))
                 && filters.matches_labels(&image.labels())
         });
         let ids: Vec<_> = removed.iter().map(|image| image.names.id.clone()).collect();

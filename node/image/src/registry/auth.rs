@@ -117,7 +117,9 @@ impl TokenRequest<'_> {
         let body = read_body(response, MAX_TOKEN_RESPONSE_BYTES).await?;
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let token = ["access_token", "token"].iter().find_map(|key| body[key].as_str().filter(|text| !text.is_empty()));
-        token.map(str::to_owned).ok_or_else(|| Failure::permanent("the response contains no token"))
+        token
+            .map(str::to_owned)
+            .ok_or_else(|| Failure::permanent("authorization server did not include a token in the response"))
     }
 
     async fn get(&self, authorization: Option<HeaderValue>) -> Result<Response, Failure> {

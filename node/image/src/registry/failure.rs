@@ -126,7 +126,10 @@ impl Failure {
         };
         let body = read_body(response, MAX_ERROR_BYTES).await.unwrap_or_default();
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-        let detail = body["errors"][0]["message"].as_str().or(body["details"].as_str()).map(|text| {
+        let error = &body["errors"][0];
+        let code = error["code"].as_str().or(error["Code"].as_str()).map(|code| format!("{}: ", code.to_lowercase()));
+        let detail = error["message"].as_str().or(body["details"].as_str()).map(|text| {
+            let text = code.unwrap_or_default() + text;
             let text: String = text.chars().filter(|letter| !letter.is_control()).take(MAX_DETAIL_CHARS).collect();
             format!(" ({text})")
         });

@@ -118,6 +118,17 @@ fn saved_images_load_with_and_without_names() -> Result<()> {
     let loaded = "Loaded image: busybox:2\nLoaded image: busybox:latest\nLoaded image: localhost/testbox:v1";
     assert_eq!(host.sh("xz -0 < all.tar | docker load")?, loaded);
     assert_eq!(id(&host, "busybox:2")?, busybox);
+    let inspect = "docker image inspect busybox:2";
+    assert_eq!(host.sh(inspect)?, host.sh(&format!("docker load -qi one.tar >&2; {inspect}"))?);
+    prints(&host, "docker tag localhost/testbox:v1 busybox:2; docker load -i one.tar", &["renaming the old one"])?;
+
+    // An image without a creation time is not older than anything.
+    host.write("undated/config", r#"{"rootfs": {"type": "layers"}}"#)?;
+    host.write("undated/manifest.json", r#"[{"Config": "config", "RepoTags": ["undated:1"], "Layers": []}]"#)?;
+    host.sh("tar -C undated -c . | docker load")?;
+    assert_eq!(host.sh(&format!("{LIST} -f until=1h -f until=1s undated"))?, "");
+    fails(&host, "docker rmi --platform windows/amd64 busybox:2", "does not match the specified platform")?;
+    assert_eq!(host.sh(&format!("docker image prune -af --filter until=1s >&2; {LIST} undated"))?, "undated:1");
     Ok(())
 }
 
@@ -135,6 +146,7 @@ fn pushed_images_are_compressed_and_keep_their_digest() -> Result<()> {
     let digest = host.sh("crane digest localhost:5000/aa:1")?;
     let digests = "docker image inspect -f '{{.RepoDigests}}' localhost:5000/aa:1";
     assert_eq!(host.sh(digests)?, format!("[localhost:5000/aa@{digest}]"));
+    assert!(!host.sh("docker pull localhost:5000/aa:1")?.contains("Pull complete"));
     prints(&host, "docker push localhost:5000/aa:1", &["Layer already exists", &digest])?;
     host.sh("docker tag localhost:5000/aa:1 localhost:5000/bb:1; docker tag localhost:5000/aa:1 localhost:5000/bb:2")?;
     prints(&host, "docker push -a localhost:5000/bb", &["Mounted from aa", &format!("2: digest: {digest}")])?;
