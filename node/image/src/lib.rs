@@ -47,6 +47,7 @@ mod temporary;
 mod tree;
 mod unpack;
 mod unsynced;
+mod web;
 
 pub use compression::decompress;
 pub use create::{ImageDetails, Layer, UNTAGGED_REPOSITORY};
@@ -66,6 +67,7 @@ pub use share::{ClusterRegistry, Peer, PeerClient, PeerPull, PeerResponse};
 pub use store::{Image, ImageStore, Origin};
 pub use tar_writer::TarWriter;
 pub use tree::{FileInfo, FileKind, Tree};
+pub use web::download;
 
 use std::path::PathBuf;
 

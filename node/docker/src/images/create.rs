@@ -1,15 +1,14 @@
-//! New images from a container or a tar: `POST /commit` and `POST /images/create?fromSrc=-`.
+//! New images: their common parameters, and `POST /commit`.
 
 use std::io::{BufWriter, Write};
 use std::sync::Arc;
 
 use corten_base::Timestamp;
 use corten_image::{DiffOptions, ImageRef, ImageStore, Layer, Platform};
-use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::inspect::{self, RUN_CONFIG_FIELDS};
-use super::{emit, names, with_upload};
+use super::{emit, names};
 use crate::containers::{self, ContainerView};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
@@ -33,44 +32,9 @@ pub(super) async fn commit(daemon: &Arc<Daemon>, mut request: Request) -> Result
     Ok(response::created(&json!({"Id": id})))
 }
 
-pub(super) async fn import(daemon: &Daemon, request: Request) -> Result<Response> {
-    let prepared = prepare_import(daemon, &request);
-    let (id, labels, tag) = with_upload(daemon, request, move |store, input| {
-        let ((draft, config), lease) = (prepared?, store.temporary_lease()?);
-        let layer = lease.write_layer(&[], input).map_err(|error| match error {
-            corten_image::Error::Invalid { .. } => Error::bad_request(error.to_string()),
-            other => other.into(),
-        })?;
-        let (id, labels) = draft.store(store, config, json!({}), &[layer])?;
-        Ok((id, labels, draft.tag))
-    })
-    .await?;
-    if let Some(tag) = tag {
-        emit(daemon, "tag", &id, &tag.familiar(), labels.clone());
-    }
-    emit(daemon, "import", &id, &id, labels);
-    Ok(response::bytes(StatusCode::OK, response::JSON, format!("{}\r\n", json!({"status": id}))))
-}
-
-/// Returns the parameters and the initial config of an imported image.
-fn prepare_import(daemon: &Daemon, request: &Request) -> Result<(Draft, Value)> {
-    if request.param("fromSrc") != Some("-") {
-        return Err(Error::bad_request(
-            "importing from a URL is not supported by Corten: pipe it to `docker import -`",
-        ));
-    }
-    let draft = Draft::new(daemon, request, request.param("message").unwrap_or("Imported from -"))?;
-    let mut config = inspect::platform(request)?.unwrap_or_else(Platform::native).to_config();
-    if config["os"] != "linux" {
-        return Err(Error::bad_request(format!("operating system is not supported: {}", config["os"])));
-    }
-    config["config"] = json!({});
-    Ok((draft, config))
-}
-
 /// The parameters of a new image.
-struct Draft {
-    tag: Option<ImageRef>,
+pub(super) struct Draft {
+    pub(super) tag: Option<ImageRef>,
     changes: Vec<String>,
     comment: String,
     author: String,
@@ -78,7 +42,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn new(daemon: &Daemon, request: &Request, comment: &str) -> Result<Self> {
+    pub(super) fn new(daemon: &Daemon, request: &Request, comment: &str) -> Result<Self> {
         let draft = Self {
             tag: names::new_tag(request)?,
             changes: request.params("changes").filter(|change| !change.is_empty()).map(str::to_owned).collect(),
@@ -96,7 +60,7 @@ impl Draft {
     }
 
     /// Completes `config` and its new history entry `step`, and stores the image. Returns its ID and labels.
-    fn store(
+    pub(super) fn store(
         &self,
         store: &ImageStore,
         mut config: Value,

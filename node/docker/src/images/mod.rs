@@ -2,6 +2,7 @@
 
 mod archive;
 mod create;
+mod import;
 mod inspect;
 mod list;
 mod names;
@@ -44,7 +45,7 @@ pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Res
         ("POST", "images", "", "create")
             if request.param("fromImage").is_none() && request.param("fromSrc").is_some() =>
         {
-            create::import(daemon, request).await
+            import::import(daemon, request).await
         }
         ("POST", "images", "", "create") => pull::pull(daemon, &request).await,
         ("POST", "images", "", "load") => archive::load(daemon, request).await,

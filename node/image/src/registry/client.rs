@@ -142,6 +142,11 @@ impl Client {
         self.require_success(response).await
     }
 
+    /// Requests the URL of an external client, and returns the response whatever its status.
+    pub(crate) async fn get(&self) -> Result<Response, Failure> {
+        self.exchange(Method::GET, self.endpoint.url.clone(), HeaderMap::new(), None).await
+    }
+
     /// Checks the credentials at the API root.
     pub(crate) async fn ping(&self) -> Result<(), Failure> {
         let mut url = self.endpoint.url.clone();

@@ -31,7 +31,7 @@ impl ClusterRegistry {
         Ok(Self { host, port, tls, authority: authority.map_err(|error| Error::invalid("the cluster's CA", error))? })
     }
 
-    /// Whether `registry` (`HOST` or `HOST:PORT`) can be this one, judging by its port alone. This excludes most others.
+    /// Whether `registry` (`HOST` or `HOST:PORT`) can be this one, judging by its port alone. Most others cannot.
     #[must_use]
     pub fn may_be(&self, registry: &str) -> bool {
         self.port == HTTPS_PORT || registry.contains(':')

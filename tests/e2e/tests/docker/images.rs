@@ -179,6 +179,12 @@ fn pushed_images_are_compressed_and_keep_their_digest() -> Result<()> {
         prints(&host, &format!("docker pull {option} localhost:5000/aa:both"), &[&index])?;
         assert_eq!(&id(&host, "localhost:5000/aa:both")?, expected);
     }
+    let blobs = "http://localhost:5000/v2/aa/blobs";
+    let layer = host.sh("crane manifest localhost:5000/aa:1 | grep -o 'sha256:[0-9a-f]*' | tail -1")?;
+    let imported = format!("docker history --no-trunc $(docker import '{blobs}/{layer}?secret=1')");
+    prints(&host, &imported, &["6.89MB", &format!("Imported from {blobs}/{layer}")])?;
+    assert!(!host.sh(&imported)?.contains("secret"));
+    fails(&host, &format!("docker import {blobs}/{index}0"), "cannot download from localhost")?;
     fails(&host, "docker pull --platform linux/riscv64 localhost:5000/aa:both", "no matching manifest")?;
     let socket = host.socket();
     let inspect =

@@ -1,0 +1,94 @@
+//! `POST /images/create?fromSrc=SOURCE`: a new image from a tar in the request or at a URL.
+
+use std::io::{self, Read};
+
+use bytes::{Buf, Bytes};
+use corten_image::{ImageRef, ImageStore, Platform, Refusal};
+use futures::StreamExt;
+use http::StatusCode;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use url::Url;
+
+use super::create::Draft;
+use super::{emit, inspect, with_store, with_upload};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::filters::Labels;
+use crate::http::{Request, Response, response};
+
+/// The ID, labels and tag of a new image.
+type Imported = (String, Labels, Option<ImageRef>);
+
+pub(super) async fn import(daemon: &Daemon, request: Request) -> Result<Response> {
+    let (id, labels, tag) = if let Some(source) = request.param("fromSrc").filter(|source| *source != "-") {
+        from_url(daemon, &request, source).await?
+    } else {
+        let prepared = prepare(daemon, &request, "-");
+        with_upload(daemon, request, move |store, input| store_image(store, prepared?, input)).await?
+    };
+    if let Some(tag) = tag {
+        emit(daemon, "tag", &id, &tag.familiar(), labels.clone());
+    }
+    emit(daemon, "import", &id, &id, labels);
+    Ok(response::bytes(StatusCode::OK, response::JSON, format!("{}\r\n", json!({"status": id}))))
+}
+
+async fn from_url(daemon: &Daemon, request: &Request, source: &str) -> Result<Imported> {
+    let url = Url::parse(&if source.contains("://") { source.to_owned() } else { format!("http://{source}") });
+    let url = url.ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+    let url = url.ok_or_else(|| Error::bad_request("fromSrc must be - or an HTTP or HTTPS URL"))?;
+    // The comment is published with the image, so it has neither credentials nor the query.
+    let prepared = prepare(daemon, request, &format!("{}{}", url.origin().ascii_serialization(), url.path()))?;
+    let mut chunks = corten_image::download(&url).await.map_err(|error| match error.refusal() {
+        Some(Refusal::NotFound) => Error::not_found(error.to_string()),
+        _ => error.into(),
+    })?;
+    let (sender, receiver) = mpsc::channel(1);
+    let forward = async move {
+        while sender.send(chunks.next().await.transpose()).await.is_ok() {}
+        std::future::pending().await
+    };
+    let mut input = Download { receiver, chunk: Some(Bytes::new()) };
+    tokio::select! {
+        result = with_store(daemon, move |store| store_image(store, prepared, &mut input)) => result,
+        result = forward => result,
+    }
+}
+
+/// Returns the parameters and the initial config of an imported image.
+fn prepare(daemon: &Daemon, request: &Request, source: &str) -> Result<(Draft, Value)> {
+    let draft = Draft::new(daemon, request, request.param("message").unwrap_or(&format!("Imported from {source}")))?;
+    let mut config = inspect::platform(request)?.unwrap_or_else(Platform::native).to_config();
+    if config["os"] != "linux" {
+        return Err(Error::bad_request(format!("operating system is not supported: {}", config["os"])));
+    }
+    config["config"] = json!({});
+    Ok((draft, config))
+}
+
+fn store_image(store: &ImageStore, (draft, config): (Draft, Value), tar: &mut dyn Read) -> Result<Imported> {
+    let lease = store.temporary_lease()?;
+    let layer = lease.write_layer(&[], tar).map_err(|error| match error {
+        corten_image::Error::Invalid { .. } => Error::bad_request(error.to_string()),
+        other => other.into(),
+    })?;
+    let (id, labels) = draft.store(store, config, json!({}), &[layer])?;
+    Ok((id, labels, draft.tag))
+}
+
+/// Reads a download in a blocking thread. It fails if the client disconnects, which drops the sender.
+struct Download {
+    receiver: mpsc::Receiver<io::Result<Option<Bytes>>>,
+    /// `None` at the end of the file.
+    chunk: Option<Bytes>,
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.as_ref().is_some_and(Bytes::is_empty) {
+            self.chunk = self.receiver.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)??;
+        }
+        self.chunk.as_mut().map_or(Ok(0), |chunk| chunk.reader().read(buffer))
+    }
+}
