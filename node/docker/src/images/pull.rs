@@ -159,3 +159,19 @@ impl Pull {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn corrupt_content_is_reported_in_dockers_words() {
+        for (why, expected) in [
+            ("manifest sha256:1: http://a: digest mismatch", "manifest verification failed for digest sha256:1: "),
+            ("blob sha256:2: http://a: received only 1", "filesystem layer verification failed for digest sha256:2: "),
+            ("blob sha256:2: http://a: cannot connect", ""),
+        ] {
+            assert_eq!(verification_failure(why).unwrap_or_default(), expected);
+        }
+    }
+}

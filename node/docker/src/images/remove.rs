@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::inspect::{self, Described, labels_of};
 use super::list::LayerUsage;
 use super::progress::short_digest;
-use super::{emit, find, with_store};
+use super::{emit, find, names, with_store};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::filters::Labels;
@@ -148,6 +148,10 @@ fn plan(image: &NamedImage, text: &str, users: &Users<'_>, force: bool) -> Resul
         }
         return Ok(Plan { untag, delete: is_last && running.is_none() });
     }
+    // The store also finds an image by digests that Docker does not list. They must not remove its other names.
+    if text.contains('@') && !names.is_empty() {
+        return Err(names::not_found(text));
+    }
     let (remedy, reason) = match (running, users.stopped) {
         (Some(user), _) => ("cannot be forced", format!("is being used by {user}")),
         _ if !force && !is_single => ("must be forced", "is referenced in multiple repositories".to_owned()),
@@ -177,6 +181,7 @@ mod tests {
             ("a:1 a:2 a@", "a:1", &running, false, "a:1"),
             ("a:1 a@ b:1", "a:1", &unused, false, "a:1 a@"),
             ("a:1 a@", "a@", &unused, false, "a@"),
+            ("a:1", "a@", &unused, true, "No such image: a@"),
             ("a:1", "a:1", &stopped, false, "(must force) - container c2 is using its referenced image abcdef"),
             ("a:1", "a:1", &in_pod, false, "(must force) - pod default/web is using its referenced image abcdef"),
             ("a:1", "a:1", &stopped, true, "a:1 delete"),
@@ -198,7 +203,7 @@ mod tests {
                     let words = untag.iter().map(ImageRef::familiar).chain(delete.then(|| "delete".to_owned()));
                     words.collect::<Vec<_>>().join(" ").replace(&digest, "")
                 }
-                Err(error) => error.message[error.message.find('(').unwrap()..].to_owned(),
+                Err(error) => error.message[error.message.find('(').unwrap_or(0)..].replace(&digest, ""),
             };
             assert_eq!(outcome, expected, "{names}: {text} {force}");
         }
