@@ -31,7 +31,8 @@ use crate::{Body, Incoming, Limits, User};
 /// Limits for reading the rest of a rejected request. Clients that are still sending see an early response as a broken
 /// connection.
 const MAX_DRAIN_BYTES: usize = 16 << 20;
-const MAX_ANONYMOUS_DRAIN_BYTES: usize = 256 << 10;
+/// The largest manifest, which some clients first send without credentials.
+const MAX_ANONYMOUS_DRAIN_BYTES: usize = 4 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A registry, without its transport.

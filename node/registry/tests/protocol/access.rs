@@ -1,6 +1,10 @@
 //! Authorization, and isolation between repositories.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use corten_image::ImageStore;
+use futures::stream;
 use serde_json::json;
 
 use crate::common::{Fixture, digest, limits};
@@ -67,4 +71,16 @@ async fn a_digest_gives_no_access_to_other_blobs_of_the_store() {
     registry.call("DELETE", &format!("a/x/blobs/{}", digest("private"))).expect(202).await;
     assert_eq!(registry.call("GET", &mounted).user("a").expect(200).await.body, "private");
     assert_eq!(registry.files("blobs").len(), 4, "one copy of each blob");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_body_of_an_anonymous_request_is_read_up_to_the_size_of_a_manifest() {
+    let (registry, chunks) = (Fixture::new(limits()), Arc::new(AtomicUsize::new(0)));
+    let counter = Arc::clone(&chunks);
+    let endless = stream::repeat_with(move || {
+        counter.fetch_add(1, Ordering::Relaxed);
+        Ok(" ".repeat(1 << 20))
+    });
+    registry.call("PUT", "a/manifests/v1").user(None).stream(endless).expect(401).await;
+    assert_eq!(chunks.load(Ordering::Relaxed), 5);
 }
