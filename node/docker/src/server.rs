@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
 use crate::error::Result;
-use crate::http::{Request, Response, response};
+use crate::http::{Connection, Request, Response, response};
 use crate::{Config, containers, router, system};
 
 /// The Docker API of a node.
@@ -42,10 +42,11 @@ impl Server {
                     let server = Arc::clone(&server);
                     async move { Ok::<_, Infallible>(server.respond(request).await) }
                 });
-                let connection = hyper::server::conn::http1::Builder::new()
-                    .title_case_headers(true)
-                    .serve_connection(TokioIo::new(stream), service)
-                    .with_upgrades();
+                let connection = async move {
+                    let stream = TokioIo::new(Connection::new(stream).await.ok()?);
+                    let mut http = hyper::server::conn::http1::Builder::new();
+                    http.title_case_headers(true).serve_connection(stream, service).with_upgrades().await.ok()
+                };
                 tokio::spawn(cancel.run_until_cancelled_owned(connection));
             })
             .await;

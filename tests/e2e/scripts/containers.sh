@@ -118,6 +118,7 @@ for filter in health=healthy exited=1 status=running name=^fl ancestor=busybox b
     echo "$filter:" $(docker ps -a -f $filter --format '{{.Names}}')
 done
 try docker ps -f color=red
+curl -gs --unix-socket "${DOCKER_HOST#unix://}" 'http://docker/containers/json?filters={"name":["checked"]}' | grep -o '"/checked"'
 docker container prune -f | grep -c '^[0-9a-f]\{64\}$'; docker rm -f checked
 
 section "invalid options"

@@ -13,13 +13,12 @@ use http::{HeaderValue, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Error, Result};
 use crate::http::response::{self, Sender};
-use crate::http::{Request, Response, Version};
+use crate::http::{Connection, Request, Response, Version};
 
 pub(super) const STDOUT: u8 = 1;
 pub(super) const STDERR: u8 = 2;
@@ -99,14 +98,15 @@ async fn serve_connection(
     input: mpsc::Sender<Bytes>,
     mut detacher: Detacher,
 ) -> Option<()> {
-    let parts = upgrade.await.ok()?.downcast::<TokioIo<UnixStream>>().ok()?;
-    let mut socket = parts.io.into_inner();
+    let parts = upgrade.await.ok()?.downcast::<TokioIo<Connection>>().ok()?;
+    let Connection { mut socket, unread } = parts.io.into_inner();
+    let early = [parts.read_buf, unread].concat();
     let closed = peer_closed(socket.as_fd().try_clone_to_owned().ok()?);
     // Python's client loses output that arrives together with the response headers.
     peer_has_read(socket.as_fd()).await;
     let (reader, mut writer) = socket.split();
     let read = async move {
-        let (mut reader, mut buffer) = (AsyncReadExt::chain(&parts.read_buf[..], reader), Vec::new());
+        let (mut reader, mut buffer) = (AsyncReadExt::chain(&early[..], reader), Vec::new());
         loop {
             buffer.reserve(CHUNK_BYTES);
             if !matches!(reader.read_buf(&mut buffer).await, Ok(1..)) {
