@@ -2,6 +2,7 @@
 //!
 //! Spec: <https://docs.docker.com/reference/dockerfile/#environment-replacement>
 
+use std::cell::Cell;
 use std::iter::Peekable;
 use std::str::Chars;
 
@@ -11,6 +12,24 @@ use crate::{Error, Result};
 /// Limit for the result, which repeated doubling would otherwise grow without bound.
 const MAX_EXPANDED_BYTES: usize = 8 << 20;
 const MAX_NESTING: usize = 64;
+/// Limit for all text of a plan. A few lines can repeat a large variable thousands of times.
+const MAX_TOTAL_BYTES: usize = 64 << 20;
+
+/// Counts the text that planning produces.
+#[derive(Default)]
+pub(crate) struct Budget(Cell<usize>);
+
+impl Budget {
+    pub(crate) fn charge(&self, bytes: usize) -> Result<()> {
+        self.0.set(self.0.get().saturating_add(bytes));
+        if self.0.get() <= MAX_TOTAL_BYTES {
+            return Ok(());
+        }
+        Err(Error::invalid(format!(
+            "the instructions and their variables exceed {MAX_TOTAL_BYTES} bytes after expansion"
+        )))
+    }
+}
 
 /// Variables in the order of their first assignment.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +47,10 @@ impl Variables {
         }
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+
     /// Returns `NAME=value` for each variable.
     pub(crate) fn to_env(&self) -> Vec<String> {
         self.0.iter().map(|(name, value)| format!("{name}={value}")).collect()
@@ -39,6 +62,7 @@ impl Variables {
 pub(crate) struct Expander<'a> {
     pub(crate) variables: &'a Variables,
     pub(crate) escape: char,
+    pub(crate) budget: &'a Budget,
 }
 
 impl Expander<'_> {
@@ -59,7 +83,9 @@ impl Expander<'_> {
 
     fn run(self, text: &str, mode: Mode) -> Result<String> {
         let mut lexer = Lexer { chars: text.chars().peekable(), expander: self, mode, depth: 0 };
-        lexer.until(None, false).map_err(|why| Error::invalid(format!("failed to process {text:?}: {why}")))
+        let result =
+            lexer.until(None, false).map_err(|why| Error::invalid(format!("failed to process {text:?}: {why}")))?;
+        self.budget.charge(result.len()).map(|()| result)
     }
 }
 
@@ -239,7 +265,7 @@ mod tests {
         for (name, value) in [("A", "foobarbaz"), ("E", ""), ("P", "/a/b.tar.gz")] {
             variables.set(name, value);
         }
-        run(Expander { variables: &variables, escape: '\\' })
+        run(Expander { variables: &variables, escape: '\\', budget: &Budget::default() })
     }
 
     #[test]

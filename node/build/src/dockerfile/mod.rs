@@ -6,7 +6,7 @@ mod expand;
 mod instruction;
 mod words;
 
-pub(crate) use expand::{Expander, Variables};
+pub(crate) use expand::{Budget, Expander, Variables};
 pub(crate) use instruction::{Command, CommandLine, Instruction};
 pub(crate) use words::Heredoc;
 

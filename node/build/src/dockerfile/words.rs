@@ -1,6 +1,6 @@
 //! Splits an instruction into flags and words.
 
-use super::{Expander, Variables};
+use super::{Budget, Expander, Variables};
 use crate::{Error, Result};
 
 /// A here-document.
@@ -22,7 +22,7 @@ impl Heredoc {
         let (strips_tabs, rest) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
         let rest = rest.trim_start();
         let expands = !rest.contains(['\'', '"', '\\']);
-        let expander = Expander { variables: &Variables::default(), escape: '\\' };
+        let expander = Expander { variables: &Variables::default(), escape: '\\', budget: &Budget::default() };
         let name = if expands { rest.to_owned() } else { expander.word(rest).ok()? };
         (!name.is_empty() && !name.contains('<')).then(|| Self { name, content: String::new(), expands, strips_tabs })
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use crate::dockerfile::{self, Command, CommandLine, Expander, Instruction, Variables};
+use crate::dockerfile::{self, Budget, Command, CommandLine, Expander, Instruction, Variables};
 use crate::glob::clean;
 use crate::{Error, Result};
 
@@ -45,7 +45,13 @@ pub fn apply_changes(config: &mut Value, changes: &[String]) -> Result<()> {
     }
     let dockerfile = dockerfile::parse("change", changes.join("\n").as_bytes())?;
     let variables = &mut environment(&changed);
-    let mut editor = Editor { config: &mut changed, variables, escape: dockerfile.escape, has_cmd: &mut false };
+    let mut editor = Editor {
+        config: &mut changed,
+        variables,
+        escape: dockerfile.escape,
+        budget: &Budget::default(),
+        has_cmd: &mut false,
+    };
     for instruction in &dockerfile.instructions {
         editor.apply(instruction).map_err(|error| error.at(&instruction.location))?;
     }
@@ -61,6 +67,7 @@ pub(super) struct Editor<'a> {
     pub(super) config: &'a mut Value,
     pub(super) variables: &'a mut Variables,
     pub(super) escape: char,
+    pub(super) budget: &'a Budget,
     /// A `CMD` was applied, so `ENTRYPOINT` keeps it.
     pub(super) has_cmd: &'a mut bool,
 }
@@ -68,7 +75,8 @@ pub(super) struct Editor<'a> {
 impl Editor<'_> {
     /// Applies an instruction. Returns its history entry.
     pub(super) fn apply(&mut self, instruction: &Instruction) -> Result<String> {
-        let (expander, config) = (Expander { variables: self.variables, escape: self.escape }, &mut *self.config);
+        let expander = Expander { variables: self.variables, escape: self.escape, budget: self.budget };
+        let config = &mut *self.config;
         let words = |words: &[String]| words.iter().map(|word| expander.word(word)).collect::<Result<Vec<_>>>();
         let arguments = match &instruction.command {
             Command::Env(pairs) | Command::Label(pairs) => {

@@ -15,7 +15,7 @@ use corten_image::ImageRef;
 pub(crate) use run::{Access, MountKind, Run, RunMount, Sharing};
 use serde_json::Value;
 
-use crate::dockerfile::{Command, Dockerfile, Expander, Instruction, Variables};
+use crate::dockerfile::{Budget, Command, Dockerfile, Expander, Instruction, Variables};
 use crate::platform::{ARCHITECTURE, check_platform};
 use crate::{Error, Location, NamedContext, Request, Result};
 
@@ -92,8 +92,10 @@ pub(crate) fn plan(dockerfile: &Dockerfile, request: &Request, images: &BTreeMap
     request.platform.as_deref().map(check_platform).transpose()?;
     let first = dockerfile.instructions.iter().position(is_from).unwrap_or(dockerfile.instructions.len());
     let (preamble, rest) = dockerfile.instructions.split_at(first);
+    let budget = &Budget::default();
     let mut planner = Planner {
         request,
+        budget,
         images,
         escape: dockerfile.escape,
         definitions: rest.chunk_by(|_, next| !is_from(next)).collect(),
@@ -126,6 +128,7 @@ struct Planner<'a> {
     request: &'a Request,
     images: &'a BTreeMap<String, Value>,
     escape: char,
+    budget: &'a Budget,
     /// The instructions of each stage, starting with its `FROM`.
     definitions: Vec<&'a [Instruction]>,
     globals: Variables,
@@ -138,6 +141,13 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    fn expander<'b>(&self, variables: &'b Variables) -> Expander<'b>
+    where
+        'a: 'b,
+    {
+        Expander { variables, escape: self.escape, budget: self.budget }
+    }
+
     fn name(&self, index: usize) -> Option<&'a str> {
         match &self.definitions.get(index)?.first()?.command {
             Command::From { name, .. } => name.as_deref(),
@@ -195,7 +205,7 @@ impl<'a> Planner<'a> {
     fn arg_value(&self, name: &str, default: Option<&str>, variables: &Variables) -> Result<Option<String>> {
         Ok(match (self.request.build_args.get(name), default) {
             (Some(value), _) => Some(value.clone()),
-            (None, Some(default)) => Some(Expander { variables, escape: self.escape }.word(default)?),
+            (None, Some(default)) => Some(self.expander(variables).word(default)?),
             (None, None) => self.globals.get(name).map(str::to_owned),
         })
     }

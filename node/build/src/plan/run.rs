@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::stage::Scope;
 use super::{PROXY_ARGS, Planner, Source, config, copy};
-use crate::dockerfile::{CommandLine, Heredoc, Instruction};
+use crate::dockerfile::{CommandLine, Heredoc, Instruction, Variables};
 use crate::glob::clean;
 use crate::{Error, Location, NetworkMode, Result};
 
@@ -115,27 +115,33 @@ pub(super) fn plan(
         (exec, None) => exec.clone(),
     };
     let (args, variables) = (config::arguments(scope.config, &line), scope.expander.variables);
+    planner.budget.charge(variables.bytes())?;
     let mut history = vec!["RUN".to_owned()];
     history.extend((!scope.args.is_empty()).then(|| format!("|{}", scope.args.len())));
     history.extend(scope.args.iter().map(|name| format!("{name}={}", variables.get(name).unwrap_or_default())));
     history.extend(args.iter().cloned().chain(["# buildkit".to_owned()]));
-    let mut proxy_env = Vec::new();
-    for proxy in PROXY_ARGS {
-        let given = planner.request.build_args.iter().find(|(name, _)| name.eq_ignore_ascii_case(proxy));
-        for name in [proxy.to_owned(), proxy.to_ascii_lowercase()].iter().filter(|name| variables.get(name).is_none()) {
-            proxy_env.extend(given.map(|(_, value)| format!("{name}={value}")));
-        }
-    }
+
     let run = Run {
         args,
         env: variables.to_env(),
-        proxy_env,
+        proxy_env: proxy_env(&planner.request.build_args, variables),
         cwd: scope.absolute("."),
         user: scope.setting("User"),
         network,
         mounts,
     };
     Ok((run, history.join(" ")))
+}
+
+/// Returns the proxy variables in both cases. A build argument in one case is the default for the other.
+fn proxy_env(build_args: &BTreeMap<String, String>, variables: &Variables) -> Vec<String> {
+    let names = PROXY_ARGS.into_iter().flat_map(|name| [name.to_owned(), name.to_ascii_lowercase()]);
+    let entry = |name: String| {
+        let in_any_case = || build_args.iter().find(|(given, _)| given.eq_ignore_ascii_case(&name));
+        let (_, value) = build_args.get_key_value(&name).or_else(in_any_case)?;
+        Some(format!("{name}={value}"))
+    };
+    names.filter(|name| variables.get(name).is_none()).filter_map(entry).collect()
 }
 
 /// Returns the here-document if it is the whole command.

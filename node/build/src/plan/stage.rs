@@ -43,6 +43,8 @@ pub(super) fn plan(planner: &mut Planner<'_>, index: usize) -> Result<Stage> {
         None => base(planner, index, from).map_err(|error| error.at(&from.location))?,
     };
     let mut stage = start(planner, base, from);
+    let inherited = stage.image.to_string().len() + stage.variables.bytes();
+    planner.budget.charge(inherited).map_err(|error| error.at(&from.location))?;
     stage.ignores_cache = match &planner.request.no_cache {
         NoCache::None => false,
         NoCache::All => true,
@@ -80,7 +82,7 @@ pub(super) fn plan(planner: &mut Planner<'_>, index: usize) -> Result<Stage> {
 
 fn base(planner: &mut Planner<'_>, index: usize, from: &Instruction) -> Result<Source> {
     let Command::From { image, .. } = &from.command else { return Ok(Source::Scratch) };
-    let expander = Expander { variables: &planner.globals, escape: planner.escape };
+    let expander = planner.expander(&planner.globals);
     if let Some(platform) = from.flag("platform") {
         check_platform(&expander.word(platform)?)?;
     }
@@ -139,7 +141,7 @@ fn step(
     instruction: &Instruction,
     has_cmd: &mut bool,
 ) -> Result<PlannedStep> {
-    let expander = Expander { variables: &stage.variables, escape: planner.escape };
+    let expander = planner.expander(&stage.variables);
     let scope = Scope { expander, config: &stage.image["config"], args: &stage.args };
     let mut name = format!("{} {}", instruction.keyword, expander.display(instruction.arguments()));
     let (action, history) = match &instruction.command {
@@ -161,14 +163,21 @@ fn step(
         }
         command => {
             let config = &mut stage.image["config"];
-            let history = Editor { config, variables: &mut stage.variables, escape: planner.escape, has_cmd }
-                .apply(instruction)?;
+            let history = Editor {
+                config,
+                variables: &mut stage.variables,
+                escape: planner.escape,
+                budget: planner.budget,
+                has_cmd,
+            }
+            .apply(instruction)?;
             let setting = |key: &str| stage.image["config"][key].as_str().unwrap_or_default().to_owned();
             let path = setting("WorkingDir");
             let creates = matches!(command, Command::Workdir(_)) && path != "/";
             (if creates { Action::Workdir { path, user: setting("User") } } else { Action::Metadata }, history)
         }
     };
+    planner.budget.charge(history.len())?;
     // BuildKit records no history for a trigger.
     let history = Some(history).filter(|_| !matches!(instruction.command, Command::Onbuild(_)));
     Ok(PlannedStep { name, location: instruction.location.clone(), history, action })
@@ -180,11 +189,14 @@ fn declare(planner: &mut Planner<'_>, stage: &mut Stage, args: &[(String, Option
     for (name, default) in args {
         history.extend([" ", name]);
         if let Some(value) = planner.arg_value(name, default.as_deref(), &stage.variables)? {
+            planner.budget.charge(value.len())?;
             history.extend(["=", &value]);
             stage.variables.set(name, &value);
         }
         planner.declared.insert(name.clone());
-        stage.args.push(name.clone());
+        if !stage.args.contains(name) {
+            stage.args.push(name.clone());
+        }
     }
     Ok(history)
 }

@@ -254,6 +254,28 @@ fn a_dockerfile_cut_anywhere_is_planned_or_rejected_at_its_last_instruction() {
 }
 
 #[test]
+fn repeating_a_large_variable_is_bounded() {
+    let start = format!("FROM a AS large\nENV A={}\n{}", "x".repeat(1 << 10), "ENV A=$A$A\n".repeat(10));
+    for rest in [
+        "RUN true\n".repeat(100),
+        format!("LABEL {}", "a=$A ".repeat(100)),
+        (0..100).map(|n| format!("FROM large AS s{n}\nCOPY --from={n} a b\n")).collect::<Vec<_>>().concat(),
+    ] {
+        let error = try_plan(format!("{start}{rest}").as_bytes(), &Request::default()).err().unwrap();
+        assert!(error.message.ends_with("exceed 67108864 bytes after expansion"), "{error}");
+    }
+}
+
+#[test]
+fn proxy_arguments_keep_their_case() {
+    let build_args = [("FTP_PROXY", "A"), ("ftp_proxy", "a"), ("no_proxy", "b")];
+    let build_args = build_args.map(|(name, value)| (name.into(), value.into())).into();
+    let plan = try_plan(b"FROM a\nRUN true", &Request { build_args, ..Request::default() }).unwrap();
+    let Action::Run(run) = &plan.stages[0].steps[1].action else { panic!("not RUN") };
+    assert_eq!(run.proxy_env, ["FTP_PROXY=A", "ftp_proxy=a", "NO_PROXY=b", "no_proxy=b"]);
+}
+
+#[test]
 fn changes_edit_a_config() {
     let mut config = json!({"Hostname": "h", "Env": ["A=1"], "Cmd": ["sh"], "Labels": null});
     let changes = ["ENV B=$A A=2", "label x=y", "EXPOSE 80", "WORKDIR /w", "CMD run it"].map(str::to_owned);
