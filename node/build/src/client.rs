@@ -46,6 +46,8 @@ pub struct ContextRequest {
     pub paths: Vec<String>,
     /// Patterns of ignored files, as [`crate::Patterns::lines`] returns them.
     pub excludes: Vec<String>,
+    /// The files are small, and copies from earlier builds must not stand in for them.
+    pub skips_cache: bool,
 }
 
 /// A progress event. Each step has one `Started`, any number of `Log`s, and one `Finished` unless it is cancelled.

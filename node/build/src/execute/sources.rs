@@ -105,10 +105,12 @@ impl Build {
     }
 
     async fn load_context(self: &Arc<Self>, graph: &Graph, name: &str) -> Result<Root> {
+        let request =
+            |paths, excludes, skips_cache| ContextRequest { name: name.to_owned(), paths, excludes, skips_cache };
         let patterns = match &self.request.dockerignore {
             Some(content) if name == MAIN_CONTEXT => Patterns::parse(content)?,
             _ => {
-                let tree = self.request_context(name, vec![IGNORE_FILE.to_owned()], Vec::new()).await?;
+                let tree = self.request_context(request(vec![IGNORE_FILE.to_owned()], Vec::new(), true)).await?;
                 self.blocking(move |_| {
                     Patterns::parse(&read_ignore_file(&tree).map_err(Error::context("cannot read .dockerignore"))?)
                 })
@@ -116,12 +118,13 @@ impl Build {
             }
         };
         let paths = graph.plan.contexts.get(name).filter(|paths| !paths.contains(""));
-        let tree = self.request_context(name, paths.into_iter().flatten().cloned().collect(), patterns.lines()).await?;
+        let tree = self
+            .request_context(request(paths.into_iter().flatten().cloned().collect(), patterns.lines(), false))
+            .await?;
         Ok(Root { tree, ignored: Some(Arc::new(patterns)) })
     }
 
-    async fn request_context(self: &Arc<Self>, name: &str, paths: Vec<String>, excludes: Vec<String>) -> Result<Tree> {
-        let request = ContextRequest { name: name.to_owned(), paths, excludes };
+    async fn request_context(self: &Arc<Self>, request: ContextRequest) -> Result<Tree> {
         let directory = self.or_cancel(self.client.context(request)).await?.map_err(Error::failed)?;
         let failed = Error::context(format!("cannot open the context {}", directory.display()));
         self.blocking(move |_| Tree::open(&[directory]).map_err(failed)).await

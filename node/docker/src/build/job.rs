@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use corten_base::blocking;
 use corten_build::{Built, ContextRequest, Event, MAX_DOCKERFILE_BYTES, Output, Request};
-use corten_image::{ImageRef, Tree};
+use corten_image::{ImageRef, Login, Tree};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -20,9 +20,6 @@ use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::images;
-
-/// A username and a password.
-pub(super) type Login = (String, String);
 
 pub(super) struct Job {
     pub(super) daemon: Arc<Daemon>,
@@ -80,7 +77,9 @@ impl Job {
         let session = self.shared_sessions.get(&request.name).or(self.session.as_ref());
         let session = session.ok_or_else(|| Error::bad_request(format!("no context named {}", request.name)))?;
         let key = format!("{} {} {:?}", session.shared_key, request.name, request.paths);
-        let workspace = backend(&self.daemon).await?.workspaces.reusable(key, &request.name)?;
+        let workspaces = &backend(&self.daemon).await?.workspaces;
+        let workspace =
+            if request.skips_cache { workspaces.temporary() } else { workspaces.reusable(key, &request.name) }?;
         let (workspace, bytes) = Box::pin(session.receive_files(&request, workspace)).await?;
         self.reporter.send(Update::Transferred { context: request.name, bytes }).await;
         let directory = workspace.path().to_owned();
@@ -106,9 +105,9 @@ impl corten_build::Client for Job {
         let name = image.to_string();
         let login = match (self.logins.get(registry_host(&name)), &self.session) {
             (None, Some(session)) => session.login(registry_host(&name)).await.map_err(|error| error.message)?,
-            (login, _) => login.cloned(),
+            (login, _) => login.cloned().unwrap_or_default(),
         };
-        Box::pin(images::pull(&self.daemon, image, login)).await.map(drop).map_err(|error| error.message)
+        Box::pin(images::pull(&self.daemon, image, &login)).await.map(drop).map_err(|error| error.message)
     }
 
     async fn progress(&self, event: Event) {

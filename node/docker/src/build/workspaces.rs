@@ -59,7 +59,7 @@ impl Workspaces {
         Ok(Arc::new(Self { root, clock, next_number: AtomicU64::new(1), idle: Mutex::default() }))
     }
 
-    /// Returns an empty directory.
+    /// Returns an empty directory, which is never kept.
     pub(super) fn temporary(self: &Arc<Self>) -> Result<Workspace> {
         self.reusable(String::new(), "")
     }
@@ -108,7 +108,7 @@ impl Workspace {
 
     /// Marks the directory as a complete copy of this size, which a later build may update.
     pub(super) fn keep(&mut self, bytes: u64) {
-        (self.entry.bytes, self.is_kept) = (bytes, bytes <= MAX_IDLE_BYTES);
+        (self.entry.bytes, self.is_kept) = (bytes, bytes <= MAX_IDLE_BYTES && !self.entry.key.is_empty());
     }
 
     /// Extracts a plain, gzip or zstd tar into the directory. Blocks.

@@ -67,10 +67,10 @@ pub(crate) async fn resolve(daemon: &Daemon, name: &str) -> Result<String> {
         .await
 }
 
-/// Pulls an image without reporting progress, and returns its ID. `login` is a username and password.
-pub(crate) async fn pull(daemon: &Daemon, reference: &ImageRef, login: Option<(String, String)>) -> Result<String> {
-    let registries = registry::configured(daemon, reference.registry()).await?;
-    let options = corten_image::PullOptions { registries, login, ..corten_image::PullOptions::default() };
+/// Pulls an image without reporting progress, and returns its ID. An empty `login` keeps the configured credentials.
+pub(crate) async fn pull(daemon: &Daemon, reference: &ImageRef, login: &corten_image::Login) -> Result<String> {
+    let registries = registry::configured(daemon, reference.registry()).await?.with_login(reference.registry(), login);
+    let options = corten_image::PullOptions { registries, ..corten_image::PullOptions::default() };
     let image = daemon.config.store.pull(reference, options).await.map_err(|error| pull::error(reference, &error))?;
     emit(daemon, "pull", &reference.familiar(), &reference.familiar_repository(), Labels::new());
     Ok(image.id)

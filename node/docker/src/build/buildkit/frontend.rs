@@ -57,7 +57,8 @@ pub(super) async fn run(
 pub(in crate::build) async fn load_dockerfile(job: &Job, context: &str, request: &mut Request) -> Result<()> {
     let name = request.dockerfile_name.clone();
     let paths = job::dockerfile_names(&name).into_iter().flat_map(|name| [format!("{name}.dockerignore"), name]);
-    let files = ContextRequest { name: context.to_owned(), paths: paths.collect(), excludes: Vec::new() };
+    let files =
+        ContextRequest { name: context.to_owned(), paths: paths.collect(), excludes: Vec::new(), skips_cache: true };
     let title = format!("[internal] load build definition from {name}");
     let loaded = Box::pin(async { job::load_dockerfile(&job.directory(files).await?, request).await });
     if job.reporter.step(&title, loaded).await? {

@@ -5,12 +5,13 @@ use std::path::{Component, Path};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use corten_image::Login;
 use corten_runtime::Resources;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::build::buildkit::Exports;
-use crate::build::job::{Login, registry_host};
+use crate::build::job::registry_host;
 use crate::build::options::{self, Options};
 use crate::error::{Error, Result};
 use crate::http::Request;
@@ -162,16 +163,11 @@ fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
 
 /// Parses `X-Registry-Config`. An invalid header has no credentials, as in Docker.
 fn logins(header: &str) -> BTreeMap<String, Login> {
-    let decode =
-        |text: &str| BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=').replace('+', "-").replace('/', "_"));
-    let entries: BTreeMap<String, Value> =
-        serde_json::from_slice(&decode(header).unwrap_or_default()).unwrap_or_default();
+    let json = BASE64_URL_SAFE_NO_PAD.decode(header.trim_end_matches('=').replace('+', "-").replace('/', "_"));
+    let entries: BTreeMap<String, Value> = serde_json::from_slice(&json.unwrap_or_default()).unwrap_or_default();
     let login = |entry: &Value| {
-        let text = |name| field(entry, name).as_str().filter(|text| !text.is_empty()).map(str::to_owned);
-        text("username").zip(text("password")).or_else(|| {
-            let pair = String::from_utf8(decode(&text("auth")?).ok()?).ok()?;
-            pair.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
-        })
+        let fields = entry.as_object()?.iter().map(|(key, value)| (key.to_ascii_lowercase(), value.clone()));
+        serde_json::from_value::<Login>(fields.collect()).ok().filter(|login| !login.is_empty())
     };
     entries.iter().filter_map(|(address, entry)| Some((registry_host(address).to_owned(), login(entry)?))).collect()
 }
@@ -192,10 +188,10 @@ mod tests {
     #[test]
     fn credentials_are_keyed_by_host() {
         let config = r#"{"https://index.docker.io/v1/": {"Username": "a", "password": "b"},
-            "localhost:5000": {"auth": "YzpkOmU="}, "anonymous.example": {}}"#;
+            "localhost:5000": {"auth": "YzpkOmU="}, "token.example": {"IdentityToken": "f"}, "anonymous.example": {}}"#;
         assert_eq!(
-            format!("{:?}", logins(&base64::prelude::BASE64_URL_SAFE.encode(config))),
-            r#"{"localhost:5000": ("c", "d:e"), "registry-1.docker.io": ("a", "b")}"#
+            Vec::from_iter(logins(&base64::prelude::BASE64_URL_SAFE.encode(config)).into_keys()),
+            ["localhost:5000", "registry-1.docker.io", "token.example"]
         );
         assert!(logins("!").is_empty());
     }

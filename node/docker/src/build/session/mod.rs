@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use bollard_buildkit_proto::moby::buildkit::secrets::v1::{GetSecretRequest, GetSecretResponse};
 use bollard_buildkit_proto::moby::filesync::v1::{CredentialsRequest, CredentialsResponse};
+use corten_image::Login;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use http::uri::PathAndQuery;
@@ -17,12 +18,12 @@ use http::{HeaderMap, Uri};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::job::Login;
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response};
@@ -89,11 +90,16 @@ impl Session {
         Ok(response.map(|response: GetSecretResponse| response.data))
     }
 
-    pub(super) async fn login(&self, host: &str) -> Result<Option<Login>> {
+    /// Returns the credentials for a registry, which may be empty.
+    pub(super) async fn login(&self, host: &str) -> Result<Login> {
         let request = CredentialsRequest { host: host.to_owned() };
         let response: Option<CredentialsResponse> =
             self.optional_call("/moby.filesync.v1.Auth/Credentials", request).await?;
-        Ok(response.map(|response| (response.username, response.secret)).filter(|(_, secret)| !secret.is_empty()))
+        let login = match response.unwrap_or_default() {
+            CredentialsResponse { username, secret } if username.is_empty() => json!({"identitytoken": secret}),
+            CredentialsResponse { username, secret } => json!({"username": username, "password": secret}),
+        };
+        Ok(serde_json::from_value(login).unwrap_or_default())
     }
 
     /// Calls a unary method. Returns `None` if the client lacks the method or the requested item.
