@@ -30,8 +30,8 @@ pub trait Client: Send + Sync {
 /// Connects `RUN` steps to the network.
 #[async_trait]
 pub trait BuildNetwork: Send + Sync {
-    /// Connects a sandbox's network namespace. Returns the content of its /etc/resolv.conf.
-    async fn connect(&self, sandbox: &str, netns: &Path) -> Result<String, String>;
+    /// Connects a sandbox's network namespace to a named or the default network. Returns the content of its /etc/resolv.conf.
+    async fn connect(&self, sandbox: &str, netns: &Path, network: Option<&str>) -> Result<String, String>;
 
     /// Releases a sandbox's link and address. It is also called for sandboxes that are not connected.
     async fn disconnect(&self, sandbox: &str);
@@ -71,6 +71,11 @@ pub enum Event {
         /// Its result.
         outcome: Outcome,
     },
+    /// A stage before the target became an image, with [`crate::Request::is_classic`].
+    StageStored {
+        /// The image ID.
+        id: String,
+    },
     /// A problem that does not stop the build.
     Warning {
         /// The description.
@@ -87,7 +92,7 @@ pub struct Step {
     pub id: String,
     /// BuildKit's name for it, such as `[stage 2/5] RUN make` or `[internal] load build context`.
     pub name: String,
-    /// Its instruction; `None` for internal steps.
+    /// Its instruction; `None` for internal steps and `ONBUILD` triggers.
     pub instruction: Option<StepInstruction>,
     /// It only changes the image config, like `ENV`. BuildKit does not show such steps.
     pub is_metadata: bool,
@@ -102,6 +107,8 @@ pub struct StepInstruction {
     pub total: usize,
     /// The instruction as written, on one line.
     pub text: String,
+    /// Number of `ONBUILD` triggers that follow it.
+    pub triggers: usize,
 }
 
 /// The result of a step.

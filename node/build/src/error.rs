@@ -18,8 +18,10 @@ pub struct Error {
 pub enum ErrorKind {
     /// The Dockerfile cannot be parsed.
     Syntax,
-    /// An option or an instruction is invalid or unsupported, or a file that it names is missing.
+    /// An option or an instruction is invalid or unsupported.
     Invalid,
+    /// The source at this path is not in its context.
+    NotInContext(String),
     /// The command of a `RUN` step failed.
     Exit {
         /// Its arguments, joined by spaces.

@@ -17,7 +17,8 @@ pub(crate) fn check_platform(platform: &str) -> Result<()> {
     if is_host && parts.count() <= 1 && !platform.contains(',') {
         return Ok(());
     }
+    let why = "unsupported or unknown operating system or architecture";
     Err(Error::invalid(format!(
-        "cannot build for platform {platform:?}: only linux/{ARCHITECTURE} is supported on this host"
+        "cannot build for platform {platform:?}: {why}; this host builds only linux/{ARCHITECTURE}"
     )))
 }

@@ -36,6 +36,8 @@ pub struct Request {
     pub pull: bool,
     /// Network of `RUN` steps without `--network`.
     pub network: NetworkMode,
+    /// The network to which [`NetworkMode::Default`] connects, if it is not the default one.
+    pub network_name: Option<String>,
     /// Additional entries of /etc/hosts.
     pub extra_hosts: Vec<(String, IpAddr)>,
     /// Size of /dev/shm in bytes.
@@ -50,8 +52,9 @@ pub struct Request {
     pub contexts: BTreeMap<String, NamedContext>,
     /// Whether the result becomes an image.
     pub output: Output,
-    /// Runs one step at a time, in the Dockerfile's order, for progress formats that cannot interleave steps.
-    pub sequential: bool,
+    /// Behaves like Docker's classic builder: every stage up to the target is built, one step at a time, and becomes
+    /// an image; every instruction is cached, with the time at which it first ran.
+    pub is_classic: bool,
 }
 
 /// The stages that ignore the cache.

@@ -1,15 +1,16 @@
 //! The layers and history of a stage, and the image that the last stage becomes.
 
+use std::io::Read;
 use std::sync::Arc;
 
-use corten_image::{DiffOptions, Layer, write_diff};
+use corten_image::{DiffOptions, ImageDetails, ImageRef, Layer, write_diff};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::stages::{Produced, Task};
 use super::{Build, Graph, cancelled, digest};
-use crate::{Built, Output, Result};
+use crate::{Built, Error, Event, Output, Result};
 
 /// The comment of BuildKit's history entries, by which tools recognize their format.
 const HISTORY_COMMENT: &str = "buildkit.dockerfile.v0";
@@ -22,8 +23,18 @@ pub(super) struct Snapshot {
     pub(super) layers: Vec<Layer>,
     /// The number of layers of the base image, and its history.
     base: Arc<(usize, Vec<Value>)>,
-    /// The instruction of each later history entry, with the time of its layer if it has one.
-    history: Vec<(Arc<str>, Option<Timestamp>)>,
+    /// The ID of the base image, for the classic builder.
+    base_id: Option<String>,
+    /// The later history entries.
+    history: Vec<HistoryEntry>,
+}
+
+#[derive(Clone)]
+struct HistoryEntry {
+    instruction: Arc<str>,
+    /// The time of its cache entry, if it has one.
+    created: Option<Timestamp>,
+    has_layer: bool,
 }
 
 impl Snapshot {
@@ -41,36 +52,47 @@ impl Snapshot {
         let placeholder = config["created"].as_str().map_or_else(|| json!({}), |created| json!({"created": created}));
         history.extend(std::iter::repeat_n(placeholder, undescribed));
         let key = digest(&layers.iter().map(|layer| layer.diff_id.as_str()).collect::<Vec<_>>());
-        Self { key, base: Arc::new((layers.len(), history)), layers, history: Vec::new() }
+        Self { key, base: Arc::new((layers.len(), history)), layers, ..Self::default() }
+    }
+
+    /// Makes later steps depend on the whole base image rather than on its layers.
+    pub(super) fn with_base_id(self, id: String) -> Self {
+        Self { key: digest(&[&id]), base_id: Some(id), ..self }
     }
 
     pub(super) fn with_metadata(&self, instruction: Option<&str>) -> Self {
         let mut next = self.clone();
-        next.history.extend(instruction.map(|text| (text.into(), None)));
+        next.history.extend(instruction.map(|text| HistoryEntry {
+            instruction: text.into(),
+            created: None,
+            has_layer: false,
+        }));
         next
     }
 
     /// The key covers the content too, because a step that runs again may produce another layer.
-    pub(super) fn with_layer(&self, produced: &Produced, instruction: &str) -> Self {
+    pub(super) fn with_step(&self, produced: &Produced, instruction: &str, has_layer: bool) -> Self {
         let mut next = Self { key: digest(&[&self.key, &produced.key, &produced.layer.diff_id]), ..self.clone() };
-        next.layers.push(produced.layer.clone());
-        next.history.push((instruction.into(), Some(produced.created)));
+        next.layers.extend(has_layer.then(|| produced.layer.clone()));
+        next.history.push(HistoryEntry { instruction: instruction.into(), created: Some(produced.created), has_layer });
         next
     }
 
     /// Completes an image config. No time in it comes from the clock, so a cached build gives the same one.
-    fn config(&self, settings: &Value, epoch: Option<Timestamp>) -> Value {
+    fn config(&self, settings: &Value, epoch: Option<Timestamp>, comment: Option<&str>) -> Value {
         let mut history = self.base.1.clone();
         let last_time = |history: &[Value]| history.iter().rev().find_map(|entry| entry.get("created")).cloned();
-        // An entry without a layer has the time of the previous new layer, or else of the first, or else of the base.
-        let mut time = self.history.iter().find_map(|(_, time)| *time);
-        for (instruction, layer_time) in &self.history {
-            time = epoch.or(*layer_time).or(time);
+        // An entry without a time has that of the previous new layer, or else of the first, or else of the base.
+        let mut time = self.history.iter().find_map(|entry| entry.created);
+        for HistoryEntry { instruction, created, has_layer } in &self.history {
+            time = epoch.or(*created).or(time);
             let created = time.map(|time| json!(time)).or_else(|| last_time(&history));
             let mut entry = created.map_or_else(|| json!({}), |created| json!({"created": created}));
             entry["created_by"] = (**instruction).into();
-            entry["comment"] = HISTORY_COMMENT.into();
-            if layer_time.is_none() {
+            if let Some(comment) = comment {
+                entry["comment"] = comment.into();
+            }
+            if !has_layer {
                 entry["empty_layer"] = true.into();
             }
             history.push(entry);
@@ -87,35 +109,66 @@ impl Snapshot {
 impl Build {
     /// Turns the last stage into the result of the build.
     pub(super) async fn export(self: &Arc<Self>, graph: &Graph) -> Result<Built> {
-        let (stage, snapshot) =
-            graph.plan.stages.last().zip(graph.stages.last().and_then(|result| result.get())).ok_or_else(cancelled)?;
         let work = Box::pin(async {
-            let mut snapshot = snapshot.clone();
-            if let Some(epoch) = graph.plan.epoch {
-                snapshot.layers = self.clamp_times(graph, &snapshot, epoch).await?;
-            }
-            let config: Arc<[u8]> = snapshot.config(&stage.image, graph.plan.epoch).to_string().into_bytes().into();
-            let id = format!("sha256:{}", hex::encode(Sha256::digest(&config)));
-            let mut built =
-                Built { id, manifest_digest: None, config, layers: snapshot.layers, lease: Arc::clone(&self.lease) };
-            self.blocking(move |build| {
-                build.lease.add_layers(&built.layers)?;
-                if build.cancel.is_cancelled() {
-                    return Err(cancelled());
-                }
-                if build.request.output == Output::Image {
-                    let image =
-                        build.shared.config.store.create_image(&built.config, &built.layers, &build.request.tags)?;
-                    built.manifest_digest = Some(image.manifest);
-                }
-                Ok(built)
-            })
-            .await
+            let built = self.image(graph, graph.stages.len() - 1, self.request.tags.clone()).await?;
+            built.ok_or_else(|| Error::invalid("No image was generated. Is your Dockerfile empty?"))
         });
         match self.request.output {
             Output::Image => self.internal_step("exporting to image".to_owned(), work).await,
             Output::None => work.await,
         }
+    }
+
+    /// Stores a stage as an image without a name.
+    pub(super) async fn store_stage(self: &Arc<Self>, graph: &Graph, position: usize) -> Result<()> {
+        if let Some(Built { id, .. }) = self.image(graph, position, Vec::new()).await? {
+            self.report(Event::StageStored { id }).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the image of a finished stage. The classic builder has none for `FROM scratch` alone.
+    async fn image(self: &Arc<Self>, graph: &Graph, position: usize, tags: Vec<ImageRef>) -> Result<Option<Built>> {
+        let mut snapshot = graph.stages[position].get().ok_or_else(cancelled)?.clone();
+        if self.request.is_classic && snapshot.history.is_empty() {
+            let Some(id) = snapshot.base_id else { return Ok(None) };
+            return self.blocking(move |build| build.tag_base(&id, &tags).map(Some)).await;
+        }
+        if let Some(epoch) = graph.plan.epoch {
+            snapshot.layers = self.clamp_times(graph, &snapshot, epoch).await?;
+        }
+        let comment = (!self.request.is_classic).then_some(HISTORY_COMMENT);
+        let config = snapshot.config(&graph.plan.stages[position].image, graph.plan.epoch, comment);
+        let config: Arc<[u8]> = config.to_string().into_bytes().into();
+        let id = format!("sha256:{}", hex::encode(Sha256::digest(&config)));
+        let mut built =
+            Built { id, manifest_digest: None, config, layers: snapshot.layers, lease: Arc::clone(&self.lease) };
+        self.blocking(move |build| {
+            build.lease.add_layers(&built.layers)?;
+            if build.cancel.is_cancelled() {
+                return Err(cancelled());
+            }
+            if build.request.output == Output::Image {
+                let image = build.shared.config.store.create_image(&built.config, &built.layers, &tags)?;
+                built.manifest_digest = Some(image.manifest);
+            }
+            Ok(Some(built))
+        })
+        .await
+    }
+
+    /// Makes an unchanged base image the result. Blocks.
+    fn tag_base(&self, id: &str, tags: &[ImageRef]) -> Result<Built> {
+        let store = &self.shared.config.store;
+        let base = store.named_image(id)?.ok_or_else(|| Error::failed(format!("the base image {id} was removed")))?;
+        tags.iter().try_for_each(|tag| store.add_tag(&base, tag))?;
+        let ImageDetails { id, manifest, layers, .. } = store.details_of(&base.manifest)?;
+        let mut config = Vec::new();
+        store
+            .open_blob(&id)?
+            .read_to_end(&mut config)
+            .map_err(Error::context("cannot read the base image's config"))?;
+        Ok(Built { id, manifest_digest: Some(manifest), config: config.into(), layers, lease: Arc::clone(&self.lease) })
     }
 
     /// Rewrites the built layers with no time after `epoch`. Steps see the real times, which `make` and compilers with

@@ -97,8 +97,10 @@ impl Build {
     async fn execute(self: &Arc<Self>) -> Result<Built> {
         self.rlimits()?;
         let name = Some(self.request.dockerfile_name.as_str()).filter(|name| !name.is_empty()).unwrap_or("Dockerfile");
-        let dockerfile = dockerfile::parse(name, &self.request.dockerfile)?;
-        let graph = self.resolve(&dockerfile).await?;
+        if self.request.dockerfile.is_empty() {
+            return Err(Error::invalid("the Dockerfile cannot be empty"));
+        }
+        let graph = self.resolve(Arc::new(dockerfile::parse(name, &self.request.dockerfile)?)).await?;
         for (message, location) in graph.plan.warnings.clone() {
             self.report(Event::Warning { message, location }).await;
         }

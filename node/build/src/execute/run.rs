@@ -31,6 +31,7 @@ impl Build {
         }
         let description = describe(run)?;
         let mut inputs = vec![task.parent.key.as_str(), &description, self.hostname()];
+        inputs.extend(self.request.network_name.as_deref());
         inputs.extend(contents.iter().flatten().map(|content| content.digest.as_str()));
         let make = async {
             let volatile = self.shared.config.run_dir.join(&self.id).join(self.unique_id());

@@ -47,7 +47,7 @@ impl Build {
         let resolv_conf = match (network, config.engine.create_pod(spec).await?.netns) {
             (NetworkMode::Default, Some(netns)) => config
                 .network
-                .connect(&id, &netns)
+                .connect(&id, &netns, self.request.network_name.as_deref())
                 .await
                 .map_err(Error::context("cannot connect the step to the network"))?,
             (NetworkMode::Host, _) => tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default(),

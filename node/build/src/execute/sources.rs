@@ -13,14 +13,14 @@ use tokio::sync::{OnceCell, SetOnce};
 use super::{Build, Graph, Snapshot};
 use crate::dockerfile::Dockerfile;
 use crate::files::{Root, open_file};
-use crate::plan::{Planned, Source, built_key, plan};
+use crate::plan::{Planned, Source, built_key, is_image_id, plan};
 use crate::{ContextRequest, Error, Location, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, Patterns, Result};
 
 const IGNORE_FILE: &str = ".dockerignore";
 
 impl Build {
     /// Plans the build, loading images as the planner asks for them. `ONBUILD` triggers can name further ones.
-    pub(super) async fn resolve(self: &Arc<Self>, dockerfile: &Dockerfile) -> Result<Graph> {
+    pub(super) async fn resolve(self: &Arc<Self>, dockerfile: Arc<Dockerfile>) -> Result<Graph> {
         let (mut configs, mut images) = (BTreeMap::new(), BTreeMap::new());
         for (name, context) in &self.request.contexts {
             if let NamedContext::Built(built) = context {
@@ -30,7 +30,8 @@ impl Build {
             }
         }
         loop {
-            let missing = match plan(dockerfile, &self.request, &configs)? {
+            let (dockerfile, known) = (Arc::clone(&dockerfile), configs.clone());
+            let missing = match self.blocking(move |build| plan(&dockerfile, &build.request, &known)).await? {
                 Planned::NeedsImages(missing) => missing,
                 Planned::Done(plan) => {
                     let contexts = plan.contexts.keys().map(|name| (name.clone(), OnceCell::new())).collect();
@@ -40,8 +41,9 @@ impl Build {
             };
             let loaded = join_all(missing.iter().map(|(name, location)| self.load_image(name, location))).await;
             for (name, image) in missing.into_keys().zip(loaded) {
-                let ImageDetails { config, layers, .. } = image?;
-                images.insert(name.clone(), Snapshot::of_image(&config, layers));
+                let ImageDetails { id, config, layers, .. } = image?;
+                let snapshot = Snapshot::of_image(&config, layers);
+                images.insert(name.clone(), if self.request.is_classic { snapshot.with_base_id(id) } else { snapshot });
                 configs.insert(name, config);
             }
         }
@@ -50,7 +52,7 @@ impl Build {
     async fn load_image(self: &Arc<Self>, name: &str, location: &Location) -> Result<ImageDetails> {
         let failed = |why: String| Error::failed(format!("failed to resolve source metadata for {name}: {why}"));
         let load = async {
-            let is_id = name.starts_with("sha256:");
+            let is_id = is_image_id(name);
             if (is_id || !self.request.pull)
                 && let Some(image) = self.find_image(name).await?
             {
@@ -67,8 +69,8 @@ impl Build {
 
     async fn find_image(self: &Arc<Self>, name: &str) -> Result<Option<ImageDetails>> {
         let name = name.to_owned();
-        self.blocking(move |build| match build.shared.config.store.find(&name)? {
-            Some(image) => Ok(build.lease.add_image(&image.id)?),
+        self.blocking(move |build| match build.shared.config.store.resolve(&name)? {
+            Some(id) => Ok(build.lease.add_image(&id)?),
             None => Ok(None),
         })
         .await

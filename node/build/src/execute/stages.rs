@@ -11,10 +11,11 @@ use jiff::Timestamp;
 use super::{Build, Graph, Snapshot, digest};
 use crate::files::{Cancellable, Layout, resolve_owner};
 use crate::plan::{Action, Copy, PlannedStep, Source};
-use crate::{Outcome, Result, Step, StepInstruction};
+use crate::{Error, Outcome, Result, Step, StepInstruction};
 
 /// Part of every key. Change it when a step's result changes for the same inputs.
 const CACHE_VERSION: &str = "1";
+const EMPTY_TAR: [u8; 1024] = [0; 1024];
 
 /// A step that adds a layer.
 #[derive(Clone, Copy)]
@@ -38,9 +39,12 @@ pub(super) struct Produced {
 impl Build {
     pub(super) async fn run_stages(self: &Arc<Self>, graph: &Graph) -> Result<()> {
         let positions = 0..graph.plan.stages.len();
-        if self.request.sequential {
+        if self.request.is_classic {
             for position in positions {
                 self.run_stage(graph, position).await?;
+                if position + 1 < graph.stages.len() {
+                    Box::pin(self.store_stage(graph, position)).await?;
+                }
             }
             return Ok(());
         }
@@ -52,15 +56,20 @@ impl Build {
 
     async fn run_stage(self: &Arc<Self>, graph: &Graph, position: usize) -> Result<()> {
         let (stages, mut snapshot) = (&graph.plan.stages, Snapshot::default());
-        let count = |end: usize| stages[..end].iter().map(|stage| stage.steps.len()).sum::<usize>();
-        let total = count(stages.len());
-        for (planned, number) in stages[position].steps.iter().zip(count(position) + 1..) {
+        let count =
+            |end: usize| stages[..end].iter().flat_map(|stage| &stage.steps).filter(|step| !step.is_trigger).count();
+        let (steps, total, mut number) = (&stages[position].steps, count(stages.len()), count(position));
+        for (index, planned) in steps.iter().enumerate() {
             // A step starts when its inputs are ready, so that its duration is its own.
             for source in planned.action.sources() {
                 self.snapshot(graph, source).await?;
             }
             let id = format!("sha256:{}", self.unique_id());
-            let instruction = Some(StepInstruction { number, total, text: planned.location.text.clone() });
+            let instruction = (!planned.is_trigger).then(|| {
+                number += 1;
+                let triggers = steps[index + 1..].iter().take_while(|step| step.is_trigger).count();
+                StepInstruction { number, total, text: planned.location.text.clone(), triggers }
+            });
             let step = Step {
                 id: id.clone(),
                 name: planned.name.clone(),
@@ -81,15 +90,25 @@ impl Build {
         let produced = match &planned.action {
             Action::From(source @ Source::Context(_)) => self.copy(task, &Copy::everything(source.clone())).await?,
             Action::From(source) => return Ok((self.snapshot(task.graph, source).await?, Outcome::Done)),
-            Action::Metadata => return Ok((task.parent.with_metadata(planned.history.as_deref()), Outcome::Done)),
+            Action::Metadata => match planned.history.as_deref() {
+                Some(history) if self.request.is_classic => self.record_metadata(task, history).await?,
+                history => return Ok((task.parent.with_metadata(history), Outcome::Done)),
+            },
             Action::Workdir { path, user } => self.make_workdir(task, path, user).await?,
             Action::Run(run) => self.run(task, run).await?,
             Action::Copy(copy) => self.copy(task, copy).await?,
         };
-        Ok((
-            task.parent.with_layer(&produced, planned.history.as_deref().unwrap_or(task.description)),
-            produced.outcome,
-        ))
+        let history = planned.history.as_deref().unwrap_or(task.description);
+        let is_kept = !self.request.is_classic || produced.layer.size > EMPTY_TAR.len() as u64;
+        Ok((task.parent.with_step(&produced, history, is_kept), produced.outcome))
+    }
+
+    /// Caches an empty layer, whose entry has the time at which the instruction first ran.
+    async fn record_metadata(self: &Arc<Self>, task: Task<'_>, history: &str) -> Result<Produced> {
+        let make = self.blocking(|build| {
+            build.write_layer(|output| output.write_all(&EMPTY_TAR).map_err(Error::context("cannot write the layer")))
+        });
+        self.cached(Task { parent: &Snapshot::default(), ..task }, &[&task.parent.key, history], make).await
     }
 
     async fn make_workdir(self: &Arc<Self>, task: Task<'_>, path: &str, user: &str) -> Result<Produced> {

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::hashes::{Hashes, Stamp, Verified};
 use super::{Opener, check, info_at};
 use crate::glob::{Glob, has_wildcards};
-use crate::{Error, Patterns, Result};
+use crate::{Error, ErrorKind, Patterns, Result};
 
 /// Files in one source. Their list is held in memory.
 const MAX_FILES: usize = 2_000_000;
@@ -113,7 +113,9 @@ impl Selector<'_> {
             Some(_) => " in the build context",
             None => "",
         };
-        Error::invalid(format!("\"/{path}\": not found{place}"))
+        let kind =
+            if self.root.ignored.is_some() { ErrorKind::NotInContext(path.to_owned()) } else { ErrorKind::Invalid };
+        Error { kind, message: format!("\"/{path}\": not found{place}"), location: None }
     }
 
     fn is_ignored(&self, path: &Path) -> bool {

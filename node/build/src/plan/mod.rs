@@ -1,5 +1,6 @@
 //! Turns a Dockerfile and a request into the steps to execute. Does no I/O.
 
+mod classic;
 mod config;
 mod copy;
 mod run;
@@ -60,6 +61,8 @@ pub(crate) struct PlannedStep {
     /// `created_by` of its history entry.
     pub(crate) history: Option<String>,
     pub(crate) action: Action,
+    /// It comes from an `ONBUILD` of the base.
+    pub(crate) is_trigger: bool,
 }
 
 pub(crate) enum Action {
@@ -87,6 +90,11 @@ pub(crate) fn built_key(context: &str) -> String {
     format!("context {context}")
 }
 
+/// Whether a name is an image ID, which may be abbreviated as in `docker images`.
+pub(crate) fn is_image_id(name: &str) -> bool {
+    name.starts_with("sha256:") || name.len() >= 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Plans a build, given the configs of the images that are known so far.
 pub(crate) fn plan(dockerfile: &Dockerfile, request: &Request, images: &BTreeMap<String, Value>) -> Result<Planned> {
     request.platform.as_deref().map(check_platform).transpose()?;
@@ -108,10 +116,11 @@ pub(crate) fn plan(dockerfile: &Dockerfile, request: &Request, images: &BTreeMap
     let target = planner.target()?;
     planner.declare_globals(preamble, target)?;
     if planner.definitions.is_empty() {
-        let message = if preamble.is_empty() { "the Dockerfile cannot be empty" } else { "no FROM instruction" };
+        let message = if preamble.is_empty() { "file with no instructions" } else { "no FROM instruction" };
         return Err(Error::syntax(message));
     }
-    let result = planner.stage(target);
+    let first = if request.is_classic { 0 } else { target };
+    let result = (first..=target).try_for_each(|index| planner.stage(index).map(drop));
     // Without an image's environment, an error may be spurious.
     if !planner.missing.is_empty() {
         return Ok(Planned::NeedsImages(planner.missing));
@@ -233,9 +242,14 @@ impl<'a> Planner<'a> {
 
     /// Resolves the name in `--from` or in a mount.
     fn source(&mut self, name: &str, location: &Location) -> Result<Source> {
-        let count = self.definitions.len();
+        // The classic builder knows only the stages that it has finished.
+        let count = if self.request.is_classic { self.plan.stages.len() } else { self.definitions.len() };
         match name.parse::<usize>() {
             Ok(index) if index < count => self.stage(index).map(Source::Stage),
+            Ok(index) if self.request.is_classic => {
+                let stage = if index == count { "current" } else { "a later" };
+                Err(Error::invalid(format!("invalid from flag value {name}: refers to {stage} build stage")))
+            }
             Ok(_) => Err(Error::invalid(format!("invalid stage index {name}: the last stage is {}", count - 1))),
             Err(_) if name.contains('$') => Err(Error::invalid(
                 "variable expansion is not supported for --from, define a new stage with FROM using ARG from global \
@@ -255,7 +269,7 @@ impl<'a> Planner<'a> {
         }
         match name {
             "scratch" => Ok(Source::Scratch),
-            _ if name.starts_with("sha256:") => Ok(self.image(name.to_owned(), location)),
+            _ if is_image_id(name) => Ok(self.image(name.to_owned(), location)),
             _ => match name.parse::<ImageRef>() {
                 Ok(image) => Ok(self.image(image.to_string(), location)),
                 Err(error) => Err(Error::invalid(format!("failed to parse stage name {name:?}: {error}"))),
@@ -320,12 +334,16 @@ impl<'a> Planner<'a> {
                 location: instruction.location.clone(),
                 history: None,
                 action: Action::Metadata,
+                is_trigger: false,
             };
             first.steps.splice(..0, preamble.iter().map(step));
         }
         if let Some(target) = self.plan.stages.last_mut() {
             for (name, value) in &self.request.labels {
                 target.image["config"]["Labels"][name] = value.as_str().into();
+            }
+            if self.request.is_classic {
+                target.steps.extend(self.request.labels.iter().map(classic::label));
             }
         }
         Ok(self.plan)

@@ -117,8 +117,10 @@ pub(super) fn plan(
     let (args, variables) = (config::arguments(scope.config, &line), scope.expander.variables);
     planner.budget.charge(variables.bytes())?;
     let mut history = vec!["RUN".to_owned()];
-    history.extend((!scope.args.is_empty()).then(|| format!("|{}", scope.args.len())));
-    history.extend(scope.args.iter().map(|name| format!("{name}={}", variables.get(name).unwrap_or_default())));
+    let is_recorded = |name: &&String| !planner.request.is_classic || variables.get(name).is_some();
+    let recorded: Vec<&String> = scope.args.iter().filter(is_recorded).collect();
+    history.extend((!recorded.is_empty()).then(|| format!("|{}", recorded.len())));
+    history.extend(recorded.iter().map(|name| format!("{name}={}", variables.get(name).unwrap_or_default())));
     history.extend(args.iter().cloned().chain(["# buildkit".to_owned()]));
 
     let run = Run {

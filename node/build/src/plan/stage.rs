@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::config::{self, Editor, strings};
-use super::{Action, PlannedStep, Planner, Source, Stage, copy, run};
+use super::{Action, PlannedStep, Planner, Source, Stage, classic, copy, run};
 use crate::dockerfile::{self, Command, Expander, Instruction, Variables};
 use crate::platform::{ARCHITECTURE, check_platform};
 use crate::{Error, Location, NoCache, Result};
@@ -63,13 +63,16 @@ pub(super) fn plan(planner: &mut Planner<'_>, index: usize) -> Result<Stage> {
             instruction.location = Location { text: instruction.location.text, ..location.clone() };
             let mut step = step(planner, &mut stage, &instruction, &mut has_cmd).map_err(relocate)?;
             step.name.insert_str(0, "ONBUILD ");
-            stage.steps.push(PlannedStep { location: location.clone(), ..step });
+            stage.steps.push(PlannedStep { location: location.clone(), is_trigger: true, ..step });
         }
     }
     for instruction in instructions {
         let step =
             step(planner, &mut stage, instruction, &mut has_cmd).map_err(|error| error.at(&instruction.location))?;
         stage.steps.push(step);
+    }
+    if planner.request.is_classic {
+        classic::normalize(&mut stage.image["config"]);
     }
     let label = match name {
         Some(name) => format!("{name} "),
@@ -97,7 +100,7 @@ fn base(planner: &mut Planner<'_>, index: usize, from: &Instruction) -> Result<S
 fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Stage {
     planner.need(&base, String::new());
     let (mut variables, mut args) = (Variables::default(), Vec::new());
-    let mut image = json!({"architecture": ARCHITECTURE, "config": {"WorkingDir": "/"}, "os": "linux"});
+    let mut image = json!({"architecture": ARCHITECTURE, "config": {}, "os": "linux"});
     let mut name = from.arguments().to_owned();
     match &base {
         Source::Stage(position) => {
@@ -120,7 +123,8 @@ fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Stage {
             }
             variables = config::environment(&image["config"]);
         }
-        Source::Scratch | Source::Context(_) => {}
+        Source::Scratch if planner.request.is_classic => {}
+        Source::Scratch | Source::Context(_) => image["config"]["WorkingDir"] = "/".into(),
     }
     if variables.get("PATH").is_none() {
         variables.set("PATH", DEFAULT_PATH);
@@ -131,6 +135,7 @@ fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Stage {
         location: from.location.clone(),
         history: None,
         action: Action::From(base),
+        is_trigger: false,
     };
     Stage { steps: vec![step], image, ignores_cache: false, variables, args }
 }
@@ -178,9 +183,13 @@ fn step(
         }
     };
     planner.budget.charge(history.len())?;
-    // BuildKit records no history for a trigger.
-    let history = Some(history).filter(|_| !matches!(instruction.command, Command::Onbuild(_)));
-    Ok(PlannedStep { name, location: instruction.location.clone(), history, action })
+    let history = match instruction.command {
+        _ if planner.request.is_classic => Some(classic::history(instruction, &history)),
+        // BuildKit records no history for a trigger.
+        Command::Onbuild(_) => None,
+        _ => Some(history),
+    };
+    Ok(PlannedStep { name, location: instruction.location.clone(), history, action, is_trigger: false })
 }
 
 /// Applies `ARG`. Returns its history entry.
@@ -188,12 +197,16 @@ fn declare(planner: &mut Planner<'_>, stage: &mut Stage, args: &[(String, Option
     let mut history = "ARG".to_owned();
     for (name, default) in args {
         history.extend([" ", name]);
+        planner.declared.insert(name.clone());
+        // In the classic builder, `ENV` overrides even a later `ARG`.
+        if planner.request.is_classic && config::environment(&stage.image["config"]).get(name).is_some() {
+            continue;
+        }
         if let Some(value) = planner.arg_value(name, default.as_deref(), &stage.variables)? {
             planner.budget.charge(value.len())?;
             history.extend(["=", &value]);
             stage.variables.set(name, &value);
         }
-        planner.declared.insert(name.clone());
         if !stage.args.contains(name) {
             stage.args.push(name.clone());
         }

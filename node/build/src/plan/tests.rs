@@ -152,6 +152,33 @@ fn only_the_target_and_its_dependencies_are_planned() {
 }
 
 #[test]
+fn the_classic_builder_plans_every_stage_up_to_the_target() {
+    let text = "FROM busybox AS tools\nRUN test\nFROM scratch AS b\nENV E=env\nARG E A=default U\nWORKDIR /w/\n\
+                RUN echo $E $A\nCOPY a .\nCMD x\nFROM unused";
+    let build_args = [("E", "arg"), ("A", "given")].map(|(name, value)| (name.into(), value.into())).into();
+    let labels = [("l".to_owned(), "$v".to_owned())].into();
+    check(
+        text,
+        &Request { is_classic: true, target: Some("b".to_owned()), build_args, labels, ..Request::default() },
+        &expect![[r#"
+        [tools 1/2] FROM docker.io/library/busybox:latest
+        [tools 2/2] RUN test
+        [b 1/3] WORKDIR /w/
+        [b 2/3] RUN echo env given
+        [b 3/3] COPY a .
+        /bin/sh -c #(nop)  ENV E=env
+        /bin/sh -c #(nop)  ARG E A=default U
+        /bin/sh -c #(nop) WORKDIR /w/
+        |1 A=given /bin/sh -c echo $E $A
+        /bin/sh -c #(nop) COPY a .
+        /bin/sh -c #(nop)  CMD ["/bin/sh" "-c" "x"]
+        /bin/sh -c #(nop)  LABEL l=$v
+        {"Env":["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin","E=env"],"WorkingDir":"/w","Cmd":["/bin/sh","-c","x"],"Labels":{"l":"$v"}}
+    "#]],
+    );
+}
+
+#[test]
 fn errors_name_the_line_and_the_text() {
     let error = try_plan(b"FROM a\n\nRUN true\nCOPPY a \\\n  b", &Request::default()).err().unwrap();
     assert_eq!(error.to_string(), "Dockerfile:4: unknown instruction: COPPY (did you mean COPY?)\n  COPPY a   b");
@@ -198,7 +225,7 @@ fn errors_name_the_line_and_the_text() {
     ];
     let messages = files.map(message).concat() + &lines.map(|line| message(&format!("FROM a\n{line}"))).concat();
     expect![[r#"
-        the Dockerfile cannot be empty
+        file with no instructions
         no build stage in current context: only ARG can come before the first FROM
         invalid escape token 'x' does not match ` or \
         the front end example.test/other is not supported: only docker/dockerfile is built in

@@ -175,7 +175,7 @@ pub(crate) struct Network(Mutex<BTreeSet<String>>);
 
 #[async_trait]
 impl BuildNetwork for Network {
-    async fn connect(&self, sandbox: &str, netns: &Path) -> Result<String, String> {
+    async fn connect(&self, sandbox: &str, netns: &Path, _network: Option<&str>) -> Result<String, String> {
         assert!(netns.exists());
         self.0.lock().insert(sandbox.to_owned());
         Ok("nameserver 127.0.0.9\n".to_owned())

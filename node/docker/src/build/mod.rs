@@ -8,6 +8,7 @@ mod cache;
 mod classic;
 mod job;
 mod native;
+mod network;
 mod options;
 mod progress;
 mod session;
@@ -17,10 +18,9 @@ mod workspaces;
 use std::path::Path;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 pub(crate) use cache::disk_usage;
 use corten_base::try_blocking;
-use corten_build::{BuildNetwork, Builder, ErrorKind};
+use corten_build::{Builder, ErrorKind};
 use futures::FutureExt;
 use http::{Method, StatusCode};
 use table::Table;
@@ -31,7 +31,6 @@ use workspaces::Workspaces;
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
-use crate::networks::Networks;
 
 /// The build cache may use a tenth of its file system, up to this size.
 const MAX_CACHE_BYTES: u64 = 20 << 30;
@@ -91,12 +90,14 @@ async fn open(daemon: &Daemon) -> Result<Backend> {
     let (contexts, clock) = (config.data_dir.join("contexts"), config.clock.clone());
     let workspaces = try_blocking(move || Workspaces::open(contexts, clock)).await?;
     let (size, _) = file_system_bytes(&config.data_dir)?;
+    let run_dir = config.build_engine.run_dir.join("secrets");
+    let network = network::StepNetwork { networks: Arc::clone(&daemon.networks), run_dir: run_dir.clone() };
     let builder = Builder::open(corten_build::Config {
         dir: config.data_dir.join(CACHE_DIR),
-        run_dir: config.build_engine.run_dir.join("secrets"),
+        run_dir,
         store: config.store.clone(),
         engine: corten_runtime::Engine::open(config.build_engine.clone()).await?,
-        network: Arc::new(DefaultNetwork(Arc::clone(&daemon.networks))),
+        network: Arc::new(network),
         cache_limit_bytes: MAX_CACHE_BYTES.min(size / 10),
     });
     Ok(Backend { builder: builder.await?, workspaces })
@@ -117,23 +118,10 @@ fn upgrade(request: &mut Request) -> Result<(Response, hyper::upgrade::OnUpgrade
     }
 }
 
-struct DefaultNetwork(Arc<Networks>);
-
-#[async_trait]
-impl BuildNetwork for DefaultNetwork {
-    async fn connect(&self, sandbox: &str, netns: &Path) -> Result<String, String> {
-        self.0.connect_temporary(sandbox, netns).await.map_err(|error| error.message)
-    }
-
-    async fn disconnect(&self, sandbox: &str) {
-        self.0.disconnect_temporary(sandbox).await;
-    }
-}
-
 impl From<corten_build::Error> for Error {
     fn from(error: corten_build::Error) -> Self {
         match error.kind {
-            ErrorKind::Syntax | ErrorKind::Invalid => Self::bad_request(error.to_string()),
+            ErrorKind::Syntax | ErrorKind::Invalid | ErrorKind::NotInContext(_) => Self::bad_request(error.to_string()),
             ErrorKind::Exit { .. } | ErrorKind::Failed => Self::internal(error.to_string()),
         }
     }

@@ -89,6 +89,7 @@ fn message(update: Update) -> Option<Value> {
     let Update::Event(event) = update else { return None };
     Some(match event {
         Event::Started(step) if step.is_metadata => return None,
+        Event::StageStored { .. } => return None,
         Event::Started(step) => json!({"type": "started", "step": step.id, "name": step.name}),
         Event::Log { step, data, .. } => json!({"type": "log", "step": step, "data": BASE64_STANDARD.encode(data)}),
         Event::Finished { step, outcome } => {

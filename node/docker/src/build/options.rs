@@ -38,7 +38,7 @@ pub(super) fn parse(options: &Options, inputs: &BTreeMap<String, Built>) -> Resu
                 "" | "default" | "local" => {}
                 _ => return Err(invalid()),
             },
-            ("force-network-mode", "") => request.network = network(value)?,
+            ("force-network-mode", "") => (request.network, request.network_name) = network(value)?,
             ("add-hosts", "") => request.extra_hosts = list().map(host).collect::<Result<_>>()?,
             ("shm-size", "") => request.shm_size = Some(value.parse().map_err(|_| invalid())?).filter(|size| *size > 0),
             ("ulimit", "") => request.ulimits = list().map(ulimit).collect::<Option<_>>().ok_or_else(invalid)?,
@@ -88,14 +88,16 @@ fn named_context(name: &str, source: &str, inputs: &BTreeMap<String, Built>) -> 
     }
 }
 
-fn network(mode: &str) -> Result<NetworkMode> {
+/// Returns the mode, and the name of a user-defined network.
+fn network(mode: &str) -> Result<(NetworkMode, Option<String>)> {
     match mode {
-        "" | "default" | "bridge" | "sandbox" => Ok(NetworkMode::Default),
-        "host" => Ok(NetworkMode::Host),
-        "none" => Ok(NetworkMode::None),
-        _ => Err(Error::bad_request(format!(
-            "network mode {mode:?} is not supported by Corten for builds: use default, host or none"
+        "" | "default" | "bridge" | "sandbox" => Ok((NetworkMode::Default, None)),
+        "host" => Ok((NetworkMode::Host, None)),
+        "none" => Ok((NetworkMode::None, None)),
+        _ if mode.starts_with("container:") => Err(Error::bad_request(format!(
+            "network mode {mode:?} is not supported by Corten for builds: use default, host, none or a network's name"
         ))),
+        _ => Ok((NetworkMode::Default, Some(mode.to_owned()))),
     }
 }
 
@@ -151,7 +153,7 @@ mod tests {
             ("cgroup-parent", "a", "the build option cgroup-parent is not supported"),
             ("attest:sbom", "", "the attestation sbom is not supported"),
             ("platform", "linux/amd64,linux/arm64", "multi-platform"),
-            ("force-network-mode", "mine", "use default, host or none"),
+            ("force-network-mode", "container:a", "use default, host, none or"),
             ("add-hosts", "a\nb=10.0.0.1", "invalid extra host"),
             ("add-hosts", "a", "invalid extra host"),
             ("shm-size", "-1", "invalid value for shm-size"),

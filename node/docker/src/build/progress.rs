@@ -1,6 +1,6 @@
 //! The bounded queue of progress updates between a build and its response.
 
-use corten_build::{Event, Location, Outcome, Step};
+use corten_build::{ErrorKind, Event, Location, Outcome, Step};
 use corten_image::ImageRef;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -67,6 +67,14 @@ impl Updates {
     /// Returns `None` when the build has ended and all its updates have been read.
     pub(super) async fn next(&mut self) -> Option<Update> {
         self.done.run_until_cancelled(self.receiver.recv()).await.unwrap_or_else(|| self.receiver.try_recv().ok())
+    }
+}
+
+/// Returns an error's message in Docker's words.
+pub(super) fn error_text(error: &corten_build::Error) -> String {
+    match (&error.kind, &error.location) {
+        (ErrorKind::Syntax, Some(at)) => format!("dockerfile parse error on line {}: {}", at.line, error.message),
+        _ => error.message.clone(),
     }
 }
 

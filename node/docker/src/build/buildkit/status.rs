@@ -8,6 +8,7 @@ use prost::Message;
 use serde_json::json;
 use tonic::{Code, Status};
 
+use crate::build::progress::error_text;
 use crate::error::Error;
 
 /// The type of the detail from which clients print the lines around an error. Its value is JSON.
@@ -31,7 +32,7 @@ pub(super) fn from_build_error(error: &corten_build::Error, dockerfile: &[u8]) -
     let info = json!({"filename": at.file, "data": BASE64_STANDARD.encode(dockerfile), "language": "Dockerfile"});
     let value = json!({"info": info, "ranges": ranges}).to_string().into_bytes();
     let details = vec![Any { type_url: SOURCE_TYPE.to_owned(), value }];
-    from_message(rpc::Status { code: Code::Unknown.into(), message: error.message.clone(), details })
+    from_message(rpc::Status { code: Code::Unknown.into(), message: error_text(error), details })
 }
 
 pub(super) fn from_message(status: rpc::Status) -> Status {

@@ -28,6 +28,7 @@ impl Trace {
         let (mut response, now) = (StatusResponse::default(), timestamp(self.clock.now()));
         match update {
             Update::Event(Event::Started(step)) if step.is_metadata => return None,
+            Update::Event(Event::StageStored { .. }) => return None,
             Update::Event(Event::Started(step)) => {
                 // Clients show several builds together, and merge the vertices that have the same digest.
                 self.latest = format!("sha256:{}", ids::generate(&self.random));

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use corten_base::blocking;
-use corten_build::{ErrorKind, MAIN_CONTEXT, Output, Patterns};
+use corten_build::{ErrorKind, MAIN_CONTEXT, NoCache, Output, Patterns};
 use output::{Format, Text};
 use query::Query;
 use serde_json::Value;
@@ -122,16 +122,27 @@ async fn run(
     if let Some(warning) = query.warning {
         reporter.warn(warning).await;
     }
+    if !query.cache_from.is_empty() && !has_any_image(daemon, query.cache_from).await? {
+        reporter.warn("the cache is not used, because none of the cache-from images is present".to_owned()).await;
+        build.no_cache = NoCache::All;
+    }
     let session = job.session.clone();
     let built = Box::pin(job.run(exports.apply(build))).await?;
     Box::pin(exports.send(daemon, session.as_ref(), &built, &reporter)).await?;
     Ok((exports.output == Output::Image).then_some(built.id))
 }
 
+async fn has_any_image(daemon: &Daemon, names: Vec<String>) -> Result<bool> {
+    let store = daemon.config.store.clone();
+    Ok(blocking(move || names.iter().any(|name| matches!(store.resolve(name), Ok(Some(_))))).await?)
+}
+
 /// Returns ignore patterns for the two files that clients send even if they are ignored. They have applied the rest.
 async fn leftovers(context: &Path, dockerfile: &str) -> corten_build::Result<Vec<u8>> {
     let patterns = Patterns::parse(&job::read_file(context, ".dockerignore").await?.unwrap_or_default())?;
-    let ignored = [".dockerignore", dockerfile].into_iter().filter(|name| patterns.matches(Path::new(name)));
+    let ignored = [".dockerignore", dockerfile.trim_start_matches("./")]
+        .into_iter()
+        .filter(|name| patterns.matches(Path::new(name)));
     Ok(ignored.flat_map(|name| format!("/{}\n", job::literal_pattern(name)).into_bytes()).collect())
 }
 

@@ -7,7 +7,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use crate::build::buildkit::Trace;
-use crate::build::progress::{Update, warning_text};
+use crate::build::progress::{Update, error_text, warning_text};
 use crate::ids;
 
 /// Turns progress into messages.
@@ -28,6 +28,7 @@ pub(super) struct Text {
 impl Format {
     pub(super) fn update(&mut self, update: Update) -> Vec<Value> {
         match (self, update) {
+            (Self::Text(_), Update::Event(Event::StageStored { id })) => vec![json!({"aux": {"ID": id}})],
             (Self::Text(text), Update::Event(event)) => text.event(event).iter().map(|text| stream(text)).collect(),
             (Self::Text(_), _) => Vec::new(),
             (Self::BuildKit(trace), update) => {
@@ -54,6 +55,13 @@ impl Format {
             (Self::Text(_), ErrorKind::Exit { command, code }) => {
                 json!({"code": code, "message": format!("The command '{command}' returned a non-zero code: {code}")})
             }
+            (Self::Text(_), ErrorKind::NotInContext(path)) => {
+                let keyword =
+                    error.location.as_ref().and_then(|at| at.text.split_whitespace().next()).unwrap_or("COPY");
+                let why = "file not found in build context or excluded by .dockerignore";
+                let message = format!("{} failed: {why}: stat {path}: file does not exist", keyword.to_uppercase());
+                json!({"message": describe(&Error { message, ..error.clone() })})
+            }
             _ => json!({"message": describe(error)}),
         };
         json!({"errorDetail": detail, "error": detail["message"]})
@@ -66,14 +74,20 @@ impl Text {
             Event::Started(step) => {
                 let Some(instruction) = step.instruction else { return Vec::new() };
                 self.current = Some((step.id, instruction.number == instruction.total));
-                vec![format!("Step {}/{} : {}", instruction.number, instruction.total, instruction.text), "\n".into()]
+                let title = format!("Step {}/{} : {}", instruction.number, instruction.total, instruction.text);
+                let triggers = match instruction.triggers {
+                    0 => None,
+                    1 => Some("# Executing 1 build trigger\n".to_owned()),
+                    count => Some(format!("# Executing {count} build triggers\n")),
+                };
+                [title, "\n".into()].into_iter().chain(triggers).collect()
             }
             Event::Log { is_stderr, data, .. } => match decode(&mut self.incomplete[usize::from(is_stderr)], &data) {
                 text if text.is_empty() => Vec::new(),
                 text if is_stderr => vec![format!("\x1b[91m{text}\x1b[0m")],
                 text => vec![text],
             },
-            Event::Finished { outcome: Outcome::Failed(_), .. } => Vec::new(),
+            Event::Finished { outcome: Outcome::Failed(_), .. } | Event::StageStored { .. } => Vec::new(),
             Event::Finished { step, outcome } => {
                 let Some((id, is_last)) = self.current.take_if(|(id, _)| *id == step) else { return Vec::new() };
                 self.incomplete = Default::default();
@@ -95,7 +109,7 @@ pub(super) fn stream(text: &str) -> Value {
 /// Returns an error's message, then its position and instruction.
 pub(super) fn describe(error: &Error) -> String {
     match &error.location {
-        Some(at) => format!("{}\n{}:{}: {:.500}", error.message, at.file, at.line, at.text),
+        Some(at) => format!("{}\n{}:{}: {:.500}", error_text(error), at.file, at.line, at.text),
         None => error.message.clone(),
     }
 }

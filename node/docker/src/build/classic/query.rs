@@ -22,6 +22,8 @@ const CPU_PERIOD: i64 = 100_000;
 pub(super) struct Query {
     pub(super) build: corten_build::Request,
     pub(super) warning: Option<String>,
+    /// The images of `cachefrom`, for the classic builder.
+    pub(super) cache_from: Vec<String>,
     pub(super) exports: Exports,
     /// `version=2`: progress is in BuildKit's format.
     pub(super) is_buildkit: bool,
@@ -61,10 +63,11 @@ impl Query {
         }
         let mut exports = exports(request, is_buildkit)?;
         exports.tags.extend(options::tags(request.params("t").filter(|name| !name.is_empty()))?);
-        (build.resources, build.sequential) = (resources(request)?, !is_buildkit);
+        (build.resources, build.is_classic) = (resources(request)?, !is_buildkit);
         Ok(Self {
             build,
-            warning: options::warning(&options),
+            warning: options::warning(&options).filter(|_| is_buildkit),
+            cache_from: if is_buildkit { Vec::new() } else { json(request, "cachefrom", "cache-from")? },
             exports,
             is_buildkit,
             is_quiet: request.flag("q"),
