@@ -93,9 +93,11 @@ impl Build {
 
     async fn input(self: &Arc<Self>, root: &Root, source: &CopySource, excludes: &[String]) -> Result<Input> {
         let (mut root, source, excludes) = (root.clone(), source.clone(), Patterns::from_list(excludes)?);
-        let mut downloaded = String::new();
+        let (mut downloaded, mut commit) = (String::new(), String::new());
         if let CopySource::Url { url, checksum, .. } = &source {
             (root, downloaded) = Box::pin(self.download(url, checksum.as_deref())).await?;
+        } else if let CopySource::Git { repository, checksum } = &source {
+            (root, commit) = Box::pin(self.check_out(repository, checksum.as_deref())).await?;
         }
         self.blocking(move |build| {
             let selector = Selector { root: &root, excludes: &excludes, cancel: &build.cancel };
@@ -103,6 +105,10 @@ impl Build {
                 CopySource::Path { path, .. } => selector.matching(path)?,
                 CopySource::Parents { root, pattern } => selector.with_parents(root, pattern)?,
                 CopySource::Url { .. } => vec![selector.path(&downloaded)?],
+                // The files in `.git` differ between checkouts.
+                CopySource::Git { .. } => {
+                    return Ok(Input { digest: commit, files: Arc::new(vec![selector.path("")?]) });
+                }
                 CopySource::Inline { .. } => Vec::new(),
             };
             let digests = files.iter().map(|files| files.digest(&build.shared.hashes, &build.cancel));

@@ -4,7 +4,7 @@
 //! When the stages have returned, nothing is running, and the sandboxes and files can be removed.
 
 mod copy;
-mod download;
+mod fetch;
 mod image;
 mod mounts;
 mod run;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use corten_image::{FileKind, TarWriter, Tree, extract_tar, is_tar};
 use tokio_util::sync::CancellationToken;
-use xz4rust::{XzDecoder, XzNextBlockResult};
+use xz4rust::{XzDecoder, XzError, XzNextBlockResult};
 
 use super::select::unreadable;
 use super::{Cancellable, Opener, Selection, create_private_directory};
@@ -28,9 +28,13 @@ impl Selection {
         if !matches!(file.info.kind, FileKind::File(_)) {
             return Ok(None);
         }
-        // A file that cannot be decompressed may be a tar, so copying it as it is would be a guess.
+        // A damaged file is copied as it is. An xz file that the decoder does not support may be a tar.
         let mut content = BufReader::new(open()?);
-        content.fill_buf().map_err(|error| failed(error.to_string()))?;
+        if let Err(error) = content.fill_buf()
+            && error.kind() == io::ErrorKind::Unsupported
+        {
+            return Err(failed(error.to_string()));
+        }
         if !is_tar(content) {
             return Ok(None);
         }
@@ -70,16 +74,18 @@ impl Selection {
     }
 }
 
-/// Removes bzip2 or xz compression. The image store removes gzip and zstd.
-fn decompress(input: impl Read + 'static) -> io::Result<Box<dyn Read>> {
-    let mut input = BufReader::with_capacity(128 << 10, input);
-    Ok(match input.fill_buf()? {
+/// Returns the content of a plain, gzip, zstd, bzip2 or xz stream.
+pub fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut head = Vec::new();
+    input.by_ref().take(6).read_to_end(&mut head)?;
+    let input = BufReader::with_capacity(128 << 10, io::Cursor::new(head.clone()).chain(input));
+    Ok(match head[..] {
         [b'B', b'Z', b'h', _, b'1', b'A', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(input)),
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
             let decoder = XzDecoder::in_heap_with_alloc_dict_size(1 << 20, MAX_XZ_DICTIONARY_BYTES);
             Box::new(Xz { input, decoder, is_in_stream: false })
         }
-        _ => Box::new(input),
+        _ => corten_image::decompress(input)?,
     })
 }
 
@@ -100,7 +106,7 @@ impl<R: BufRead> Read for Xz<R> {
                 [] => break,
                 // Padding between streams.
                 [0, ..] if !self.is_in_stream => (1, 0),
-                input => match self.decoder.decode(input, output).map_err(io::Error::other)? {
+                input => match self.decoder.decode(input, output).map_err(xz_error)? {
                     XzNextBlockResult::NeedMoreData(consumed, produced) => {
                         self.is_in_stream = true;
                         (consumed, produced)
@@ -116,4 +122,12 @@ impl<R: BufRead> Read for Xz<R> {
         }
         Ok(produced)
     }
+}
+
+fn xz_error(error: XzError) -> io::Error {
+    let is_unsupported = matches!(
+        error,
+        XzError::Sha256NotSupported | XzError::UnsupportedCheckType(_) | XzError::DictionaryTooLarge(_)
+    );
+    io::Error::new(if is_unsupported { io::ErrorKind::Unsupported } else { io::ErrorKind::InvalidData }, error)
 }

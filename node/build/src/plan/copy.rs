@@ -7,6 +7,7 @@ use super::{Planner, Source};
 use crate::dockerfile::{Heredoc, Instruction};
 use crate::files::Chmod;
 use crate::glob::{Glob, clean, has_wildcards};
+use crate::remote::{Repository, is_http, without_credentials};
 use crate::{Error, Location, MAIN_CONTEXT, Patterns, Result};
 
 /// A `COPY` or `ADD` step. Its serialized form is part of the cache key.
@@ -45,6 +46,11 @@ pub(crate) enum CopySource {
         url: String,
         checksum: Option<String>,
         unpack: bool,
+    },
+    Git {
+        repository: Repository,
+        /// The start of the commit ID.
+        checksum: Option<String>,
     },
 }
 
@@ -94,7 +100,13 @@ pub(super) fn plan(
             continue;
         }
         let path = scope.expander.word(word)?;
-        sources.push(if is_remote(&path, is_add)? {
+        if !is_add && is_http(&path) {
+            return Err(Error::invalid("source can't be a URL for COPY: use ADD"));
+        }
+        sources.push(if is_add && let Some(mut repository) = Repository::parse(&path)? {
+            repository.keeps_git_dir = instruction.boolean_flag("keep-git-dir") == Some(true);
+            CopySource::Git { repository, checksum: checksum.clone() }
+        } else if is_http(&path) {
             CopySource::Url { url: path.clone(), checksum: checksum.clone(), unpack: unpack.unwrap_or(false) }
         } else if parents {
             let (root, pattern) = path.split_once("/./").unwrap_or(("", &path));
@@ -136,37 +148,20 @@ pub(super) fn from(planner: &mut Planner<'_>, name: Option<&str>, location: &Loc
     }
 }
 
-fn is_remote(source: &str, is_add: bool) -> Result<bool> {
-    let is_http = source.starts_with("http://") || source.starts_with("https://");
-    let is_git = ["git@", "git://", "ssh://"].iter().any(|prefix| source.starts_with(prefix))
-        || is_http && source.split(['#', '?']).next().is_some_and(|url| url.ends_with(".git"));
-    match (is_add, is_git) {
-        (false, _) if is_http => Err(Error::invalid("source can't be a URL for COPY: use ADD")),
-        (true, true) => Err(Error::invalid(format!(
-            "cannot add {}: Git repositories are not supported as sources; clone it in a RUN step",
-            without_credentials(source)
-        ))),
-        _ => Ok(is_http),
-    }
-}
-
-/// Hides the user and password of a URL.
-pub(crate) fn without_credentials(source: &str) -> String {
-    let hidden = source.split_once("://").and_then(|(scheme, rest)| {
-        let at = rest.split('/').next()?.rfind('@')?;
-        Some(format!("{scheme}://xxxxx:xxxxx{}", &rest[at..]))
-    });
-    hidden.unwrap_or_else(|| source.to_owned())
-}
-
 fn check_checksum(checksum: &str, sources: &[CopySource]) -> Result<()> {
-    let is_hex = |hex: &str| hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_hex = |hex: &str| hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     match sources {
-        [CopySource::Url { .. }] if checksum.strip_prefix("sha256:").is_some_and(is_hex) => Ok(()),
+        [CopySource::Url { .. }]
+            if checksum.strip_prefix("sha256:").is_some_and(|hex| hex.len() == 64 && is_hex(hex)) =>
+        {
+            Ok(())
+        }
+        [CopySource::Git { .. }] if is_hex(checksum) => Ok(()),
+        [CopySource::Git { .. }] => Err(Error::invalid(format!("invalid checksum {checksum:?}: expected a commit ID"))),
         [CopySource::Url { .. }] => {
             Err(Error::invalid(format!("invalid checksum {checksum:?}: expected sha256: and 64 hexadecimal digits")))
         }
-        [_] => Err(Error::invalid("checksum requires HTTP(S) sources")),
+        [_] => Err(Error::invalid("checksum requires HTTP(S) or Git sources")),
         _ => Err(Error::invalid("checksum can't be specified for multiple sources")),
     }
 }

@@ -11,7 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use config::apply_changes;
-pub(crate) use copy::{Copy, CopySource, without_credentials};
+pub(crate) use copy::{Copy, CopySource};
 use corten_image::ImageRef;
 pub(crate) use run::{Access, MountKind, Run, RunMount, Sharing};
 use serde_json::Value;

@@ -203,7 +203,7 @@ fn errors_name_the_line_and_the_text() {
         "COPY --from=7 a b",
         "COPY --chmod=999 a b",
         "COPY http://example.test/a b",
-        "ADD https://user:password@example.test/a.git b",
+        "ADD ssh://user:password@example.test/a.git b",
         "ADD --checksum=sha256:1 a b",
         "RUN <<EOF\nEOF ",
         "RUN --mount=type=ssh true",
@@ -242,8 +242,8 @@ fn errors_name_the_line_and_the_text() {
         invalid stage index 7: the last stage is 0
         invalid chmod parameter: '999'. it should be octal string and between 0 and 07777, or symbolic like u+x
         source can't be a URL for COPY: use ADD
-        cannot add https://xxxxx:xxxxx@example.test/a.git: Git repositories are not supported as sources; clone it in a RUN step
-        checksum requires HTTP(S) sources
+        cannot fetch ssh://xxxxx:xxxxx@example.test/a.git: Git over SSH is not supported; use an HTTPS URL
+        checksum requires HTTP(S) or Git sources
         unterminated heredoc: no line is exactly "EOF"
         RUN --mount=type=ssh is not supported: pass a key with --mount=type=secret
         the mount 'type=cache' has no target

@@ -14,12 +14,15 @@ use serde_json::Value;
 
 use super::backend;
 use super::progress::{Reporter, Update};
+use super::remote::Remote;
 use super::session::Session;
 use super::workspaces::Workspace;
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::images;
+
+const KEEP_GIT_DIR_ARG: &str = "BUILDKIT_CONTEXT_KEEP_GIT_DIR";
 
 pub(super) struct Job {
     pub(super) daemon: Arc<Daemon>,
@@ -67,6 +70,16 @@ impl Job {
             reporter.send(Update::Stored { id: built.id.clone(), tags }).await;
         }
         Ok(built)
+    }
+
+    /// Fetches a remote context. Returns whether it is a single file rather than a repository or an archive.
+    pub(super) async fn fetch(&mut self, name: &str, remote: Remote, request: &Request) -> Result<bool> {
+        let keeps_git_dir =
+            request.build_args.get(KEEP_GIT_DIR_ARG).is_some_and(|value| ["1", "true"].contains(&value.as_str()));
+        let fetched = Box::pin(remote.fetch(&backend(&self.daemon).await?.workspaces, keeps_git_dir)).await?;
+        self.directories.insert(name.to_owned(), fetched.root);
+        self.workspaces.lock().push(fetched.workspace);
+        Ok(fetched.is_file)
     }
 
     /// Returns a directory with the requested files of a context.

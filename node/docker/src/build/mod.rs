@@ -11,6 +11,7 @@ mod native;
 mod network;
 mod options;
 mod progress;
+mod remote;
 mod session;
 mod table;
 mod workspaces;

@@ -24,6 +24,9 @@ pub(super) fn parse(options: &Options, inputs: &BTreeMap<String, Built>) -> Resu
         match key.split_once(':').unwrap_or((key, "")) {
             ("build-arg", name) => drop(request.build_args.insert(name.to_owned(), value.clone())),
             ("label", name) => drop(request.labels.insert(name.to_owned(), value.clone())),
+            ("context", name) if let Some(directory) = remote_context(key, value) => {
+                request.contexts.insert(name.to_owned(), NamedContext::Local(directory.to_owned()));
+            }
             ("context", name) if !name.is_empty() => {
                 request.contexts.insert(name.to_owned(), named_context(name, value, inputs)?);
             }
@@ -76,6 +79,12 @@ pub(super) fn tags<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Vec<I
     Ok(tags)
 }
 
+/// If an option gives a named context a URL, returns the name under which the job must provide its files.
+pub(super) fn remote_context<'a>(key: &'a str, source: &str) -> Option<&'a str> {
+    let is_remote = ["http://", "https://", "git://", "git@", "ssh://"].iter().any(|prefix| source.starts_with(prefix));
+    (key.starts_with("context:") && is_remote).then_some(key)
+}
+
 fn named_context(name: &str, source: &str, inputs: &BTreeMap<String, Built>) -> Result<NamedContext> {
     let missing = || Error::bad_request(format!("the build context {name} refers to an unknown build"));
     match source.split_once(':') {
@@ -83,7 +92,7 @@ fn named_context(name: &str, source: &str, inputs: &BTreeMap<String, Built>) -> 
         Some(("docker-image", image)) => Ok(NamedContext::Image(image.trim_start_matches("//").parse()?)),
         Some(("input", input)) => inputs.get(input).cloned().map(NamedContext::Built).ok_or_else(missing),
         _ => Err(Error::bad_request(format!(
-            "the build context {name}={source} is not supported by Corten: use a directory or docker-image://NAME"
+            "the build context {name}={source} is not supported by Corten: use a directory, a URL or docker-image://NAME"
         ))),
     }
 }
@@ -157,7 +166,7 @@ mod tests {
             ("add-hosts", "a\nb=10.0.0.1", "invalid extra host"),
             ("add-hosts", "a", "invalid extra host"),
             ("shm-size", "-1", "invalid value for shm-size"),
-            ("context:a", "oci-layout://b", "use a directory or docker-image://NAME"),
+            ("context:a", "oci-layout://b", "use a directory, a URL or docker-image://NAME"),
             ("context:a", "input:b", "unknown build"),
         ] {
             let error = parsed(&[(key, value)]).unwrap_err();

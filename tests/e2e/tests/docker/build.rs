@@ -92,7 +92,7 @@ fn the_classic_protocol_builds_a_tar() -> Result<()> {
         ("tar c Dockerfile", "t=A", "400", "must be lowercase"),
         ("tar c Dockerfile", "target=none", "400", "could not be found"),
         ("tar c Dockerfile", "squash=1", "400", "squash is not supported"),
-        ("tar c Dockerfile", "remote=https://example.invalid/a.git", "400", "remote build context"),
+        ("tar c Dockerfile", "remote=a", "400", "could not be recognized as URL"),
         ("tar c Dockerfile", "buildargs=x", "400", "error reading build args"),
     ] {
         let response = post(&host, archive, query)?;
@@ -184,7 +184,6 @@ RUN false
         ("--cgroup-parent a small", "the build option cgroup-parent is not supported"),
         ("--build-arg BUILDKIT_SYNTAX=example/frontend small", "the frontend example/frontend is not supported"),
         ("-o type=image,compression=zstd small", "the option compression=zstd of the exporter moby is not supported"),
-        ("https://example.invalid/a.git", "remote build context"),
     ] {
         assert_contains(&failure(&host, &format!("docker build {arguments}"))?, &[message]);
     }

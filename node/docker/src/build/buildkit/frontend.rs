@@ -9,6 +9,7 @@ use tonic::Status;
 use super::{Solve, status};
 use crate::build::job::{self, Job};
 use crate::build::options::{self, Options};
+use crate::build::remote::{self, Remote};
 use crate::build::{backend, session};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
@@ -40,10 +41,20 @@ pub(super) async fn run(
     }
     let mut dockerfile_context = options.get("dockerfilekey").map(String::as_str);
     if let Some(url) = options.get("context") {
-        Box::pin(receive_upload(&mut job, url)).await?;
+        let loaded = load_remote(&mut job, MAIN_CONTEXT, url, &request);
+        if solve.reporter.step("[internal] load remote build context", loaded).await? && dockerfile_context.is_none() {
+            remote::FILE_NAME.clone_into(&mut request.dockerfile_name);
+        }
         dockerfile_context.get_or_insert(MAIN_CONTEXT);
     }
     load_dockerfile(&job, dockerfile_context.unwrap_or(DOCKERFILE_CONTEXT), &mut request).await?;
+    // BuildKit applies no ignore file to a remote context.
+    if options.contains_key("context") {
+        request.dockerignore = Some(Vec::new());
+    }
+    for (name, url) in options.iter().filter_map(|(key, url)| Some((options::remote_context(key, url)?, url))) {
+        solve.reporter.step(&format!("[{name}] fetch"), load_remote(&mut job, name, url, &request)).await?;
+    }
     if let Some(warning) = options::warning(options) {
         solve.reporter.warn(warning).await;
     }
@@ -67,21 +78,15 @@ pub(in crate::build) async fn load_dockerfile(job: &Job, context: &str, request:
     Err(Error::bad_request(format!("failed to read dockerfile: open {name}: no such file or directory")))
 }
 
-async fn receive_upload(job: &mut Job, url: &str) -> Result<()> {
-    let (id, session) = url.strip_prefix(UPLOAD_PREFIX).zip(job.session.as_ref()).ok_or_else(|| remote_context(url))?;
-    let received = session.receive_archive(id, backend(&job.daemon).await?.workspaces.temporary()?);
-    let workspace = job.reporter.step("[internal] load remote build context", received).await?;
-    job.directories.insert(MAIN_CONTEXT.to_owned(), workspace.path().to_owned());
+/// Makes the upload or remote context at a URL available. Returns whether it is a single file.
+async fn load_remote(job: &mut Job, name: &str, url: &str, request: &Request) -> Result<bool> {
+    let Some((id, session)) = url.strip_prefix(UPLOAD_PREFIX).zip(job.session.as_ref()) else {
+        return job.fetch(name, Remote::parse(url)?, request).await;
+    };
+    let workspace = session.receive_archive(id, backend(&job.daemon).await?.workspaces.temporary()?).await?;
+    job.directories.insert(name.to_owned(), workspace.path().to_owned());
     job.workspaces.lock().push(workspace);
-    Ok(())
-}
-
-/// The URL may have credentials, which the message leaves out.
-pub(in crate::build) fn remote_context(url: &str) -> Error {
-    let location = url.rsplit('@').next().unwrap_or_default();
-    Error::bad_request(format!(
-        "the remote build context {location} is not supported by Corten: clone or download it, and build the directory"
-    ))
+    Ok(false)
 }
 
 pub(super) fn llb_unsupported() -> Error {

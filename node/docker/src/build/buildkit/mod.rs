@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 pub(super) use control::Solve;
 pub(super) use exports::Exports;
-pub(super) use frontend::{DOCKERFILE_CONTEXT, load_dockerfile, remote_context};
+pub(super) use frontend::{DOCKERFILE_CONTEXT, load_dockerfile};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use corten_base::blocking;
 use corten_build::{ErrorKind, MAIN_CONTEXT, NoCache, Output, Patterns};
 use output::{Format, Text};
-use query::Query;
+use query::{Context, Query};
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ use super::buildkit::{self, Trace};
 use super::job::{self, Job};
 use super::progress::{self, Reporter};
 use super::workspaces::{self, Workspace};
-use super::{backend, session};
+use super::{backend, remote, session};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
@@ -31,8 +31,13 @@ pub(super) async fn build(daemon: &Arc<Daemon>, request: Request) -> Result<Resp
     let (query, workspace) = (Query::parse(&request), backend(daemon).await?.workspaces.temporary()?);
     let mut body = request.into_reader();
     let received = blocking(move || {
-        let extracted = query
-            .and_then(|query| if query.has_body { workspace.extract(&mut body).map(|()| query) } else { Ok(query) });
+        let extracted = query.and_then(|query| {
+            if matches!(query.context, Context::Body) {
+                workspace.extract(&mut body).map(|()| query)
+            } else {
+                Ok(query)
+            }
+        });
         workspaces::discard(body);
         extracted.map(|query| (query, workspace))
     });
@@ -110,13 +115,22 @@ async fn run(
     if let Some(id) = &query.session {
         job.session = Some(session::find(daemon, id).await?);
     }
-    if !query.has_body {
-        buildkit::load_dockerfile(&job, buildkit::DOCKERFILE_CONTEXT, &mut build).await?;
-    } else if !job::load_dockerfile(workspace.path(), &mut build).await? {
-        return Err(Error::internal(format!("Cannot locate specified Dockerfile: {}", build.dockerfile_name)).into());
-    } else {
-        build.dockerignore = Some(leftovers(workspace.path(), &build.dockerfile_name).await?);
-        job.directories.insert(MAIN_CONTEXT.to_owned(), workspace.path().to_owned());
+    match query.context {
+        Context::Body => drop(job.directories.insert(MAIN_CONTEXT.to_owned(), workspace.path().to_owned())),
+        Context::Session => buildkit::load_dockerfile(&job, buildkit::DOCKERFILE_CONTEXT, &mut build).await?,
+        Context::Remote(remote) => {
+            if job.fetch(MAIN_CONTEXT, remote, &build).await? {
+                remote::FILE_NAME.clone_into(&mut build.dockerfile_name);
+            }
+        }
+    }
+    if let Some(context) = job.directories.get(MAIN_CONTEXT) {
+        if !job::load_dockerfile(context, &mut build).await? {
+            return Err(
+                Error::internal(format!("Cannot locate specified Dockerfile: {}", build.dockerfile_name)).into()
+            );
+        }
+        build.dockerignore = Some(leftovers(context, &build.dockerfile_name).await?);
     }
     job.workspaces.lock().push(workspace);
     if let Some(warning) = query.warning {

@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::build::buildkit::Exports;
 use crate::build::job::registry_host;
 use crate::build::options::{self, Options};
+use crate::build::remote::Remote;
 use crate::error::{Error, Result};
 use crate::http::Request;
 
@@ -28,11 +29,17 @@ pub(super) struct Query {
     /// `version=2`: progress is in BuildKit's format.
     pub(super) is_buildkit: bool,
     pub(super) is_quiet: bool,
-    /// The context is in the request's body rather than in the session.
-    pub(super) has_body: bool,
+    pub(super) context: Context,
     pub(super) session: Option<String>,
     pub(super) build_id: Option<String>,
     pub(super) logins: BTreeMap<String, Login>,
+}
+
+/// The location of the main context.
+pub(super) enum Context {
+    Body,
+    Session,
+    Remote(Remote),
 }
 
 impl Query {
@@ -44,15 +51,15 @@ impl Query {
             Some(version) => return Err(Error::bad_request(format!("invalid version {version:?}"))),
         };
         let session = request.param("session").map(str::to_owned);
-        let has_body = match request.param("remote") {
-            None => true,
-            Some("client-session") if is_buildkit && session.is_some() => false,
+        let context = match request.param("remote") {
+            None => Context::Body,
+            Some("client-session") if is_buildkit && session.is_some() => Context::Session,
             Some("upload-request") => {
                 return Err(Error::unsupported(
                     "a context on standard input with DOCKER_BUILDKIT=1 but without buildx",
                 ));
             }
-            Some(remote) => return Err(crate::build::buildkit::remote_context(remote)),
+            Some(remote) => Context::Remote(Remote::parse(remote)?),
         };
         refuse_unsupported(request)?;
         let options = frontend_options(request)?;
@@ -71,7 +78,7 @@ impl Query {
             exports,
             is_buildkit,
             is_quiet: request.flag("q"),
-            has_body,
+            context,
             session,
             build_id: request.param("buildid").map(str::to_owned),
             logins: logins(request.header("x-registry-config").unwrap_or_default()),

@@ -1,0 +1,90 @@
+//! Downloads files.
+
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use corten_base::{chain, try_blocking};
+use reqwest::{Url, header};
+use sha2::{Digest, Sha256};
+
+use super::without_credentials;
+use crate::{Error, Result};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+const WRITE_BYTES: usize = 1 << 20;
+
+/// Downloads a URL into a new file, which gets the server's modification time. Returns the digest of the content.
+pub async fn download(url: &str, path: PathBuf, max_bytes: u64) -> Result<String> {
+    let failed = |why: String| Error::failed(format!("cannot download {}: {why}", without_credentials(url)));
+    let network = |error: reqwest::Error| failed(chain(&error.without_url()));
+    let parsed = Url::parse(url).map_err(|error| failed(error.to_string()))?;
+    let host = parsed.host_str().unwrap_or_default().to_owned();
+    let (client, mut file) = try_blocking(move || {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+        Ok::<_, Error>((client(&host)?, file.map_err(Error::context(format!("cannot create {}", path.display())))?))
+    })
+    .await?;
+    let mut response = client.get(parsed).send().await.map_err(network)?;
+    if !response.status().is_success() {
+        return Err(failed(format!("invalid response status {}", response.status().as_u16())));
+    }
+    let modified = response.headers().get(header::LAST_MODIFIED).and_then(|value| value.to_str().ok());
+    let modified = modified.and_then(|text| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok());
+    let modified = modified.map_or(SystemTime::UNIX_EPOCH, SystemTime::from);
+    let (mut hash, mut size, mut is_complete) = (Sha256::new(), 0, false);
+    while !is_complete {
+        let mut buffer = Vec::new();
+        while !is_complete && buffer.len() < WRITE_BYTES {
+            let chunk = response.chunk().await.map_err(network)?;
+            is_complete = chunk.is_none();
+            buffer.extend_from_slice(&chunk.unwrap_or_default());
+        }
+        size += buffer.len() as u64;
+        if size > max_bytes {
+            return Err(failed(format!("it is larger than {max_bytes} bytes")));
+        }
+        (file, hash) = try_blocking(move || append(file, hash, &buffer, modified)).await?;
+    }
+    Ok(format!("sha256:{}", hex::encode(hash.finalize())))
+}
+
+fn append(mut file: File, mut hash: Sha256, bytes: &[u8], modified: SystemTime) -> Result<(File, Sha256)> {
+    hash.update(bytes);
+    file.write_all(bytes)
+        .and_then(|()| file.set_modified(modified))
+        .map_err(Error::context("cannot store a download"))?;
+    Ok((file, hash))
+}
+
+/// Returns a client that trusts the system's certificates and uses the proxies of this process's environment.
+fn client(host: &str) -> Result<reqwest::Client> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(Error::context("cannot configure TLS"))?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let builder = reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")))
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(STALL_TIMEOUT);
+    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    let is_loopback = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
+    if is_loopback { builder.no_proxy() } else { builder }
+        .build()
+        .map_err(Error::context("cannot create an HTTP client"))
+}
+
+/// The last component of a URL's path.
+pub(crate) fn file_name(url: &str) -> String {
+    let url = Url::parse(url);
+    let path = percent_encoding::percent_decode_str(url.as_ref().map_or("", Url::path)).decode_utf8_lossy();
+    path.rsplit('/').find(|name| !matches!(*name, "" | "." | "..")).unwrap_or("__unnamed__").to_owned()
+}
