@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use corten_testkit::{Program, Sandbox, eventually};
+use corten_testkit::{Background, Program, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -14,6 +14,26 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The user jane, with the password `PASSWORD`.
 const HTPASSWD: &str = "jane:$2b$04$lhY3YtwlvViPvh3nJCYo3eaK/h1YbtyLwitVu7CRQzonJx8Ef/iCK\n";
 const PASSWORD: &str = "secret";
+/// Serves the working directory, with a login for `/private`, and a registry that only asks for a token.
+const SERVER: &str = r#"
+import http.server
+class Handler(http.server.SimpleHTTPRequestHandler):
+    def do_GET(self):
+        if self.path.startswith("/v2"):
+            self.send_response(401)
+            self.send_header("WWW-Authenticate", 'Bearer realm="http://127.0.0.1:8000/token",service="test"')
+            self.end_headers()
+        elif self.path.startswith("/private") and self.headers["Authorization"] != "Basic amFuZTpzZWNyZXQ=":
+            self.send_error(401)
+        else:
+            super().do_GET()
+    do_HEAD = do_GET
+    def do_POST(self):
+        with open("posted", "wb") as file:
+            file.write(self.rfile.read(int(self.headers["Content-Length"])))
+        self.send_error(403)
+http.server.ThreadingHTTPServer(("127.0.0.1", 8000), Handler).serve_forever()
+"#;
 
 #[track_caller]
 fn assert_contains(text: &str, parts: &[&str]) {
@@ -50,6 +70,15 @@ fn post(host: &Host, archive: &str, query: &str) -> Result<(String, Vec<Value>)>
     Ok((status.to_owned(), body.lines().map(serde_json::from_str).collect::<Result<_, _>>()?))
 }
 
+/// Starts [`SERVER`].
+fn serve(host: &Host) -> Result<Option<Background>> {
+    let Some(python) = Sandbox::tool("CORTEN_DOCKER_PYTHON") else { return Ok(None) };
+    let program = host.program([python]).args(["-c", SERVER]);
+    let server = host.sandbox.in_background(&program, &host.work_dir().join("server.log"))?;
+    eventually("the server responds", TIMEOUT, || host.sh("curl -sS http://127.0.0.1:8000"))?;
+    Ok(Some(server))
+}
+
 fn text_of(messages: &[Value]) -> String {
     messages.iter().filter_map(|message| message["stream"].as_str()).collect()
 }
@@ -71,10 +100,15 @@ fn the_classic_protocol_builds_a_tar() -> Result<()> {
     let id = first.iter().find_map(|message| message["aux"]["ID"].as_str()).unwrap();
     assert!(text_of(&first).ends_with(&format!(" ---> {0}\nSuccessfully built {0}\n", &id[7..19])));
     assert_contains(&text_of(&post(&host, "tar cz Dockerfile kept", "")?.1), &[" ---> Using cache\n", &id[7..19]]);
-    assert_eq!(text_of(&post(&host, "tar c Dockerfile kept", "q=1")?.1), format!("{id}\n"));
+    for archive in ["tar c Dockerfile kept", "tar c Dockerfile kept | docker run -i --rm busybox bzip2"] {
+        assert_eq!(text_of(&post(&host, archive, "q=1")?.1), format!("{id}\n"));
+    }
     let (_, buildkit) = post(&host, "tar c Dockerfile kept", "version=2")?;
     assert_eq!(buildkit[0]["id"], "moby.buildkit.trace");
-    assert_eq!(buildkit.last().unwrap()["aux"]["ID"], id);
+    assert_eq!(
+        run_in(&host, buildkit.last().unwrap()["aux"]["ID"].as_str().unwrap(), "ls /app")?,
+        "Dockerfile\nkept\n"
+    );
 
     host.write("failing", "FROM busybox\nRUN echo before; exit 3\n")?;
     let (status, messages) = post(&host, "tar c failing", "dockerfile=failing&q=1")?;
@@ -84,7 +118,7 @@ fn the_classic_protocol_builds_a_tar() -> Result<()> {
     host.write("invalid", "FROM busybox\nRUNN true\n")?;
     host.sh("ln -s \"$PWD/Dockerfile\" link")?;
     for (archive, query, status, message) in [
-        ("tar c invalid", "dockerfile=invalid", "400", "unknown instruction: RUNN"),
+        ("tar c invalid", "dockerfile=invalid", "400", "parse error on line 2: unknown instruction: RUNN"),
         ("tar c kept", "", "500", "Cannot locate specified Dockerfile: Dockerfile"),
         ("tar c link", "dockerfile=link", "500", "Cannot locate specified Dockerfile: link"),
         ("tar c kept", "dockerfile=../x", "400", "forbidden path outside the build context"),
@@ -108,6 +142,141 @@ fn the_classic_protocol_builds_a_tar() -> Result<()> {
         ensure!(fs::read_dir(docker_dir.join("contexts"))?.count() == 0, "some remain");
         Ok(())
     })
+}
+
+#[test]
+fn the_classic_builder_stores_every_stage_and_caches_every_instruction() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write(
+        "Dockerfile",
+        "FROM busybox AS a\nONBUILD RUN echo trigger\nFROM busybox\nRUN echo unused > /f\nFROM a\nLABEL a=b\nRUN true\n",
+    )?;
+    let ids = |messages: &[Value]| {
+        Vec::from_iter(messages.iter().filter_map(|it| Some(it["aux"]["ID"].as_str()?.to_owned())))
+    };
+    let build =
+        |query: &str| post(&host, "tar c Dockerfile", query).map(|(_, messages)| (text_of(&messages), ids(&messages)));
+    let (text, first) = build("")?;
+    assert_contains(
+        &text,
+        &["Step 5/7 : FROM a\n# Executing 1 build trigger\n", "\ntrigger\n", "Step 7/7 : RUN true\n"],
+    );
+    assert_eq!((first.len(), run_in(&host, &first[1], "cat /f")?.as_str()), (3, "unused\n"));
+    let layers = |image: &str| host.sh(&format!("docker inspect -f '{{{{.RootFS.Layers}}}}' {image}"));
+    assert_eq!(layers(&first[2])?, layers("busybox")?, "steps that change no file add no layer");
+    for query in ["", "cachefrom=[%22busybox%22]"] {
+        let (text, again) = build(query)?;
+        assert_eq!((text.matches("Using cache").count(), &again), (4, &first), "{text}");
+    }
+    for query in ["nocache=1", "cachefrom=[%22missing%22]"] {
+        let (text, again) = build(query)?;
+        assert!(!text.contains("Using cache") && again[0] != first[0], "{text}");
+    }
+
+    host.write("Dockerfile", &format!("FROM {}\n", &first[1][7..19]))?;
+    assert_eq!(build("t=same")?.1, first[1..2]);
+    assert_eq!(host.sh("docker inspect -f '{{.Id}}' same")?, first[1]);
+    for (dockerfile, message) in [
+        ("FROM scratch", "No image was generated"),
+        ("FROM busybox\nadd missing /", "ADD failed: file not found in build context"),
+        ("FROM busybox\nCOPY --from=0 a b", "refers to current build stage"),
+        ("# comment", "file with no instructions"),
+    ] {
+        host.write("Dockerfile", dockerfile)?;
+        assert_contains(&failure(&host, "DOCKER_BUILDKIT=0 docker build .")?, &[message]);
+    }
+    Ok(())
+}
+
+#[test]
+fn classic_steps_have_the_requested_limits_and_network() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let build = |options: &str, command: &str| {
+        host.write("Dockerfile", &format!("FROM busybox\nRUN {command}\n"))?;
+        log(&host, &format!("DOCKER_BUILDKIT=0 docker build --no-cache {options} . || echo status $?"))
+    };
+    let allocate = "dd if=/dev/zero of=/dev/null bs=64M count=1";
+    assert_contains(&build("--memory 32m", allocate)?, &["status 137"]);
+    assert_contains(&build("--memory 128m", allocate)?, &["Successfully built"]);
+    // The files of cgroup v2, then those of v1.
+    let show = "cd /sys/fs/cgroup; echo $(cat cpu.max cpu/cpu.cfs_quota_us cpu/cpu.cfs_period_us 2>/dev/null) $(nproc)";
+    assert_contains(&build("--cpu-quota 25000 --cpu-period 50000 --cpuset-cpus 0", show)?, &["\n50000 100000 1\n"]);
+
+    host.sh("docker network create mine; docker run -d --init --network mine --name peer busybox httpd -f -h /etc")?;
+    let fetch = "until wget -qO- http://peer/passwd; do usleep 50000; done";
+    assert_contains(&build("--network mine", fetch)?, &["\nroot:", "Successfully built"]);
+    assert_contains(&build("--network missing", "true")?, &["network missing not found", "status 1"]);
+    host.sh("docker rm -f peer; docker network rm mine").map(drop)
+}
+
+#[test]
+fn repositories_and_urls_are_contexts_and_sources() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let Some(_server) = serve(&host)? else { return Ok(()) };
+    let dockerfile = "FROM busybox\nCOPY . /c\nRUN cd /c; echo found $(ls -A) $(cat f)\n";
+    host.write("app/Dockerfile", dockerfile)?;
+    host.write("app/sub/Dockerfile", dockerfile)?;
+    host.write("plain", "FROM busybox\nRUN echo found plain\n")?;
+    let commit = host.sh(
+        "git config --global user.name test; git config --global user.email test@example.test
+        echo 1 > app/f; echo 2 > app/sub/f; ln -s /etc app/out; tar cz -C app/sub . > app.tgz
+        cd app; git init -qb main; git add .; git commit -qm one; git tag one; git rev-parse --short HEAD
+        echo 3 > f; git commit -qam two; git clone -q --bare . ../private.git; git -C ../private.git update-server-info",
+    )?;
+    let daemon = host.program(["git", "daemon", "--listen=127.0.0.1", "--export-all", "--base-path=."]);
+    let _daemon = host.sandbox.in_background(&daemon, &host.work_dir().join("git.log"))?;
+    let (git, http) = ("git://127.0.0.1/private.git", &format!("http://jane:{PASSWORD}@127.0.0.1:8000"));
+    eventually("the repository is served", TIMEOUT, || host.sh(&format!("git ls-remote {git}")))?;
+
+    for (url, expected) in [
+        (git.to_owned(), "found Dockerfile f out sub 3\n"),
+        (format!("{git}#{commit}"), "found Dockerfile f out sub 1\n"),
+        (format!("{http}/private.git#one:sub"), "found Dockerfile f 2\n"),
+        (format!("{http}/app.tgz"), "found Dockerfile f 2\n"),
+        (format!("{http}/plain"), " plain\n"),
+        (format!("{git}#main:out"), "it has no directory out"),
+        (format!("{git}#missing"), "couldn't find remote ref missing"),
+        (format!("{http}/missing"), "invalid response status 404"),
+    ] {
+        let buildx = log(&host, &format!("docker build --no-cache '{url}' || true"))?;
+        let (_, messages) = post(&host, "true", &format!("nocache=1&remote={}", url.replace('#', "%23")))?;
+        for output in [buildx, text_of(&messages) + messages[0]["message"].as_str().unwrap_or_default()] {
+            assert_contains(&output, &[expected]);
+            assert!(!output.contains(PASSWORD), "{output}");
+        }
+    }
+
+    host.write(
+        "add/Dockerfile",
+        &format!(
+            "FROM busybox\nARG URL\nADD --keep-git-dir $URL /a\nADD --checksum={commit} {git}#one /b\nCOPY --from=c f /c\n"
+        ),
+    )?;
+    let build = format!("docker build -t add --build-arg URL={http}/private.git --build-context c={git}#:sub add");
+    log(&host, &build)?;
+    assert_eq!(log(&host, &build)?.matches("CACHED").count(), 3);
+    let show = format!("cat /a/f /b/f /c; ls -d /?/.git; stat -c %a /b/f /b/sub; ! grep -r -e {PASSWORD} -e amFuZT /a");
+    assert_eq!(run_in(&host, "add", &show)?, "3\n1\n2\n/a/.git\n644\n755\n");
+    assert!(!host.sh("docker history --no-trunc add | grep ADD")?.contains(PASSWORD));
+    host.write("add/Dockerfile", &format!("FROM scratch\nADD --checksum={commit} {git} /\n"))?;
+    assert_contains(&failure(&host, "docker build add")?, &["expected checksum to match"]);
+    Ok(())
+}
+
+#[test]
+fn base_images_are_pulled_with_identity_tokens() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let Some(_server) = serve(&host)? else { return Ok(()) };
+    host.write(
+        "client/config.json",
+        r#"{"auths": {"127.0.0.1:8000": {"auth": "amFuZTo=", "identitytoken": "mine"}}}"#,
+    )?;
+    host.write("app/Dockerfile", "FROM 127.0.0.1:8000/base\n")?;
+    for client in ["DOCKER_BUILDKIT=0 docker", &format!("{}/cli-plugins/docker-buildx", host.tools.display())] {
+        failure(&host, &format!("DOCKER_CONFIG=$PWD/client {client} build app"))?;
+        assert_contains(&host.sh("cat posted; rm posted")?, &["refresh_token=mine"]);
+    }
+    Ok(())
 }
 
 #[test]
@@ -138,6 +307,15 @@ fn buildx_transfers_only_needed_and_changed_files() -> Result<()> {
     assert_contains(&log(&host, "docker build .")?, &["CACHED", "3.00MB"]);
     log(&host, "docker builder prune -af")?;
     assert!(!log(&host, "docker build .")?.contains("CACHED"));
+
+    // A checkout gives many files the same time.
+    host.write("a/Dockerfile", "FROM busybox\nENV N=a\n")?;
+    host.write("b/Dockerfile", "FROM busybox\nENV N=b\n")?;
+    log(
+        &host,
+        "touch -r a/Dockerfile b/Dockerfile; for name in a b; do docker build -t app -f $name/Dockerfile .; done",
+    )?;
+    assert_eq!(run_in(&host, "app", "echo $N")?, "b\n");
     Ok(())
 }
 

@@ -45,13 +45,16 @@ pub(super) async fn build(daemon: &Arc<Daemon>, request: Request) -> Result<Resp
     let cancel = daemon.cancel.child_token();
     let registration =
         query.build_id.as_ref().map(|id| daemon.builds.cancellable.insert(id, cancel.clone())).transpose()?;
-    let (sender, response) = oneshot::channel();
+    // A client may disconnect before the response starts, while its remote context is fetched.
+    let ((sender, response), abandoned) = (oneshot::channel(), cancel.clone().drop_guard());
     let responded = Box::pin(respond(Arc::clone(daemon), query, workspace, cancel, sender));
     tokio::spawn(async move {
         responded.await;
         drop(registration);
     });
-    response.await.map_err(|_| Error::internal("the build ended unexpectedly"))?
+    let response = response.await;
+    abandoned.disarm();
+    response.map_err(|_| Error::internal("the build ended unexpectedly"))?
 }
 
 async fn respond(
