@@ -60,6 +60,21 @@ impl Selector<'_> {
         if !has_wildcards(pattern) {
             return Ok(Vec::from_iter(Some(self.path(pattern)?).filter(|found| !self.is_excluded(found))));
         }
+        let mut selections = Vec::new();
+        for path in &self.expand(pattern)? {
+            match self.select(path, None)? {
+                Some(found) => selections.extend(Some(found).filter(|found| !self.is_excluded(found))),
+                None if self.is_broken_link(path).map_err(unreadable(path))? => {
+                    return Err(self.not_found(&path.to_string_lossy()));
+                }
+                None => {}
+            }
+        }
+        Ok(selections)
+    }
+
+    /// Returns the paths that a pattern matches.
+    fn expand(&self, pattern: &str) -> Result<Vec<PathBuf>> {
         let mut paths = vec![PathBuf::new()];
         for component in pattern.split('/') {
             let (glob, mut matches) = (Glob::path(component)?, Vec::new());
@@ -71,17 +86,7 @@ impl Selector<'_> {
             }
             paths = matches;
         }
-        let mut selections = Vec::new();
-        for path in &paths {
-            match self.select(path, None)? {
-                Some(found) => selections.extend(Some(found).filter(|found| !self.is_excluded(found))),
-                None if self.is_broken_link(path).map_err(unreadable(path))? => {
-                    return Err(self.not_found(&path.to_string_lossy()));
-                }
-                None => {}
-            }
-        }
-        Ok(selections)
+        Ok(paths)
     }
 
     /// Whether a path that selects nothing is a symlink that would have been copied.
@@ -97,14 +102,18 @@ impl Selector<'_> {
         self.select(Path::new(path), None)?.ok_or_else(|| self.not_found(path))
     }
 
-    /// Returns a directory with only the paths that match a pattern, and their parents.
+    /// Returns each matching directory with only the paths that match a pattern, and their parents.
     pub(crate) fn with_parents(&self, directory: &str, pattern: &str) -> Result<Vec<Selection>> {
         let glob = (!pattern.is_empty()).then(|| Glob::path(pattern)).transpose()?;
-        match self.select(Path::new(directory), glob.as_ref())? {
-            Some(found) if found.entries.len() > 1 || pattern.is_empty() => Ok(vec![found]),
-            _ if has_wildcards(pattern) => Ok(Vec::new()),
-            _ => Err(self.not_found(&Path::new(directory).join(pattern).to_string_lossy())),
+        let mut selections = Vec::new();
+        for path in if has_wildcards(directory) { self.expand(directory)? } else { vec![directory.into()] } {
+            let found = self.select(&path, glob.as_ref())?;
+            selections.extend(found.filter(|found| found.entries.len() > 1 || pattern.is_empty()));
         }
+        if selections.is_empty() && !has_wildcards(directory) && !has_wildcards(pattern) {
+            return Err(self.not_found(&Path::new(directory).join(pattern).to_string_lossy()));
+        }
+        Ok(selections)
     }
 
     fn not_found(&self, path: &str) -> Error {

@@ -31,7 +31,7 @@ COPY *.txt link nothing* new/
 COPY --chown=app --chmod=go-rx --exclude=**/*.md d /d
 COPY --chown=app:staff --chmod=750 ["a.txt", "/lib/with space"]
 COPY root /
-COPY --parents d/./**/*.txt /parents
+COPY --parents d/./**/*.txt ro*/./lib /parents
 COPY --from=first /owned /tmp
 ARG WHO=you
 COPY <<one <<'two' /inline/
@@ -68,6 +68,8 @@ two
           parents/ 755 0:0
           parents/e/ 755 0:0
           parents/e/f.txt 644 0:0 d/e/f.txt
+          parents/lib/ 755 0:0
+          parents/lib/so 644 0:0 root/lib/so
         layer
           tmp/ 1777 0:0
           tmp/owned 644 7:8 a.txt
@@ -78,7 +80,7 @@ two
     "#]]
     .assert_eq(&fixture.layers(&built));
     let ContextRequest { paths, excludes, .. } = fixture.client.requests.lock().pop().unwrap();
-    assert_eq!(paths, ["*.txt", "a.txt", "d", "link", "nothing*", "root"]);
+    assert_eq!(paths, ["*.txt", "a.txt", "d", "link", "nothing*", "ro*/lib", "root"]);
     assert_eq!(excludes, ["b.txt", "d/secret", "!d/secret/public"]);
 
     fs::write(fixture.dir.path().join("outside"), "").unwrap();
