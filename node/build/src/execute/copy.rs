@@ -75,7 +75,7 @@ impl Build {
         // Layers never change. The key of `--link` needs the files.
         if !matches!(copy.from, Source::Context(_)) && !copy.link {
             let layers = self.snapshot(task.graph, &copy.from).await?.key;
-            name = Some(digest(&[&layers, &describe(&(source, &copy.excludes))?]));
+            name = Some(digest(&[&layers, &format!("{source:?} {:?}", copy.excludes)]));
         }
         if let Some(known) = name.as_ref().and_then(|name| self.shared.layer_sources.lock().get(name).cloned()) {
             return Ok((known, None));

@@ -63,7 +63,8 @@ impl Build {
         let (root, path) = (self.root(task.graph, source).await?, path.clone());
         self.blocking(move |build| {
             let files = Selector { root: &root, excludes: &Patterns::default(), cancel: &build.cancel }.path(&path)?;
-            Ok(Some(Content { digest: files.digest(&build.shared.hashes, &build.cancel)?, files: Arc::new(files) }))
+            let digest = digest(&[&files.digest(&build.shared.hashes, &build.cancel)?, &files.access()]);
+            Ok(Some(Content { digest, files: Arc::new(files) }))
         })
         .await
     }
@@ -110,8 +111,15 @@ impl Build {
                         )));
                     }
                     // The variable of a missing secret is empty, and its file does not exist.
-                    let text = String::from_utf8_lossy(secret.as_deref().unwrap_or_default());
-                    mounts.env.extend(env.iter().map(|name| format!("{name}={text}")));
+                    if let Some(name) = env {
+                        let text = str::from_utf8(secret.as_deref().unwrap_or_default())
+                            .ok()
+                            .filter(|text| !text.contains('\0'));
+                        let text = text.ok_or_else(|| {
+                            Error::invalid(format!("secret {id} is not text, so it cannot be a variable"))
+                        })?;
+                        mounts.env.push(format!("{name}={text}"));
+                    }
                     if let Some(secret) = secret.filter(|_| !target.is_empty()) {
                         mounts.file(&directories.volatile, target, secret, *access);
                     }

@@ -14,7 +14,7 @@ use super::stages::{Produced, Task};
 use super::{Build, describe};
 use crate::files::{create_private_directory, remove_stubs};
 use crate::plan::{Access, Run};
-use crate::{Error, ErrorKind, Event, Result, Ulimit};
+use crate::{Error, ErrorKind, Event, Request, Result, Ulimit};
 
 /// The mount points that the runtime creates in every container.
 const KERNEL_MOUNTS: [&str; 3] = ["/proc", "/dev", "/sys"];
@@ -31,7 +31,8 @@ impl Build {
         }
         let description = describe(run)?;
         let mut inputs = vec![task.parent.key.as_str(), &description, self.hostname()];
-        inputs.extend(self.request.network_name.as_deref());
+        let options = self.cached_options();
+        inputs.extend(options.iter().map(String::as_str));
         inputs.extend(contents.iter().flatten().map(|content| content.digest.as_str()));
         let make = async {
             let volatile = self.shared.config.run_dir.join(&self.id).join(self.unique_id());
@@ -42,6 +43,16 @@ impl Build {
             layer
         };
         self.cached(task, &inputs, Box::pin(make)).await
+    }
+
+    /// The options of the request that are part of a step's key. As in BuildKit, the addresses of hosts are not.
+    fn cached_options(&self) -> Vec<String> {
+        let Request { network_name, extra_hosts, ulimits, shm_size, .. } = &self.request;
+        let mut options = Vec::from_iter(network_name.iter().map(|name| format!("network {name}")));
+        options.extend(extra_hosts.iter().map(|(name, _)| format!("host {name}")));
+        options.extend(ulimits.iter().map(|Ulimit { name, soft, hard }| format!("ulimit {name} {soft} {hard}")));
+        options.extend(shm_size.map(|size| format!("shm {size}")));
+        options
     }
 
     async fn run_in(

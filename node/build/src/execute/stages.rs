@@ -98,9 +98,14 @@ impl Build {
             Action::Run(run) => self.run(task, run).await?,
             Action::Copy(copy) => self.copy(task, copy).await?,
         };
-        let history = planned.history.as_deref().unwrap_or(task.description);
+        let mut history = planned.history.as_deref().unwrap_or(task.description).to_owned();
+        if let Action::Copy(copy) = &planned.action
+            && self.request.is_classic
+        {
+            history = format!("{history} multi:{} in {} ", produced.key, copy.destination);
+        }
         let is_kept = !self.request.is_classic || produced.layer.size > EMPTY_TAR.len() as u64;
-        Ok((task.parent.with_step(&produced, history, is_kept), produced.outcome))
+        Ok((task.parent.with_step(&produced, &history, is_kept), produced.outcome))
     }
 
     /// Caches an empty layer, whose entry has the time at which the instruction first ran.

@@ -229,6 +229,12 @@ impl Selection {
         self.entries[0].info.kind == FileKind::Directory
     }
 
+    /// The mode and owner of the selected file or directory itself.
+    pub(crate) fn access(&self) -> String {
+        let FileInfo { mode, uid, gid, .. } = self.entries[0].info;
+        format!("{mode} {uid} {gid}")
+    }
+
     /// The path of an entry in the tree.
     pub(super) fn path_of(&self, entry: &Entry) -> PathBuf {
         self.path.iter().chain(&entry.path).collect()

@@ -14,7 +14,8 @@ pub(super) fn history(instruction: &Instruction, entry: &str) -> String {
     let unmarked = entry.strip_suffix(" # buildkit").unwrap_or(entry);
     match instruction.command {
         Command::Run(_) => unmarked.strip_prefix("RUN ").unwrap_or(unmarked).to_owned(),
-        Command::Copy { .. } => format!("{NO_COMMAND} {unmarked}"),
+        // The executor adds a digest of the files, and their destination.
+        Command::Copy { .. } => format!("{NO_COMMAND} {}", instruction.keyword),
         Command::Workdir(_) => format!("{NO_COMMAND} {entry}"),
         // Without the value of the build argument.
         Command::Arg(_) => format!("{NO_COMMAND}  ARG {}", instruction.arguments()),

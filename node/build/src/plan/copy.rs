@@ -1,13 +1,13 @@
 //! Plans `COPY` and `ADD`.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::stage::Scope;
 use super::{Planner, Source};
 use crate::dockerfile::{Heredoc, Instruction};
 use crate::files::Chmod;
 use crate::glob::{Glob, clean, has_wildcards};
-use crate::remote::{Repository, is_http, without_credentials};
+use crate::remote::{Repository, file_name, is_http, without_credentials};
 use crate::{Error, Location, MAIN_CONTEXT, Patterns, Result};
 
 /// A `COPY` or `ADD` step. Its serialized form is part of the cache key.
@@ -28,8 +28,9 @@ pub(crate) struct Copy {
 
 #[derive(Clone, Debug, Serialize)]
 pub(crate) enum CopySource {
-    /// A relative path, which may have wildcards.
+    /// A relative path, which may have wildcards. The key has the digest of its files instead.
     Path {
+        #[serde(skip)]
         path: String,
         unpack: bool,
     },
@@ -43,6 +44,8 @@ pub(crate) enum CopySource {
         content: String,
     },
     Url {
+        /// Only the file's name is in the key, so that a signed URL may change.
+        #[serde(serialize_with = "serialize_file_name")]
         url: String,
         checksum: Option<String>,
         unpack: bool,
@@ -52,6 +55,10 @@ pub(crate) enum CopySource {
         /// The start of the commit ID.
         checksum: Option<String>,
     },
+}
+
+fn serialize_file_name<S: Serializer>(url: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&file_name(url))
 }
 
 impl Copy {

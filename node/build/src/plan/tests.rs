@@ -170,7 +170,7 @@ fn the_classic_builder_plans_every_stage_up_to_the_target() {
         /bin/sh -c #(nop)  ARG E A=default U
         /bin/sh -c #(nop) WORKDIR /w/
         |1 A=given /bin/sh -c echo $E $A
-        /bin/sh -c #(nop) COPY a .
+        /bin/sh -c #(nop) COPY
         /bin/sh -c #(nop)  CMD ["/bin/sh" "-c" "x"]
         /bin/sh -c #(nop)  LABEL l=$v
         {"Env":["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin","E=env"],"WorkingDir":"/w","Cmd":["/bin/sh","-c","x"],"Labels":{"l":"$v"}}

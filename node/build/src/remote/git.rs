@@ -108,8 +108,10 @@ impl Repository {
         let mut command = Command::new("git");
         command.args(["-c", "gc.auto=0", "-c", "maintenance.auto=false", "-c", "http.lowSpeedLimit=1", "-c"]);
         command.arg(format!("http.lowSpeedTime={}", STALL_TIMEOUT.as_secs())).args(arguments).current_dir(directory);
-        let is_inherited =
-            |name: &str| ["PATH", "GIT_SSL_CAINFO"].contains(&name) || name.to_ascii_uppercase().ends_with("_PROXY");
+        let is_inherited = |name: &str| {
+            ["PATH", "GIT_SSL_CAINFO", "SSL_CERT_FILE", "SSL_CERT_DIR"].contains(&name)
+                || name.to_ascii_uppercase().ends_with("_PROXY")
+        };
         command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)));
         command.envs([
             ("HOME", "/dev/null"),

@@ -1,6 +1,7 @@
 //! The cache: what invalidates it, its limit, and reproducible images.
 
 use std::fs::File;
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime};
 
 use corten_build::{CacheKind, NoCache, Outcome, Prune, Request};
@@ -58,6 +59,28 @@ async fn only_changed_content_invalidates_steps() {
         fixture.build(request(&format!("FROM base\nRUN {command}\nCOPY --link src /linked"))).await;
         assert_eq!(fixture.client.steps(&Outcome::Cached).len(), cached, "{command}");
     }
+}
+
+#[tokio::test]
+async fn keys_have_what_a_step_can_see() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let is_cached = async |request| {
+        fixture.build(request).await;
+        fixture.client.steps(&Outcome::Done).is_empty()
+    };
+    fixture.write("d/a", "");
+    fixture.write("e/a", "");
+    assert!(!is_cached(request("FROM base\nCOPY d/a /")).await);
+    assert!(is_cached(request("FROM base\nCOPY e/* /")).await);
+
+    let run = || request("FROM base\nRUN --mount=source=d,target=/d true");
+    let with_host = |last| Request { extra_hosts: vec![("db".to_owned(), [127, 0, 0, last].into())], ..run() };
+    for changed in [run(), with_host(1), Request { shm_size: Some(1 << 20), ..run() }] {
+        assert!(!is_cached(changed).await);
+    }
+    assert!(is_cached(with_host(2)).await);
+    std::fs::set_permissions(fixture.path("d"), PermissionsExt::from_mode(0o700)).unwrap();
+    assert!(!is_cached(run()).await);
 }
 
 #[tokio::test]
