@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use corten_image::ImageRef;
+use tokio::net::UnixStream;
 
 use crate::Location;
 
@@ -19,6 +20,12 @@ pub trait Client: Send + Sync {
 
     /// Returns a secret, or `None` if the caller has none with this ID.
     async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>, String>;
+
+    /// Whether the caller forwards an SSH agent with this ID.
+    async fn has_ssh_agent(&self, id: &str) -> bool;
+
+    /// Relays a step's connection to an SSH agent, until either side closes it.
+    async fn forward_ssh_agent(&self, id: &str, connection: UnixStream);
 
     /// Pulls an image into the builder's store.
     async fn pull(&self, image: &ImageRef) -> Result<(), String>;

@@ -10,6 +10,7 @@ mod mounts;
 mod run;
 mod sandbox;
 mod sources;
+mod ssh;
 mod stages;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use corten_runtime::{Mount, Tmpfs};
 use tokio::sync::OwnedMutexGuard;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::stages::Task;
 use super::{Build, describe, digest};
@@ -34,6 +35,7 @@ pub(super) struct Mounts {
     pub(super) files: Vec<(PathBuf, Vec<u8>, Access)>,
     caches: Vec<cache::Use>,
     locks: Vec<OwnedMutexGuard<()>>,
+    ssh_agents: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Mounts {
@@ -122,6 +124,18 @@ impl Build {
                     }
                     if let Some(secret) = secret.filter(|_| !target.is_empty()) {
                         mounts.file(&directories.volatile, target, secret, *access);
+                    }
+                }
+                MountKind::Ssh { id, is_required, access } => {
+                    if self.or_cancel(self.client.has_ssh_agent(id)).await? {
+                        let directory = directories.volatile.join(format!("ssh-{index}"));
+                        let (socket, task) = self.serve_ssh_agent(id, directory, *access).await?;
+                        mounts.bind(socket, target, false);
+                        mounts.ssh_agents.push(task);
+                    } else if *is_required {
+                        return Err(Error::invalid(format!(
+                            "no SSH key {id:?} forwarded from the client: use docker build --ssh {id}"
+                        )));
                     }
                 }
                 MountKind::Tmpfs { size } => {

@@ -49,6 +49,11 @@ pub(crate) enum MountKind {
         env: Option<String>,
         access: Access,
     },
+    Ssh {
+        id: String,
+        is_required: bool,
+        access: Access,
+    },
     Tmpfs {
         size: Option<u64>,
     },
@@ -96,6 +101,15 @@ pub(super) fn plan(
     };
     let mounts = instruction.flags("mount").map(|text| mount(planner, scope, text, &instruction.location));
     let mut mounts = mounts.collect::<Result<Vec<_>>>()?;
+    let mut env = scope.expander.variables.clone();
+    for (index, socket) in mounts.iter_mut().filter(|mount| matches!(mount.kind, MountKind::Ssh { .. })).enumerate() {
+        if socket.target.is_empty() {
+            socket.target = format!("/run/buildkit/ssh_agent.{index}");
+        }
+        if env.get("SSH_AUTH_SOCK").is_none() {
+            env.set("SSH_AUTH_SOCK", &socket.target);
+        }
+    }
     let line = match (line, script(instruction, line)) {
         (_, Some(heredoc)) if heredoc.text().starts_with("#!") => {
             let target = format!("/dev/pipes/{}", clean(&heredoc.name));
@@ -125,7 +139,7 @@ pub(super) fn plan(
 
     let run = Run {
         args,
-        env: variables.to_env(),
+        env: env.to_env(),
         proxy_env: proxy_env(&planner.request.build_args, variables),
         cwd: scope.absolute("."),
         user: scope.setting("User"),
@@ -201,18 +215,22 @@ fn mount(planner: &mut Planner<'_>, scope: &Scope<'_>, text: &str, location: &Lo
             }
         }
         "tmpfs" => MountKind::Tmpfs { size: options.take("size").as_deref().map(size).transpose()? },
-        "ssh" => {
-            return Err(Error::invalid("RUN --mount=type=ssh is not supported: pass a key with --mount=type=secret"));
-        }
+        "ssh" => MountKind::Ssh {
+            id: options.take("id").filter(|id| !id.is_empty()).unwrap_or_else(|| "default".to_owned()),
+            is_required: options.boolean("required")? == Some(true),
+            access: options.access(0o600)?,
+        },
         other => {
-            return Err(Error::invalid(format!("unsupported mount type {other:?}: use bind, cache, secret or tmpfs")));
+            return Err(Error::invalid(format!(
+                "unsupported mount type {other:?}: use bind, cache, secret, ssh or tmpfs"
+            )));
         }
     };
     if let Some(key) = options.0.keys().next() {
         return Err(Error::invalid(format!("unexpected key '{key}' in '{text}' for a {kind} mount")));
     }
     let target = match target.map(|target| scope.absolute(&target)) {
-        None if kind == "secret" => String::new(),
+        None if kind == "secret" || kind == "ssh" => String::new(),
         None => return Err(Error::invalid(format!("the mount '{text}' has no target"))),
         Some(target) if target == "/" => return Err(Error::invalid("invalid mount target \"/\"")),
         Some(target) => target,

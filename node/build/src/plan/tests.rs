@@ -206,7 +206,7 @@ fn errors_name_the_line_and_the_text() {
         "ADD ssh://user:password@example.test/a.git b",
         "ADD --checksum=sha256:1 a b",
         "RUN <<EOF\nEOF ",
-        "RUN --mount=type=ssh true",
+        "RUN --mount=type=nfs true",
         "RUN --mount=type=cache true",
         "RUN --mount=type=tmpfs,target=/a,sharing=locked true",
         "RUN --security=insecure true",
@@ -245,7 +245,7 @@ fn errors_name_the_line_and_the_text() {
         cannot fetch ssh://xxxxx:xxxxx@example.test/a.git: Git over SSH is not supported; use an HTTPS URL
         checksum requires HTTP(S) or Git sources
         unterminated heredoc: no line is exactly "EOF"
-        RUN --mount=type=ssh is not supported: pass a key with --mount=type=secret
+        unsupported mount type "nfs": use bind, cache, secret, ssh or tmpfs
         the mount 'type=cache' has no target
         unexpected key 'sharing' in 'type=tmpfs,target=/a,sharing=locked' for a tmpfs mount
         RUN --security=insecure is not supported: steps always run in the sandbox

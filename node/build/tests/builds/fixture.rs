@@ -234,6 +234,12 @@ impl Client for Recorder {
         Ok((id == "token").then(|| SECRET.into()))
     }
 
+    async fn has_ssh_agent(&self, _id: &str) -> bool {
+        false
+    }
+
+    async fn forward_ssh_agent(&self, _id: &str, _connection: tokio::net::UnixStream) {}
+
     async fn pull(&self, _image: &ImageRef) -> Result<(), String> {
         Err("no registry".to_owned())
     }

@@ -11,6 +11,7 @@ use corten_build::{Built, ContextRequest, Event, MAX_DOCKERFILE_BYTES, Output, R
 use corten_image::{ImageRef, Login, Tree};
 use parking_lot::Mutex;
 use serde_json::Value;
+use tokio::net::UnixStream;
 
 use super::backend;
 use super::progress::{Reporter, Update};
@@ -111,6 +112,19 @@ impl corten_build::Client for Job {
         match &self.session {
             Some(session) => session.secret(id).await.map_err(|error| error.message),
             None => Ok(self.secrets.get(id).cloned()),
+        }
+    }
+
+    async fn has_ssh_agent(&self, id: &str) -> bool {
+        let Some(session) = &self.session else { return false };
+        session.has_ssh_agent(id).await
+    }
+
+    async fn forward_ssh_agent(&self, id: &str, connection: UnixStream) {
+        if let Some(session) = &self.session
+            && let Err(error) = session.forward_ssh_agent(id, connection).await
+        {
+            tracing::debug!(%error, "the connection to an SSH agent failed");
         }
     }
 

@@ -1,9 +1,10 @@
 //! Builds through `POST /build`, buildx, compose and `corten build`.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use corten_testkit::{Background, Program, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -77,6 +78,12 @@ fn serve(host: &Host) -> Result<Option<Background>> {
     let server = host.sandbox.in_background(&program, &host.work_dir().join("server.log"))?;
     eventually("the server responds", TIMEOUT, || host.sh("curl -sS http://127.0.0.1:8000"))?;
     Ok(Some(server))
+}
+
+/// Returns the directory in /proc of the first process whose command line has a marker.
+fn find_process(marker: &str) -> Result<Option<PathBuf>> {
+    let has_marker = |path: &PathBuf| fs::read_to_string(path.join("cmdline")).is_ok_and(|line| line.contains(marker));
+    Ok(fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).find(has_marker))
 }
 
 fn text_of(messages: &[Value]) -> String {
@@ -261,6 +268,40 @@ fn repositories_and_urls_are_contexts_and_sources() -> Result<()> {
     host.write("add/Dockerfile", &format!("FROM scratch\nADD --checksum={commit} {git} /\n"))?;
     assert_contains(&failure(&host, "docker build add")?, &["expected checksum to match"]);
     Ok(())
+}
+
+#[test]
+fn steps_reach_the_ssh_agent_of_the_client() -> Result<()> {
+    // Busybox has no client for Unix sockets, so this connects through the root directory of the waiting step.
+    const LIST_KEYS: &str = r#"
+import socket, sys
+agent = socket.socket(socket.AF_UNIX)
+agent.connect(sys.argv[1] + "/run/buildkit/ssh_agent.0")
+agent.sendall(bytes([0, 0, 0, 1, 11]))
+print(list(agent.makefile("rb").read(9)[4:]))
+open(sys.argv[1] + "/done", "w")
+"#;
+    let Some((python, host)) = Sandbox::tool("CORTEN_DOCKER_PYTHON").zip(Host::start()?) else { return Ok(()) };
+    let marker = format!("agent-of-{}", host.sandbox.name());
+    host.write(
+        "app/Dockerfile",
+        &format!(
+            "FROM busybox\nRUN --mount=type=ssh,id=absent [ ! -e $SSH_AUTH_SOCK ]\n\
+             RUN --mount=type=ssh,required,uid=5 stat -c 'mode %a %u' $SSH_AUTH_SOCK; \
+             until [ -e /done ]; do usleep 20000; done; echo {marker}\n"
+        ),
+    )?;
+    assert_contains(&failure(&host, "docker build app")?, &["no SSH key \"default\" forwarded"]);
+    host.sh("openssl genrsa -out key 2048")?;
+    let output = host.work_dir().join("output");
+    let client =
+        host.sandbox.in_background(&host.docker(["build", "-t", "app", "--ssh", "default=key", "app"]), &output)?;
+    let step = eventually("the step starts", TIMEOUT, || find_process(&marker)?.context("it is not running"))?;
+    let keys = host.program([python]).args(["-c", LIST_KEYS]).args([step.join("root")]).run()?;
+    assert_eq!(keys, "[12, 0, 0, 0, 1]\n", "a list with one key");
+    assert_eq!(client.wait(TIMEOUT)?, 0);
+    assert_contains(&fs::read_to_string(&output)?, &["mode 600 5\n"]);
+    run_in(&host, "app", "[ ! -e /run/buildkit ]").map(drop)
 }
 
 #[test]
@@ -468,9 +509,7 @@ fn an_interrupted_build_leaves_no_step_running() -> Result<()> {
     host.write("app/Dockerfile", &format!("FROM busybox\nRUN sleep 600; echo {marker}\n"))?;
     let wait_for_step = |is_running: bool| {
         eventually("the step starts or ends", TIMEOUT, || {
-            let mut commands =
-                fs::read_dir("/proc")?.flatten().flat_map(|entry| fs::read_to_string(entry.path().join("cmdline")));
-            ensure!(commands.any(|command| command.contains(&marker)) == is_running, "running: {}", !is_running);
+            ensure!(find_process(&marker)?.is_some() == is_running, "running: {}", !is_running);
             Ok(())
         })
     };

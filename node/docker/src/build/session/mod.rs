@@ -3,6 +3,7 @@
 mod mirror;
 mod receive;
 mod send;
+mod ssh;
 mod stat;
 
 use std::sync::Arc;
