@@ -267,7 +267,21 @@ fn repositories_and_urls_are_contexts_and_sources() -> Result<()> {
     assert!(!host.sh("docker history --no-trunc add | grep ADD")?.contains(PASSWORD));
     host.write("add/Dockerfile", &format!("FROM scratch\nADD --checksum={commit} {git} /\n"))?;
     assert_contains(&failure(&host, "docker build add")?, &["expected checksum to match"]);
-    Ok(())
+
+    // The HTTP server waits for the end of a line, which Git's protocol does not have.
+    let silent = "curl -sS -X POST 'http://docker/build?remote=git://127.0.0.1:8000/a' --unix-socket";
+    let script = format!("exec {silent} {}", host.socket().display());
+    let client = host.sandbox.in_background(&host.program(["sh", "-c", &script]), &host.work_dir().join("output"))?;
+    let wait_for_connections = |count: usize| {
+        eventually("git connects or is killed", TIMEOUT, || {
+            let sockets = host.sh("ss -Htn state established dport = 8000")?;
+            ensure!(sockets.lines().count() == count, "{sockets}");
+            Ok(())
+        })
+    };
+    wait_for_connections(1)?;
+    kill_process(Pid::from_raw(client.pid().cast_signed()).unwrap(), Signal::KILL)?;
+    wait_for_connections(0)
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod query;
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_base::blocking;
 use corten_build::{ErrorKind, MAIN_CONTEXT, NoCache, Output, Patterns};
@@ -26,6 +27,8 @@ use crate::http::{Request, Response, response};
 
 /// Output that a quiet build keeps, to show it if the build fails.
 const MAX_WITHHELD_BYTES: usize = 1 << 20;
+/// Time after which the response starts without progress, because only then is a disconnected client noticed.
+const MAX_HEAD_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) async fn build(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
     let (query, workspace) = (Query::parse(&request), backend(daemon).await?.workspaces.temporary()?);
@@ -45,16 +48,13 @@ pub(super) async fn build(daemon: &Arc<Daemon>, request: Request) -> Result<Resp
     let cancel = daemon.cancel.child_token();
     let registration =
         query.build_id.as_ref().map(|id| daemon.builds.cancellable.insert(id, cancel.clone())).transpose()?;
-    // A client may disconnect before the response starts, while its remote context is fetched.
-    let ((sender, response), abandoned) = (oneshot::channel(), cancel.clone().drop_guard());
+    let (sender, response) = oneshot::channel();
     let responded = Box::pin(respond(Arc::clone(daemon), query, workspace, cancel, sender));
     tokio::spawn(async move {
         responded.await;
         drop(registration);
     });
-    let response = response.await;
-    abandoned.disarm();
-    response.map_err(|_| Error::internal("the build ended unexpectedly"))?
+    response.await.map_err(|_| Error::internal("the build ended unexpectedly"))?
 }
 
 async fn respond(
@@ -78,8 +78,15 @@ async fn respond(
         result.unwrap_or_else(|| Err(Error::internal("the build was cancelled: context canceled").into()))
     });
     let forwarded = async {
-        while let Some(update) = updates.next().await {
-            stream.send(format.update(update)).await;
+        loop {
+            let messages = tokio::select! {
+                update = updates.next() => match update {
+                    Some(update) => format.update(update),
+                    None => break,
+                },
+                () = tokio::time::sleep(MAX_HEAD_DELAY), if stream.head.is_some() => Vec::new(),
+            };
+            stream.send(messages).await;
         }
     };
     let (result, ()) = tokio::select! {
