@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use super::{Build, Graph, Snapshot, digest};
 use crate::files::{Cancellable, Layout, resolve_owner};
 use crate::plan::{Action, Copy, PlannedStep, Source};
+use crate::remote::redact;
 use crate::{Error, Outcome, Result, Step, StepInstruction};
 
 /// Part of every key. Change it when a step's result changes for the same inputs.
@@ -152,7 +153,7 @@ impl Build {
             None => {
                 let layer = make.await?;
                 let layers = [&task.parent.layers[..], std::slice::from_ref(&layer)].concat();
-                let (id, description) = (key.clone(), task.description.to_owned());
+                let (id, description) = (key.clone(), redact(task.description));
                 let used = self.blocking(move |build| {
                     build.lease.add_layers(&layers)?;
                     build.shared.cache.insert(&id, &description, &layers)

@@ -6,6 +6,7 @@ use super::config::{self, Editor, strings};
 use super::{Action, PlannedStep, Planner, Source, Stage, classic, copy, run};
 use crate::dockerfile::{self, Command, Expander, Instruction, Variables};
 use crate::platform::{ARCHITECTURE, check_platform};
+use crate::remote::redact;
 use crate::{Error, Location, NoCache, Result};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -159,6 +160,7 @@ fn step(
         }
         Command::Copy { sources, destination } => {
             let (copy, history) = copy::plan(planner, &scope, instruction, sources, destination)?;
+            name = redact(&name);
             (Action::Copy(Box::new(copy)), history)
         }
         Command::Arg(args) => (Action::Metadata, declare(planner, stage, args)?),

@@ -13,6 +13,11 @@ pub fn is_http(source: &str) -> bool {
     source.starts_with("http://") || source.starts_with("https://")
 }
 
+/// Hides the credentials of all URLs in an instruction.
+pub(crate) fn redact(text: &str) -> String {
+    Vec::from_iter(text.split(' ').map(without_credentials)).join(" ")
+}
+
 /// Hides the user and password of a URL.
 #[must_use]
 pub fn without_credentials(source: &str) -> String {

@@ -256,15 +256,16 @@ fn repositories_and_urls_are_contexts_and_sources() -> Result<()> {
     host.write(
         "add/Dockerfile",
         &format!(
-            "FROM busybox\nARG URL\nADD --keep-git-dir $URL /a\nADD --checksum={commit} {git}#one /b\nCOPY --from=c f /c\n"
+            "FROM busybox\nADD --keep-git-dir {http}/private.git /a\nADD --checksum={commit} {git}#one /b\nCOPY --from=c f /c\n"
         ),
     )?;
-    let build = format!("docker build -t add --build-arg URL={http}/private.git --build-context c={git}#:sub add");
+    let build = format!("docker build -t add --build-context c={git}#:sub add");
     log(&host, &build)?;
     assert_eq!(log(&host, &build)?.matches("CACHED").count(), 3);
     let show = format!("cat /a/f /b/f /c; ls -d /?/.git; stat -c %a /b/f /b/sub; ! grep -r -e {PASSWORD} -e amFuZT /a");
     assert_eq!(run_in(&host, "add", &show)?, "3\n1\n2\n/a/.git\n644\n755\n");
-    assert!(!host.sh("docker history --no-trunc add | grep ADD")?.contains(PASSWORD));
+    let shown = log(&host, &format!("{build}; docker history --no-trunc add; docker builder du --verbose"))?;
+    assert!(!shown.contains(PASSWORD), "{shown}");
     host.write("add/Dockerfile", &format!("FROM scratch\nADD --checksum={commit} {git} /\n"))?;
     assert_contains(&failure(&host, "docker build add")?, &["expected checksum to match"]);
 
