@@ -37,7 +37,7 @@ pub trait Client: Send + Sync {
 /// Connects `RUN` steps to the network.
 #[async_trait]
 pub trait BuildNetwork: Send + Sync {
-    /// Connects a sandbox's network namespace to a named or the default network. Returns the content of its /etc/resolv.conf.
+    /// Connects a sandbox's namespace to a named or the default network. Returns the content of its /etc/resolv.conf.
     async fn connect(&self, sandbox: &str, netns: &Path, network: Option<&str>) -> Result<String, String>;
 
     /// Releases a sandbox's link and address. It is also called for sandboxes that are not connected.
