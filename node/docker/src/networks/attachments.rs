@@ -1,10 +1,11 @@
 //! The network settings and endpoints of a container, as stored and as the API shows them. Pure.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use corten_network::PublishedPort;
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -58,6 +59,21 @@ pub(super) struct Interface {
     pub(super) mac: [u8; 6],
     pub(super) gateway: Ipv4Addr,
     pub(super) internal: bool,
+    #[serde(default)]
+    pub(super) ipv6: Option<Ipv6Interface>,
+}
+
+/// The IPv6 configuration of an interface.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Ipv6Interface {
+    pub(super) address: Ipv6Net,
+    pub(super) gateway: Ipv6Addr,
+}
+
+impl Interface {
+    pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        [IpAddr::V4(self.address.addr())].into_iter().chain(self.ipv6.map(|it| IpAddr::V6(it.address.addr())))
+    }
 }
 
 impl Attachments {
@@ -113,10 +129,23 @@ impl Attachments {
         self.endpoints.iter().filter_map(|endpoint| endpoint.interface.as_ref())
     }
 
-    /// The endpoint that has the default route and the published ports: the first of those with the highest priority.
+    /// The endpoint that has the IPv4 default route and the published ports.
     pub(super) fn gateway(&self) -> Option<&Attachment> {
+        self.preferred(|_| true)
+    }
+
+    /// The routers of the IPv4 and the IPv6 default route.
+    pub(super) fn routers(&self) -> [Option<IpAddr>; 2] {
+        let ipv4 = self.gateway().and_then(|it| Some(it.interface.as_ref()?.gateway.into()));
+        [ipv4, self.preferred(|it| it.ipv6().is_some()).and_then(|it| Some(it.ipv6()?.gateway.into()))]
+    }
+
+    /// Chooses among the endpoints that are not internal, as Docker does: by priority, IPv6, and the network's name.
+    fn preferred(&self, filter: impl Fn(&Attachment) -> bool) -> Option<&Attachment> {
         let external = self.endpoints.iter().filter(|it| it.interface.as_ref().is_some_and(|it| !it.internal));
-        external.min_by_key(|endpoint| std::cmp::Reverse(endpoint.settings.gw_priority))
+        external
+            .filter(|it| filter(it))
+            .min_by_key(|it| (Reverse(it.settings.gw_priority), it.ipv6().is_none(), &it.network))
     }
 
     pub(super) fn clear_runtime_state(&mut self) {
@@ -134,6 +163,14 @@ impl Attachment {
         self.interface.as_ref().map(|interface| interface.address.addr())
     }
 
+    pub(super) fn ipv6(&self) -> Option<Ipv6Interface> {
+        self.interface.as_ref()?.ipv6
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.interface.iter().flat_map(Interface::addresses)
+    }
+
     pub(super) fn mac_text(&self) -> String {
         let mac = self.interface.as_ref().map(|interface| interface.mac).or_else(|| self.settings.mac());
         mac.map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).unwrap_or_default()
@@ -141,17 +178,17 @@ impl Attachment {
 
     fn to_json(&self) -> Value {
         let (mut document, interface) = (json!(self.settings), self.interface.as_ref());
-        let text = |address: Option<Ipv4Addr>| json!(address.map(|it| it.to_string()).unwrap_or_default());
+        let external = interface.filter(|it| !it.internal);
         for (key, value) in [
             ("MacAddress", json!(self.mac_text())),
             ("NetworkID", json!(self.network_id)),
             ("EndpointID", json!(self.endpoint_id)),
-            ("Gateway", text(interface.filter(|it| !it.internal).map(|it| it.gateway))),
+            ("Gateway", text(external.map(|it| it.gateway))),
             ("IPAddress", text(self.address())),
             ("IPPrefixLen", json!(interface.map_or(0, |it| it.address.prefix_len()))),
-            ("IPv6Gateway", json!("")),
-            ("GlobalIPv6Address", json!("")),
-            ("GlobalIPv6PrefixLen", json!(0)),
+            ("IPv6Gateway", text(external.and_then(|it| it.ipv6).map(|it| it.gateway))),
+            ("GlobalIPv6Address", text(self.ipv6().map(|it| it.address.addr()))),
+            ("GlobalIPv6PrefixLen", json!(self.ipv6().map_or(0, |it| it.address.prefix_len()))),
             ("DNSNames", json!(Some(&self.dns_names).filter(|names| !names.is_empty()))),
         ] {
             document[key] = value;
@@ -161,4 +198,9 @@ impl Attachment {
         }
         document
     }
+}
+
+/// The API shows a missing address as an empty string.
+pub(super) fn text(address: Option<impl ToString>) -> Value {
+    json!(address.map(|it| it.to_string()).unwrap_or_default())
 }

@@ -1,13 +1,14 @@
 //! The definition of a network, and its validation. Pure.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use corten_base::Timestamp;
 use corten_network::{Bridge, DEFAULT_BRIDGE, bridge_name};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::ipam::{Pool, PoolConfig};
+use super::ipam::{Address, Pool, PoolConfig};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 
@@ -20,6 +21,8 @@ const ICC: &str = "com.docker.network.bridge.enable_icc";
 const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 const MTU: &str = "com.docker.network.driver.mtu";
+const IPV6: &str = "com.docker.network.enable_ipv6";
+const MIN_IPV6_MTU: u32 = 1280;
 const MAX_NAME_BYTES: usize = 255;
 
 /// The body of `POST /networks/create`.
@@ -39,7 +42,7 @@ pub(super) struct CreateRequest {
     #[serde(rename = "EnableIPv4")]
     enable_ipv4: Option<bool>,
     #[serde(rename = "EnableIPv6")]
-    enable_ipv6: bool,
+    enable_ipv6: Option<bool>,
     options: Labels,
     labels: Labels,
 }
@@ -68,7 +71,8 @@ pub(super) struct Definition {
     pub(super) internal: bool,
     attachable: bool,
     /// `None` for `host` and `none`, and until a free subnet is found.
-    pub(super) pool: Option<Pool>,
+    pub(super) pool: Option<Pool<Ipv4Addr>>,
+    pub(super) ipv6_pool: Option<Pool<Ipv6Addr>>,
     ipam_options: Option<Labels>,
     options: Labels,
     pub(super) labels: Labels,
@@ -87,19 +91,39 @@ impl Definition {
         Self { id, name: name.to_owned(), created, options: options.collect(), ..Self::default() }
     }
 
-    /// The result has no pool unless the request has a subnet.
+    /// The result has no IPv4 pool unless the request has a subnet.
     pub(super) fn from_request(request: CreateRequest, id: String, created: Timestamp) -> Result<Self> {
         check_name(&request.name)?;
         check_features(&request)?;
         request.options.iter().try_for_each(|(key, value)| check_option(key, value))?;
-        let CreateRequest { name, internal, attachable, ipam, options, labels, .. } = request;
-        let pools = ipam.config.into_iter().filter(|config| *config != PoolConfig::default()).map(Pool::parse);
-        let mut pools = pools.collect::<Result<Vec<_>>>()?;
-        if pools.len() > 1 {
-            return Err(Error::forbidden("bridge driver doesn't support multiple subnets"));
+        let CreateRequest { name, internal, attachable, ipam, options, labels, enable_ipv6, .. } = request;
+        let configs = ipam.config.into_iter().filter(|config| *config != PoolConfig::default());
+        let (ipv6, ipv4): (Vec<_>, Vec<_>) = configs.partition(PoolConfig::is_ipv6);
+        let (pool, mut ipv6_pool) = (single_pool(ipv4)?, single_pool(ipv6)?);
+        if enable_ipv6.or_else(|| flag(options.get(IPV6)?)) == Some(true) {
+            ipv6_pool.get_or_insert_with(|| unique_local_pool(&id));
+            if let Some(mtu) = mtu(&options).filter(|mtu| *mtu < MIN_IPV6_MTU) {
+                return Err(Error::bad_request(format!("invalid MTU {mtu}: IPv6 needs at least {MIN_IPV6_MTU}")));
+            }
+        } else if let Some(Pool { subnet, .. }) = ipv6_pool {
+            return Err(Error::bad_request(format!("the subnet {subnet} needs IPv6: create the network with --ipv6")));
         }
-        let (pool, ipam_options) = (pools.pop(), ipam.options);
-        Ok(Self { id, name, created, internal, attachable, pool, ipam_options, options, labels })
+        Ok(Self {
+            id,
+            name,
+            created,
+            internal,
+            attachable,
+            pool,
+            ipv6_pool,
+            ipam_options: ipam.options,
+            options,
+            labels,
+        })
+    }
+
+    pub(super) fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        self.pool.iter().map(|pool| pool.subnet).chain(self.ipv6_pool.iter().map(|pool| pool.subnet))
     }
 
     pub(super) fn is_predefined(&self) -> bool {
@@ -121,10 +145,11 @@ impl Definition {
             name: if self.name == BRIDGE { DEFAULT_BRIDGE.to_owned() } else { bridge_name(&self.id) },
             subnet: pool.as_range(),
             gateway: pool.gateway,
+            ipv6_gateway: self.ipv6_pool.as_ref().map(|pool| (pool.gateway, pool.subnet.prefix_len())),
             internal: self.internal,
             masquerade: is_on(MASQUERADE),
             isolated: !is_on(ICC),
-            mtu: self.options.get(MTU).and_then(|mtu| mtu.parse().ok()).filter(|mtu| *mtu > 0),
+            mtu: mtu(&self.options),
         })
     }
 
@@ -134,7 +159,8 @@ impl Definition {
     }
 
     pub(super) fn to_json(&self, containers: Value) -> Value {
-        let config = self.pool.as_ref().map(|pool| [&pool.config]);
+        let configs = self.pool.iter().map(|pool| &pool.config).chain(self.ipv6_pool.iter().map(|pool| &pool.config));
+        let config = Some(Vec::from_iter(configs)).filter(|configs| !configs.is_empty());
         json!({
             "Name": self.name,
             "Id": self.id,
@@ -142,7 +168,7 @@ impl Definition {
             "Scope": "local",
             "Driver": self.driver(),
             "EnableIPv4": true,
-            "EnableIPv6": false,
+            "EnableIPv6": self.ipv6_pool.is_some(),
             "IPAM": {"Driver": "default", "Options": self.ipam_options, "Config": config},
             "Internal": self.internal,
             "Attachable": self.attachable,
@@ -154,6 +180,24 @@ impl Definition {
             "Labels": self.labels,
         })
     }
+}
+
+fn single_pool<A: Address>(configs: Vec<PoolConfig>) -> Result<Option<Pool<A>>> {
+    let mut pools = configs.into_iter().map(Pool::parse).collect::<Result<Vec<_>>>()?;
+    if pools.len() > 1 {
+        return Err(Error::forbidden("bridge driver doesn't support multiple subnets"));
+    }
+    Ok(pools.pop())
+}
+
+/// Returns a /64 of `fd00::/8` whose other 56 bits are those of the network's random ID.
+fn unique_local_pool(id: &str) -> Pool<Ipv6Addr> {
+    let random = id.get(..14).and_then(|digits| u128::from_str_radix(digits, 16).ok()).unwrap_or_default();
+    Pool::automatic((Ipv6Addr::from_bits((0xfd << 120) | (random << 64)), 64))
+}
+
+fn mtu(options: &Labels) -> Option<u32> {
+    options.get(MTU)?.parse().ok().filter(|mtu| *mtu > 0)
 }
 
 fn check_name(name: &str) -> Result<()> {
@@ -182,7 +226,6 @@ fn check_features(request: &CreateRequest) -> Result<()> {
         return Err(Error::not_found(format!("plugin {:?} not found", request.ipam.driver)));
     }
     let unsupported = [
-        (request.enable_ipv6, "a network with IPv6"),
         (request.enable_ipv4 == Some(false), "a network without IPv4"),
         (request.ingress, "an ingress network"),
         (request.config_only || !request.config_from.network.is_empty(), "a configuration-only network"),
@@ -194,14 +237,16 @@ fn check_features(request: &CreateRequest) -> Result<()> {
 /// Keys outside Docker's namespace mean nothing to Docker either, and are only stored.
 fn check_option(key: &str, value: &str) -> Result<()> {
     let is_valid = match key {
-        ICC | MASQUERADE => flag(value).is_some(),
+        ICC | MASQUERADE | IPV6 => flag(value).is_some(),
         HOST_BINDING => value.parse::<Ipv4Addr>().is_ok(),
         MTU => value.parse::<u16>().is_ok_and(|mtu| mtu == 0 || mtu >= 68),
         "com.docker.network.enable_ipv4" if flag(value) == Some(true) => true,
-        "com.docker.network.enable_ipv6" | "com.docker.network.bridge.default_bridge" if flag(value) == Some(false) => {
+        "com.docker.network.bridge.default_bridge" if flag(value) == Some(false) => true,
+        "com.docker.network.bridge.gateway_mode_ipv4" | "com.docker.network.bridge.gateway_mode_ipv6"
+            if value == "nat" =>
+        {
             true
         }
-        "com.docker.network.bridge.gateway_mode_ipv4" if value == "nat" => true,
         _ if key.starts_with("com.docker.network.") => {
             return Err(Error::unsupported(format_args!("the network option {key}={value}")));
         }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use corten_network::EMBEDDED_DNS;
 use serde::{Deserialize, Serialize};
 
-use super::attachments::Attachments;
+use super::attachments::{Attachments, Interface};
 
 /// The address of an extra host that stands for this machine.
 pub(super) const HOST_GATEWAY: &str = "host-gateway";
@@ -86,7 +86,7 @@ pub(super) fn extra_hosts(attachments: &Attachments) -> impl Iterator<Item = Str
 pub(super) fn addresses(attachments: &Attachments, hostname: &str, domain: &str) -> impl Iterator<Item = String> {
     let full = if domain.is_empty() { hostname.to_owned() } else { format!("{hostname}.{domain}") };
     let names = full.split_once('.').map_or_else(|| full.clone(), |(short, _)| format!("{full} {short}"));
-    attachments.interfaces().map(move |interface| format!("{}\t{names}", interface.address.addr()))
+    attachments.interfaces().flat_map(Interface::addresses).map(move |address| format!("{address}\t{names}"))
 }
 
 /// Replaces the generated lines of a hosts file, and keeps those that the container has added.

@@ -1,16 +1,32 @@
 //! The address pool of a network. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
 /// Multicast, loopback and other ranges in which hosts cannot have addresses.
-const UNUSABLE: [(Ipv4Addr, u8); 3] =
-    [(Ipv4Addr::UNSPECIFIED, 8), (Ipv4Addr::new(127, 0, 0, 0), 8), (Ipv4Addr::new(224, 0, 0, 0), 3)];
+const UNUSABLE: [&str; 6] = ["0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"];
+
+/// An IPv4 or IPv6 address.
+pub(super) trait Address: Copy + Ord + Into<IpAddr> + std::str::FromStr {
+    fn from_number(number: u128) -> Self;
+}
+
+impl Address for Ipv4Addr {
+    fn from_number(number: u128) -> Self {
+        Self::from_bits(number as u32)
+    }
+}
+
+impl Address for Ipv6Addr {
+    fn from_number(number: u128) -> Self {
+        Self::from_bits(number)
+    }
+}
 
 /// An element of `IPAM.Config`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,54 +42,61 @@ pub(super) struct PoolConfig {
     auxiliary_addresses: BTreeMap<String, String>,
 }
 
-/// The addresses of a network.
+impl PoolConfig {
+    pub(super) fn is_ipv6(&self) -> bool {
+        self.subnet.contains(':')
+    }
+}
+
+/// The addresses of a network in one address family.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Pool {
-    pub(super) subnet: Ipv4Net,
-    pub(super) gateway: Ipv4Addr,
+pub(super) struct Pool<A> {
+    pub(super) subnet: IpNet,
+    pub(super) gateway: A,
     /// The part from which addresses are allocated.
-    range: Ipv4Net,
-    reserved: Vec<Ipv4Addr>,
+    range: IpNet,
+    reserved: Vec<A>,
     /// Whether the user chose the subnet, which static addresses need.
     pub(super) is_explicit: bool,
     /// As the API shows it.
     pub(super) config: PoolConfig,
 }
 
-impl Pool {
-    pub(super) fn automatic((network, prefix): (Ipv4Addr, u8)) -> Self {
-        let (subnet, gateway) = (Ipv4Net::new_assert(network, prefix), Ipv4Addr::from(u32::from(network) + 1));
-        let config = PoolConfig { subnet: subnet.to_string(), gateway: gateway.to_string(), ..PoolConfig::default() };
+impl<A: Address> Pool<A> {
+    pub(super) fn automatic((network, prefix): (A, u8)) -> Self {
+        let subnet = IpNet::new_assert(network.into(), prefix);
+        let gateway = A::from_number(number(network.into()) + 1);
+        let text = Into::<IpAddr>::into(gateway).to_string();
+        let config = PoolConfig { subnet: subnet.to_string(), gateway: text, ..PoolConfig::default() };
         Self { subnet, gateway, range: subnet, reserved: Vec::new(), is_explicit: false, config }
     }
 
+    /// The subnet must be of the pool's family.
     pub(super) fn parse(config: PoolConfig) -> Result<Self> {
         let invalid = |problem: String| Error::bad_request(format!("invalid network config:\n{problem}"));
-        let block = |what: &str, text: &str| match text.parse() {
-            Ok(IpNet::V4(block)) if block == block.trunc() => Ok(block),
-            Ok(IpNet::V4(block)) => Err(invalid(format!("invalid {what} {text}: it should be {}", block.trunc()))),
-            Ok(IpNet::V6(_)) => Err(Error::unsupported(format_args!("the IPv6 {what} {text}"))),
+        let block = |what: &str, text: &str| match text.parse::<IpNet>() {
+            Ok(block) if block == block.trunc() => Ok(block),
+            Ok(block) => Err(invalid(format!("invalid {what} {text}: it should be {}", block.trunc()))),
             Err(_) => Err(invalid(format!("invalid {what} {text}: invalid CIDR block notation"))),
         };
         let subnet = block("subnet", &config.subnet)?;
-        if subnet.prefix_len() > 30 || UNUSABLE.iter().any(|it| overlap(Ipv4Net::new_assert(it.0, it.1), subnet)) {
+        let is_unusable = UNUSABLE.iter().filter_map(|text| text.parse().ok()).any(|range| overlap(range, subnet));
+        if is_unusable || subnet.prefix_len() > subnet.max_prefix_len() - 2 {
             return Err(invalid(format!("invalid subnet {subnet}: it has no usable host addresses")));
         }
         let range = if config.ip_range.is_empty() { subnet } else { block("ip-range", &config.ip_range)? };
         if !subnet.contains(&range) {
             return Err(invalid(format!("invalid ip-range {range}: parent subnet {subnet} doesn't contain ip-range")));
         }
-        let address = |what: &str, text: &str| match text.parse() {
-            Ok(IpAddr::V4(address)) if is_host(subnet, address) => Ok(address),
-            Ok(_) => {
-                Err(invalid(format!("invalid {what} {text}: parent subnet {subnet} doesn't contain this address")))
-            }
-            Err(_) => Err(invalid(format!("invalid {what} {text}: invalid address"))),
+        let address = |what: &str, text: &str| match text.parse::<A>() {
+            Ok(address) if is_host(subnet, address.into()) => Ok(address),
+            _ if text.parse::<IpAddr>().is_err() => Err(invalid(format!("invalid {what} {text}: invalid address"))),
+            _ => Err(invalid(format!("invalid {what} {text}: parent subnet {subnet} doesn't contain this address"))),
         };
         let auxiliary = config.auxiliary_addresses.iter();
         let reserved = auxiliary.map(|(name, text)| address(&format!("auxiliary address {name}:"), text));
         let reserved = reserved.collect::<Result<_>>()?;
-        let mut pool = Self { subnet, gateway: subnet.network(), range, reserved, is_explicit: true, config };
+        let mut pool = Self { subnet, gateway: A::from_number(0), range, reserved, is_explicit: true, config };
         pool.gateway = match pool.config.gateway.as_str() {
             "" => {
                 pool.first_free(&BTreeSet::new()).ok_or_else(|| invalid("no address is left for the gateway".into()))?
@@ -83,29 +106,51 @@ impl Pool {
         Ok(pool)
     }
 
-    pub(super) fn as_range(&self) -> (Ipv4Addr, u8) {
-        (self.subnet.network(), self.subnet.prefix_len())
+    pub(super) fn as_range(&self) -> (A, u8) {
+        (A::from_number(number(self.subnet.network())), self.subnet.prefix_len())
     }
 
-    pub(super) fn first_free(&self, used: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
-        let all = u32::from(self.range.network())..=u32::from(self.range.broadcast());
-        all.map(Ipv4Addr::from).find(|address| self.is_free(*address, used))
+    /// Returns the requested address, or else the lowest free one. `network` is the name for errors.
+    pub(super) fn allocate(&self, requested: Option<A>, used: &BTreeSet<A>, network: &str) -> Result<A> {
+        match requested {
+            Some(address) if self.is_free(address, used) => Ok(address),
+            Some(address) => {
+                Err(Error::forbidden(format!("Address already in use: {}", Into::<IpAddr>::into(address))))
+            }
+            None => self.first_free(used).ok_or_else(|| {
+                let family = if self.config.is_ipv6() { "IPv6" } else { "IPv4" };
+                Error::internal(format!("no available {family} addresses on this network's address pools: {network}"))
+            }),
+        }
     }
 
-    pub(super) fn is_free(&self, address: Ipv4Addr, used: &BTreeSet<Ipv4Addr>) -> bool {
-        is_host(self.subnet, address)
+    fn first_free(&self, used: &BTreeSet<A>) -> Option<A> {
+        let all = number(self.range.network())..=number(self.range.broadcast());
+        all.map(A::from_number).find(|address| self.is_free(*address, used))
+    }
+
+    fn is_free(&self, address: A, used: &BTreeSet<A>) -> bool {
+        is_host(self.subnet, address.into())
             && address != self.gateway
             && !self.reserved.contains(&address)
             && !used.contains(&address)
     }
 }
 
-pub(super) fn overlap(one: Ipv4Net, other: Ipv4Net) -> bool {
+pub(super) fn overlap(one: IpNet, other: IpNet) -> bool {
     one.contains(&other) || other.contains(&one)
 }
 
-fn is_host(subnet: Ipv4Net, address: Ipv4Addr) -> bool {
-    subnet.network() < address && address < subnet.broadcast()
+/// IPv6 has no broadcast address.
+fn is_host(subnet: IpNet, address: IpAddr) -> bool {
+    subnet.contains(&address) && address != subnet.network() && (address.is_ipv6() || address != subnet.broadcast())
+}
+
+fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
 }
 
 #[cfg(test)]
@@ -113,6 +158,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn describe<A: Address + std::fmt::Debug>(config: PoolConfig) -> String {
+        match Pool::<A>::parse(config) {
+            Ok(pool) => format!("{:?} {:?}", pool.gateway, pool.first_free(&BTreeSet::new())),
+            Err(error) => error.message,
+        }
+    }
 
     #[test]
     fn pools_are_validated_and_allocate_the_lowest_address() {
@@ -125,14 +177,18 @@ mod tests {
             (json!({"Subnet": "10.9.0.0"}), "invalid CIDR block notation"),
             (json!({"Subnet": "10.9.0.0/31"}), "no usable host addresses"),
             (json!({"Subnet": "0.0.0.0/0"}), "no usable host addresses"),
-            (json!({"Subnet": "fd00::/64"}), "not supported"),
+            (json!({"Subnet": "fd00::/64"}), "fd00::1 Some(fd00::2)"),
+            (
+                json!({"Subnet": "fd00::/64", "IPRange": "fd00::1:0/112", "Gateway": "fd00::ff"}),
+                "fd00::ff Some(fd00::1:0)",
+            ),
+            (json!({"Subnet": "fd00::/64", "Gateway": "10.9.0.1"}), "doesn't contain this address"),
+            (json!({"Subnet": "ff02::/64"}), "no usable host addresses"),
             (json!({"Subnet": "10.9.0.0/24", "IPRange": "10.9.0.0/16"}), "doesn't contain ip-range"),
             (json!({"Subnet": "10.9.0.0/24", "Gateway": "10.9.0.255"}), "doesn't contain this address"),
         ] {
-            let found = match Pool::parse(serde_json::from_value(config).unwrap()) {
-                Ok(pool) => format!("{} {:?}", pool.gateway, pool.first_free(&BTreeSet::new())),
-                Err(error) => error.message,
-            };
+            let config: PoolConfig = serde_json::from_value(config).unwrap();
+            let found = if config.is_ipv6() { describe::<Ipv6Addr>(config) } else { describe::<Ipv4Addr>(config) };
             assert!(found.contains(expected), "{found}");
         }
     }

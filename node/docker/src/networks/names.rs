@@ -1,6 +1,6 @@
 //! The DNS records of one container: the names on its user-defined networks.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ impl ContainerNames {
 
 impl corten_network::Names for ContainerNames {
     /// The first network that has the name decides.
-    fn addresses(&self, name: &str) -> Vec<Ipv4Addr> {
+    fn addresses(&self, name: &str) -> Vec<IpAddr> {
         let registry = self.registry.lock();
         let on_network = |endpoint: &Attachment| {
             let link = endpoint.settings.links().into_iter().find(|link| link.alias.eq_ignore_ascii_case(name));
@@ -38,15 +38,16 @@ impl corten_network::Names for ContainerNames {
             };
             let peers = registry.endpoints(&endpoint.network_id);
             let peers = peers.filter(|(id, _, peer)| *id == name || peer.dns_names.iter().any(has_name));
-            Some(Vec::from_iter(peers.filter_map(|(.., peer)| peer.address()))).filter(|found| !found.is_empty())
+            Some(Vec::from_iter(peers.flat_map(|(.., peer)| peer.addresses()))).filter(|found| !found.is_empty())
         };
         self.endpoints(&registry).iter().filter(|it| it.network != BRIDGE).find_map(on_network).unwrap_or_default()
     }
 
-    fn name(&self, address: Ipv4Addr) -> Option<String> {
+    fn name(&self, address: IpAddr) -> Option<String> {
         let registry = self.registry.lock();
         self.endpoints(&registry).iter().filter(|it| it.network != BRIDGE).find_map(|endpoint| {
-            let found = registry.endpoints(&endpoint.network_id).find(|(.., peer)| peer.address() == Some(address));
+            let found =
+                registry.endpoints(&endpoint.network_id).find(|(.., peer)| peer.addresses().any(|it| it == address));
             found.map(|(_, member, _)| format!("{}.{}", member.name, endpoint.network))
         })
     }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde_json::{Map, Value, json};
 
 use super::Shared;
-use super::attachments::{Attachment, Interface};
+use super::attachments::{Attachment, Interface, Ipv6Interface, text};
 use super::definition::{BRIDGE, Definition, PREDEFINED};
 use super::ipam::{Pool, overlap};
 use crate::error::{Error, Result};
@@ -70,55 +70,66 @@ impl Registry {
     /// Returns `Containers` of a network.
     pub(super) fn containers(&self, network_id: &str) -> Value {
         let entries = self.endpoints(network_id).map(|(id, member, endpoint)| {
-            let address = endpoint.interface.as_ref().map(|it| it.address.to_string()).unwrap_or_default();
             let entry = json!({
                 "Name": member.name,
                 "EndpointID": endpoint.endpoint_id,
                 "MacAddress": endpoint.mac_text(),
-                "IPv4Address": address,
-                "IPv6Address": "",
+                "IPv4Address": text(endpoint.interface.as_ref().map(|it| it.address)),
+                "IPv6Address": text(endpoint.ipv6().map(|it| it.address)),
             });
             (id.to_owned(), entry)
         });
         Value::Object(entries.collect::<Map<_, _>>())
     }
 
-    /// Gives an endpoint its network ID and its interface, and records it for a container.
-    pub(super) fn join(&mut self, container: &str, endpoint: &mut Attachment) -> Result<()> {
+    /// Gives an endpoint its network ID and its interface, and records it for a container. `siblings` are the
+    /// container's endpoints, connected or not.
+    pub(super) fn join(&mut self, container: &str, endpoint: &mut Attachment, siblings: &[Attachment]) -> Result<()> {
         let network = self.find(&endpoint.network)?;
         endpoint.settings.validate(Some(network))?;
         (endpoint.network, endpoint.network_id) = (network.name.clone(), network.id.clone());
         if network.driver() == "bridge" {
-            let pool = network.pool.as_ref().ok_or_else(no_free_subnet)?;
-            let used: BTreeSet<Ipv4Addr> = self.endpoints(&network.id).filter_map(|(.., it)| it.address()).collect();
-            let address = match endpoint.settings.address() {
-                Some(address) if pool.is_free(address, &used) => address,
-                Some(address) => return Err(Error::forbidden(format!("Address already in use: {address}"))),
-                None => pool.first_free(&used).ok_or_else(|| {
-                    Error::internal(format!(
-                        "no available IPv4 addresses on this network's address pools: {}",
-                        network.name
-                    ))
-                })?,
-            };
-            let siblings = self.members.get(container).into_iter().flat_map(|member| &member.endpoints);
-            let names: BTreeSet<&String> = siblings.filter_map(|it| Some(&it.interface.as_ref()?.name)).collect();
-            let free_name = || (0..).map(|number| format!("eth{number}")).find(|name| !names.contains(name));
+            let (pool, settings) = (network.pool.as_ref().ok_or_else(no_free_subnet)?, &endpoint.settings);
+            let peers = || self.endpoints(&network.id).map(|(.., peer)| peer);
+            let used: BTreeSet<_> = peers().filter_map(Attachment::address).collect();
+            let address = pool.allocate(settings.address(), &used, &network.name)?;
+            let ipv6 = network.ipv6_pool.as_ref().map(|pool| -> Result<_> {
+                let used = peers().filter_map(|peer| Some(peer.ipv6()?.address.addr())).collect();
+                let address = pool.allocate(settings.ipv6_address(), &used, &network.name)?;
+                Ok(Ipv6Interface {
+                    address: Ipv6Net::new_assert(address, pool.subnet.prefix_len()),
+                    gateway: pool.gateway,
+                })
+            });
             let [a, b, c, d] = address.octets();
             endpoint.interface = Some(Interface {
-                name: endpoint.settings.interface().cloned().or_else(free_name).unwrap_or_default(),
+                name: interface_name(endpoint, siblings)?,
                 address: Ipv4Net::new_assert(address, pool.subnet.prefix_len()),
-                mac: endpoint.settings.mac().unwrap_or([0x02, 0x42, a, b, c, d]),
+                mac: settings.mac().unwrap_or([0x02, 0x42, a, b, c, d]),
                 gateway: pool.gateway,
                 internal: network.internal,
+                ipv6: ipv6.transpose()?,
             });
         }
         self.members.entry(container.to_owned()).or_default().endpoints.push(endpoint.clone());
         Ok(())
     }
 
-    fn pools(&self) -> impl Iterator<Item = &Pool> {
-        self.networks.values().filter_map(|network| network.pool.as_ref())
+    fn overlaps(&self, subnet: IpNet) -> bool {
+        self.networks.values().flat_map(Definition::subnets).any(|other| overlap(other, subnet))
+    }
+}
+
+/// Returns the requested name, or the first `ethN` that no sibling has or requests.
+fn interface_name(endpoint: &Attachment, siblings: &[Attachment]) -> Result<String> {
+    let is_used = |name: &String| siblings.iter().flat_map(|it| &it.interface).any(|it| it.name == *name);
+    let is_free = |name: &String| !is_used(name) && siblings.iter().all(|it| it.settings.interface() != Some(name));
+    match endpoint.settings.interface() {
+        Some(name) if is_used(name) => {
+            Err(Error::conflict(format!("error renaming interface to {name:?}: file exists")))
+        }
+        Some(name) => Ok(name.clone()),
+        None => Ok((0..=siblings.len()).map(|number| format!("eth{number}")).find(is_free).unwrap_or_default()),
     }
 }
 
@@ -169,11 +180,11 @@ impl Shared {
         if self.registry.lock().by_name(&network.name).is_some() {
             return Err(Error::conflict(format!("network with name {} already exists", network.name)));
         }
+        let overlapping = "invalid pool request: Pool overlaps with other one on this address space";
+        if network.subnets().any(|subnet| self.registry.lock().overlaps(subnet)) {
+            return Err(Error::forbidden(overlapping));
+        }
         if let Some(pool) = &network.pool {
-            let overlapping = "invalid pool request: Pool overlaps with other one on this address space";
-            if self.registry.lock().pools().any(|other| overlap(other.subnet, pool.subnet)) {
-                return Err(Error::forbidden(overlapping));
-            }
             if let Some(conflict) = self.bridges.conflict(pool.as_range())? {
                 return Err(Error::forbidden(format!("{overlapping}: {conflict}")));
             }
@@ -222,8 +233,8 @@ impl Shared {
         self.events.emit("network", action, &network.id, attributes);
     }
 
-    fn free_pool(&self) -> Result<Pool> {
-        let taken = Vec::from_iter(self.registry.lock().pools().map(Pool::as_range));
+    fn free_pool(&self) -> Result<Pool<Ipv4Addr>> {
+        let taken = Vec::from_iter(self.registry.lock().networks.values().flat_map(|it| &it.pool).map(Pool::as_range));
         self.bridges.free_subnet(&taken)?.map(Pool::automatic).ok_or_else(no_free_subnet)
     }
 

@@ -4,6 +4,7 @@
 
 use std::fs::{File, Permissions};
 use std::io::{Read, Write};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,6 +73,8 @@ impl Sandbox {
         for endpoint in &self.attachments.endpoints {
             self.shared.plug(endpoint, self.netns.as_deref(), gateway == Some(&endpoint.endpoint_id))?;
         }
+        let [_, ipv6_router] = self.attachments.routers();
+        self.set_default_route(ipv6_router)?;
         if let Some(netns) = self.netns.as_ref().filter(|_| self.attachments.interfaces().next().is_none()) {
             self.shared.bridges.enable_loopback(netns)?;
         }
@@ -88,6 +91,7 @@ impl Sandbox {
     pub(super) fn connect(&mut self, term: &str, settings: Value) -> Result<()> {
         let network = self.shared.registry.lock().find(term)?.clone();
         let settings: EndpointSettings = settings::decode(settings)?;
+        settings.validate(Some(&network))?;
         let endpoints = &self.attachments.endpoints;
         let is_same =
             |it: &Attachment| self.shared.registry.lock().find(&it.network).is_ok_and(|it| it.id == network.id);
@@ -105,7 +109,6 @@ impl Sandbox {
         } else if endpoints.iter().any(|it| (it.network == NONE) != (network.name == NONE)) {
             return Err(Error::bad_request(NONE_IS_EXCLUSIVE));
         }
-        settings.validate(Some(&network))?;
         let (endpoint, before) = (Attachment::new(network.name, settings), self.attachments.clone());
         match existing {
             Some(index) => self.attachments.endpoints[index] = endpoint,
@@ -176,7 +179,7 @@ impl Sandbox {
         let mut registry = self.shared.registry.lock();
         endpoint.network = registry.find(&endpoint.network)?.name.clone();
         endpoint.dns_names = self.dns_names(&endpoint);
-        registry.join(&self.id, &mut endpoint)?;
+        registry.join(&self.id, &mut endpoint, &self.attachments.endpoints)?;
         self.attachments.endpoints[index] = endpoint;
         Ok(())
     }
@@ -196,12 +199,13 @@ impl Sandbox {
 
     /// Updates the default route, the ports, the DNS server and the files after the endpoints have changed.
     fn follow_change(&mut self, before: &Attachments) -> Result<()> {
-        let gateway_of = |attachments: &Attachments| attachments.gateway()?.interface.as_ref().map(|it| it.gateway);
-        if gateway_of(&self.attachments) != gateway_of(before) {
+        let ([ipv4, ipv6], [old_ipv4, old_ipv6]) = (self.attachments.routers(), before.routers());
+        if ipv4 != old_ipv4 {
             self.publish()?;
-            if let Some((netns, gateway)) = self.netns.as_ref().zip(gateway_of(&self.attachments)) {
-                self.shared.bridges.set_default_route(netns, gateway)?;
-            }
+            self.set_default_route(ipv4)?;
+        }
+        if ipv6 != old_ipv6 {
+            self.set_default_route(ipv6)?;
         }
         let generated = self.resolv_conf();
         if self.start_dns_if_needed()? && read(&self.dir.join("resolv.conf")) == Some(generated) {
@@ -209,6 +213,11 @@ impl Sandbox {
         }
         let Some(hosts) = read(&self.dir.join("hosts")) else { return Ok(()) };
         self.write("hosts", &files::update_hosts(&hosts, &self.host_lines_of(before), &self.host_lines()))
+    }
+
+    fn set_default_route(&self, router: Option<IpAddr>) -> Result<()> {
+        let Some((netns, router)) = self.netns.as_ref().zip(router) else { return Ok(()) };
+        Ok(self.shared.bridges.set_default_route(netns, router)?)
     }
 
     /// Forwards the ports to the endpoint with the default route. Ports that are open already keep their numbers.
@@ -352,7 +361,7 @@ impl Shared {
         let endpoint_id = ids::generate(&self.config.random);
         let mut endpoint =
             Attachment { endpoint_id, ..Attachment::new(BRIDGE.to_owned(), EndpointSettings::default()) };
-        self.registry.lock().join(id, &mut endpoint)?;
+        self.registry.lock().join(id, &mut endpoint, &[])?;
         self.plug(&endpoint, Some(netns), true).inspect_err(|_| self.release(id, false))?;
         Ok(self.resolv_conf(&Dns::default(), Resolver::Routable { fallback: self.bridges.cluster_dns() }))
     }
@@ -391,6 +400,8 @@ impl Shared {
             bridge: self.registry.lock().networks.get(&endpoint.network_id)?.bridge()?,
             interface: interface.name.clone(),
             address: interface.address.addr(),
+            ipv6_address: interface.ipv6.map(|it| it.address.addr()),
+            link_local: endpoint.settings.link_local(),
             mac: interface.mac,
         })
     }

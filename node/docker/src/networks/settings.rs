@@ -1,7 +1,7 @@
 //! Validates the network settings of a container. Pure.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,7 @@ use super::Requested;
 use super::attachments::{Attachment, Attachments};
 use super::definition::{BRIDGE, Definition, HOST, NONE};
 use super::files::{Dns, HOST_GATEWAY};
+use super::ipam::{Address, Pool};
 use super::ports::{self, HostBinding};
 use super::registry::Registry;
 use crate::error::{Error, Result};
@@ -78,6 +79,14 @@ impl EndpointSettings {
         self.ipam_config.as_ref()?.ipv4.parse().ok()
     }
 
+    pub(super) fn ipv6_address(&self) -> Option<Ipv6Addr> {
+        self.ipam_config.as_ref()?.ipv6.parse().ok().filter(|address: &Ipv6Addr| address.to_ipv4_mapped().is_none())
+    }
+
+    pub(super) fn link_local(&self) -> Vec<IpAddr> {
+        self.ipam_config.iter().flat_map(|ipam| &ipam.link_local).filter_map(|text| parse_link_local(text)).collect()
+    }
+
     pub(super) fn mac(&self) -> Option<[u8; 6]> {
         let bytes = self.mac_address.split([':', '-']).map(|byte| u8::from_str_radix(byte, 16).ok());
         bytes.collect::<Option<Vec<u8>>>()?.try_into().ok().filter(|mac: &[u8; 6]| mac[0] & 1 == 0 && *mac != [0; 6])
@@ -105,9 +114,6 @@ impl EndpointSettings {
     pub(super) fn validate(&self, network: Option<&Definition>) -> Result<()> {
         let invalid = |problem: String| Err(Error::bad_request(format!("invalid endpoint settings:\n{problem}")));
         let ipam = self.ipam_config.clone().unwrap_or_default();
-        if !ipam.ipv6.is_empty() || !ipam.link_local.is_empty() {
-            return Err(Error::unsupported("an IPv6 or link-local address of a container"));
-        }
         let mut options = self.driver_opts.iter().flatten().map(|(key, _)| key);
         if let Some(key) = options.find(|key| key.starts_with("com.docker.network.") && *key != INTERFACE_NAME) {
             return Err(Error::unsupported(format_args!("the endpoint option {key}")));
@@ -125,24 +131,44 @@ impl EndpointSettings {
         if !ipam.ipv4.is_empty() && self.address().is_none() {
             return invalid(format!("invalid IPv4 address: {}", ipam.ipv4));
         }
+        if !ipam.ipv6.is_empty() && self.ipv6_address().is_none() {
+            return invalid(format!("invalid IPv6 address: {}", ipam.ipv6));
+        }
+        if let Some(text) = ipam.link_local.iter().find(|text| parse_link_local(text).is_none()) {
+            return invalid(format!("invalid link-local IP address: {text}"));
+        }
         let Some(network) = network else { return Ok(()) };
         if network.is_predefined() && !self.aliases().is_empty() {
             return invalid("network-scoped alias is supported only for containers in user defined networks".into());
         }
-        match (self.address(), network.pool.as_ref().filter(|pool| pool.is_explicit)) {
-            (Some(_), _) if network.is_predefined() => {
-                invalid("user specified IP address is supported on user defined networks only".into())
-            }
-            (Some(_), None) => invalid(
-                "user specified IP address is supported only when connecting to networks with user configured subnets"
-                    .into(),
-            ),
-            (Some(address), Some(pool)) if !pool.subnet.contains(&address) => {
-                invalid(format!("no configured subnet or ip-range contain the IP address {address}"))
-            }
-            _ => Ok(()),
-        }
+        let problem = address_problem(self.address(), network, network.pool.as_ref());
+        problem
+            .or_else(|| address_problem(self.ipv6_address(), network, network.ipv6_pool.as_ref()))
+            .map_or(Ok(()), invalid)
     }
+}
+
+/// Returns why a container cannot have a static address on a network.
+fn address_problem<A: Address>(address: Option<A>, network: &Definition, pool: Option<&Pool<A>>) -> Option<String> {
+    let address: IpAddr = address?.into();
+    match pool.filter(|pool| pool.is_explicit) {
+        _ if network.is_predefined() => {
+            Some("user specified IP address is supported on user defined networks only".into())
+        }
+        None => Some(
+            "user specified IP address is supported only when connecting to networks with user configured subnets"
+                .into(),
+        ),
+        Some(pool) if pool.subnet.contains(&address) => None,
+        Some(_) => Some(format!("no configured subnet or ip-range contain the IP address {address}")),
+    }
+}
+
+fn parse_link_local(text: &str) -> Option<IpAddr> {
+    text.parse().ok().filter(|address| match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    })
 }
 
 /// A network that does not exist yet is looked up again at the start, as in Docker.

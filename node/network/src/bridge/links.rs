@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
-use super::{Bridge, Desired, Endpoint};
+use super::{Bridge, Desired, Endpoint, ipv6};
 use crate::Config;
 use crate::host::Uplink;
 use crate::links::{disable_ipv6_autoconf, hashed_name, in_namespace};
@@ -24,6 +24,7 @@ pub(super) const ENDPOINT_PREFIX: &str = "corten-e";
 pub const DEFAULT_BRIDGE: &str = "corten-bridge";
 
 const LOOPBACK_INDEX: u32 = 1;
+const LINK_LOCAL_PREFIX: u8 = 16;
 const MAX_DEFAULT_MTU: u32 = 1500;
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -72,13 +73,15 @@ impl BridgeLink {
             routing::bring_up(&mut batch, link.index);
             first_error(socket.call(&batch)?, &[])?;
         }
+        ipv6::configure_bridge(socket, bridge, link.index)?;
         Ok(Self { bridge: bridge.clone(), index: link.index, mtu, serves_loopback: false })
     }
 
-    /// Removes the gateway address and with it the route, which is much faster than deleting the link.
+    /// Removes the gateway addresses and with them the routes, which is much faster than deleting the link.
     pub(super) fn remove_address(&self) -> io::Result<()> {
         let mut batch = Batch::default();
         address(&mut batch, libc::RTM_DELADDR, self.index, self.bridge.gateway, self.bridge.subnet.1);
+        ipv6::remove_gateway(&mut batch, &self.bridge, self.index);
         first_error(Socket::route()?.call(&batch)?, &[Errno::NODEV, Errno::ADDRNOTAVAIL])
     }
 }
@@ -121,6 +124,7 @@ pub(super) fn connect(
         let inside = in_namespace(netns, Socket::route)?;
         let peer = configure_container_end(&inside, endpoint, default_route)?;
         wait_for_carrier(&[(socket, index), (socket, bridge.index), (&inside, peer)])?;
+        ipv6::configure_endpoint(&inside, netns, endpoint, peer)?;
         // Sends a gratuitous ARP request: neighbours may know the address from an earlier container.
         let mut batch = Batch::default();
         set_mac(&mut batch, peer, endpoint.mac);
@@ -173,6 +177,11 @@ fn configure_container_end(socket: &Socket, endpoint: &Endpoint, default_route: 
     routing::bring_up(&mut batch, LOOPBACK_INDEX);
     routing::configure(&mut batch, index, Setting::ArpNotify, true);
     address(&mut batch, libc::RTM_NEWADDR, index, endpoint.address, endpoint.bridge.subnet.1);
+    for extra in &endpoint.link_local {
+        if let IpAddr::V4(extra) = extra {
+            address(&mut batch, libc::RTM_NEWADDR, index, *extra, LINK_LOCAL_PREFIX);
+        }
+    }
     routing::bring_up(&mut batch, index);
     if default_route {
         routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(index, endpoint.bridge.gateway));
@@ -196,9 +205,12 @@ fn wait_for_carrier(links: &[(&Socket, u32)]) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn set_default_route(netns: &File, gateway: Ipv4Addr) -> io::Result<()> {
+pub(super) fn set_default_route(netns: &File, gateway: IpAddr) -> io::Result<()> {
     let mut batch = Batch::default();
-    routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(0, gateway));
+    match gateway {
+        IpAddr::V4(gateway) => routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(0, gateway)),
+        IpAddr::V6(gateway) => ipv6::add_default_route(&mut batch, gateway),
+    }
     first_error(in_namespace(netns, Socket::route)?.call(&batch)?, &[])
 }
 

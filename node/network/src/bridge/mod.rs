@@ -7,6 +7,7 @@
 //! Methods block, usually for about a millisecond, and need a Tokio runtime.
 
 mod conntrack;
+mod ipv6;
 mod links;
 mod ports;
 mod proxy;
@@ -17,7 +18,7 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -40,6 +41,8 @@ pub struct Bridge {
     pub subnet: Range,
     /// The host's address on the network.
     pub gateway: Ipv4Addr,
+    /// The host's IPv6 address on the network and the prefix length, if the network has IPv6.
+    pub ipv6_gateway: Option<(Ipv6Addr, u8)>,
     /// Whether no traffic is forwarded to or from the network.
     pub internal: bool,
     /// Whether outgoing connections get the host's address.
@@ -61,6 +64,10 @@ pub struct Endpoint {
     pub interface: String,
     /// The container's address.
     pub address: Ipv4Addr,
+    /// Its IPv6 address, if the network has IPv6.
+    pub ipv6_address: Option<Ipv6Addr>,
+    /// Additional addresses in 169.254.0.0/16 and `fe80::/64`.
+    pub link_local: Vec<IpAddr>,
     /// The container's MAC address.
     pub mac: [u8; 6],
 }
@@ -134,8 +141,8 @@ impl Bridges {
         connect().map_err(|error| Error::cannot(format_args!("connect to bridge {}", endpoint.bridge.name), error))
     }
 
-    /// Replaces the default route of a network namespace.
-    pub fn set_default_route(&self, netns: &Path, gateway: Ipv4Addr) -> Result<(), Error> {
+    /// Replaces the default route of a network namespace for the gateway's address family.
+    pub fn set_default_route(&self, netns: &Path, gateway: IpAddr) -> Result<(), Error> {
         File::open(netns)
             .and_then(|netns| links::set_default_route(&netns, gateway))
             .map_err(|error| Error::cannot("set the default route", error))
@@ -224,12 +231,7 @@ impl Bridges {
     }
 
     /// Serves DNS at 127.0.0.11 in a network namespace. Other names go to `servers`, or else to the host's.
-    pub fn serve_dns(
-        &self,
-        netns: &Path,
-        names: Box<dyn Names>,
-        servers: &[std::net::IpAddr],
-    ) -> Result<EmbeddedDns, Error> {
+    pub fn serve_dns(&self, netns: &Path, names: Box<dyn Names>, servers: &[IpAddr]) -> Result<EmbeddedDns, Error> {
         EmbeddedDns::start(netns, names, Arc::clone(&self.0.forwarder), servers)
             .map_err(|error| Error::cannot("start the container's DNS server", error))
     }
@@ -287,9 +289,11 @@ impl Bridges {
         })
     }
 
-    /// Brings the table up to date. The first call creates it, and starts the repair task.
+    /// Brings the tables up to date. The first call creates them, and starts the repair task.
     fn write(&self, desired: &mut Desired) -> io::Result<()> {
         let contents = Contents::new(desired);
+        let bridges = desired.bridges.values().map(|link| &link.bridge);
+        let with_ipv6 = bridges.filter(|bridge| bridge.ipv6_gateway.is_some()).cloned().collect();
         let (table, _) = match &mut desired.active {
             Some(active) => active,
             none => {
@@ -298,7 +302,8 @@ impl Bridges {
                 none.insert((table, task))
             }
         };
-        table.write(contents)
+        table.write(contents)?;
+        table.write_ipv6(with_ipv6)
     }
 }
 

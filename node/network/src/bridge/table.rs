@@ -5,16 +5,17 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::links::BRIDGE_PREFIX;
-use super::{Desired, conntrack};
+use super::{Bridge, Desired, conntrack, ipv6};
 use crate::netlink::{Attributes, Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, GET_TABLE, IP, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
 use crate::services::interface_name;
 use crate::{Protocol, Range};
 
-const TABLE: (u8, &str) = (IP, "corten-docker");
+pub(super) const NAME: &str = "corten-docker";
+const TABLE: (u8, &str) = (IP, NAME);
 const LOOPBACK: Range = (Ipv4Addr::LOCALHOST, 8);
-const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
+pub(super) const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
 /// After the service rules, so that a published port 53 does not capture the cluster's DNS.
 const DNAT_PRIORITY: i32 = -98;
 /// An attribute's length has 16 bits.
@@ -116,11 +117,13 @@ pub(super) struct Table {
     pods: Range,
     /// `None` while the kernel's state is unknown.
     written: Option<Contents>,
+    /// The bridges in the IPv6 table; `None` while the kernel's state is unknown.
+    written_ipv6: Option<Vec<Bridge>>,
 }
 
 impl Table {
     pub(super) fn new(pods: Range) -> io::Result<Self> {
-        Ok(Self { socket: Socket::netfilter()?, pods, written: None })
+        Ok(Self { socket: Socket::netfilter()?, pods, written: None, written_ipv6: None })
     }
 
     pub(super) fn port_id(&self) -> io::Result<u32> {
@@ -129,7 +132,20 @@ impl Table {
 
     /// Makes the next write rewrite the whole table.
     pub(super) fn invalidate(&mut self) {
-        self.written = None;
+        (self.written, self.written_ipv6) = (None, None);
+    }
+
+    /// Brings the IPv6 table up to date. It exists only while a bridge has IPv6.
+    pub(super) fn write_ipv6(&mut self, bridges: Vec<Bridge>) -> io::Result<()> {
+        let is_current = match self.written_ipv6.take() {
+            Some(old) => old == bridges,
+            None => bridges.is_empty() && !existing(&self.socket)?.contains(&ipv6::TABLE),
+        };
+        if !is_current {
+            ipv6::write_table(&self.socket, &bridges)?;
+        }
+        self.written_ipv6 = Some(bridges);
+        Ok(())
     }
 
     /// Writes the changes in one transaction, and deletes the UDP conntrack entries that they make stale.
@@ -262,7 +278,7 @@ fn isolation(table: &mut Transaction, pods: Range) {
 }
 
 /// Ends the rule unless the input or output interface is (or is not) one of our bridges.
-fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, is: bool) {
+pub(super) fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, is: bool) {
     rule.meta(side, REGISTER);
     rule.compare(REGISTER, is, BRIDGE_PREFIX.as_bytes());
 }
@@ -273,10 +289,10 @@ fn empty_set(table: &mut Transaction, set: Set) {
     const ADDRESS: u32 = 7;
     const PROTOCOL: u32 = 12;
     const PORT: u32 = 13;
-    const NAME: u32 = 41;
+    const INTERFACE: u32 = 41;
     let (flags, key, length) = match set {
-        Set::Local => (0, NAME << 6 | NAME, 32),
-        Set::Internal => (0, NAME, 16),
+        Set::Local => (0, INTERFACE << 6 | INTERFACE, 32),
+        Set::Internal => (0, INTERFACE, 16),
         Set::Subnets | Set::Masqueraded => (libc::NFT_SET_INTERVAL, ADDRESS, 4),
         Set::Ports => (libc::NFT_SET_MAP, (ADDRESS << 6 | PROTOCOL) << 6 | PORT, 12),
     };
@@ -338,19 +354,26 @@ fn put_element(list: &mut Attributes<'_>, element: &Element, with_value: bool) {
     }
 }
 
-/// Whether an nftables message concerns the table.
+/// Whether an nftables message concerns the IPv4 or the IPv6 table.
 pub(super) fn is_about_table(message: &Message) -> bool {
-    let (family, name) = nftables::table_of(message);
-    (family, name.as_str()) == TABLE
+    table_of(message).is_some()
 }
 
-/// Removes the table, if it exists.
+fn table_of(message: &Message) -> Option<(u8, &'static str)> {
+    let (family, name) = nftables::table_of(message);
+    [TABLE, ipv6::TABLE].into_iter().find(|table| table.0 == family && table.1 == name)
+}
+
+fn existing(socket: &Socket) -> io::Result<Vec<(u8, &'static str)>> {
+    Ok(socket.list(GET_TABLE, &[0; 4])?.iter().filter_map(table_of).collect())
+}
+
+/// Removes the tables that exist.
 pub(super) fn remove() -> io::Result<()> {
     let socket = Socket::netfilter()?;
-    if !socket.list(GET_TABLE, &[0; 4])?.iter().any(is_about_table) {
-        return Ok(());
-    }
-    let mut table = Transaction::new(TABLE);
-    table.delete();
-    table.commit(&socket)
+    existing(&socket)?.into_iter().try_for_each(|name| {
+        let mut table = Transaction::new(name);
+        table.delete();
+        table.commit(&socket)
+    })
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hickory_proto::op::{Message, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, PTR};
+use hickory_proto::rr::rdata::{A, AAAA, PTR};
 use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -33,9 +33,9 @@ const TTL: u32 = 600;
 /// The names that one container can resolve. Names are in lower case, without a trailing dot.
 pub trait Names: Send + Sync + 'static {
     /// The addresses of a name; none if it is not a container's.
-    fn addresses(&self, name: &str) -> Vec<Ipv4Addr>;
+    fn addresses(&self, name: &str) -> Vec<IpAddr>;
     /// The name of an address.
-    fn name(&self, address: Ipv4Addr) -> Option<String>;
+    fn name(&self, address: IpAddr) -> Option<String>;
     /// Whether the container may resolve other names.
     fn may_forward(&self) -> bool;
 }
@@ -165,13 +165,18 @@ impl Handler {
         }
         let (name, record) =
             (normalize(question.name()), |data| Record::from_rdata(question.name().clone(), TTL, data));
-        if let Some(reversed) = name.strip_suffix(".in-addr.arpa").filter(|_| question.query_type() == RecordType::PTR)
+        let kind = question.query_type();
+        if kind == RecordType::PTR
+            && let Ok(block) = question.name().parse_arpa_name()
         {
-            let address = Ipv4Addr::from(u32::from(reversed.parse::<Ipv4Addr>().ok()?).swap_bytes());
-            return Some(vec![record(RData::PTR(PTR(absolute(&self.names.name(address)?)?)))]);
+            let name = self.names.name(block.addr()).filter(|_| block.prefix_len() == block.max_prefix_len())?;
+            return Some(vec![record(RData::PTR(PTR(absolute(&name)?)))]);
         }
         let addresses = Some(self.names.addresses(&name)).filter(|addresses| !addresses.is_empty())?;
-        let is_wanted = matches!(question.query_type(), RecordType::A | RecordType::ANY);
-        Some(addresses.into_iter().filter(|_| is_wanted).map(|address| record(RData::A(A(address)))).collect())
+        let all = addresses.into_iter().map(|address| match address {
+            IpAddr::V4(address) => record(RData::A(A(address))),
+            IpAddr::V6(address) => record(RData::AAAA(AAAA(address))),
+        });
+        Some(all.filter(|answer| kind == RecordType::ANY || answer.record_type() == kind).collect())
     }
 }

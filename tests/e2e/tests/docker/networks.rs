@@ -58,7 +58,8 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
         ("network create a", "network with name a already exists"),
         ("network create --subnet 10.9.0.0/16 c", "Pool overlaps with other one"),
         ("network create --subnet 10.42.7.0/24 c", "overlaps the cluster's pod range"),
-        ("network create --ipv6 c", "not supported"),
+        ("network create --ipv6 --ipv4=false c", "not supported"),
+        ("network create --subnet fd00:9::/64 c", "needs IPv6"),
         ("network create -d macvlan c", "not supported"),
         ("network create -o com.docker.network.bridge.name=x c", "not supported"),
         ("network rm bridge", "pre-defined network"),
@@ -105,9 +106,14 @@ fn names_resolve_on_shared_networks_only() -> Result<()> {
         [get(&host, "one", "db")?, get(&host, "db", "app")?, get(&host, "plain", "db")?],
         ["db-host", "one-host", "db-host"]
     );
-    assert_eq!(host.sh("docker exec one ip route | grep -v link | xargs")?, "default via 10.9.0.1 dev eth0");
+    // The network whose name sorts first has the default route.
+    assert_eq!(host.sh("docker exec one ip route | grep -v link | xargs")?, "default via 10.9.1.1 dev eth1");
     assert_fails(&host, "network connect back one", "already exists in network back")?;
-    host.sh("docker network disconnect front one; docker rename db store")?;
+    host.sh("docker network disconnect back one")?;
+    assert_eq!(host.sh("docker exec one ip route | grep -v link | xargs")?, "default via 10.9.0.1 dev eth0");
+    host.sh(
+        "docker network connect --ip 10.9.1.3 back one; docker network disconnect front one; docker rename db store",
+    )?;
     assert_eq!(host.sh("docker exec one ip route | grep -v link | xargs")?, "default via 10.9.1.1 dev eth1");
     assert_eq!(host.sh("docker exec one grep one-host /etc/hosts")?, "10.9.1.3\tone-host");
     assert_eq!([resolve(&host, "two", "pool")?, resolve(&host, "one", "db")?], ["10.9.0.3", ""]);
@@ -174,4 +180,41 @@ fn published_ports_and_names_survive_a_restart() -> Result<()> {
     assert!(get_from_host(&host, &public).is_err());
     assert_eq!(host.sh("docker inspect web -f '{{json .NetworkSettings.Ports}}'")?, "{}");
     Ok(())
+}
+
+#[test]
+fn ipv6_networks_have_addresses_names_and_isolation() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.sh("docker network create --ipv6 --subnet fd00:9::/64 six; docker network create --ipv6 other")?;
+    assert_fails(&host, "network create --ipv6 --subnet fd00:9::/48 c", "Pool overlaps with other one")?;
+    serve(&host, "one", "--network six --ip6 fd00:9::77 --link-local-ip 169.254.7.7")?;
+    serve(&host, "two", "--network six --link-local-ip 169.254.8.8")?;
+    serve(&host, "stranger", "--network other")?;
+    let format = "{{with .NetworkSettings.Networks.six}}{{.GlobalIPv6Address}} {{.IPv6Gateway}}{{end}}";
+    assert_eq!(host.sh(&format!("docker inspect two -f '{format}'"))?, "fd00:9::2 fd00:9::1");
+    assert_eq!([get(&host, "two", "[fd00:9::77]")?, get(&host, "two", "169.254.7.7")?], ["one-host"; 2]);
+    assert_eq!(get_from_host(&host, "[fd00:9::77]:80")?, "one-host");
+    assert!(host.sh("docker exec two nslookup -type=aaaa one.")?.ends_with("Address: fd00:9::77"));
+    assert!(host.sh("docker exec two nslookup fd00:9::77")?.ends_with("name = one.six"));
+    assert_fails(&host, "run --rm --network six --ip6 fd00:9::77 busybox true", "Address already in use")?;
+    assert_fails(&host, "run --rm --network other --ip6 fd00:9::78 busybox true", "user configured subnets")?;
+
+    // Another machine, which has no route to the network.
+    let pid = host.sh("docker run -d --name far --network none --stop-timeout 0 busybox sleep 900 >/dev/null
+        docker inspect far -f '{{.State.Pid}}'")?;
+    host.sh(&format!(
+        "echo 1 > /proc/sys/net/ipv6/conf/all/forwarding; echo 0 > /proc/sys/net/ipv6/conf/default/accept_dad
+        ip link add wan up type veth peer name wan netns {pid}; ip address add fd00:1::1/64 dev wan nodad
+        nsenter -t {pid} -n sh -ec 'ip link set wan up; ip address add fd00:1::2/64 dev wan nodad'"
+    ))?;
+    let ping = |from: &str, to: &str| host.sh(&format!("docker exec {from} ping -c1 -W2 {to}"));
+    eventually("the other machine responds", TIMEOUT, || ping("two", "fd00:1::2"))?;
+    host.sh(&format!("nsenter -t {pid} -n ip route add fd00:9::/64 via fd00:1::1"))?;
+    assert!(ping("far", "fd00:9::77").is_err() && ping("stranger", "fd00:9::77").is_err());
+
+    host.sandbox.kill()?;
+    host.sandbox.start()?;
+    assert_eq!(host.sh("docker run --rm --network six busybox grep -c '^fd00:9::3\\s' /etc/hosts")?, "1");
+    assert_eq!(get_from_host(&host, "[fd00:9::77]:80")?, "one-host");
+    host.sh("docker rm -f one two stranger; docker network rm six other; ! ip -6 route | grep fd00:9::").map(drop)
 }

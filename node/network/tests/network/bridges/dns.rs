@@ -1,7 +1,7 @@
 //! The DNS server in a container.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use corten_network::{EMBEDDED_DNS, Names};
@@ -20,12 +20,12 @@ struct Web {
 }
 
 impl Names for Web {
-    fn addresses(&self, name: &str) -> Vec<Ipv4Addr> {
-        WEB.into_iter().filter(|_| name == "my_web").collect()
+    fn addresses(&self, name: &str) -> Vec<IpAddr> {
+        WEB.into_iter().map(IpAddr::V4).filter(|_| name == "my_web").collect()
     }
 
-    fn name(&self, address: Ipv4Addr) -> Option<String> {
-        WEB.contains(&address).then(|| "my_web.net".to_owned())
+    fn name(&self, address: IpAddr) -> Option<String> {
+        WEB.map(IpAddr::V4).contains(&address).then(|| "my_web.net".to_owned())
     }
 
     fn may_forward(&self) -> bool {

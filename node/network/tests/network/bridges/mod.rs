@@ -19,6 +19,7 @@ fn bridge(number: u8) -> Bridge {
         name: bridge_name(&format!("{number:07x}")),
         subnet: (Ipv4Addr::new(10, 208, number, 0), 24),
         gateway: Ipv4Addr::new(10, 208, number, 1),
+        ipv6_gateway: None,
         internal: false,
         masquerade: true,
         isolated: false,
@@ -29,7 +30,15 @@ fn bridge(number: u8) -> Bridge {
 fn endpoint(id: &str, bridge: &Bridge, host: u8, interface: &str) -> Endpoint {
     let [a, b, c, _] = bridge.gateway.octets();
     let (address, mac) = (Ipv4Addr::new(a, b, c, host), [2, 0, id.as_bytes()[0], b, c, host]);
-    Endpoint { id: id.to_owned(), bridge: bridge.clone(), interface: interface.to_owned(), address, mac }
+    Endpoint {
+        id: id.to_owned(),
+        bridge: bridge.clone(),
+        interface: interface.to_owned(),
+        address,
+        ipv6_address: None,
+        link_local: Vec::new(),
+        mac,
+    }
 }
 
 /// A namespace whose servers on port 80 respond with its name.
