@@ -94,7 +94,7 @@ pub(super) struct HostConfig {
     pub(super) group_add: Option<Vec<String>>,
     pub(super) ipc_mode: String,
     cgroup: String,
-    links: Value,
+    pub(super) links: Value,
     pub(super) oom_score_adj: i32,
     pub(super) pid_mode: String,
     pub(super) privileged: bool,

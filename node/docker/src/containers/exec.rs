@@ -188,7 +188,7 @@ pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) 
     let spec = ExecSpec { args: config.cmd.clone(), tty: config.tty, stdin, live: true };
     let window = spec::window(options.console_size).or(spec::window(config.console_size));
     let started =
-        daemon.containers.engine.exec_with(&run, &run, spec, ExecOptions { window, ..overrides(&exec) }).await;
+        daemon.containers.engine.exec_with(&run, &run, spec, ExecOptions { window, ..overrides(daemon, &exec) }).await;
     let started = match started {
         Ok(session) => {
             exec.state.send_replace(State::Running { pid: session.pid, resize: session.resize.clone() });
@@ -225,11 +225,14 @@ pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) 
     Ok(response)
 }
 
-fn overrides(exec: &Exec) -> ExecOptions {
+fn overrides(daemon: &Daemon, exec: &Exec) -> ExecOptions {
     let config = &exec.config;
     let privileged = ContainerSpec { privileged: true, ..ContainerSpec::default() };
+    let record = exec.container.snapshot();
+    let mut env = spec::environment(&record.config, config.tty, &config.env);
+    let _ = super::links::add_variables(daemon, &record, &mut env); // a stopped target prevents only a start
     ExecOptions {
-        env: Some(spec::environment(&exec.container.record.lock().config, config.tty, &config.env)),
+        env: Some(env),
         cwd: (!config.working_dir.is_empty()).then(|| config.working_dir.clone().into()),
         user: (!config.user.is_empty()).then(|| User { name: config.user.clone(), ..User::default() }),
         capabilities: config.privileged.then(|| corten_runtime::container_capabilities(&privileged).ok()).flatten(),

@@ -65,6 +65,7 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, requ
         "Config": record.config,
         "NetworkSettings": record.attachments.inspect(),
     });
+    document["HostConfig"]["Links"] = super::links::describe(daemon, &record);
     if request.flag("size") {
         add_sizes(daemon, &record, &mut document).await?;
     }
@@ -214,7 +215,10 @@ fn matches(record: &Record, filters: &Filters) -> bool {
 
 async fn summarize(daemon: &Arc<Daemon>, records: &[Record], with_sizes: bool) -> Result<Vec<Value>> {
     let (mut all, mut resolved) = (Vec::new(), BTreeMap::new());
+    let mut link_names = super::links::names(daemon);
     for record in records {
+        let mut names = link_names.remove(&record.id).unwrap_or_default();
+        names.insert(0, format!("/{}", record.name));
         let name = &record.config.image;
         if !resolved.contains_key(name) {
             resolved.insert(name, images::resolve(daemon, name).await.ok());
@@ -224,7 +228,7 @@ async fn summarize(daemon: &Arc<Daemon>, records: &[Record], with_sizes: bool) -
         let quote = |word: String| if word.contains(' ') { format!("'{word}'") } else { word };
         let mut document = json!({
             "Id": record.id,
-            "Names": [format!("/{}", record.name)],
+            "Names": names,
             "Image": image,
             "ImageID": record.image_id,
             "Command": record.config.command().into_iter().map(quote).collect::<Vec<_>>().join(" "),

@@ -12,6 +12,7 @@ mod exec;
 mod health;
 mod inspect;
 mod lifecycle;
+mod links;
 mod log_options;
 mod logs;
 mod mounts;

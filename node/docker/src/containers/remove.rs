@@ -17,7 +17,7 @@ use crate::records;
 
 pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
     if request.flag("link") {
-        return Err(Error::unsupported("removing a link"));
+        return Err(Error::internal("Conflict, cannot remove the default link name of the container"));
     }
     if request.flag("force") {
         lifecycle::terminate(daemon, &container, Some(libc::SIGKILL), None, true).await?;

@@ -25,6 +25,9 @@ pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Res
         ("GET", ["containers", name, "attach", "ws"]) => {
             attach::handle(daemon, daemon.containers.find(name)?, request).boxed()
         }
+        ("DELETE", ["containers", name, alias]) if request.flag("link") => {
+            super::links::remove(daemon.containers.find(name)?, alias).boxed()
+        }
         (_, ["containers", _, "checkpoints", ..]) => return Err(Error::unsupported("checkpointing")),
         (method, ["containers", name, action]) => {
             route(daemon, daemon.containers.find(name)?, (method, action), request)?

@@ -168,6 +168,7 @@ fn translate(
     network_dir: &Path,
 ) -> Result<(ContainerSpec, ContainerOptions, Vec<PathBuf>)> {
     let (mut spec, mut options) = spec::container(record, run, dir, daemon.config.engine.logs)?;
+    super::links::add_variables(daemon, record, &mut spec.env)?;
     let layers = rootfs::lower_dirs(daemon, record, dir)?;
     spec.user.groups = rootfs::additional_groups(record, dir, &layers)?;
     spec.mounts = rootfs::system_files(record, dir, network_dir);

@@ -4,6 +4,7 @@
 //! - `settings`, `ports`: the requested configuration of a container. `attachments`: its part of the container's record.
 //! - `registry`: the networks and the running containers on them. `names`: the DNS records that follow from it.
 //! - `sandbox`: connects a container's network namespace. `files`: its hosts and resolv.conf.
+//! - `links`: `--link` on the default network.
 //!
 //! Links and rules are those of [`corten_network::Bridges`].
 
@@ -12,6 +13,7 @@ mod attachments;
 mod definition;
 mod files;
 mod ipam;
+mod links;
 mod names;
 mod ports;
 mod registry;
@@ -30,8 +32,10 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::api::handle;
 pub(crate) use self::attachments::Attachments;
+pub(crate) use self::links::Link;
 use self::registry::Registry;
 use self::sandbox::Sandbox;
+pub(crate) use self::settings::{HOST_HAS_NO_LINKS, check_shared_namespace, is_default_network};
 use crate::Config;
 use crate::error::Result;
 use crate::events::Events;
@@ -47,6 +51,8 @@ struct Shared {
     registry: Arc<Mutex<Registry>>,
     /// Held while a definition is created or removed.
     definitions: Mutex<()>,
+    /// Held while the hosts file of a running container is updated, which its link targets do too.
+    hosts_files: Mutex<()>,
     /// By container ID.
     dns_servers: Mutex<HashMap<String, EmbeddedDns>>,
 }
@@ -95,9 +101,9 @@ pub(crate) enum Change {
 /// The container code holds a container's lock during the calls for it, and saves `Attachments` afterwards.
 impl Networks {
     pub(crate) async fn open(config: Arc<Config>, events: Arc<Events>, cancel: CancellationToken) -> Result<Arc<Self>> {
-        let (registry, definitions, dns_servers) = Default::default();
+        let (registry, definitions, hosts_files, dns_servers) = Default::default();
         let bridges = config.network.bridges();
-        let shared = Arc::new(Shared { config, events, bridges, registry, definitions, dns_servers });
+        let shared = Arc::new(Shared { config, events, bridges, registry, definitions, hosts_files, dns_servers });
         let loading = Arc::clone(&shared);
         try_blocking(move || loading.load()).await?;
         let stopping = Arc::downgrade(&shared);

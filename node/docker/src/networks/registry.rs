@@ -24,10 +24,12 @@ pub(super) struct Registry {
 }
 
 /// A running container.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Running {
     pub(super) name: String,
     pub(super) hostname: String,
+    /// The directory of its hosts file.
+    pub(super) dir: PathBuf,
     pub(super) endpoints: Vec<Attachment>,
 }
 
@@ -52,9 +54,9 @@ impl Registry {
     }
 
     /// Finds a running container by name or ID prefix.
-    pub(super) fn find_member(&self, term: &str) -> Option<&Running> {
-        let by_id = || self.members.iter().find(|(id, _)| id.starts_with(term)).map(|(_, member)| member);
-        self.members.values().find(|member| member.name == term).or_else(by_id)
+    pub(super) fn find_member(&self, term: &str) -> Option<(&String, &Running)> {
+        let by_id = || self.members.iter().find(|(id, _)| id.starts_with(term));
+        self.members.iter().find(|(_, member)| member.name == term).or_else(by_id)
     }
 
     /// The endpoints on a network, each with the ID of its container.

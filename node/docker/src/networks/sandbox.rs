@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::attachments::{Attachment, Attachments};
 use super::definition::{BRIDGE, HOST, NONE, PREDEFINED};
 use super::files::{self, Dns, Resolver};
+use super::links::on_default_network;
 use super::names::ContainerNames;
 use super::registry::Running;
 use super::settings::{self, EndpointSettings, NONE_IS_EXCLUSIVE, SHARED_IS_EXCLUSIVE};
@@ -68,7 +69,6 @@ impl Sandbox {
         self.attachments.sandbox_key = self.netns.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
         self.register(Vec::new());
         (0..self.attachments.endpoints.len()).try_for_each(|index| self.join(index))?;
-        let links = self.linked_hosts()?;
         let gateway = self.attachments.gateway().map(|endpoint| &endpoint.endpoint_id);
         for endpoint in &self.attachments.endpoints {
             self.shared.plug(endpoint, self.netns.as_deref(), gateway == Some(&endpoint.endpoint_id))?;
@@ -84,7 +84,8 @@ impl Sandbox {
             Mode::Host => read(Path::new("/etc/hosts")).unwrap_or_else(|| files::STANDARD_HOSTS.to_owned()),
             _ => files::STANDARD_HOSTS.to_owned(),
         };
-        self.write("hosts", &files::update_hosts(&start, &[], &[links, self.host_lines()].concat()))?;
+        self.write("hosts", &files::update_hosts(&start, &[], &[self.linked_hosts(), self.host_lines()].concat()))?;
+        self.update_linking_containers();
         self.write("resolv.conf", &self.resolv_conf())
     }
 
@@ -123,6 +124,7 @@ impl Sandbox {
             .and_then(|()| self.shared.plug(&self.attachments.endpoints[index], self.netns.as_deref(), false))
             .and_then(|()| self.follow_change(&before));
         if connected.is_ok() {
+            self.update_linking_containers();
             self.shared.emit_for(&self.attachments.endpoints[index], "connect", &self.id);
             return Ok(());
         }
@@ -168,7 +170,8 @@ impl Sandbox {
 
     /// Replaces the container's entry in the registry.
     fn register(&self, endpoints: Vec<Attachment>) {
-        let running = Running { name: self.name.clone(), hostname: self.hostname.clone(), endpoints };
+        let running =
+            Running { name: self.name.clone(), hostname: self.hostname.clone(), dir: self.dir.clone(), endpoints };
         self.shared.registry.lock().members.insert(self.id.clone(), running);
     }
 
@@ -211,6 +214,7 @@ impl Sandbox {
         if self.start_dns_if_needed()? && read(&self.dir.join("resolv.conf")) == Some(generated) {
             self.write("resolv.conf", &self.resolv_conf())?;
         }
+        let _exclusive = self.shared.hosts_files.lock();
         let Some(hosts) = read(&self.dir.join("hosts")) else { return Ok(()) };
         self.write("hosts", &files::update_hosts(&hosts, &self.host_lines_of(before), &self.host_lines()))
     }
@@ -282,26 +286,29 @@ impl Sandbox {
         names.into_iter().map(str::to_owned).collect()
     }
 
-    /// The lines of the hosts file for links on the default network, which has no DNS server.
-    fn linked_hosts(&self) -> Result<Vec<String>> {
-        let registry = self.shared.registry.lock();
-        let links =
-            self.attachments.endpoints.iter().filter(|it| it.network == BRIDGE).flat_map(|it| it.settings.links());
-        let lines = links.map(|settings::Link { container, alias }| {
-            let target = registry.find_member(&container).ok_or_else(|| {
-                Error::internal(format!(
-                    "Cannot link to a non running container: /{container} AS /{}/{alias}",
-                    self.name
-                ))
-            })?;
-            let address = target.endpoints.iter().find(|it| it.network == BRIDGE).and_then(Attachment::address);
-            let address = address.ok_or_else(|| {
-                Error::internal(format!("container {container} not attached to default bridge network"))
-            })?;
-            let name = if alias == target.name { String::new() } else { format!(" {}", target.name) };
-            Ok(format!("{address}\t{alias} {}{name}", target.hostname))
-        });
-        lines.collect()
+    /// The lines of the hosts file for links on the default network.
+    fn linked_hosts(&self) -> Vec<String> {
+        let (registry, links) = (self.shared.registry.lock(), self.attachments.links());
+        links.iter().filter_map(|link| link.hosts_line(registry.find_member(&link.container)?.1)).collect()
+    }
+
+    /// Writes this container's address into the hosts files of the running containers that link to it.
+    fn update_linking_containers(&self) {
+        let (registry, mut updates) = (self.shared.registry.lock(), Vec::new());
+        for member in registry.members.values() {
+            for link in on_default_network(&member.endpoints).into_iter().flat_map(|it| it.settings.links()) {
+                if let Some((_, target)) = registry.find_member(&link.container).filter(|(id, _)| **id == self.id) {
+                    updates.push((member.dir.join("hosts"), link, target.clone()));
+                }
+            }
+        }
+        drop(registry);
+        for (path, link, target) in updates {
+            let _exclusive = self.shared.hosts_files.lock();
+            if let Some(Err(error)) = read(&path).map(|hosts| write(&path, &link.update_hosts(&hosts, &target))) {
+                tracing::warn!(%error, container = self.name, "cannot update the address of a linked container");
+            }
+        }
     }
 
     fn host_lines(&self) -> Vec<String> {
@@ -324,15 +331,7 @@ impl Sandbox {
     }
 
     fn write(&self, name: &str, content: &str) -> Result<()> {
-        let path = self.dir.join(name);
-        let write = || {
-            // Not truncated first: the container must never find it empty.
-            let mut file = File::options().write(true).create(true).truncate(false).open(&path)?;
-            file.write_all(content.as_bytes())?;
-            file.set_len(content.len() as u64)?;
-            file.set_permissions(Permissions::from_mode(0o644)) // whatever the umask
-        };
-        write().map_err(Error::io(format_args!("write {}", path.display())))
+        write(&self.dir.join(name), content)
     }
 }
 
@@ -419,6 +418,17 @@ impl Shared {
 
 fn require(netns: Option<&Path>) -> Result<&Path> {
     netns.ok_or_else(|| Error::internal("the container has no network namespace"))
+}
+
+fn write(path: &Path, content: &str) -> Result<()> {
+    let write = || {
+        // Not truncated first: the container must never find it empty.
+        let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
+        file.write_all(content.as_bytes())?;
+        file.set_len(content.len() as u64)?;
+        file.set_permissions(Permissions::from_mode(0o644)) // whatever the umask
+    };
+    write().map_err(Error::io(format_args!("write {}", path.display())))
 }
 
 /// `None` if the file is missing or too large.

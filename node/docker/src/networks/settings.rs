@@ -12,6 +12,7 @@ use super::attachments::{Attachment, Attachments};
 use super::definition::{BRIDGE, Definition, HOST, NONE};
 use super::files::{Dns, HOST_GATEWAY};
 use super::ipam::{Address, Pool};
+use super::links::Link;
 use super::ports::{self, HostBinding};
 use super::registry::Registry;
 use crate::error::{Error, Result};
@@ -22,6 +23,8 @@ pub(super) const NONE_IS_EXCLUSIVE: &str =
     "container cannot be connected to multiple networks with one of the networks in private (none) mode";
 pub(super) const SHARED_IS_EXCLUSIVE: &str =
     "container sharing network namespace with another container or host cannot be connected to any other network";
+pub(crate) const HOST_HAS_NO_LINKS: &str =
+    "host type networking can't be used with links. This would result in undefined behavior";
 const INTERFACE_NAME: &str = "com.docker.network.endpoint.ifname";
 
 #[derive(Default, Deserialize)]
@@ -49,7 +52,7 @@ struct NetworkingConfig {
 pub(super) struct EndpointSettings {
     #[serde(rename = "IPAMConfig")]
     ipam_config: Option<IpamConfig>,
-    links: Option<Vec<String>>,
+    pub(super) links: Option<Vec<String>>,
     aliases: Option<Vec<String>>,
     mac_address: String,
     driver_opts: Option<Labels>,
@@ -65,13 +68,6 @@ struct IpamConfig {
     ipv6: String,
     #[serde(rename = "LinkLocalIPs", skip_serializing_if = "Vec::is_empty")]
     link_local: Vec<String>,
-}
-
-/// A link to another container, under an alias.
-#[derive(Clone, Debug)]
-pub(super) struct Link {
-    pub(super) container: String,
-    pub(super) alias: String,
 }
 
 impl EndpointSettings {
@@ -100,14 +96,8 @@ impl EndpointSettings {
         self.driver_opts.as_ref()?.get(INTERFACE_NAME)
     }
 
-    /// Parses `name`, `name:alias` and `/name:/parent/alias`.
     pub(super) fn links(&self) -> Vec<Link> {
-        let links = self.links.iter().flatten().map(|link| {
-            let (container, alias) = link.split_once(':').unwrap_or((link, link));
-            let alias = alias.rsplit('/').next().unwrap_or_default();
-            Link { container: container.trim_start_matches('/').to_owned(), alias: alias.to_owned() }
-        });
-        links.collect()
+        self.links.iter().flatten().map(|text| Link::parse(text)).collect()
     }
 
     /// Without a network, only the syntax is checked.
@@ -221,6 +211,22 @@ pub(super) fn decode<T: DeserializeOwned + Default>(value: Value) -> Result<T> {
     decoded.map(Option::unwrap_or_default).map_err(|error| Error::bad_request(format!("invalid JSON: {error}")))
 }
 
+/// Whether a `NetworkMode` selects the default network.
+pub(crate) fn is_default_network(mode: &str) -> bool {
+    default_to_bridge(mode) == BRIDGE
+}
+
+/// Checks the settings that a container in another's network namespace may have only from its image.
+pub(crate) fn check_shared_namespace(mode: &str, has_hostname: bool, exposes_ports: bool) -> Result<()> {
+    let conflict = match (has_hostname, exposes_ports) {
+        _ if !mode.starts_with("container:") => return Ok(()),
+        (true, _) => "hostname and the network mode",
+        (_, true) => "port exposing and the container type network mode",
+        _ => return Ok(()),
+    };
+    Err(Error::bad_request(format!("conflicting options: {conflict}")))
+}
+
 fn default_to_bridge(mode: &str) -> &str {
     if ["", "default"].contains(&mode) { BRIDGE } else { mode }
 }
@@ -232,10 +238,7 @@ fn check_mode(mode: &str, host: &HostConfig) -> Result<()> {
     let (is_shared, has_links) = (mode.starts_with("container:"), !host.links.is_empty());
     let has_ports = host.publish_all_ports || !host.port_bindings.is_empty();
     let conflicts = [
-        (
-            mode == HOST && has_links,
-            "host type networking can't be used with links. This would result in undefined behavior",
-        ),
+        (mode == HOST && has_links, HOST_HAS_NO_LINKS),
         (
             is_shared && has_links,
             "container type network can't be used with links. This would result in undefined behavior",

@@ -218,3 +218,32 @@ fn ipv6_networks_have_addresses_names_and_isolation() -> Result<()> {
     assert_eq!(get_from_host(&host, "[fd00:9::77]:80")?, "one-host");
     host.sh("docker rm -f one two stranger; docker network rm six other; ! ip -6 route | grep fd00:9::").map(drop)
 }
+
+/// Prints all that a link does, without the addresses, which depend on the daemon.
+const LINKS: &str = r#"
+address() { docker inspect "$1" -f '{{.NetworkSettings.Networks.bridge.IPAddress}}'; }
+run() { docker run -d --stop-timeout 0 "$@" busybox sleep 900 >/dev/null; }
+links() { docker inspect app -f '{{json .HostConfig.Links}}'; }
+run --name db -h db-host -e A=b=c -e HOME=/x --expose 80-82 --expose 53/udp --expose 90
+run --name side --network container:db
+run --name app --link side:my-db -e MY_DB_PORT_90_TCP=mine
+docker exec app sh -c 'env; tr "\0" "\n" < /proc/1/environ' | grep ^MY_DB | sed "s/$(address db)/ADDRESS/" | sort
+links; docker ps --no-trunc --format '{{.Names}}'
+docker rename db store; docker stop store; run; docker start store; docker restart side; links
+docker exec app grep my-db /etc/hosts | cut -d' ' -f1,2 | sed "s/$(address store)/ADDRESS/"
+docker stop store app; docker start app 2>&1 | grep -o 'Cannot link.*' || true
+docker rm --link app/my-db; links; docker start app
+docker run --link absent busybox true 2>&1 | grep -o 'could not get.*' || true
+"#;
+
+#[test]
+fn links_work_as_with_dockerd() -> Result<()> {
+    let Some((corten, dockerd)) = Host::start()?.zip(Host::start_dockerd()?) else { return Ok(()) };
+    let expected = dockerd.sh(LINKS)?;
+    assert!(
+        expected.contains("MY_DB_PORT_80_TCP_END=tcp://ADDRESS:82") && expected.contains("ADDRESS\tmy-db"),
+        "{expected}"
+    );
+    assert_eq!(corten.sh(LINKS)?, expected);
+    Ok(())
+}
