@@ -65,6 +65,9 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, requ
         "Config": record.config,
         "NetworkSettings": record.attachments.inspect(),
     });
+    if request.version < crate::http::Version(1, 45) {
+        crate::networks::add_implicit_aliases(&mut document["NetworkSettings"], &record.id, &record.config.hostname);
+    }
     document["HostConfig"]["Links"] = super::links::describe(daemon, &record);
     if request.flag("size") {
         add_sizes(daemon, &record, &mut document).await?;
@@ -218,7 +221,8 @@ async fn summarize(daemon: &Arc<Daemon>, records: &[Record], with_sizes: bool) -
     let mut link_names = super::links::names(daemon);
     for record in records {
         let mut names = link_names.remove(&record.id).unwrap_or_default();
-        names.insert(0, format!("/{}", record.name));
+        names.push(format!("/{}", record.name));
+        names.sort();
         let name = &record.config.image;
         if !resolved.contains_key(name) {
             resolved.insert(name, images::resolve(daemon, name).await.ok());

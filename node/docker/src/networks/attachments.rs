@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::Mode;
-use super::definition::{BRIDGE, HOST};
+use super::definition::{BRIDGE, HOST, PREDEFINED};
 use super::files::Dns;
 use super::ports::{self, Binding, Port};
 use super::settings::EndpointSettings;
@@ -197,6 +197,20 @@ impl Attachment {
             document["Links"] = Value::Null; // they are in `HostConfig`
         }
         document
+    }
+}
+
+/// Adds a container's short ID and host name to the aliases in its `NetworkSettings`, as the API did before 1.45.
+pub(crate) fn add_implicit_aliases(settings: &mut Value, id: &str, hostname: &str) {
+    let networks = settings["Networks"].as_object_mut().into_iter().flatten();
+    for (_, endpoint) in networks.filter(|(name, _)| !PREDEFINED.contains(&name.as_str())) {
+        let mut aliases = endpoint["Aliases"].as_array().cloned().unwrap_or_default();
+        for alias in [json!(crate::ids::short(id)), json!(hostname)] {
+            if !aliases.contains(&alias) {
+                aliases.push(alias);
+            }
+        }
+        endpoint["Aliases"] = json!(aliases);
     }
 }
 

@@ -6,6 +6,7 @@ use corten_network::EMBEDDED_DNS;
 use serde::{Deserialize, Serialize};
 
 use super::attachments::{Attachments, Interface};
+use super::links::on_default_network;
 
 /// The address of an extra host that stands for this machine.
 pub(super) const HOST_GATEWAY: &str = "host-gateway";
@@ -76,7 +77,8 @@ pub(super) fn resolv_conf(host_file: &str, overrides: &Dns, resolver: Resolver) 
 /// The lines of the hosts file for extra hosts.
 pub(super) fn extra_hosts(attachments: &Attachments) -> impl Iterator<Item = String> {
     // The default network's gateway, which Docker uses, exists only once that network has had a container.
-    let interface = attachments.gateway().and_then(|it| it.interface.as_ref()).or(attachments.interfaces().next());
+    let endpoint = on_default_network(&attachments.endpoints).or(attachments.gateway());
+    let interface = endpoint.and_then(|it| it.interface.as_ref()).or(attachments.interfaces().next());
     let host = interface.map_or(Ipv4Addr::LOCALHOST, |interface| interface.gateway).to_string();
     let entries = attachments.extra_hosts.iter();
     entries.map(move |(names, address)| format!("{}\t{names}", if address == HOST_GATEWAY { &host } else { address }))

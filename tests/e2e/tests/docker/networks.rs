@@ -66,7 +66,9 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
         ("network inspect c", "network c not found"),
         ("run --rm --network c busybox true", "network c not found"),
         ("run --rm --network b --ip 10.8.0.2 busybox true", "no configured subnet"),
-        ("run --rm --network container:x -p 80 busybox true", "conflicting options"),
+        ("run --rm --network container:x -p 80 busybox true", "conflicting options: port publishing"),
+        ("run --rm --network container:x --expose 80 busybox true", "conflicting options: port exposing"),
+        ("run --rm --network container:x -h name busybox true", "conflicting options: hostname"),
     ] {
         assert_fails(&host, command, expected)?;
     }
@@ -99,6 +101,11 @@ fn names_resolve_on_shared_networks_only() -> Result<()> {
         assert_eq!(resolve(&host, "two", name)?, "10.9.0.2", "{name}");
     }
     assert_eq!([resolve(&host, "one", "pool")?, resolve(&host, "one", "db")?], ["10.9.0.2 10.9.0.3", ""]);
+    let aliases = "docker inspect one -f '{{.NetworkSettings.Networks.front.Aliases}}'";
+    assert_eq!(
+        host.sh(&format!("{aliases}; DOCKER_API_VERSION=1.44 {aliases}"))?,
+        format!("[pool]\n[pool {short_id} one-host]")
+    );
     assert!(host.sh("docker exec one nslookup 10.9.0.3")?.ends_with("name = two.front"));
 
     host.sh("docker network connect --alias app back one; docker network connect back plain")?;
