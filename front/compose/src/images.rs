@@ -30,6 +30,8 @@ pub struct LocalImage {
     pub id: String,
     /// A reference by digest that other nodes can fetch, if the image was built or imported.
     pub pinned: Option<String>,
+    /// The defaults for containers: the field `config` of the image's config.
+    pub config: serde_json::Value,
     /// Directories of the unpacked layers, topmost first.
     pub layers: Vec<PathBuf>,
 }

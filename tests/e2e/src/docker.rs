@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use corten_testkit::{Background, Program, Sandbox, eventually};
+use corten_testkit::{Background, Lan, Program, Sandbox, eventually};
 
 const DOCKERD_TIMEOUT: Duration = Duration::from_secs(120);
 /// Starts dockerd without touching the host's /run, /opt and /etc. `$1` is a scratch directory.
@@ -31,11 +31,25 @@ impl Host {
     /// Starts Corten. Returns `None` as [`Sandbox::new`] does.
     pub fn start() -> Result<Option<Self>> {
         let Some(host) = Self::create()? else { return Ok(None) };
-        let (busybox, data_dir) = (host.tools.join("busybox.tar"), host.sandbox.data_dir());
-        host.sandbox.corten_image([Path::new("import"), &busybox, Path::new("--data-dir"), &data_dir]).run()?;
-        host.sandbox.import("v1")?;
+        host.import_images()?;
         host.sandbox.start()?;
         Ok(Some(host))
+    }
+
+    /// Starts Corten on a server and a worker. Only the server has the images. The rest of the LAN is the worker and
+    /// the outside client. Returns `None` as [`Sandbox::new`] does.
+    pub fn start_with_worker() -> Result<Option<(Self, Lan)>> {
+        let Some((tools, mut lan)) = Sandbox::tool("CORTEN_DOCKER").zip(Lan::new(2)) else { return Ok(None) };
+        lan.start(&[])?;
+        let host = Self::on(lan.hosts.remove(0), tools)?;
+        host.import_images()?;
+        Ok(Some((host, lan)))
+    }
+
+    fn import_images(&self) -> Result<()> {
+        let (busybox, data_dir) = (self.tools.join("busybox.tar"), self.sandbox.data_dir());
+        self.sandbox.corten_image([Path::new("import"), &busybox, Path::new("--data-dir"), &data_dir]).run()?;
+        self.sandbox.import("v1").map(drop)
     }
 
     /// Starts the dockerd in `$CORTEN_DOCKERD`. Returns `None` as [`Sandbox::new`] does.
@@ -56,13 +70,17 @@ impl Host {
 
     fn create() -> Result<Option<Self>> {
         let Some((tools, sandbox)) = Sandbox::tool("CORTEN_DOCKER").zip(Sandbox::new()) else { return Ok(None) };
+        Self::on(sandbox, tools).map(Some)
+    }
+
+    fn on(sandbox: Sandbox, tools: PathBuf) -> Result<Self> {
         let host = Self { dockerd: None, sandbox, tools };
         fs::create_dir_all(host.work_dir())?;
         fs::create_dir_all(host.config_dir().join("cli-plugins"))?;
         for plugin in ["cli-plugins/docker-buildx", "cli-plugins/docker-compose"] {
             std::os::unix::fs::symlink(host.tools.join(plugin), host.config_dir().join(plugin))?;
         }
-        Ok(Some(host))
+        Ok(host)
     }
 
     /// Uninstalls buildx, so that `docker build` uses `POST /build`.

@@ -119,7 +119,8 @@ impl Images for NodeImages {
         let digests = image.digests.iter().filter(|digest| digest.split('@').next() == repository);
         // A pulled image keeps its tag, under which nodes of another architecture find theirs.
         let pinned = digests.min().filter(|_| image.origin != Origin::Pulled).cloned();
-        Ok(Some(LocalImage { layers: self.store.layers(&image.id)?, id: image.id, pinned }))
+        let config = self.store.details(&image.id)?.map(|details| details.config["config"].clone()).unwrap_or_default();
+        Ok(Some(LocalImage { layers: self.store.layers(&image.id)?, id: image.id, pinned, config }))
     }
 
     async fn pull(&self, name: &str) -> anyhow::Result<()> {

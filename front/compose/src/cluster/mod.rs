@@ -9,7 +9,7 @@ use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::core::Request;
 use serde_json::Value;
 
-use crate::json::{items, name};
+use crate::json::{items, name, text};
 use crate::translate::names;
 pub(crate) use kind::Kind;
 pub(crate) use watch::Watcher;
@@ -68,7 +68,35 @@ impl Cluster {
             .with_context(|| format!("cannot list {}", kind.plural()))?;
         let mut objects = items(&list["items"]).to_vec();
         objects.iter_mut().for_each(|object| object["kind"] = kind.name().into());
-        Ok((objects, crate::json::text(&list["metadata"]["resourceVersion"]).to_owned()))
+        Ok((objects, text(&list["metadata"]["resourceVersion"]).to_owned()))
+    }
+
+    /// Returns an object in the namespace that matches, of any owner and of any kind that the server stores.
+    pub(crate) async fn find_any(&self, matches: impl Fn(&Value) -> bool) -> anyhow::Result<Option<Value>> {
+        let groups = self.read("/apis").await?;
+        let versions = items(&groups["groups"]).iter().map(|group| text(&group["preferredVersion"]["groupVersion"]));
+        for root in ["/api/v1".to_owned()].into_iter().chain(versions.map(|version| format!("/apis/{version}"))) {
+            for resource in items(&self.read(&root).await?["resources"]) {
+                let allows = |verb: &str| items(&resource["verbs"]).iter().any(|allowed| allowed == verb);
+                if resource["namespaced"] != true || !allows("list") || !allows("delete") {
+                    continue;
+                }
+                let list =
+                    self.read(&format!("{root}/namespaces/{}/{}", self.namespace, text(&resource["name"]))).await?;
+                for mut object in items(&list["items"]).iter().cloned() {
+                    object["kind"] = resource["kind"].clone();
+                    if matches(&object) {
+                        return Ok(Some(object));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read(&self, path: &str) -> anyhow::Result<Value> {
+        let response = self.client.request(Request::new(path).list(&ListParams::default())?).await;
+        response.map_err(explain).with_context(|| format!("cannot read {path}"))
     }
 
     /// Applies an object on the server, and returns the result.

@@ -1,12 +1,13 @@
 //! `down`.
 
 use clap::Args;
-use kube::api::ListParams;
 use serde_json::Value;
 
+use super::Invocation;
 use crate::cluster::{Cluster, Kind};
-use crate::json::{label, name};
-use crate::translate::names;
+use crate::json::{items, label, name, text};
+use crate::load;
+use crate::translate::{claim_name, names};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -18,7 +19,17 @@ pub(super) struct Arguments {
     remove_orphans: bool,
 }
 
-pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
+    let (cluster, claims) = if arguments.volumes {
+        let (project, external) = load::external_volumes(invocation.options, &invocation.environment)?;
+        let cluster = Cluster::new(invocation.host.connect().await?.client, &project);
+        // The project may have created a volume before the file declared it external.
+        let mut claims = cluster.list(&[Kind::Claim]).await?;
+        claims.retain(|claim| external.iter().all(|(key, volume)| claim_name(key, volume) != name(claim)));
+        (cluster, claims)
+    } else {
+        (invocation.cluster().await?, Vec::new())
+    };
     let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
     // Services with data stop last, because the others may use them while they shut down.
     let (with_data, others): (Vec<&Value>, Vec<&Value>) = workloads.iter().partition(|workload| has_data(workload));
@@ -30,18 +41,16 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
         cluster.delete(&object).await?;
     }
     cluster.wait_until_gone(Kind::Pod, |_| true).await?;
-    let kinds: &[Kind] = if arguments.volumes { &[Kind::Policy, Kind::Claim] } else { &[Kind::Policy] };
-    for object in cluster.list(kinds).await? {
-        cluster.delete(&object).await?;
-        if Kind::of(&object) == Kind::Claim {
-            eprintln!("volume {}: removed", name(&object));
-        }
+    for policy in cluster.list(&[Kind::Policy]).await? {
+        cluster.delete(&policy).await?;
     }
-    remove_namespace(cluster, arguments.volumes).await?;
-    if arguments.volumes {
-        cluster.wait_until_gone(Kind::Claim, |_| true).await?;
+    for claim in &claims {
+        cluster.delete(claim).await?;
+        eprintln!("volume {}: removed", name(claim));
     }
-    Ok(())
+    let is_deleted = |claim: &Value| claims.iter().any(|deleted| name(deleted) == name(claim));
+    remove_namespace(&cluster, is_deleted).await?;
+    cluster.wait_until_gone(Kind::Claim, is_deleted).await
 }
 
 pub(super) fn has_data(workload: &Value) -> bool {
@@ -49,33 +58,24 @@ pub(super) fn has_data(workload: &Value) -> bool {
 }
 
 /// Deletes the namespace if `up` created it and it holds neither volumes nor other owners' objects.
-async fn remove_namespace(cluster: &Cluster, volumes_are_deleted: bool) -> anyhow::Result<()> {
+async fn remove_namespace(cluster: &Cluster, is_deleted: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
     let is_ours = |object: &Value| label(object, names::PROJECT) == cluster.project;
     let Some(namespace) = cluster.get(Kind::Namespace, &cluster.namespace).await?.filter(is_ours) else {
         return Ok(());
     };
-    for kind in [
-        Kind::Claim,
-        Kind::Secret,
-        Kind::ConfigMap,
-        Kind::Service,
-        Kind::Deployment,
-        Kind::Job,
-        Kind::Pod,
-        Kind::Policy,
-    ] {
-        let (objects, _) = cluster.search(kind, Some(&cluster.namespace), &ListParams::default()).await?;
-        let is_kept = |object: &&Value| {
-            if is_ours(object) {
-                kind == Kind::Claim && !volumes_are_deleted
-            } else {
-                name(object) != "kube-root-ca.crt"
-            }
-        };
-        if let Some(object) = objects.iter().find(is_kept) {
-            eprintln!("namespace {}: kept for {} {}", cluster.namespace, kind.name(), name(object));
-            return Ok(());
-        }
+    let is_kept = |object: &Value| match (text(&object["kind"]), name(object)) {
+        ("PersistentVolumeClaim", _) => !is_ours(object) || !is_deleted(object),
+        // The cluster creates these.
+        ("Event" | "Endpoints", _) | ("ConfigMap", "kube-root-ca.crt") | ("ServiceAccount", "default") => false,
+        _ => !is_ours(object) && items(&object["metadata"]["ownerReferences"]).is_empty(),
+    };
+    let reason = match cluster.find_any(is_kept).await {
+        Ok(object) => object.map(|object| format!(" for {} {}", text(&object["kind"]), name(&object))),
+        Err(error) => Some(format!(": {error:#}")),
+    };
+    if let Some(reason) = reason {
+        eprintln!("namespace {}: kept{reason}", cluster.namespace);
+        return Ok(());
     }
     cluster.delete(&namespace).await?;
     cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await

@@ -81,7 +81,7 @@ pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
     let result = runtime.block_on(async {
         match &arguments.command {
             Command::Up(arguments) => Box::pin(up::run(arguments, &context)).await?,
-            Command::Down(arguments) => Box::pin(down::run(arguments, &context.cluster().await?)).await?,
+            Command::Down(arguments) => Box::pin(down::run(arguments, &context)).await?,
             Command::Ps(arguments) => ps::run(arguments, &context.cluster().await?).await?,
             Command::Logs(arguments) => logs::run(arguments, &context.cluster().await?).await?,
             Command::Exec(arguments) => return Box::pin(exec::run(arguments, &context.cluster().await?)).await,

@@ -21,7 +21,7 @@ mod yaml;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 
 pub(crate) use interpolate::Variables;
 pub(crate) use node::Node;
@@ -68,6 +68,19 @@ struct Inputs {
     variables: Variables,
 }
 
+/// No Compose file is in this directory or above.
+#[derive(Debug)]
+struct NoFile(PathBuf);
+
+impl std::fmt::Display for NoFile {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let start = self.0.display();
+        write!(formatter, "no configuration file provided: no compose.yaml in {start} or above; name one with -f")
+    }
+}
+
+impl std::error::Error for NoFile {}
+
 /// Loads a project with the services in `selection`, or all of the enabled profiles if it is empty.
 pub(crate) fn load(options: &Options, environment: &Environment, selection: &[String]) -> anyhow::Result<Project> {
     let mut loader = files::Loader::default();
@@ -91,6 +104,20 @@ pub(crate) fn project_name(options: &Options, environment: &Environment) -> anyh
         Some(name) => checked_name(name),
         None => Ok(inputs(options, environment, &mut Vec::new())?.name),
     }
+}
+
+/// Returns the project's name and its external volumes. No file is needed if an option or a variable gives the name.
+pub(crate) fn external_volumes(
+    options: &Options,
+    environment: &Environment,
+) -> anyhow::Result<(String, Vec<(String, Node)>)> {
+    let Inputs { name, directory, sources, variables } = match inputs(options, environment, &mut Vec::new()) {
+        Err(error) if error.is::<NoFile>() => return Ok((project_name(options, environment)?, Vec::new())),
+        result => result?,
+    };
+    let root = files::Loader::default().project(&sources, &directory, &variables)?;
+    let external = root.entries("volumes").into_iter().filter(|(_, volume)| volume.flag("external"));
+    Ok((name, external.map(|(key, volume)| (key.to_owned(), volume.clone())).collect()))
 }
 
 fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<String>) -> anyhow::Result<Inputs> {
@@ -154,9 +181,8 @@ fn add_variables(files: &[PathBuf], variables: &mut Variables, warnings: &mut Ve
 fn default_files(start: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let find =
         |directory: &Path, names: [&str; 4]| names.iter().map(|name| directory.join(name)).find(|file| file.exists());
-    let file = start.ancestors().find_map(|directory| find(directory, FILE_NAMES)).with_context(|| {
-        format!("no configuration file provided: no compose.yaml in {} or above; name one with -f", start.display())
-    })?;
+    let file = start.ancestors().find_map(|directory| find(directory, FILE_NAMES));
+    let file = file.ok_or_else(|| NoFile(start.to_owned()))?;
     let override_file = find(files::parent(&file), OVERRIDE_NAMES);
     Ok([file].into_iter().chain(override_file).collect())
 }

@@ -53,7 +53,7 @@ pub(super) fn document(root: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> 
     }
     for section in ["networks", "volumes", "secrets", "configs"] {
         for resource in children(root, section) {
-            dictionary(resource.child_mut("labels"))?;
+            labels(resource.child_mut("labels"))?;
             paths.rewrite(resource.child_mut("file"));
             if let Some(name) = resource.get("external.name").cloned() {
                 resource.insert("external", name.with(Value::Literal("true".to_owned())));
@@ -70,10 +70,13 @@ pub(super) fn document(root: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> 
 }
 
 fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
-    for key in ["environment", "labels", "annotations", "sysctls"] {
+    for key in ["environment", "sysctls"] {
         dictionary(service.child_mut(key))?;
     }
-    dictionary(service.child_mut("deploy").and_then(|deploy| deploy.child_mut("labels")))?;
+    for key in ["labels", "annotations"] {
+        labels(service.child_mut(key))?;
+    }
+    labels(service.child_mut("deploy").and_then(|deploy| deploy.child_mut("labels")))?;
     for key in ["dns", "dns_search", "tmpfs", "env_file", "label_file"] {
         list(service.child_mut(key));
     }
@@ -127,7 +130,8 @@ fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
 fn build(build: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
     wrap(build, "context");
     paths.rewrite_context(build.child_mut("context"));
-    for key in ["args", "labels", "additional_contexts"] {
+    labels(build.child_mut("labels"))?;
+    for key in ["args", "additional_contexts"] {
         dictionary(build.child_mut(key))?;
     }
     children(build, "additional_contexts").into_iter().for_each(|context| paths.rewrite_context(Some(context)));
@@ -175,6 +179,16 @@ fn dictionary(node: Option<&mut Node>) -> anyhow::Result<()> {
         if let Value::Literal(text) = &child.value {
             child.value = Value::Text(text.clone());
         }
+    }
+    Ok(())
+}
+
+/// Like `dictionary`, but a key without a value has the empty one.
+fn labels(node: Option<&mut Node>) -> anyhow::Result<()> {
+    let Some(node) = node else { return Ok(()) };
+    dictionary(Some(&mut *node))?;
+    for child in node.children_mut().into_iter().filter(|child| child.get("").is_none()) {
+        child.value = Value::Text(String::new());
     }
     Ok(())
 }

@@ -100,6 +100,9 @@ impl Project {
 
 /// Adds the default network, and the dependencies that `links` imply.
 fn add_defaults(service: &mut Node) {
+    if service.text("network_mode") == Some("") {
+        service.remove("network_mode");
+    }
     if service.entries("networks").is_empty() && service.get("network_mode").is_none() {
         let mut networks = service.with_fields(&[]);
         networks.insert("default", service.with(Value::Null));
@@ -109,7 +112,9 @@ fn add_defaults(service: &mut Node) {
         let name = link.text("").unwrap_or_default().split(':').next().unwrap_or_default();
         let mut dependencies = service.get("depends_on").cloned().unwrap_or_else(|| link.with_fields(&[]));
         if dependencies.child(name).is_none() {
-            dependencies.insert(name, link.with_fields(&[("condition", "service_started")]));
+            let mut dependency = link.with_fields(&[("condition", "service_started")]);
+            dependency.insert("restart", link.with(Value::Literal("true".to_owned())));
+            dependencies.insert(name, dependency);
         }
         service.insert("depends_on", dependencies);
     }

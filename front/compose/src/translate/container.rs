@@ -1,17 +1,9 @@
-//! The container of a service: image, command, environment, resources, security settings and probes.
-
-use std::time::Duration;
+//! The container of a service: image, command, environment, resources and security settings.
 
 use serde_json::{Value, json};
 
-use super::ports::Ports;
 use super::{Service, Translator};
 use crate::load::Node;
-
-const DEFAULT_INTERVAL_SECONDS: u64 = 30;
-const DEFAULT_START_INTERVAL_SECONDS: u64 = 5;
-const DEFAULT_TIMEOUT_SECONDS: u64 = 30;
-const DEFAULT_RETRIES: u64 = 3;
 
 impl Translator<'_> {
     /// Returns the container without ports, mounts and probes. It keeps running for `drain` seconds when told to stop.
@@ -146,71 +138,6 @@ impl Translator<'_> {
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.split(':').nth(1)?.parse().ok());
         id.ok_or_else(|| service.error(key, &format!("the image's {database} has no entry `{name}`")))
     }
-
-    /// Adds a readiness probe: the health check, or else a connection to the first TCP port. There is no liveness probe,
-    /// because Compose does not restart an unhealthy container.
-    pub(super) fn add_probes(
-        &mut self,
-        service: &Service<'_>,
-        ports: &Ports,
-        container: &mut Value,
-    ) -> anyhow::Result<()> {
-        let node = service.node;
-        if is_disabled(node) {
-            return Ok(());
-        }
-        let command = match node.texts("healthcheck.test")[..] {
-            ["CMD", ref words @ ..] if !words.is_empty() => words.iter().copied().map(escape).collect(),
-            ["CMD-SHELL", ref script @ ..] if !script.is_empty() => {
-                vec!["/bin/sh".to_owned(), "-c".to_owned(), escape(&script.join(" "))]
-            }
-            [] => {
-                if node.get("healthcheck").is_some() {
-                    self.warn(service, "healthcheck", "ignored without `test`: an image's HEALTHCHECK is not used");
-                }
-                if let Some((port, _)) = ports.declared.iter().find(|(_, protocol)| protocol == "TCP") {
-                    container["startupProbe"] =
-                        json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": i32::MAX});
-                }
-                return Ok(());
-            }
-            _ => return Err(service.error("healthcheck.test", "must be NONE, or CMD or CMD-SHELL and a command")),
-        };
-        let probe = |period: u64, failures: Value| {
-            let timeout = setting(node, "timeout", DEFAULT_TIMEOUT_SECONDS);
-            json!({"exec": {"command": command}, "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures})
-        };
-        let interval = setting(node, "interval", DEFAULT_INTERVAL_SECONDS);
-        container["readinessProbe"] = probe(interval, json!(retries(node)));
-        let start_interval = setting(node, "start_interval", DEFAULT_START_INTERVAL_SECONDS);
-        if setting(node, "start_period", 0) > 0 && start_interval < interval {
-            container["startupProbe"] = probe(start_interval, json!(i32::MAX));
-        }
-        Ok(())
-    }
-}
-
-pub(super) fn has_health_check(service: &Node) -> bool {
-    !is_disabled(service) && !service.items("healthcheck.test").is_empty()
-}
-
-/// Returns the time after which Compose would have declared a container unhealthy that never passes its check.
-pub(super) fn health_timeout(service: &Node) -> Option<Duration> {
-    let checks = (retries(service) + 1) * setting(service, "interval", DEFAULT_INTERVAL_SECONDS);
-    let last_check = setting(service, "timeout", DEFAULT_TIMEOUT_SECONDS).min(10);
-    has_health_check(service).then(|| Duration::from_secs(setting(service, "start_period", 0) + checks + last_check))
-}
-
-fn is_disabled(service: &Node) -> bool {
-    service.flag("healthcheck.disable") || service.texts("healthcheck.test").first() == Some(&"NONE")
-}
-
-fn setting(service: &Node, key: &str, default: u64) -> u64 {
-    service.seconds(&format!("healthcheck.{key}")).filter(|seconds| *seconds > 0).unwrap_or(default)
-}
-
-fn retries(service: &Node) -> u64 {
-    service.count("healthcheck.retries").filter(|count| *count > 0).unwrap_or(DEFAULT_RETRIES)
 }
 
 fn resources(service: &Node) -> Value {
@@ -238,7 +165,7 @@ pub(super) fn quantity(bytes: u64) -> String {
 }
 
 /// Protects text from Kubernetes, which expands `$(NAME)` and reduces `$$` to `$`.
-fn escape(text: &str) -> String {
+pub(super) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for (index, c) in text.char_indices() {
         if c == '$' && text[index + 1..].starts_with(['$', '(']) {

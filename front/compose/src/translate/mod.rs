@@ -1,9 +1,11 @@
 //! Translates a project into Kubernetes objects. Pure, except that it reads user names from local images.
 
 mod container;
+mod health;
 mod mounts;
 pub(crate) mod names;
 mod network;
+mod placement;
 mod ports;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -17,6 +19,8 @@ use crate::cluster::Kind;
 use crate::images::LocalImage;
 use crate::json::clean;
 use crate::load::{Node, Project};
+pub(crate) use mounts::claim_name;
+pub(crate) use placement::{HOSTNAME, Placement};
 pub(crate) use workload::{Condition, Workload};
 
 /// The inputs of a translation that do not come from the files.
@@ -26,6 +30,8 @@ pub(crate) struct Target {
     pub(crate) node: Option<String>,
     /// That node's address.
     pub(crate) address: Option<String>,
+    /// The cluster has several nodes.
+    pub(crate) has_other_nodes: bool,
     /// Local images, by service.
     pub(crate) images: BTreeMap<String, LocalImage>,
     /// The images are still to be built or pulled, so values that depend on them are not checked.
@@ -115,6 +121,11 @@ impl Service<'_> {
 }
 
 impl Translator<'_> {
+    /// Returns the container defaults of a service's image; null if the image is not here.
+    fn image_config(&self, service: &Service<'_>) -> &Value {
+        self.target.images.get(service.name).map_or(&Value::Null, |image| &image.config)
+    }
+
     fn warn(&mut self, service: &Service<'_>, key: &str, message: &str) {
         let location = &service.node.get(key).unwrap_or(service.node).location;
         self.manifests.warnings.push(location.describe(format!("services.{}.{key}: {message}", service.name)));

@@ -1,5 +1,7 @@
 //! Volumes, bind mounts, tmpfs, secrets and configs.
 
+use std::path::Path;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
@@ -19,13 +21,21 @@ pub(super) struct Mounts {
     pub(super) fills: Vec<Fill>,
     /// There is a writable volume or bind mount.
     pub(super) has_data: bool,
-    pub(super) needs_this_node: bool,
 }
 
 /// A claim that starts as a copy of a directory of the image.
 pub(crate) struct Fill {
     pub(crate) claim: String,
     pub(crate) path: String,
+}
+
+/// Returns the name of the claim for an entry of the top-level `volumes`.
+pub(crate) fn claim_name(key: &str, definition: &Node) -> String {
+    names::dns_label(volume_name(key, definition))
+}
+
+fn volume_name<'a>(key: &'a str, definition: &'a Node) -> &'a str {
+    definition.text("name").unwrap_or(key)
 }
 
 impl Mounts {
@@ -79,7 +89,22 @@ impl Translator<'_> {
                 self.add_file(section, entry, &mut mounts)?;
             }
         }
+        self.report_image_volumes(service, &mounts);
         Ok(mounts)
+    }
+
+    /// Warns of each `VOLUME` of the image without a mount. Compose would keep its data in an anonymous volume.
+    fn report_image_volumes(&mut self, service: &Service<'_>, mounts: &Mounts) {
+        let is_mounted =
+            |path: &Path| mounts.mounts.iter().any(|mount| path == Path::new(crate::json::text(&mount["mountPath"])));
+        let paths = self.image_config(service)["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys());
+        let lost: Vec<String> = paths.filter(|path| *path != "/tmp" && !is_mounted(Path::new(path))).cloned().collect();
+        for path in lost {
+            let message = format!(
+                "the data in the image's VOLUME {path} is lost when the container restarts: mount a volume there to keep it"
+            );
+            self.warn(service, "volumes", &message);
+        }
     }
 
     fn add_volume(
@@ -110,7 +135,6 @@ impl Translator<'_> {
                 mount["recursiveReadOnly"] =
                     json!((read_only && entry.text("bind.recursive") == Some("readonly")).then_some("Enabled"));
                 mounts.add("hostPath", json!({"path": entry.require("source")?}), mount);
-                mounts.needs_this_node = true;
                 mounts.has_data |= !read_only;
             }
             _ => {
@@ -133,7 +157,7 @@ impl Translator<'_> {
     fn claim(&mut self, service: &Service<'_>, entry: &Node, path: &str) -> anyhow::Result<String> {
         let named = entry.text("source").and_then(|key| Some((key, self.project.resource("volumes", key)?)));
         let (name, definition) = match named {
-            Some((key, definition)) => (definition.text("name").unwrap_or(key).to_owned(), definition),
+            Some((key, definition)) => (volume_name(key, definition).to_owned(), definition),
             None => (format!("{}-{}", service.id, names::hash(path.as_bytes())), entry),
         };
         let claim = names::dns_label(&name);

@@ -9,6 +9,8 @@ pub(crate) const MANAGER: &str = "corten-compose";
 pub(crate) const PROJECT: &str = "compose.corten.dev/project";
 /// Label with the name of a service's workload.
 pub(crate) const SERVICE: &str = "compose.corten.dev/service";
+/// Label of the pods of a service that must not run beside each other.
+pub(super) const EXCLUSIVE: &str = "compose.corten.dev/exclusive";
 /// Prefix of the pod labels for networks.
 pub(crate) const NETWORK: &str = "network.compose.corten.dev/";
 /// Prefix of the pod labels for additional DNS names.

@@ -90,7 +90,8 @@ impl Translator<'_> {
         let (mut services, mut seen) = (Vec::new(), BTreeSet::new());
         for name in self.dns_names(service) {
             let label = names::dns_label(name);
-            if !label.eq_ignore_ascii_case(name) {
+            // The cluster's DNS server reads `_` as `-`.
+            if !label.eq_ignore_ascii_case(&name.replace('_', "-")) {
                 let message =
                     format!("the name {name} does not resolve, because it is not a DNS label: connect to {label}");
                 self.manifests.warnings.push(service.node.location.describe(message));

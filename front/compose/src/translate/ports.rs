@@ -17,7 +17,6 @@ pub(super) struct Ports {
     pub(super) services: Vec<Value>,
     /// Number and protocol of the container ports in `ports` and `expose`.
     pub(super) declared: Vec<(u16, String)>,
-    pub(super) has_loopback: bool,
 }
 
 /// Where a port is published. Each has its own Service.
@@ -54,7 +53,6 @@ impl Translator<'_> {
             spec["allocateLoadBalancerNodePorts"] = json!((binding != Binding::AnyPort).then_some(false));
             spec["selector"] = service.selector();
             spec["ports"] = json!(list);
-            ports.has_loopback |= binding == Binding::Loopback;
             let name = names::dns_label(&format!("{}-{suffix}", service.id));
             self.reserve(format!("Service {name}"), &format!("the ports of {}", service.name), service.node)?;
             ports.services.push(self.object(

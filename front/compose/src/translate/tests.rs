@@ -1,8 +1,10 @@
 //! Tests of the translation, from Compose files to manifests.
 
 use expect_test::{expect, expect_file};
+use serde_json::json;
 
-use super::{Manifests, Target, translate};
+use super::{Manifests, Placement, Target, translate};
+use crate::images::LocalImage;
 use crate::load::Options;
 use crate::load::tests::{project, relative};
 
@@ -31,6 +33,7 @@ fn the_kind_and_strategy_follow_from_the_service() {
         ("volumes: ['/srv:/data']", "Deployment Recreate"),
         ("volumes: ['/srv:/data:ro'], tmpfs: /tmp", "Deployment RollingUpdate"),
         ("volumes: [/data], deploy: {update_config: {order: start-first}}", "Deployment RollingUpdate"),
+        ("network_mode: ''", "Deployment RollingUpdate"),
         ("network_mode: host", "Deployment Recreate"),
     ];
     for (keys, expected) in cases {
@@ -56,7 +59,7 @@ fn the_revision_changes_only_with_the_pod() {
 #[test]
 fn values_that_cannot_be_honoured_are_reported() {
     let services = [
-        "my_db: {image: i}",
+        "my_db: {image: i}, my.db2: {image: i}",
         "a_b: {image: i}, a-b: {image: i}",
         "a: {image: i, container_name: b}, b: {image: i}",
         "a: {image: i, ports: ['80:80']}, b: {image: i, ports: ['80:81']}",
@@ -76,7 +79,7 @@ fn values_that_cannot_be_honoured_are_reported() {
         Err(error) => format!("error: {}\n", error.lines().next().unwrap_or_default()),
     };
     expect![[r#"
-        warning: ./compose.yaml:1: the name my_db does not resolve, because it is not a DNS label: connect to my-db
+        warning: ./compose.yaml:1: the name my.db2 does not resolve, because it is not a DNS label: connect to my-db2
         error: ./compose.yaml:1: service a-b and service a_b both need Service a-b
         error: ./compose.yaml:1: service b and the alias b both need Service b
         error: ./compose.yaml:1: port 80 of a at 0.0.0.0 and port 81 of b at 0.0.0.0 both need host port 80/tcp
@@ -90,6 +93,59 @@ fn values_that_cannot_be_honoured_are_reported() {
         error: ./compose.yaml:1: services.a.platform: only Linux images are supported
         error: ./compose.yaml:1: services.a.deploy.endpoint_mode: vip needs the service's ports in `expose`
         error: ./compose.yaml:1: services.a.healthcheck.test: must be NONE, or CMD or CMD-SHELL and a command
-        warning: ./compose.yaml:1: services.a.depends_on: b has no `healthcheck.test`, and an image's HEALTHCHECK is not used
+        warning: ./compose.yaml:1: services.a.depends_on: b has no `healthcheck.test`, and its image is not available to read
     "#]].assert_eq(&services.iter().map(report).collect::<String>());
+}
+
+#[test]
+fn the_image_supplies_what_the_file_lacks() {
+    let check = json!({"Healthcheck": {"Test": ["CMD", "probe"], "Interval": 1_500_000_000, "Retries": 7}});
+    let (server, database) =
+        (json!({"ExposedPorts": {"80/tcp": {}}}), json!({"Volumes": {"/data/db": {}, "/tmp": {}}}));
+    let cases = [
+        ("", &check, r#"Deployment ["probe"] 2 7"#),
+        ("healthcheck: {interval: 9s}", &check, r#"Deployment ["probe"] 9 7"#),
+        ("healthcheck: {test: [CMD, own], retries: 1}", &check, r#"Deployment ["own"] 2 1"#),
+        ("healthcheck: {disable: true}", &check, "Deployment null null null"),
+        ("restart: 'no'", &check, r#"Deployment ["probe"] 2 7"#),
+        ("restart: 'no', command: migrate", &check, "Job null null null"),
+        ("restart: 'no'", &server, "Deployment null null null; the service runs as a Deployment"),
+        ("restart: 'no', command: migrate", &server, "Job null null null"),
+        ("healthcheck: {interval: 9s}", &server, "Deployment null null null; ignored: a has no"),
+        ("", &database, "Deployment null null null; the data in the image's VOLUME /data/db is lost"),
+        ("volumes: [/data/db]", &database, "Deployment null null null"),
+    ];
+    for (keys, config, expected) in cases {
+        let file = format!("services: {{a: {{image: i, {keys}}}}}");
+        let project = project(&[("compose.yaml", &file)], &Options::default(), &[]).unwrap();
+        let images = [("a".to_owned(), LocalImage { config: config.clone(), ..LocalImage::default() })].into();
+        let manifests = translate(&project, &Target { images, ..Target::default() }).unwrap();
+        let object = &manifests.workloads[0].object;
+        let probe = &object["spec"]["template"]["spec"]["containers"][0]["readinessProbe"];
+        let (kind, command) = (crate::json::text(&object["kind"]), &probe["exec"]["command"]);
+        let actual = format!("{kind} {command} {} {}", probe["periodSeconds"], probe["failureThreshold"]);
+        let mut parts = expected.split("; ");
+        assert_eq!(Some(actual.as_str()), parts.next(), "{keys}");
+        assert!(parts.all(|warning| manifests.warnings[0].contains(warning)), "{keys}: {:?}", manifests.warnings);
+        assert_eq!(manifests.warnings.iter().any(|it| it.contains("VOLUME")), expected.contains("VOLUME"), "{keys}");
+    }
+}
+
+#[test]
+fn services_that_share_volumes_are_placed_together() {
+    let file = "services:
+      a: {image: i, volumes: ['one:/one']}
+      b: {image: i, volumes: ['one:/one', 'two:/two'], ports: ['80:80']}
+      c: {image: i, volumes: ['two:/two', './backup:/backup'], profiles: [backup]}
+      d: {image: i, volumes: ['three:/three', /one], ports: ['81:80']}
+      e: {image: i, volumes: [/one]}\nvolumes: {one: , two: , three: }";
+    let workloads = convert(file).unwrap().workloads;
+    let groups = workloads.iter().map(|it| (it.volume_group.services.concat(), it.volume_group.placement));
+    let expected = [
+        ("abc", Placement::Required),
+        ("bac", Placement::Required),
+        ("d", Placement::Preferred),
+        ("e", Placement::Anywhere),
+    ];
+    assert_eq!(Vec::from_iter(groups), expected.map(|(services, placement)| (services.to_owned(), placement)));
 }

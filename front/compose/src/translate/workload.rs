@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::health::Health;
 use super::mounts::Fill;
-use super::{Service, Translator, container, names};
+use super::placement::{self, Placement, VolumeGroup};
+use super::{Service, Translator, names};
 use crate::cluster::Kind;
 use crate::json::clean;
 
@@ -29,12 +31,15 @@ pub(crate) struct Workload {
     pub(crate) replicas: u64,
     /// Why the old pods must stop before the new ones start.
     pub(crate) stops_first: Option<&'static str>,
+    /// The file says that the service ends, so `up --wait` waits for that however long it takes.
+    pub(crate) must_complete: bool,
     /// The file asks for restarts, so one exit is not a failure.
     pub(crate) restarts: bool,
     /// Time after which a container whose health check has not passed is unhealthy.
     pub(crate) health_timeout: Option<Duration>,
     pub(crate) dependencies: Vec<Dependency>,
     pub(crate) fills: Vec<Fill>,
+    pub(crate) volume_group: VolumeGroup,
     /// Foreground `up` shows its logs.
     pub(crate) attach: bool,
 }
@@ -70,7 +75,9 @@ impl Translator<'_> {
     pub(super) fn workload(&mut self, service: &Service<'_>) -> anyhow::Result<Workload> {
         let node = service.node;
         let (restart, replicas) = (restart(service)?, self.replicas(service)?);
-        let is_job = self.is_job(service, restart);
+        let (must_complete, health) = (self.must_complete(service), self.health(service)?);
+        let is_job = must_complete || (restart == Restart::Never && !self.is_server(service, health.is_some()));
+        let health = health.filter(|_| !is_job);
         if !is_job && matches!(restart, Restart::Never | Restart::OnFailure(_)) {
             self.warn(service, "restart", "the service runs as a Deployment, which restarts it whenever it exits");
         }
@@ -84,19 +91,21 @@ impl Translator<'_> {
         let drain = if is_job || stops_first.is_some() { 0 } else { DRAIN_SECONDS };
         let mut container = self.container(service, drain)?;
         if !is_job {
-            self.add_probes(service, &ports, &mut container)?;
+            self.add_probes(service, health.as_ref(), &ports, &mut container);
         }
         container["ports"] = json!(ports.container);
         container["volumeMounts"] = json!(mounts.mounts);
 
-        let mut spec =
-            self.pod_spec(service, mounts.needs_this_node || ports.has_loopback, !ports.services.is_empty())?;
+        let mut spec = self.pod_spec(service)?;
         spec["restartPolicy"] = json!(is_job.then_some("Never"));
         spec["terminationGracePeriodSeconds"] =
             json!(node.seconds("stop_grace_period").unwrap_or(DEFAULT_GRACE_SECONDS) + drain);
         spec["containers"] = json!([container]);
         spec["volumes"] = json!(mounts.volumes);
         let mut metadata = self.pod_metadata(service);
+        if mounts.has_data && stops_first.is_some() && replicas == 1 {
+            placement::exclude_predecessor(service, &mut metadata, &mut spec);
+        }
         let mut network = self.name_services(service, &ports, &mut metadata)?;
         network.extend(ports.services.iter().cloned().chain(self.service_policies(service, &ports)));
         let template = clean(json!({"metadata": metadata, "spec": spec}));
@@ -136,24 +145,31 @@ impl Translator<'_> {
             revision,
             replicas,
             stops_first,
+            must_complete,
             restarts: matches!(restart, Restart::Always | Restart::OnFailure(_)),
-            health_timeout: container::health_timeout(node),
+            health_timeout: health.as_ref().map(Health::deadline),
             dependencies: self.dependencies(service),
             fills: mounts.fills,
+            volume_group: self.volume_group(service),
             attach: node.boolean("attach") != Some(false),
         })
     }
 
-    /// Returns whether a service runs to completion.
-    fn is_job(&self, service: &Service<'_>, restart: Restart) -> bool {
+    fn must_complete(&self, service: &Service<'_>) -> bool {
         let conditions = self.project.defined.values().filter_map(|other| other.get("depends_on")?.child(service.name));
         let is_awaited =
             conditions.filter_map(|entry| entry.text("condition")).any(|text| text == "service_completed_successfully");
-        let is_server = container::has_health_check(service.node)
-            || ["ports", "expose"].iter().any(|key| !service.node.items(key).is_empty());
-        is_awaited
-            || service.node.text("deploy.mode") == Some("replicated-job")
-            || (restart == Restart::Never && !is_server)
+        is_awaited || service.node.text("deploy.mode") == Some("replicated-job")
+    }
+
+    /// Returns whether a service has ports or a health check. Those of the image count only for the image's command.
+    fn is_server(&self, service: &Service<'_>, has_health_check: bool) -> bool {
+        let has = |key: &str| !service.node.items(key).is_empty();
+        let exposes = self.image_config(service)["ExposedPorts"].as_object().is_some_and(|ports| !ports.is_empty());
+        has("ports")
+            || has("expose")
+            || (has_health_check && has("healthcheck.test"))
+            || (!has("command") && !has("entrypoint") && (has_health_check || exposes))
     }
 
     fn replicas(&self, service: &Service<'_>) -> anyhow::Result<u64> {
@@ -173,14 +189,12 @@ impl Translator<'_> {
                 Some("service_completed_successfully") => Condition::Completed,
                 _ => Condition::Started,
             };
+            let is_unchecked = |other: &Workload| other.name == name && other.health_timeout.is_none();
             if condition == Condition::Healthy
-                && !self.project.resource("services", name).is_some_and(container::has_health_check)
+                && self.manifests.workloads.iter().any(is_unchecked)
+                && let Some(reason) = self.missing_health_check(name)
             {
-                self.warn(
-                    service,
-                    "depends_on",
-                    &format!("{name} has no `healthcheck.test`, and an image's HEALTHCHECK is not used"),
-                );
+                self.warn(service, "depends_on", &reason);
             }
             dependencies.push(Dependency {
                 name: name.to_owned(),
@@ -220,25 +234,18 @@ impl Translator<'_> {
     }
 
     /// Returns the fields of the pod that do not concern containers or volumes.
-    fn pod_spec(&mut self, service: &Service<'_>, needs_this_node: bool, publishes: bool) -> anyhow::Result<Value> {
-        const HOSTNAME: &str = "kubernetes.io/hostname";
+    fn pod_spec(&mut self, service: &Service<'_>) -> anyhow::Result<Value> {
         let node = service.node;
         let mut spec = json!({"automountServiceAccountToken": false, "enableServiceLinks": false});
-        match (&self.target.node, needs_this_node) {
-            (Some(name), true) => spec["nodeSelector"][HOSTNAME] = json!(name),
-            (None, true) => {
+        match (&self.target.node, Placement::of(node)) {
+            (Some(name), placement) => placement.apply(name, &mut spec),
+            (None, Placement::Required) => {
                 return Err(node.error(format!(
                     "service {} has a bind mount or a port on localhost, but this machine is not a node of the cluster",
                     service.name
                 )));
             }
-            // Localhost reaches only the pods of this node.
-            (Some(name), false) if publishes => {
-                let preference = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [name]}]});
-                spec["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
-                    json!([{"weight": 100, "preference": preference}]);
-            }
-            _ => {}
+            (None, _) => {}
         }
         if let Some(platform) = node.text("platform") {
             let architecture = match platform.split('/').collect::<Vec<_>>()[..] {

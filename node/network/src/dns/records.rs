@@ -127,7 +127,8 @@ impl Zone {
                 Answer::nxdomain()
             };
         };
-        let Some((key, service)) = cache.service(namespace, name) else { return Answer::nxdomain() };
+        // A Service cannot have `_` in its name, but the Compose service that it stands for can.
+        let Some((key, service)) = cache.service(namespace, &name.replace('_', "-")) else { return Answer::nxdomain() };
         if let Some(target) = &service.external_name {
             return if rest.is_empty() {
                 Answer::filtered(kind, vec![Data::Cname(target.clone())])

@@ -175,7 +175,7 @@ services:
     environment: {VERSION: "${VERSION:-1}"}
     healthcheck: {test: test -e /ready, interval: 1s, retries: 60}
     volumes: ["db_data:/data"]
-    networks: {back: {aliases: [database]}}
+    networks: {back: {aliases: [my_database]}}
   migrate:
     image: busybox
     command: sh -c 'wget -qO- http://db:5432/history > /shared/migrated'
@@ -220,7 +220,7 @@ fn a_stack_behaves_as_under_compose() -> Result<()> {
         "1000\n/tmp\n755 0\ntmpfs\n1"
     );
     assert_eq!(
-        exec(&host, "App", "wget -qO- http://database:5432/history http://WEB:8080/version; ! env | grep ^WEB_")?,
+        exec(&host, "App", "wget -qO- http://my_database:5432/history http://WEB:8080/version; ! env | grep ^WEB_")?,
         "1\nv1"
     );
     assert_eq!(fetch(&host, "/version")?, "v1");
@@ -256,6 +256,21 @@ fn a_stack_behaves_as_under_compose() -> Result<()> {
     assert!(error.contains("/etc/passwd has no entry `ghost`"), "{error}");
     compose(&host, &["up", "--wait", "db"]).run()?;
     assert_eq!(exec(&host, "db", "cat /data/history")?, "1\n2\n2\n1");
+
+    // The replacement of a deleted pod waits for it too.
+    kubectl(&host, &["delete", "pods", "-l", "compose.corten.dev/service=db"])?;
+    compose(&host, &["up", "--wait", "db"]).run()?;
+    assert_eq!(exec(&host, "db", "cat /data/history")?, "1\n2\n2\n1\n1");
+
+    host.write("compose.override.yaml", "volumes: {db_data: {external: true}}")?;
+    compose(&host, &["down", "-v"]).run()?;
+    assert_eq!(kubectl(&host, &["get", "pvc", "-o", "name"])?, "persistentvolumeclaim/db-data\n");
+    ["compose.yaml", "compose.override.yaml"]
+        .iter()
+        .try_for_each(|file| std::fs::remove_file(host.work_dir().join(file)))?;
+    kubectl(&host, &["create", "role", "reader", "--verb=get", "--resource=pods"])?;
+    assert!(compose(&host, &["down", "-v"]).output()?.stderr.contains("namespace demo: kept for Role reader"));
+    kubectl(&host, &["delete", "role", "reader"])?;
     compose(&host, &["down", "-v"]).run()?;
     assert_eq!(kubectl(&host, &["get", "namespace", "demo", "--ignore-not-found"])?, "");
     Ok(())
@@ -295,6 +310,8 @@ fn failures_leave_nothing_and_orphans_are_reported() -> Result<()> {
     // The port moves from the orphan to `b`.
     up(&service("b", "ports: ['8000:8080']")).args(["--remove-orphans"]).run()?;
     assert_eq!(format!("{}\n", fetch(&host, "/hostname")?), pods(&host, &[])?);
+    // A version without data starts beside one with data.
+    up(&service("b", "volumes: [/data]")).run()?;
     up(&service("b", "networks: [default]")).run()?;
     let names = kubectl(&host, &["get", "deployments,services,networkpolicies", "-o", "name"])?;
     assert_eq!(names, "deployment.apps/b\nservice/b\nnetworkpolicy.networking.k8s.io/default-network\n");
@@ -399,4 +416,85 @@ fn rebuilt_images_roll_out_and_new_volumes_are_filled() -> Result<()> {
         assert!(error.contains("cannot build web") && error.contains("Dockerfile.web:2"), "{error}");
         Ok(())
     })
+}
+
+/// Only `report` needs the server, for its bind mount, but `db` starts first and so chooses the node of their volume.
+const TWO_NODES: &str = r#"
+services:
+  db:
+    image: busybox
+    command: sh -c 'echo stored > /data/version; exec httpd -f -p 5432 -h /data'
+    init: true
+    expose: [5432]
+    volumes: ["data:/data"]
+  report:
+    image: busybox
+    command: cp /data/version /out/
+    restart: "no"
+    volumes: ["data:/data:ro", "./out:/out"]
+    depends_on: {db: {condition: service_healthy}}
+  my_api:
+    build: .
+    init: true
+    scale: 2
+  web:
+    build: .
+    init: true
+    ports: ["8000:8080"]
+    depends_on: {my_api: {condition: service_healthy}}
+volumes: {data: }
+"#;
+
+const CHECKED_DOCKERFILE: &str = "FROM busybox
+COPY version /www/
+HEALTHCHECK --interval=1s --retries=60 CMD wget -qO- http://127.0.0.1:8080/version
+CMD grep -v broken /www/version && sleep 2 && exec httpd -f -p 8080 -h /www
+";
+
+#[test]
+fn a_project_runs_on_two_nodes() -> Result<()> {
+    let Some((host, lan)) = Host::start_with_worker()? else { return Ok(()) };
+    let files = [("compose.yaml", TWO_NODES), ("Dockerfile", CHECKED_DOCKERFILE), ("version", "one\n")];
+    files.iter().try_for_each(|(name, text)| host.write(name, text))?;
+    // Whatever may run on the worker does.
+    kubectl(&host, &["taint", "node", "node-1", "busy=true:PreferNoSchedule"])?;
+    let up = || compose(&host, &["up", "--wait", "--build"]);
+    let nodes = |service: &str| {
+        let selector = format!("compose.corten.dev/service={service}");
+        kubectl(&host, &["get", "pods", "-l", &selector, "-o", "jsonpath={.items[*].spec.nodeName}"])
+    };
+    up().args(["db", "my_api"]).run()?;
+    assert_eq!([nodes("db")?, nodes("my-api")?], ["node-1", "node-2 node-2"]);
+    kubectl(&host, &["taint", "node", "node-1", "busy-"])?;
+    up().run()?;
+    assert_eq!(std::fs::read_to_string(host.work_dir().join("out/version"))?, "stored\n");
+    assert!(compose(&host, &["ps", "my_api"]).run()?.contains("Up (healthy)"));
+    assert_eq!(exec(&host, "my_api", "wget -qO- http://db:5432/version")?, "stored");
+    assert_eq!(exec(&host, "web", "wget -qO- http://my_api:8080/version")?, "one");
+    let through_worker = || lan.outside.enter(|| get(&format!("{}:8000", lan.hosts[0].address()), "/version"));
+    assert_eq!([fetch(&host, "/version")?, through_worker()?], ["one"; 2]);
+
+    under_load(&host, || {
+        host.write("version", "two\n")?;
+        up().run()?;
+        assert_eq!([through_worker()?, exec(&host, "web", "wget -qO- http://my_api:8080/version")?], ["two"; 2]);
+        host.write("version", "broken\n")?;
+        assert!(up().fail()?.contains("my_api: rolling back"));
+        assert_eq!(exec(&host, "web", "wget -qO- http://my_api:8080/version")?, "two");
+        Ok(())
+    })?;
+
+    // A volume on the worker cannot be combined with a bind mount of the server.
+    kubectl(&host, &["taint", "node", "node-1", "busy=true:PreferNoSchedule"])?;
+    let cache = |mounts: &str| {
+        let file = format!("services: {{cache: {{image: 'localhost/testbox:v1', volumes: [{mounts}]}}}}");
+        compose(&host, &["-f", "-", "up", "--wait"]).input(file)
+    };
+    cache("/cache").run()?;
+    let (before, error) = (pods(&host, &["cache"])?, cache("/cache, './out:/out'").fail()?);
+    assert!(error.contains("cache needs node-2 for the volume cache-"), "{error}");
+    assert_eq!(pods(&host, &["cache"])?, before);
+    compose(&host, &["down", "-v"]).run()?;
+    assert_eq!(kubectl(&host, &["get", "namespace", "demo", "--ignore-not-found"])?, "");
+    Ok(())
 }

@@ -66,6 +66,7 @@ services:
     ports: [80, "8080-8081:80-81", "127.0.0.1:53:53/udp", "9000-9005:90", {target: 1, published: "2"}]
     volumes: ["./src:/src:ro,z", "data:/data:nocopy", /cache, "~/home:/home", "../up:/up/"]
     labels: [a=b=c]
+    annotations: [bare]
     cap_add: [NET_ADMIN]
     dns_search: example.com
     extra_hosts: {b: 192.0.2.1, a: ["192.0.2.2", "::1"]}
@@ -74,6 +75,8 @@ services:
     x-note: ignored
   worker:
     extends: {file: base/base.yaml, service: leaf}
+    labels: {empty: }
+    links: ["cache:store"]
     environment:
       <<: *variables
       NUMBERS: 1.10

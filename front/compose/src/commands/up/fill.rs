@@ -1,13 +1,17 @@
 //! Fills empty volumes from the image, as Docker does, by running the image's `sh` and `cp` in a temporary pod.
+//!
+//! That pod also chooses the node of new volumes, so it mounts all that must be on the same one.
+
+use std::collections::BTreeSet;
 
 use anyhow::bail;
 use serde_json::{Value, json};
 
+use super::preflight::SELECTED_NODE;
 use super::progress;
 use crate::cluster::{Cluster, Kind, Watcher, pods};
-use crate::images::LocalImage;
-use crate::json::{clean, name, number, text};
-use crate::translate::{Workload, names};
+use crate::json::{annotation, clean, name, number, text};
+use crate::translate::{Manifests, Placement, Target, Workload, names};
 
 /// Takes pairs of source and volume. The marker makes the next run complete a copy that was cut short.
 const SCRIPT: &str = r#"set -e
@@ -24,10 +28,12 @@ done"#;
 /// Fills the claims that the service's `live` workload does not mount yet.
 pub(super) async fn fill(
     cluster: &Cluster,
+    manifests: &Manifests,
+    target: &Target,
     workload: &Workload,
     live: Option<&Value>,
-    image: Option<&LocalImage>,
 ) -> anyhow::Result<()> {
+    let image = target.images.get(&workload.name);
     let is_new =
         |claim: &str| live.is_none_or(|live| pods::claims(&live["spec"]["template"]).all(|mounted| mounted != claim));
     let fills: Vec<_> = workload
@@ -35,16 +41,21 @@ pub(super) async fn fill(
         .iter()
         .filter(|fill| is_new(&fill.claim) && image.is_none_or(|image| image.may_contain(&fill.path)))
         .collect();
-    if fills.is_empty() {
+    let (template, group) = (&workload.object["spec"]["template"], &workload.volume_group);
+    let is_shared = target.has_other_nodes && group.services.len() > 1;
+    let members = manifests
+        .workloads
+        .iter()
+        .filter(|other| other.name == workload.name || (is_shared && group.services.contains(&other.name)));
+    let claims: BTreeSet<&str> = members.flat_map(|member| pods::claims(&member.object["spec"]["template"])).collect();
+    let unplaced = if is_shared { count_unplaced(cluster, &claims).await? } else { 0 };
+    if fills.is_empty() && unplaced == 0 {
         return Ok(());
     }
-    let template = &workload.object["spec"]["template"];
-    // All claims, so that the pod runs on the node that has them.
-    let claims: Vec<&str> = pods::claims(template).collect();
     let mut command = ["sh", "-c", SCRIPT, "sh"].map(str::to_owned).to_vec();
     command.extend(fills.iter().flat_map(|fill| [fill.path.replace('$', "$$"), format!("/.volumes/{}", fill.claim)]));
     let container = &template["spec"]["containers"][0];
-    let pod = clean(json!({
+    let mut pod = json!({
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
@@ -56,7 +67,7 @@ pub(super) async fn fill(
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "nodeSelector": template["spec"]["nodeSelector"],
-            "affinity": template["spec"]["affinity"],
+            "affinity": {"nodeAffinity": template["spec"]["affinity"]["nodeAffinity"]},
             "containers": [{
                 "name": "fill",
                 "image": container["image"],
@@ -68,13 +79,22 @@ pub(super) async fn fill(
             }],
             "volumes": claims.iter().map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}})).collect::<Vec<_>>(),
         },
-    }));
+    });
+    if let Some(node) = target.node.as_ref().filter(|_| unplaced > 0) {
+        // A volume that already has a node decides.
+        let limit = if unplaced == claims.len() { Placement::Required } else { Placement::Preferred };
+        group.placement.min(limit).apply(node, &mut pod["spec"]);
+    }
+    let pod = clean(pod);
     // An interrupted `up` may have left one.
     remove(cluster, &pod).await?;
     cluster.apply(&pod).await?;
     let outcome = wait(cluster, name(&pod)).await;
     remove(cluster, &pod).await?;
     let state = outcome.map_err(|error| error.context(format!("cannot fill the volumes of {}", workload.name)))?;
+    if fills.is_empty() {
+        return Ok(());
+    }
     let code = number(&state["exitCode"]);
     if code == 127 || state["reason"] == "StartError" {
         let paths: Vec<&str> = fills.iter().map(|fill| fill.path.as_str()).collect();
@@ -87,6 +107,17 @@ pub(super) async fn fill(
         bail!("cannot fill the volumes of {}: {}", workload.name, text(&state["message"]).trim());
     }
     Ok(())
+}
+
+/// Returns how many of the claims have no node yet.
+async fn count_unplaced(cluster: &Cluster, claims: &BTreeSet<&str>) -> anyhow::Result<usize> {
+    let mut count = 0;
+    for claim in claims {
+        let claim = cluster.get(Kind::Claim, claim).await?.unwrap_or_default();
+        count +=
+            usize::from(annotation(&claim, SELECTED_NODE).is_empty() && text(&claim["spec"]["volumeName"]).is_empty());
+    }
+    Ok(count)
 }
 
 async fn remove(cluster: &Cluster, pod: &Value) -> anyhow::Result<()> {

@@ -19,7 +19,7 @@ use super::{Invocation, logs, warn};
 use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{condition, items, label, name};
 use crate::load::is_enabled;
-use crate::translate::{Manifests, Target, names, translate};
+use crate::translate::{HOSTNAME, Manifests, Target, names, translate};
 use rollout::Rollout;
 
 #[derive(Args)]
@@ -69,9 +69,10 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     })?;
     let node = nodes.iter().find(|node| Some(name(node)) == connection.node.as_deref());
     let mut target = Target {
-        node: node.map(|node| label(node, "kubernetes.io/hostname").to_owned()),
+        node: node.map(|node| label(node, HOSTNAME).to_owned()),
         address: node.and_then(internal_address),
         scale: arguments.scale.iter().cloned().collect(),
+        has_other_nodes: nodes.len() > 1,
         images_pending: true,
         ..Target::default()
     };
@@ -89,11 +90,16 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         eprintln!("warning: found orphan services ({}): remove them with --remove-orphans", list.join(", "));
     }
     preflight::check_mounts(&project, &draft, kept)?;
+    if target.has_other_nodes {
+        preflight::check_volume_nodes(&cluster, &draft, connection.node.as_deref()).await?;
+    }
     preflight::check_ports(&cluster, &draft, removed, node.is_some()).await?;
 
-    target.images = build::prepare(&project, connection.images.as_deref(), arguments, nodes.len() > 1).await?;
+    target.images = build::prepare(&project, connection.images.as_deref(), arguments, target.has_other_nodes).await?;
     target.images_pending = false;
-    let manifests = translate(&project, &target)?;
+    let mut manifests = translate(&project, &target)?;
+    manifests.warnings.retain(|warning| !draft.warnings.contains(warning));
+    warn(&manifests.warnings);
     preflight::admit(&cluster, &manifests, removed).await?;
 
     let timeout =

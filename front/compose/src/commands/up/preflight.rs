@@ -9,13 +9,15 @@ use anyhow::{Context, bail, ensure};
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Kind, Watcher};
-use crate::json::{condition, is_terminating, items, label, name, number, text};
+use crate::cluster::{Cluster, Kind, Watcher, pods};
+use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
 use crate::load::Project;
-use crate::translate::{Manifests, names};
+use crate::translate::{HOSTNAME, Manifests, names};
 
 /// Condition of a LoadBalancer Service whose port is taken.
 pub(super) const PENDING: &str = "corten.dev/LoadBalancerPending";
+/// Annotation of a claim with the node of its first pod.
+pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks that bind mounts have a source, and that no orphan uses a volume of a service.
@@ -37,6 +39,33 @@ pub(super) fn check_mounts(project: &Project, manifests: &Manifests, orphans: &[
                 "{} would share a volume with the orphan service {}: use --remove-orphans",
                 workload.name,
                 name(orphan)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no service needs two nodes. Its old pod would stop for one that cannot be scheduled.
+pub(super) async fn check_volume_nodes(
+    cluster: &Cluster,
+    manifests: &Manifests,
+    this_node: Option<&str>,
+) -> anyhow::Result<()> {
+    let (mut claims, _) = cluster.search(Kind::Claim, Some(&cluster.namespace), &ListParams::default()).await?;
+    claims.retain(|claim| {
+        claim["spec"]["storageClassName"] == "local-path" && !annotation(claim, SELECTED_NODE).is_empty()
+    });
+    for workload in &manifests.workloads {
+        let template = &workload.object["spec"]["template"];
+        let mounted = claims.iter().filter(|claim| pods::claims(template).any(|mounted| mounted == name(claim)));
+        let mut needs: Vec<(&str, String)> =
+            mounted.map(|claim| (annotation(claim, SELECTED_NODE), format!("the volume {}", name(claim)))).collect();
+        let pinned = this_node.filter(|_| template["spec"]["nodeSelector"][HOSTNAME].is_string());
+        needs.extend(pinned.map(|node| (node, "its bind mounts or ports on localhost".to_owned())));
+        if let Some([(one, first), (other, second)]) = needs.windows(2).find(|pair| pair[0].0 != pair[1].0) {
+            bail!(
+                "{} needs {one} for {first}, and {other} for {second}: a volume cannot move, so copy its data to a new one",
+                workload.name
             );
         }
     }

@@ -66,10 +66,10 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
                 .count() as u64
                 == workload.replicas
     };
-    // Compose does not require a service to listen on its ports.
+    // Compose does not require a service to listen on its ports, or one that is never restarted to end.
     let is_silent =
         |(pod, age): &(&Value, Duration)| is_current(pod) && pods::is_running(pod) && *age > FIRST_LISTEN_TIMEOUT;
-    let may_be_silent = !view.is_update && !workload.is_job() && workload.health_timeout.is_none();
+    let may_be_silent = !view.is_update && !workload.must_complete && workload.health_timeout.is_none();
     if may_be_silent && view.pods.len() as u64 == workload.replicas && view.pods.iter().all(is_silent) {
         return Progress::Done;
     }
@@ -210,6 +210,8 @@ mod tests {
             ("expose: [80]", running.clone(), 30, false, "started"),
             ("expose: [80]", running.clone(), 31, false, "done"),
             ("expose: [80]", running.clone(), 31, true, "started"),
+            ("restart: 'no'", running.clone(), 31, false, "done"),
+            ("deploy: {mode: replicated-job}", running.clone(), 31, false, "started"),
             ("expose: [80]", running, 301, true, "is unhealthy: port 80 accepts no connections"),
         ];
         for (keys, status, seconds, is_update, expected) in cases {

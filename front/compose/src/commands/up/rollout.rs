@@ -131,7 +131,7 @@ impl<'a> Rollout<'a> {
         let cluster = self.cluster;
         let mut live =
             [Kind::Deployment, Kind::Job].iter().find_map(|kind| self.watcher.get(*kind, &workload.id)).cloned();
-        super::fill::fill(cluster, workload, live.as_ref(), self.target.images.get(&workload.name)).await?;
+        super::fill::fill(cluster, self.manifests, self.target, workload, live.as_ref()).await?;
         if let Some(old) = live.take_if(|live| must_replace(workload, live)) {
             cluster.delete(&old).await?;
         }
@@ -257,8 +257,12 @@ impl<'a> Rollout<'a> {
     fn mark_done(&mut self, workload: &Workload) {
         if let Some(applied) = self.applied.get_mut(workload.name.as_str()).filter(|applied| !applied.is_done) {
             applied.is_done = true;
-            let state =
-                if workload.is_job() { "completed" } else { workload.health_timeout.map_or("running", |_| "healthy") };
+            let job = self.watcher.get(Kind::Job, &workload.id).filter(|_| workload.is_job());
+            let state = if job.is_some_and(|job| condition(job, "Complete").is_some()) {
+                "completed"
+            } else {
+                workload.health_timeout.map_or("running", |_| "healthy")
+            };
             eprintln!("{}: {}", workload.name, if workload.replicas == 0 { "stopped" } else { state });
         }
     }

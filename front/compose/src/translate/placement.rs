@@ -1,0 +1,90 @@
+//! The node on which a service runs. A volume stays on its first node, so services that share volumes are placed together.
+
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+
+use super::{Service, Translator, names};
+use crate::load::Node;
+
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
+
+/// How much a service needs the node that is this machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Placement {
+    Anywhere,
+    /// It publishes ports, and localhost reaches only the pods of this node.
+    Preferred,
+    /// It has a bind mount or a port on localhost.
+    Required,
+}
+
+impl Placement {
+    pub(super) fn of(service: &Node) -> Self {
+        let ports = if service.text("network_mode") == Some("host") { &[] } else { service.items("ports") };
+        let addresses = || ports.iter().filter_map(|port| port.text("host_ip").unwrap_or("0.0.0.0").parse().ok());
+        if service.items("volumes").iter().any(|mount| mount.text("type") == Some("bind"))
+            || addresses().any(|address: IpAddr| address.is_ipv4() && address.is_loopback())
+        {
+            Self::Required
+        } else if addresses().any(|address| address.is_ipv4()) {
+            Self::Preferred
+        } else {
+            Self::Anywhere
+        }
+    }
+
+    /// Adds the constraint to a pod's spec.
+    pub(crate) fn apply(self, node: &str, spec: &mut Value) {
+        match self {
+            Self::Anywhere => {}
+            Self::Preferred => {
+                let preference = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]});
+                spec["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
+                    json!([{"weight": 100, "preference": preference}]);
+            }
+            Self::Required => spec["nodeSelector"][HOSTNAME] = json!(node),
+        }
+    }
+}
+
+/// The services that share named volumes, directly or through others. They need not be selected.
+pub(crate) struct VolumeGroup {
+    pub(crate) services: Vec<String>,
+    /// The strictest of their placements.
+    pub(crate) placement: Placement,
+}
+
+impl Translator<'_> {
+    pub(super) fn volume_group(&self, service: &Service<'_>) -> VolumeGroup {
+        let mut group = VolumeGroup { services: vec![service.name.to_owned()], placement: Placement::Anywhere };
+        let mut unvisited = vec![service.node];
+        while let Some(member) = unvisited.pop() {
+            group.placement = group.placement.max(Placement::of(member));
+            for volume in named_volumes(member) {
+                for (name, other) in &self.project.defined {
+                    if named_volumes(other).any(|source| source == volume) && !group.services.contains(name) {
+                        group.services.push(name.clone());
+                        unvisited.push(other);
+                    }
+                }
+            }
+        }
+        group
+    }
+}
+
+fn named_volumes(service: &Node) -> impl Iterator<Item = &str> {
+    let volumes = service.items("volumes").iter().filter(|mount| mount.text("type") == Some("volume"));
+    volumes.filter_map(|mount| mount.text("source"))
+}
+
+/// Keeps a pod off the node of its predecessor, and so off their volumes, until that has stopped. A ReplicaSet or Job
+/// replaces a deleted or evicted pod at once.
+pub(super) fn exclude_predecessor(service: &Service<'_>, metadata: &mut Value, spec: &mut Value) {
+    // Without this label, the pod would also block a later version that starts first.
+    metadata["labels"][names::EXCLUSIVE] = json!("true");
+    let labels = json!({names::SERVICE: service.id, names::EXCLUSIVE: "true"});
+    spec["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+        json!([{"labelSelector": {"matchLabels": labels}, "topologyKey": HOSTNAME}]);
+}
