@@ -150,6 +150,7 @@ spec:
         compose.corten.dev/project: demo
         compose.corten.dev/service: db
         network.compose.corten.dev/back: "true"
+        compose.corten.dev/exclusive: "true"
       annotations:
         compose.corten.dev/service-name: DB
     spec:
@@ -196,6 +197,14 @@ spec:
           - key: password
             path: password
             mode: 256
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - labelSelector:
+              matchLabels:
+                compose.corten.dev/service: db
+                compose.corten.dev/exclusive: "true"
+            topologyKey: kubernetes.io/hostname
 ---
 apiVersion: v1
 kind: Service
