@@ -45,7 +45,7 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result
         "shareable".clone_into(&mut body.host_config.ipc_mode);
     }
     let warnings = validate::host_config(&mut body.host_config, daemon.containers.engine.has_cgroup_v2())?;
-    super::links::resolve(daemon, &config, &mut body.host_config)?;
+    super::links::resolve(daemon, request.param("name"), &config, &mut body.host_config)?;
     let image_id = images::resolve(daemon, &config.image).await?;
     let (containers, id) = (&daemon.containers, ids::generate(&daemon.config.random));
     let name = match request.param("name") {

@@ -15,11 +15,15 @@ use crate::networks::{self, Link, Mode};
 
 /// Checks the references of a new container, and replaces their names with IDs, which a rename does not change.
 /// `config` is as the client sent it.
-pub(super) fn resolve(daemon: &Daemon, config: &Config, host: &mut HostConfig) -> Result<()> {
+pub(super) fn resolve(daemon: &Daemon, name: Option<&str>, config: &Config, host: &mut HostConfig) -> Result<()> {
     // Clients also expose the ports that they publish, which is reported as such.
     let exposes_ports = !config.exposed_ports.is_empty() && host.port_bindings.iter().all(|ports| ports.is_empty());
     networks::check_shared_namespace(&host.network_mode, !config.hostname.is_empty(), exposes_ports)?;
-    if let Some(Ok(other)) = host.network_mode.strip_prefix("container:").map(|name| daemon.containers.find(name)) {
+    let peer = host.network_mode.strip_prefix("container:");
+    if peer.is_some() && peer == name {
+        return Err(Error::bad_request("cannot join own network namespace"));
+    }
+    if let Some(Ok(other)) = peer.map(|name| daemon.containers.find(name)) {
         host.network_mode = format!("container:{}", other.id);
     }
     let Value::Array(links) = &mut host.links else { return Ok(()) };

@@ -68,6 +68,7 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
         ("run --rm --network b --ip 10.8.0.2 busybox true", "no configured subnet"),
         ("run --rm --network container:x -p 80 busybox true", "conflicting options: port publishing"),
         ("run --rm --network container:x --expose 80 busybox true", "conflicting options: port exposing"),
+        ("run --rm --name me --network container:me busybox true", "cannot join own network"),
         ("run --rm --network container:x -h name busybox true", "conflicting options: hostname"),
     ] {
         assert_fails(&host, command, expected)?;
@@ -217,13 +218,17 @@ fn ipv6_networks_have_addresses_names_and_isolation() -> Result<()> {
     let ping = |from: &str, to: &str| host.sh(&format!("docker exec {from} ping -c1 -W2 {to}"));
     eventually("the other machine responds", TIMEOUT, || ping("two", "fd00:1::2"))?;
     host.sh(&format!("nsenter -t {pid} -n ip route add fd00:9::/64 via fd00:1::1"))?;
+    host.sh("nft delete table ip6 corten-docker")?;
+    eventually("the table is restored", TIMEOUT, || host.sh("nft list table ip6 corten-docker | grep masquerade"))?;
     assert!(ping("far", "fd00:9::77").is_err() && ping("stranger", "fd00:9::77").is_err());
 
     host.sandbox.kill()?;
     host.sandbox.start()?;
     assert_eq!(host.sh("docker run --rm --network six busybox grep -c '^fd00:9::3\\s' /etc/hosts")?, "1");
     assert_eq!(get_from_host(&host, "[fd00:9::77]:80")?, "one-host");
-    host.sh("docker rm -f one two stranger; docker network rm six other; ! ip -6 route | grep fd00:9::").map(drop)
+    host.sh("docker rm -f one two stranger; docker network rm six other")?;
+    assert_eq!(host.sh("(ip -6 route; nft list tables) | grep -c 'fd00:9::\\|ip6 corten' || true")?, "0");
+    Ok(())
 }
 
 /// Prints all that a link does, without the addresses, which depend on the daemon.
