@@ -30,7 +30,6 @@ pub use built::Built;
 pub use cache::{CacheEntry, CacheKind, Prune};
 pub use client::{BuildNetwork, Client, ContextRequest, Event, Outcome, Step, StepInstruction};
 pub use error::{Error, ErrorKind, Location, Result};
-pub use files::decompress;
 pub use patterns::Patterns;
 pub use plan::apply_changes;
 pub use platform::ARCHITECTURE;

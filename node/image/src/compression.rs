@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use bzip2::bufread::MultiBzDecoder;
 use flate2::bufread::MultiGzDecoder;
-use xz4rust::{XzDecoder, XzNextBlockResult};
+use xz4rust::{XzDecoder, XzError, XzNextBlockResult};
 
 const BUFFER_BYTES: usize = 128 << 10;
 /// 512 MiB. The library's default rejects the output of `zstd --long=28` and above.
@@ -106,7 +106,7 @@ impl<R: BufRead> Read for Xz<R> {
                 [] => break,
                 // Padding between streams.
                 [0, ..] if !self.is_in_stream => (1, 0),
-                input => match self.decoder.decode(input, output).map_err(io::Error::other)? {
+                input => match self.decoder.decode(input, output).map_err(xz_error)? {
                     XzNextBlockResult::NeedMoreData(consumed, produced) => {
                         self.is_in_stream = true;
                         (consumed, produced)
@@ -122,4 +122,12 @@ impl<R: BufRead> Read for Xz<R> {
         }
         Ok(produced)
     }
+}
+
+fn xz_error(error: XzError) -> io::Error {
+    let is_unsupported = matches!(
+        error,
+        XzError::Sha256NotSupported | XzError::UnsupportedCheckType(_) | XzError::DictionaryTooLarge(_)
+    );
+    io::Error::new(if is_unsupported { io::ErrorKind::Unsupported } else { io::ErrorKind::InvalidData }, error)
 }

@@ -1,17 +1,14 @@
 //! Extracts the archives of `ADD`, and exports selected files as a tar or a copy.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
-use corten_image::{FileKind, TarWriter, Tree, extract_tar, is_tar};
+use corten_image::{FileKind, TarWriter, Tree, decompress, extract_tar, is_tar};
 use tokio_util::sync::CancellationToken;
-use xz4rust::{XzDecoder, XzError, XzNextBlockResult};
 
 use super::select::unreadable;
 use super::{Cancellable, Opener, Selection, create_private_directory};
 use crate::{Error, Result};
-
-const MAX_XZ_DICTIONARY_BYTES: usize = 512 << 20;
 
 impl Selection {
     /// If this is a tar, whatever its name, extracts it into a new directory and selects that. `destination` is the
@@ -72,62 +69,4 @@ impl Selection {
             written.and(extracted.map_err(Error::from))
         })
     }
-}
-
-/// Returns the content of a plain, gzip, zstd, bzip2 or xz stream.
-pub fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut head = Vec::new();
-    input.by_ref().take(6).read_to_end(&mut head)?;
-    let input = BufReader::with_capacity(128 << 10, io::Cursor::new(head.clone()).chain(input));
-    Ok(match head[..] {
-        [b'B', b'Z', b'h', _, b'1', b'A', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(input)),
-        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
-            let decoder = XzDecoder::in_heap_with_alloc_dict_size(1 << 20, MAX_XZ_DICTIONARY_BYTES);
-            Box::new(Xz { input, decoder, is_in_stream: false })
-        }
-        _ => corten_image::decompress(input)?,
-    })
-}
-
-/// Decodes concatenated xz streams. The library's reader stops after the first.
-struct Xz<R> {
-    input: R,
-    decoder: Box<XzDecoder<'static>>,
-    is_in_stream: bool,
-}
-
-impl<R: BufRead> Read for Xz<R> {
-    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
-        let mut produced = 0;
-        while produced == 0 && !output.is_empty() {
-            let consumed;
-            (consumed, produced) = match self.input.fill_buf()? {
-                [] if self.is_in_stream => return Err(io::ErrorKind::UnexpectedEof.into()),
-                [] => break,
-                // Padding between streams.
-                [0, ..] if !self.is_in_stream => (1, 0),
-                input => match self.decoder.decode(input, output).map_err(xz_error)? {
-                    XzNextBlockResult::NeedMoreData(consumed, produced) => {
-                        self.is_in_stream = true;
-                        (consumed, produced)
-                    }
-                    XzNextBlockResult::EndOfStream(consumed, produced) => {
-                        self.is_in_stream = false;
-                        self.decoder.reset();
-                        (consumed, produced)
-                    }
-                },
-            };
-            self.input.consume(consumed);
-        }
-        Ok(produced)
-    }
-}
-
-fn xz_error(error: XzError) -> io::Error {
-    let is_unsupported = matches!(
-        error,
-        XzError::Sha256NotSupported | XzError::UnsupportedCheckType(_) | XzError::DictionaryTooLarge(_)
-    );
-    io::Error::new(if is_unsupported { io::ErrorKind::Unsupported } else { io::ErrorKind::InvalidData }, error)
 }

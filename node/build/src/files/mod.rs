@@ -13,7 +13,6 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-pub use archive::decompress;
 pub(crate) use chmod::Chmod;
 use corten_image::{FileInfo, Tree};
 pub(crate) use hashes::Hashes;

@@ -61,7 +61,7 @@ impl Remote {
         Box::pin(download(&url, path.clone(), MAX_CONTEXT_BYTES)).await?;
         try_blocking(move || {
             let open = || File::open(&path).map_err(Error::io("open the downloaded context"));
-            let is_file = !corten_build::decompress(open()?).is_ok_and(corten_image::is_tar);
+            let is_file = !corten_image::decompress(open()?).is_ok_and(corten_image::is_tar);
             let workspace = if is_file { workspace } else { extracted.extract(open()?).map(|()| extracted)? };
             Ok(Fetched { root: workspace.path().to_owned(), workspace, is_file })
         })

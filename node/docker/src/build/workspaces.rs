@@ -114,7 +114,7 @@ impl Workspace {
     /// Extracts a tar, which may be compressed, into the directory. Blocks.
     pub(super) fn extract(&self, archive: impl Read) -> Result<()> {
         let invalid = |why: String| Error::bad_request(format!("cannot read the build context: {why}"));
-        let content = corten_build::decompress(archive).map_err(|error| invalid(error.to_string()))?;
+        let content = corten_image::decompress(archive).map_err(|error| invalid(error.to_string()))?;
         let mut content = content.take(MAX_CONTEXT_BYTES);
         let result = corten_image::extract_tar(&mut content, &self.path, &Tree::default());
         match result {

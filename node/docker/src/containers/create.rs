@@ -107,10 +107,8 @@ fn create(
         })?);
     validate::config(&config)?;
     // By ID, so that the other container may be renamed. One that does not exist yet is looked up at the start.
-    for mode in [&mut host_config.network_mode, &mut host_config.ipc_mode] {
-        if let Some(other) = mode.strip_prefix("container:").and_then(|name| daemon.containers.find(name).ok()) {
-            *mode = format!("container:{}", other.id);
-        }
+    if let Some(Ok(other)) = host_config.ipc_mode.strip_prefix("container:").map(|name| daemon.containers.find(name)) {
+        host_config.ipc_mode = format!("container:{}", other.id);
     }
     if let Some(other) = host_config.pid_mode.strip_prefix("container:") {
         host_config.pid_mode = format!("container:{}", peer(daemon, other, "PidMode")?.id);
