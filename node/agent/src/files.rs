@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::{HostAlias, Pod, PodDNSConfig};
+use corten_api::well_known::OWN_NAMES_ANNOTATION;
 
 use crate::node_info::NodeInfo;
 
@@ -80,7 +81,7 @@ pub(crate) fn hosts(pod: &Pod, name: &HostName, ips: &[IpAddr], node_hosts: &str
         for ip in ips {
             let HostName { short, domain, .. } = name;
             let names = if domain.is_empty() { short.clone() } else { format!("{short}.{domain}\t{short}") };
-            text += &format!("{ip}\t{names}\n");
+            text += &format!("{ip}\t{}\n", [vec![names.as_str()], own_names(pod)].concat().join("\t"));
         }
         text
     };
@@ -92,6 +93,15 @@ pub(crate) fn hosts(pod: &Pod, name: &HostName, ips: &[IpAddr], node_hosts: &str
         text += &format!("{ip}\t{}\n", hostnames.as_deref().unwrap_or_default().join("\t"));
     }
     text
+}
+
+/// Returns the valid names in a pod's annotation.
+fn own_names(pod: &Pod) -> Vec<&str> {
+    let list = pod.metadata.annotations.as_ref().and_then(|all| all.get(OWN_NAMES_ANNOTATION));
+    let is_valid = |name: &&str| {
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    };
+    list.into_iter().flat_map(|list| list.split(',')).filter(is_valid).collect()
 }
 
 /// A resolver configuration.

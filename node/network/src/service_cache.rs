@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use corten_api::api::core::v1::{Node, Service as ApiService, ServicePort as ApiPort};
 use corten_api::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
-use corten_api::well_known::POOL_ADDRESS_CONDITION as POOL_ADDRESS;
+use corten_api::well_known::{ALL_PORTS_ANNOTATION, POOL_ADDRESS_CONDITION as POOL_ADDRESS};
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +66,9 @@ pub(crate) struct Service {
     /// `loadBalancerSourceRanges`; `None` if unrestricted.
     pub(crate) clients: Option<Vec<Range>>,
     pub(crate) ports: Vec<Port>,
+    /// The cluster IP forwards all other ports too.
+    #[serde(default)]
+    pub(crate) all_ports: bool,
     /// Session affinity timeout in seconds.
     pub(crate) affinity: Option<u32>,
     /// `internalTrafficPolicy: Local`.
@@ -368,6 +371,12 @@ impl Service {
             balancer_ips,
             clients: spec.load_balancer_source_ranges.as_deref().and_then(parse_source_ranges),
             ports: spec.ports.iter().flatten().filter_map(Port::from_api).collect(),
+            all_ports: service
+                .metadata
+                .annotations
+                .as_ref()
+                .and_then(|all| all.get(ALL_PORTS_ANNOTATION))
+                .is_some_and(|value| value == "true"),
             affinity: affinity.and_then(|seconds| u32::try_from(seconds).ok()),
             internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
             external_local: spec.external_traffic_policy.as_deref() == Some("Local"),

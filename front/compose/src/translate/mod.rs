@@ -32,6 +32,8 @@ pub(crate) struct Target {
     pub(crate) address: Option<String>,
     /// The cluster has several nodes.
     pub(crate) has_other_nodes: bool,
+    /// The cluster is Corten, so the manifests may depend on its extensions.
+    pub(crate) has_extensions: bool,
     /// Local images, by service.
     pub(crate) images: BTreeMap<String, LocalImage>,
     /// The images are still to be built or pulled, so values that depend on them are not checked.

@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use corten_api::well_known::{ALL_PORTS_ANNOTATION, OWN_NAMES_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::ports::Ports;
 use super::{Service, Translator, names};
 use crate::cluster::Kind;
 use crate::load::Node;
+
+/// For a service without declared ports, because a Service with a cluster IP must list one.
+const PLACEHOLDER_PORT: u16 = 1;
 
 /// Returns the networks of a service.
 pub(super) fn networks(service: &Node) -> Vec<&str> {
@@ -72,20 +76,30 @@ impl Translator<'_> {
 
     /// Returns a Service for each name of a service, and adds the pod labels that they select.
     ///
-    /// They are headless, so that the name works on every port, unless the service asks for a virtual address.
+    /// A name must work on every port. A cluster IP outlives an update, but forwards all ports only on Corten, so portable
+    /// manifests have headless Services.
     pub(super) fn name_services(
         &mut self,
         service: &Service<'_>,
         ports: &Ports,
         pod: &mut Value,
     ) -> anyhow::Result<Vec<Value>> {
+        let mode = service.node.text("deploy.endpoint_mode");
+        let has_all_ports = self.target.has_extensions && mode != Some("dnsrr");
         let mut spec = json!({"clusterIP": "None"});
-        if service.node.text("deploy.endpoint_mode") == Some("vip") {
-            if ports.declared.is_empty() {
+        if has_all_ports || mode == Some("vip") {
+            let mut listed = ports.declared.clone();
+            if listed.is_empty() && !has_all_ports {
                 return Err(service.error("deploy.endpoint_mode", "vip needs the service's ports in `expose`"));
+            } else if listed.is_empty() {
+                listed.push((PLACEHOLDER_PORT, "TCP".to_owned()));
             }
             let port = |(port, protocol): &(u16, String)| json!({"name": format!("{}-{port}", protocol.to_ascii_lowercase()), "port": port, "protocol": protocol});
-            spec = json!({"ports": ports.declared.iter().map(port).collect::<Vec<_>>()});
+            spec = json!({"ports": listed.iter().map(port).collect::<Vec<_>>()});
+        }
+        if has_all_ports {
+            // Servers such as Kafka listen on the address of their own name.
+            pod["annotations"][OWN_NAMES_ANNOTATION] = json!(self.dns_names(service).join(","));
         }
         let (mut services, mut seen) = (Vec::new(), BTreeSet::new());
         for name in self.dns_names(service) {
@@ -109,7 +123,11 @@ impl Translator<'_> {
                     continue;
                 }
             }
-            services.push(self.object(Kind::Service, &label, Some(service), BTreeMap::new(), json!({"spec": spec})));
+            let mut object = self.object(Kind::Service, &label, Some(service), BTreeMap::new(), json!({"spec": spec}));
+            if has_all_ports {
+                object["metadata"]["annotations"][ALL_PORTS_ANNOTATION] = json!("true");
+            }
+            services.push(object);
         }
         Ok(services)
     }

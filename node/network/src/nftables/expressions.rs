@@ -213,6 +213,15 @@ impl Rule<'_, '_> {
         });
     }
 
+    /// Changes the connection's destination address, and keeps its port.
+    pub(crate) fn dnat_address(&mut self, address: u32) {
+        self.expression("nat", |a| {
+            a.number_be(1, 1);
+            a.number_be(2, libc::NFPROTO_IPV4 as u32);
+            a.number_be(3, address);
+        });
+    }
+
     /// Masquerades the connection: SNAT to this node's address.
     pub(crate) fn masquerade(&mut self) {
         self.expression("masq", |_| {});

@@ -41,7 +41,8 @@ impl Claim {
     pub(super) fn write(&self, frontend: Frontend, tables: &mut Tables) {
         if matches!(self.kind, Kind::Dns | Kind::ClusterIp) {
             // Without endpoints nothing is added: traffic to the service CIDR that is not redirected is rejected.
-            return self.write_slots(TrafficClass::Internal, frontend, &self.targets, tables);
+            let class = if frontend.is_all_ports() { TrafficClass::AllPorts } else { TrafficClass::Internal };
+            return self.write_slots(class, frontend, &self.targets, tables);
         }
         if let Some(clients) = &self.clients {
             tables.add(SetId::Guarded, Element::Frontend(frontend), None);

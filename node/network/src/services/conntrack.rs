@@ -61,7 +61,11 @@ fn targets(
     is_local: bool,
 ) -> Option<BTreeSet<Target>> {
     let any = || is_local.then(|| of(frontend.on_any_address()))?;
-    of(frontend).or_else(any).filter(|targets| !targets.is_empty())
+    let all_ports = || {
+        let targets = of(Frontend::all_ports(frontend.address))?;
+        Some(targets.into_iter().map(|target| Target { port: frontend.port, ..target }).collect())
+    };
+    of(frontend).or_else(all_ports).or_else(any).filter(|targets| !targets.is_empty())
 }
 
 /// Deletes the entries that the new rules would not have created. Unless the whole table `was_replaced`, it reads the

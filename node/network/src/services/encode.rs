@@ -186,6 +186,16 @@ impl Transaction {
     /// Writes the service lookup rules: cluster IPs, then external IPs, then node ports.
     fn service_rules(&mut self, sets: &[SetId], ranges: &RuleConfig) {
         self.dispatch(SERVICES, sets, TrafficClass::Internal, false);
+        for id in sets {
+            if let SetId::Slots { class: TrafficClass::AllPorts, count, .. } = *id {
+                self.rule(SERVICES, |rule| {
+                    rule.destination_address(REGISTER);
+                    rule.random(REGISTER + 1, count);
+                    rule.look_up(&id.to_string(), REGISTER, REGISTER + 2);
+                    rule.dnat_address(REGISTER + 2);
+                });
+            }
+        }
         self.rule(SERVICES, |rule| rule.verdict(Verdict::Jump(EXTERNAL)));
         self.rule(SERVICES, |rule| {
             rule.destination_in((ranges.dns_address, 32), false);
@@ -362,6 +372,7 @@ impl Transaction {
 
     fn set(&mut self, id: SetId) {
         let (key, value): (&[u32], &[u32]) = match id {
+            SetId::Slots { class: TrafficClass::AllPorts, .. } => (&[ADDRESS, NUMBER], &[ADDRESS]),
             SetId::Slots { affinity: None, .. } => (&[ADDRESS, PROTOCOL, PORT, NUMBER], &[ADDRESS, PORT]),
             SetId::Slots { affinity: Some(_), .. } => (&[ADDRESS, PROTOCOL, PORT, NUMBER], &[NUMBER]),
             SetId::Sticky { .. } => (&[ADDRESS, PROTOCOL, PORT, NUMBER], &[ADDRESS, PORT]),
@@ -410,6 +421,7 @@ impl Transaction {
         let flags = if kind == NEW_ELEMENT { CREATE } else { 0 };
         let name = id.to_string();
         let value_bytes = |target: &Target| match id {
+            SetId::Slots { class: TrafficClass::AllPorts, .. } => target.address.octets().to_vec(),
             SetId::Slots { affinity: Some(_), .. } => target.tag().to_ne_bytes().to_vec(),
             _ => target_bytes(target).to_vec(),
         };
@@ -456,6 +468,9 @@ fn load_frontend(rule: &mut Rule<'_, '_>, any_address: bool) {
 fn key_bytes(element: &Element) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(20);
     match element {
+        Element::Slot(frontend, number) if frontend.is_all_ports() => {
+            bytes.extend(frontend.address.octets().into_iter().chain(number.to_ne_bytes()));
+        }
         Element::Slot(frontend, number) | Element::Sticky(frontend, number) => {
             put_frontend(&mut bytes, frontend);
             bytes.extend(number.to_ne_bytes());

@@ -25,11 +25,16 @@ pub(super) fn claims(cache: &ServiceCache, key: &Key, node: &Node) -> Vec<(Front
     if service.foreign || service.cluster_ip.is_none_or(|address| address == node.dns_address) {
         return Vec::new(); // headless, without an address yet, another proxy's, or the DNS
     }
-    service
-        .ports
-        .iter()
-        .flat_map(|port| port_claims(&Targets::for_port(cache, key, port, node), service, port))
-        .collect()
+    let listed =
+        service.ports.iter().flat_map(|port| port_claims(&Targets::for_port(cache, key, port, node), service, port));
+    let others = service.cluster_ip.filter(|_| service.all_ports).map(|address| {
+        let endpoints: Vec<_> =
+            cache.slices(key).flat_map(|slice| &slice.endpoints).map(|endpoint| (endpoint, 0)).collect();
+        let Targets { cluster, local, .. } = Targets::select(&endpoints, node, cache.zone());
+        let claim = Claim::new(Kind::ClusterIp, if service.internal_local { local } else { cluster });
+        (Frontend::all_ports(address), Claim { created: service.created, ..claim })
+    });
+    listed.chain(others).collect()
 }
 
 /// Returns the claims that send DNS queries to the port on which the server listens.
@@ -81,14 +86,18 @@ impl Targets {
                 all.extend(slice.endpoints.iter().map(|endpoint| (endpoint, port.port)));
             }
         }
+        Self::select(&all, node, cache.zone())
+    }
+
+    fn select(all: &[(&Endpoint, u16)], node: &Node, zone: &str) -> Self {
         let is_local = |endpoint: &Endpoint| endpoint.node.as_deref() == Some(&node.name);
-        let topology_filter = topology_filter(&all, &node.name, cache.zone());
+        let topology_filter = topology_filter(all, &node.name, zone);
         let matches_topology =
             |endpoint: &Endpoint| topology_filter.is_none_or(|(hints, name)| hints_contain(hints(endpoint), name));
-        let cluster = usable(&all, matches_topology);
-        let nearby = usable(&all, |endpoint| endpoint.node.is_none() || is_local(endpoint));
+        let cluster = usable(all, matches_topology);
+        let nearby = usable(all, |endpoint| endpoint.node.is_none() || is_local(endpoint));
         let has_remote = cluster.iter().any(|target| nearby.binary_search(target).is_err());
-        Self { cluster, local: usable(&all, is_local), loopback: has_remote.then_some(nearby) }
+        Self { cluster, local: usable(all, is_local), loopback: has_remote.then_some(nearby) }
     }
 }
 

@@ -394,3 +394,21 @@ fn one_service_gets_a_contested_frontend() {
     "#]],
     );
 }
+
+#[test]
+fn an_annotated_cluster_ip_forwards_all_other_ports() {
+    let mut web =
+        service(json!({ "clusterIP": "10.43.0.7", "ports": [{ "name": "http", "port": 80, "protocol": "TCP" }] }));
+    web["metadata"]["annotations"] = json!({ "corten.dev/all-ports": "true" });
+    check(
+        &[web, slice("a", &["10.42.0.2 here ready", "10.42.0.3 here ending"])],
+        expect![[r"
+            internal-1
+              10.43.0.7 tcp 80 #0 -> 10.42.0.2:8080
+            all-ports-1
+              10.43.0.7 #0 -> 10.42.0.2:0
+            hairpin
+              10.42.0.2
+        "]],
+    );
+}

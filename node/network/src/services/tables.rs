@@ -53,6 +53,8 @@ pub(crate) enum TrafficClass {
     ExternalLocal,
     /// Traffic from a loopback address to a port that also has endpoints on other nodes. It goes to local endpoints.
     Loopback,
+    /// Traffic to a cluster IP on a port that its Service does not list. It keeps its port.
+    AllPorts,
 }
 
 /// The address, protocol and port that clients connect to.
@@ -65,6 +67,15 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
+    /// All ports and protocols of an address. Its targets have port 0. It counts as UDP, so that stale flows are deleted.
+    pub(crate) fn all_ports(address: Ipv4Addr) -> Self {
+        Self { address, protocol: Protocol::Udp, port: 0 }
+    }
+
+    pub(crate) fn is_all_ports(self) -> bool {
+        self.port == 0
+    }
+
     /// The same port on any address of this node.
     pub(crate) fn on_any_address(self) -> Self {
         Self { address: Ipv4Addr::UNSPECIFIED, ..self }
@@ -208,6 +219,7 @@ impl fmt::Display for TrafficClass {
             Self::External => "external",
             Self::ExternalLocal => "external-local",
             Self::Loopback => "loopback",
+            Self::AllPorts => "all-ports",
         })
     }
 }
@@ -234,7 +246,9 @@ impl fmt::Display for SetId {
 impl fmt::Display for Frontend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (protocol, port) = (self.protocol.name(), self.port);
-        if self.address.is_unspecified() {
+        if self.is_all_ports() {
+            write!(f, "{}", self.address)
+        } else if self.address.is_unspecified() {
             write!(f, "node {protocol} {port}")
         } else {
             write!(f, "{} {protocol} {port}", self.address)

@@ -171,7 +171,7 @@ services:
         mkdir /data/lock || echo twice >> /data/history
         trap 'sleep 1; rmdir /data/lock; exit' TERM
         sleep 1; echo $$VERSION >> /data/history; touch /ready
-        httpd -p 5432 -h /data; sleep 900 & wait
+        httpd -p db:5432 -h /data; sleep 900 & wait
     environment: {VERSION: "${VERSION:-1}"}
     healthcheck: {test: test -e /ready, interval: 1s, retries: 60}
     volumes: ["db_data:/data"]
@@ -198,7 +198,7 @@ services:
     image: localhost/testbox:v1
     ports: ["127.0.0.1:8000:8080"]
     expose: [7000]
-    deploy: {endpoint_mode: vip}
+    deploy: {endpoint_mode: dnsrr}
     networks: [front]
 networks: {back: {internal: true}, front: }
 volumes: {db_data: , programs: }
@@ -245,7 +245,14 @@ fn a_stack_behaves_as_under_compose() -> Result<()> {
     assert_eq!(summary, ["App Up ", "db Up (healthy) ", "migrate Exited (0) ", "web Up 127.0.0.1:8000->8080/tcp"]);
     assert_eq!(pods(&host, &[])?.lines().count(), 3);
 
+    // The address outlives an update, and works on a port that is not declared.
+    let address = exec(&host, "db", "nslookup -type=a db.demo.svc.cluster.local. | tail -2")?;
+    let address = address.trim().trim_start_matches("Address: ");
     compose(&host, &["up", "--wait", "db"]).env("VERSION", "2").run()?;
+    assert_eq!(
+        exec(&host, "db", &format!("ping -c 1 {address} >/dev/null && wget -qO- http://{address}:5432/history"))?,
+        "1\n2"
+    );
     let error = compose(&host, &["up", "-d"]).env("VERSION", "broken").fail()?;
     assert!(error.contains("a dependency of migrate failed: db exited with code 3"), "{error}");
     assert_eq!(exec(&host, "db", "cat /data/history")?, "1\n2\n2");

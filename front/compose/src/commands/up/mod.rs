@@ -73,6 +73,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         address: node.and_then(internal_address),
         scale: arguments.scale.iter().cloned().collect(),
         has_other_nodes: nodes.len() > 1,
+        has_extensions: true,
         images_pending: true,
         ..Target::default()
     };

@@ -169,22 +169,6 @@ impl<'a> Rollout<'a> {
             _ => "unchanged".to_owned(),
         };
         eprintln!("{}: {action}", workload.name);
-        let is_used = self
-            .manifests
-            .workloads
-            .iter()
-            .flat_map(|other| &other.dependencies)
-            .any(|dependency| dependency.name == workload.name);
-        if is_changed
-            && is_serving
-            && is_used
-            && workload.network.iter().any(|object| object["spec"]["clusterIP"] == "None")
-        {
-            eprintln!(
-                "{}: its address changes; for clients that resolve it only once, set `deploy.endpoint_mode: vip`",
-                workload.name
-            );
-        }
         self.applied.insert(&workload.name, Applied { object, previous, is_done: false });
         Ok(())
     }
