@@ -23,7 +23,7 @@ struct Case {
     cleanup: &'static str,
 }
 
-const CASES: [Case; 6] = [
+const CASES: [Case; 7] = [
     Case {
         name: "docker run --rm busybox true",
         goal: 25.0,
@@ -48,6 +48,7 @@ const CASES: [Case; 6] = [
         cleanup: "docker rmi 127.0.0.1:5000/large; sync",
     },
     Case { name: "docker version", goal: 0.0, samples: 15, command: "version", cleanup: "" },
+    Case { name: "docker build --help", goal: 0.0, samples: 5, command: "build --help", cleanup: "" },
 ];
 
 /// Two stages, 500 source files of 8 KiB, and four RUN steps.
