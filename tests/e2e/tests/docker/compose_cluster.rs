@@ -171,7 +171,7 @@ services:
         mkdir /data/lock || echo twice >> /data/history
         trap 'sleep 1; rmdir /data/lock; exit' TERM
         sleep 1; echo $$VERSION >> /data/history; touch /ready
-        httpd -p db:5432 -h /data; sleep 900 & wait
+        httpd -p 5432 -h /data; sleep 900 & wait
     environment: {VERSION: "${VERSION:-1}"}
     healthcheck: {test: test -e /ready, interval: 1s, retries: 60}
     volumes: ["db_data:/data"]
@@ -245,6 +245,7 @@ fn a_stack_behaves_as_under_compose() -> Result<()> {
     assert_eq!(summary, ["App Up ", "db Up (healthy) ", "migrate Exited (0) ", "web Up 127.0.0.1:8000->8080/tcp"]);
     assert_eq!(pods(&host, &[])?.lines().count(), 3);
 
+    exec(&host, "db", r#"ping -c 1 my_database | grep "from $(hostname -i):""#)?;
     // The address outlives an update, and works on a port that is not declared.
     let address = exec(&host, "db", "nslookup -type=a db.demo.svc.cluster.local. | tail -2")?;
     let address = address.trim().trim_start_matches("Address: ");

@@ -151,7 +151,7 @@ impl<'a> Rollout<'a> {
         for object in &workload.network {
             let mut object = object.clone();
             if Kind::of(&object) == Kind::Service {
-                // As under Compose, a name resolves before its container is healthy, unless an old pod is serving.
+                // As under Compose, a name can be used before its container is healthy, unless an old pod is serving.
                 object["spec"]["publishNotReadyAddresses"] = json!(!is_serving || workload.stops_first.is_some());
             }
             self.replace(&object).await?;
@@ -290,7 +290,10 @@ impl<'a> Rollout<'a> {
             let Some(deployment) = applied.previous.first() else { continue };
             for old in &applied.previous {
                 let (kind, metadata) = (Kind::of(old), &old["metadata"]);
-                let metadata = json!({"name": metadata["name"], "labels": metadata["labels"]});
+                // Those of a Deployment belong to its controller.
+                let annotations = if kind == Kind::Deployment { &Value::Null } else { &metadata["annotations"] };
+                let metadata =
+                    clean(json!({"name": metadata["name"], "labels": metadata["labels"], "annotations": annotations}));
                 let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.name(), "metadata": metadata, "spec": old["spec"]});
                 match kind {
                     // The failed version may have the volumes that the old one lacks.
