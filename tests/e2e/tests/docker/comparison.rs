@@ -9,8 +9,7 @@ use corten_testkit::{Program, Sandbox};
 
 use crate::common::Host;
 
-/// Enough for an emulated machine.
-const TIMEOUT: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(400);
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
 
 /// Compares the output of a program that prints `done` last.
@@ -35,6 +34,11 @@ fn script(host: &Host, name: &str) -> Program {
 #[test]
 fn containers_and_volumes() -> Result<()> {
     compare(|host| Ok(script(host, "containers.sh")))
+}
+
+#[test]
+fn limits_and_isolation() -> Result<()> {
+    compare(|host| Ok(script(host, "isolation.sh")))
 }
 
 #[test]
