@@ -250,6 +250,9 @@ mod tests {
                 assert!(names.iter().any(|name| name.starts_with(&format!("{module}::"))), "{module}");
             }
         }
+        for exact in profiles.split("test(=").skip(1).map(|text| text.split_once(')').unwrap().0) {
+            assert!(names.iter().any(|name| name == exact), "{exact}");
+        }
     }
 
     #[test]
