@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::http::go_json;
 use crate::system;
 
-/// What the conditions of a rule can refer to.
+/// The container's capabilities and the kernel version, against which conditions are evaluated.
 pub(super) struct Environment {
     capabilities: Vec<u32>,
     kernel: (u32, u32),

@@ -197,7 +197,7 @@ fn ipv6_networks_have_addresses_names_and_isolation() -> Result<()> {
     assert_fails(&host, "network create --ipv6 --subnet fd00:9::/48 c", "Pool overlaps with other one")?;
     serve(&host, "one", "--network six --ip6 fd00:9::77 --link-local-ip 169.254.7.7")?;
     serve(&host, "two", "--network six --link-local-ip 169.254.8.8")?;
-    serve(&host, "stranger", "--network other")?;
+    serve(&host, "isolated", "--network other")?;
     let format = "{{with .NetworkSettings.Networks.six}}{{.GlobalIPv6Address}} {{.IPv6Gateway}}{{end}}";
     assert_eq!(host.sh(&format!("docker inspect two -f '{format}'"))?, "fd00:9::2 fd00:9::1");
     assert_eq!([get(&host, "two", "[fd00:9::77]")?, get(&host, "two", "169.254.7.7")?], ["one-host"; 2]);
@@ -220,13 +220,13 @@ fn ipv6_networks_have_addresses_names_and_isolation() -> Result<()> {
     host.sh(&format!("nsenter -t {pid} -n ip route add fd00:9::/64 via fd00:1::1"))?;
     host.sh("nft delete table ip6 corten-docker")?;
     eventually("the table is restored", TIMEOUT, || host.sh("nft list table ip6 corten-docker | grep masquerade"))?;
-    assert!(ping("far", "fd00:9::77").is_err() && ping("stranger", "fd00:9::77").is_err());
+    assert!(ping("far", "fd00:9::77").is_err() && ping("isolated", "fd00:9::77").is_err());
 
     host.sandbox.kill()?;
     host.sandbox.start()?;
     assert_eq!(host.sh("docker run --rm --network six busybox grep -c '^fd00:9::3\\s' /etc/hosts")?, "1");
     assert_eq!(get_from_host(&host, "[fd00:9::77]:80")?, "one-host");
-    host.sh("docker rm -f one two stranger; docker network rm six other")?;
+    host.sh("docker rm -f one two isolated; docker network rm six other")?;
     assert_eq!(host.sh("(ip -6 route; nft list tables) | grep -c 'fd00:9::\\|ip6 corten' || true")?, "0");
     Ok(())
 }
