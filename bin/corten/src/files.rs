@@ -1,25 +1,15 @@
 //! Atomic replacement and idempotent removal of files.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io::Read;
 use std::path::Path;
 
 use anyhow::Context;
 
 /// Writes the file completely or not at all, also across a power failure. Creates its directory.
-pub(crate) fn replace(path: &Path, mut content: impl Read, mode: u32) -> anyhow::Result<()> {
-    let (directory, temporary) = (path.parent().unwrap_or(path), path.with_extension("tmp"));
-    let mut write = || -> io::Result<()> {
-        fs::create_dir_all(directory)?;
-        let _ = fs::remove_file(&temporary);
-        let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
-        io::copy(&mut content, &mut file)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write()
-        .inspect_err(|_| drop(fs::remove_file(&temporary)))
+pub(crate) fn replace(path: &Path, content: impl Read, mode: u32) -> anyhow::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))
+        .and_then(|()| corten_base::write_atomic(path, content, mode))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -36,4 +26,8 @@ pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+pub(crate) fn is_disk_full(error: &std::io::Error) -> bool {
+    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }

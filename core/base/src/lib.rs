@@ -3,6 +3,7 @@
 //! Architecture invariant: nothing here depends on Kubernetes.
 
 mod accept;
+mod atomic_file;
 mod backoff;
 mod blocking;
 mod clock;
@@ -16,6 +17,7 @@ mod random;
 mod tasks;
 
 pub use accept::{Listener, accept};
+pub use atomic_file::{sync_dir, write_atomic, write_atomic_via};
 pub use backoff::Backoff;
 pub use blocking::{blocking, run_blocking_inline, try_blocking};
 pub use clock::Clock;

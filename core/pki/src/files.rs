@@ -1,7 +1,6 @@
 //! Secret files: written atomically, readable only by their owner.
 
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use super::PkiError;
@@ -28,17 +27,6 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
 
 /// Writes a file atomically, through a temporary file and a rename.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), PkiError> {
-    let temporary = path.with_extension("tmp");
-    let replace = || -> std::io::Result<()> {
-        let mut file =
-            std::fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        if let Some(dir) = path.parent() {
-            std::fs::File::open(dir)?.sync_all()?;
-        }
-        Ok(())
-    };
-    replace().map_err(|source| PkiError::Write { path: path.to_owned(), source })
+    corten_base::write_atomic(path, text.as_bytes(), 0o600)
+        .map_err(|source| PkiError::Write { path: path.to_owned(), source })
 }

@@ -1,7 +1,6 @@
 //! Checkpoints: JSON files in the data directory with state that must survive an agent restart.
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -43,15 +42,10 @@ impl Checkpoint {
     }
 
     pub(crate) fn save<T: Serialize>(&self, value: &T) {
-        let temporary = self.0.with_extension("tmp");
         let write = || {
             let bytes = serde_json::to_vec(value)?;
             self.0.parent().map_or(Ok(()), fs::create_dir_all)?;
-            let mut file = fs::File::create(&temporary)?;
-            file.write_all(&bytes)?;
-            // Without fsync, a power loss could leave an empty file after the rename.
-            file.sync_all()?;
-            fs::rename(&temporary, &self.0)
+            corten_base::write_atomic(&self.0, &bytes[..], 0o644)
         };
         let written: std::io::Result<()> = write();
         if let Err(error) = written {

@@ -1,7 +1,7 @@
 //! JSON files that describe containers, volumes and networks.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use serde::Serialize;
@@ -12,13 +12,12 @@ use crate::error::{Error, Result};
 /// Replaces a file atomically. With `sync`, it is also complete after a power loss. Blocks.
 pub(crate) fn save(path: &Path, record: &impl Serialize, sync: bool) -> Result<()> {
     let write = || {
-        let temporary = path.with_extension("tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(record)?)?;
+        let bytes = serde_json::to_vec(record)?;
         if sync {
-            file.sync_data()?;
+            return corten_base::write_atomic(path, &bytes[..], 0o644);
         }
-        fs::rename(temporary, path)
+        let temporary = path.with_extension("tmp");
+        fs::write(&temporary, bytes).and_then(|()| fs::rename(temporary, path))
     };
     write().map_err(Error::io(format_args!("write {}", path.display())))
 }

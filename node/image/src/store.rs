@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -327,9 +327,7 @@ impl ImageStore {
         let path = self.reference_path(&target.name);
         let bytes = serde_json::to_vec(target).map_err(|error| Error::invalid(target.name.clone(), error))?;
         let temp_path = self.scratch.temp_path();
-        let mut file = temp_path.create()?;
-        file.write_all(&bytes).and_then(|()| file.sync_data()).map_err(Error::io("write", temp_path.path()))?;
-        fs::rename(temp_path.path(), &path).map_err(Error::io("rename to", path))
+        corten_base::write_atomic_via(temp_path.path(), &path, &bytes[..], 0o644).map_err(Error::io("write", path))
     }
 
     /// Removes one name. The image stays under its digest, which keeps the record of its origin.

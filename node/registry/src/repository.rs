@@ -17,6 +17,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use corten_base::sync_dir;
 use corten_image::{BlobWriter, ImageStore, Lease};
 
 use crate::error::{Code, Error, Result};
@@ -238,12 +239,7 @@ impl Repository {
 
     /// Replaces a file atomically and durably.
     fn write(&self, path: &Path, text: &str) -> Result<()> {
-        let temporary = self.dir.join(TEMPORARY);
-        let mut file = File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_data()?;
-        fs::rename(temporary, path)?;
-        Ok(path.parent().map_or(Ok(()), sync_dir)?)
+        Ok(corten_base::write_atomic_via(&self.dir.join(TEMPORARY), path, text.as_bytes(), 0o644)?)
     }
 }
 
@@ -256,10 +252,6 @@ fn remove(path: &Path) -> Result<bool> {
     let existed = none_if_missing(fs::remove_file(path))?.is_some();
     path.parent().filter(|_| existed).map_or(Ok(()), sync_dir)?;
     Ok(existed)
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 /// Returns the sorted entries of a directory that `parse` accepts; none if it does not exist.

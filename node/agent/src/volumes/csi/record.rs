@@ -2,7 +2,7 @@
 //! and some drivers expect.
 
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -73,12 +73,8 @@ impl Record {
         });
         let fields: Map<String, Value> = fields.into_iter().map(|(key, text)| (key.to_owned(), text.into())).collect();
         fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
-        // Write atomically in case of a crash.
-        let temp = dir.join(TEMP_FILE);
-        let mut file = fs::File::create(&temp)?;
-        file.write_all(Value::Object(fields).to_string().as_bytes())?;
-        file.sync_all()?;
-        fs::rename(temp, dir.join(FILE))
+        let text = Value::Object(fields).to_string();
+        corten_base::write_atomic_via(&dir.join(TEMP_FILE), &dir.join(FILE), text.as_bytes(), 0o644)
     }
 
     /// Removes a record and its directory, which must be otherwise empty.
