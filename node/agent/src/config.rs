@@ -65,6 +65,8 @@ pub struct Config {
     pub manifests: Option<Manifests>,
     /// Whether plugins may register through sockets under the data directory.
     pub plugins: bool,
+    /// Whether volumes with Secrets and tokens are on tmpfs, which needs the privilege to mount.
+    pub secrets_in_memory: bool,
     /// Whether a deleted Node is recreated at once. Otherwise only the next start registers it again.
     pub recreate_node: bool,
     /// Pod grace periods for graceful node shutdown; see [`Agent::shut_down`](crate::Agent::shut_down).

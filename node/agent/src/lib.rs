@@ -126,7 +126,8 @@ impl Agent {
             };
             let (node_info, volume_recorder) = (Arc::clone(&node), Arc::clone(&recorder));
             let volumes =
-                Volumes::new(&config.data_dir, node_info, Arc::clone(&sources), volume_recorder, clock, random);
+                Volumes::new(&config.data_dir, node_info, Arc::clone(&sources), volume_recorder, clock, random)
+                    .with_secrets_in_memory(config.secrets_in_memory);
             // One handler per plugin type.
             let registry =
                 Registry::new(&config.data_dir, vec![Arc::clone(volumes.csi()) as _, Arc::clone(&devices) as _]);

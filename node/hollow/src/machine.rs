@@ -162,6 +162,7 @@ impl Machine {
             manifests: options.manifests,
             plugins: false,
             recreate_node: true,
+            secrets_in_memory: false,
             shutdown: SHUTDOWN
                 .map(|(priority, seconds)| ShutdownGracePeriod { priority, time: Duration::from_secs(seconds) })
                 .into(),

@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -89,6 +89,7 @@ pub(crate) struct Volumes {
     recorder: Arc<Recorder>,
     clock: Clock,
     random: Random,
+    secrets_in_memory: bool,
 }
 
 /// Volumes of one pod. They are kept up to date until this is closed or dropped.
@@ -123,7 +124,25 @@ impl Volumes {
         let csi = Csi::new(data_dir, Arc::clone(&sources), Arc::clone(&recorder), clock.clone());
         let (data_dir, setups, removals) =
             (data_dir.to_owned(), PendingOperations::default(), PendingOperations::default());
-        Self { data_dir, pods_dir, local_dir, node, sources, csi, setups, removals, recorder, clock, random }
+        Self {
+            data_dir,
+            pods_dir,
+            local_dir,
+            node,
+            sources,
+            csi,
+            setups,
+            removals,
+            recorder,
+            clock,
+            random,
+            secrets_in_memory: false,
+        }
+    }
+
+    /// Sets whether Secret and projected volumes are on tmpfs.
+    pub(crate) fn with_secrets_in_memory(self, secrets_in_memory: bool) -> Self {
+        Self { secrets_in_memory, ..self }
     }
 
     /// Returns the CSI volume manager.
@@ -163,7 +182,7 @@ impl Volumes {
             volumes: volumes
                 .into_iter()
                 .filter_map(|volume| match plans.get(&volume.name) {
-                    Some(VolumePlan::Projected { dir }) => Some((volume, dir.clone())),
+                    Some(VolumePlan::Projected { dir, .. }) => Some((volume, dir.clone())),
                     _ => None,
                 })
                 .collect(),
@@ -207,6 +226,9 @@ impl Volumes {
         Ok(match VolumePlan::new(volume, pod, dir)? {
             VolumePlan::HostPath { path, kind, read_only } => {
                 VolumePlan::HostPath { path: plugins::to_host_path(&path, &self.data_dir), kind, read_only }
+            }
+            VolumePlan::Projected { dir, in_memory } => {
+                VolumePlan::Projected { dir, in_memory: in_memory && self.secrets_in_memory }
             }
             plan => plan,
         })
@@ -420,7 +442,8 @@ impl SetupJob {
                     local::prepare(path, *provisioned, group, on_root_mismatch(&self.pod))
                         .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?;
                 }
-                VolumePlan::Projected { dir } => create_volume_dir(dir, true, self.group)?,
+                VolumePlan::Projected { dir, in_memory: false } => create_volume_dir(dir, true, self.group)?,
+                VolumePlan::Projected { dir, in_memory: true } => mount_secret_volume(dir, self.group)?,
                 VolumePlan::Block { path, .. } => host_path::check(path, "BlockDevice")
                     .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?,
                 VolumePlan::Csi { .. } | VolumePlan::Nfs { .. } | VolumePlan::Image => {}
@@ -458,6 +481,21 @@ fn create_volume_dir(dir: &Path, read_only: bool, group: Option<u32>) -> Result<
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&temp).map_err(VolumeError::io("create", &temp))?;
     ownership::init_dir(&temp, 0o777, read_only, group).map_err(VolumeError::io("set the permissions of", &temp))?;
     fs::rename(&temp, dir).map_err(VolumeError::io("create", dir))
+}
+
+/// Mounts a tmpfs unless the volume has files. Then it is mounted already, or release 0.1.0 wrote them to disk and a
+/// running container may use them.
+fn mount_secret_volume(dir: &Path, group: Option<u32>) -> Result<(), VolumeError> {
+    create_private_dir(dir)?;
+    if fs::read_dir(dir).map_err(VolumeError::io("read", dir))?.next().is_some() {
+        return Ok(());
+    }
+    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    if device(dir) == dir.parent().and_then(device) {
+        mount("tmpfs", dir, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=0700")
+            .map_err(|error| VolumeError::io("mount a tmpfs on", dir)(error.into()))?;
+    }
+    ownership::init_dir(dir, 0o777, true, group).map_err(VolumeError::io("set the permissions of", dir))
 }
 
 fn mount_memory_volume(dir: &Path, memory: &MemoryMedium, group: Option<u32>) -> Result<(), VolumeError> {

@@ -99,7 +99,7 @@ impl PodVolumes {
             }
             VolumePlan::EmptyDir { dir, .. } | VolumePlan::Nfs { dir, .. } => (dir, false),
             VolumePlan::HostPath { path, .. } | VolumePlan::Local { path, .. } => (path, false),
-            VolumePlan::Projected { dir } => (dir, true),
+            VolumePlan::Projected { dir, .. } => (dir, true),
         };
         let volume_read_only = match plan {
             VolumePlan::HostPath { read_only, .. }

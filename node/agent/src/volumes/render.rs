@@ -84,6 +84,8 @@ pub(super) enum VolumePlan {
     Projected {
         /// Volume directory.
         dir: PathBuf,
+        /// Whether it may hold Secrets or tokens, which are kept off the disk.
+        in_memory: bool,
     },
 }
 
@@ -135,7 +137,10 @@ impl VolumePlan {
         } else {
             return Err(unsupported(&volume_type(volume)));
         };
-        Ok(Self::Projected { dir: volume_dir(plugin) })
+        Ok(Self::Projected {
+            dir: volume_dir(plugin),
+            in_memory: volume.secret.is_some() || volume.projected.is_some(),
+        })
     }
 }
 
