@@ -7,6 +7,7 @@ const PROTOCOLS: &[&str] = &[
     "proto/cri.proto",
     "proto/csi.proto",
     "proto/deviceplugin.proto",
+    "proto/etcd.proto",
     "proto/podresources.proto",
     "proto/registration.proto",
 ];
@@ -14,6 +15,6 @@ const PROTOCOLS: &[&str] = &[
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = protox::compile(PROTOCOLS, ["proto"])?;
-    tonic_prost_build::configure().compile_fds(files)?;
+    tonic_prost_build::configure().bytes(".etcdserverpb").compile_fds(files)?;
     Ok(())
 }

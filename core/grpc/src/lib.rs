@@ -1,4 +1,4 @@
-//! gRPC protocols between a node and its runtimes and plugins, over Unix sockets.
+//! gRPC protocols: those between a node and its runtimes and plugins, over Unix sockets, and etcd's.
 //!
 //! Messages and services are generated from the files in `proto/`, which contain only the protocols' names and field
 //! numbers. [`connect`] creates a client channel, and [`listen`] a server's listener.
@@ -30,6 +30,12 @@ pub mod csi {
 #[allow(clippy::all)]
 pub mod device_plugin {
     tonic::include_proto!("v1beta1");
+}
+
+/// etcd's v3 API (`etcdserverpb`).
+#[allow(clippy::all)]
+pub mod etcd {
+    tonic::include_proto!("etcdserverpb");
 }
 
 /// Pod resources API, which reports device assignments (`podresources`, v1).
