@@ -30,6 +30,11 @@ use leaf::{CertSpec, Leaf};
 pub use node::{NodePki, NodeUsage, SigningRequest};
 pub use trust::{ClusterCa, unverified_tls};
 
+/// The group with unrestricted access.
+pub const ADMINISTRATORS: &str = "system:masters";
+/// The files that all servers of a cluster share. Each server issues its other certificates itself.
+pub const SHARED_FILES: [&str; 3] = ["ca.key", "ca.crt", "sa.key"];
+
 /// Subject names and SANs for the cluster's certificates.
 #[derive(Clone, Debug)]
 pub struct PkiOptions {
@@ -106,7 +111,7 @@ pub struct Credentials {
     pub key: String,
 }
 
-/// The keys and certificates of a cluster with one control plane.
+/// The keys and certificates of a server.
 pub struct Pki {
     authority: Authority,
     service_account_key: String,
@@ -128,6 +133,12 @@ impl Pki {
         Self::load(Some(dir), options, now)
     }
 
+    /// Whether a server has been started with the PKI in `dir`.
+    #[must_use]
+    pub fn was_used(dir: &Path) -> bool {
+        dir.join("admin.crt").exists()
+    }
+
     /// Generates an in-memory PKI, for tests.
     pub fn ephemeral(options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
         Self::load(None, options, now)
@@ -139,10 +150,10 @@ impl Pki {
         Ok(Self {
             service_account_key: authority::signing_key(dir)?,
             apiserver: leaf("apiserver", apiserver_spec(options))?,
-            admin: leaf("admin", CertSpec::client("kubernetes-admin", &["system:masters"]))?,
+            admin: leaf("admin", CertSpec::client("kubernetes-admin", &[ADMINISTRATORS]))?,
             kubelet_client: leaf(
                 "apiserver-kubelet-client",
-                CertSpec::client("kube-apiserver-kubelet-client", &["system:masters"]),
+                CertSpec::client("kube-apiserver-kubelet-client", &[ADMINISTRATORS]),
             )?,
             kubelet: leaf("kubelet", kubelet_spec(options))?,
             node_client: Leaf::load(None, "", node_client_spec(options), &authority, now)?,
@@ -202,6 +213,12 @@ impl Pki {
     /// [`Pki::renew`].
     pub fn apiserver_tls(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
         tls::apiserver(self.authority.certificate(), self.apiserver.live())
+    }
+
+    /// Returns a TLS configuration with the API server's certificate that accepts only client certificates of the group
+    /// `system:masters`, for ports that give unrestricted access to the store.
+    pub fn administrators_tls(&self, protocols: &[&[u8]]) -> Result<Arc<rustls::ServerConfig>, PkiError> {
+        tls::administrators(self.authority.certificate(), self.apiserver.live(), protocols)
     }
 
     /// Returns the addresses in the API server's certificate.

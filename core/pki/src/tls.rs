@@ -13,8 +13,8 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use super::PkiError;
 use super::live::ReloadableCert;
+use super::{ADMINISTRATORS, PkiError};
 
 /// ALPN protocol names.
 pub(super) const HTTP1: &[u8] = b"http/1.1";
@@ -65,9 +65,20 @@ fn server(verifier: Arc<dyn ClientCertVerifier>, key: Arc<ReloadableCert>) -> Re
 
 /// The API server's configuration.
 pub(super) fn apiserver(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
-    let verifier = Arc::new(DeferredVerifier(client_verifier(ca)?));
+    let verifier = Arc::new(Verifier { ca: client_verifier(ca)?, policy: Policy::Deferred });
     let mut config = server(verifier, key)?;
     config.alpn_protocols = vec![HTTP2.to_vec(), HTTP1.to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// A configuration that requires a client certificate of [`ADMINISTRATORS`].
+pub(super) fn administrators(
+    ca: &CertificateDer<'static>,
+    key: Arc<ReloadableCert>,
+    protocols: &[&[u8]],
+) -> Result<Arc<ServerConfig>, PkiError> {
+    let mut config = server(Arc::new(Verifier { ca: client_verifier(ca)?, policy: Policy::Administrators }), key)?;
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(Arc::new(config))
 }
 
@@ -98,27 +109,46 @@ pub(super) fn client(
     Ok(Arc::new(config))
 }
 
-/// Checks during the handshake only that the client holds its certificate's key. The certificate is verified during
-/// authentication, so a client with an expired one gets `Unauthorized` instead of a failed handshake.
-#[derive(Debug)]
-struct DeferredVerifier(Arc<dyn ClientCertVerifier>);
+/// Which client certificates complete a handshake. The client must always hold the key.
+#[derive(Debug, PartialEq, Eq)]
+enum Policy {
+    /// Any or none. The certificate is verified during authentication, so a client with an expired one gets
+    /// `Unauthorized` instead of a failed handshake.
+    Deferred,
+    /// Only valid certificates of [`ADMINISTRATORS`].
+    Administrators,
+}
 
-impl ClientCertVerifier for DeferredVerifier {
+#[derive(Debug)]
+struct Verifier {
+    ca: Arc<dyn ClientCertVerifier>,
+    policy: Policy,
+}
+
+impl ClientCertVerifier for Verifier {
     fn client_auth_mandatory(&self) -> bool {
-        false
+        self.policy == Policy::Administrators
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        self.ca.root_hint_subjects()
     }
 
     fn verify_client_cert(
         &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
+        if self.policy == Policy::Deferred {
+            return Ok(ClientCertVerified::assertion());
+        }
+        let verified = self.ca.verify_client_cert(end_entity, intermediates, now)?;
+        let is_administrator = x509_parser::parse_x509_certificate(end_entity).is_ok_and(|(_, certificate)| {
+            certificate.subject().iter_organization().any(|group| group.as_str() == Ok(ADMINISTRATORS))
+        });
+        let denied = Error::InvalidCertificate(rustls::CertificateError::ApplicationVerificationFailure);
+        is_administrator.then_some(verified).ok_or(denied)
     }
 
     fn verify_tls12_signature(
@@ -127,7 +157,7 @@ impl ClientCertVerifier for DeferredVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        self.ca.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -136,10 +166,10 @@ impl ClientCertVerifier for DeferredVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        self.ca.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.ca.supported_verify_schemes()
     }
 }
