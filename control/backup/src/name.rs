@@ -1,0 +1,35 @@
+//! Names of scheduled snapshots: `SERVER_CLUSTER_20260131T120000Z.snapshot`.
+
+use corten_base::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+const EXTENSION: &str = ".snapshot";
+
+/// The server that a schedule belongs to. Servers and clusters can share a destination.
+#[derive(Clone, Debug)]
+pub struct Owner {
+    prefix: String,
+}
+
+impl Owner {
+    /// `server` is a node name; `cluster` is a fingerprint, which keeps a new cluster on a machine of the same name
+    /// from deleting the snapshots of the old one.
+    #[must_use]
+    pub fn new(server: &str, cluster: &str) -> Self {
+        // A node name can be longer than a file name.
+        Self { prefix: format!("{server:.200}_{cluster:.8}_") }
+    }
+
+    pub(crate) fn name(&self, time: Timestamp) -> String {
+        format!("{}{}{EXTENSION}", self.prefix, time.strftime(TIME_FORMAT))
+    }
+
+    /// Returns the time in a name, if it is that of one of this owner's snapshots.
+    pub(crate) fn time(&self, name: &str) -> Option<Timestamp> {
+        let text = name.strip_prefix(&self.prefix)?.strip_suffix(EXTENSION)?;
+        let time = Offset::UTC.to_timestamp(DateTime::strptime(TIME_FORMAT, text).ok()?).ok()?;
+        (self.name(time) == name).then_some(time)
+    }
+}

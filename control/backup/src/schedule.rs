@@ -1,0 +1,226 @@
+//! Scheduled snapshots and their retention.
+
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use corten_base::{Backoff, Clock, Timestamp};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{oneshot, watch};
+
+use crate::destination::Destination;
+use crate::location::Location;
+use crate::name::Owner;
+use crate::s3::S3Options;
+
+/// Time between the start of the process and the first look at the destination.
+const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(30), 2, Duration::from_secs(30 * 60));
+/// Timers stop while the machine is suspended, so long waits are split.
+const MAX_SLEEP: Duration = Duration::from_secs(60 * 60);
+
+/// When and where a server saves snapshots.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Schedule {
+    /// Time between snapshots; zero disables them.
+    pub interval: Duration,
+    /// Number of snapshots to keep. The newest is always kept.
+    pub retention: usize,
+    /// The directory.
+    pub location: Location,
+    /// Access to the directory, if it is in S3.
+    pub s3: S3Options,
+}
+
+/// The schedule's last result.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ScheduleStatus {
+    /// Time of the newest snapshot, once the destination has been listed.
+    pub last_success: Option<Timestamp>,
+    /// Why the last attempt failed, if it did.
+    pub error: Option<String>,
+}
+
+impl Schedule {
+    /// Saves snapshots until the future is dropped. `take` captures the state and returns the function that writes it.
+    pub async fn run<F, W>(
+        &self,
+        owner: &Owner,
+        clock: &Clock,
+        status: &watch::Sender<ScheduleStatus>,
+        take: impl Fn() -> F,
+    ) where
+        F: Future<Output = anyhow::Result<W>>,
+        W: Fn(&mut dyn Write) -> anyhow::Result<()> + Send + 'static,
+    {
+        if self.interval.is_zero() {
+            return std::future::pending().await;
+        }
+        let (mut delay, mut retry) = (INITIAL_DELAY.min(self.interval), RETRY);
+        loop {
+            tokio::time::sleep(delay).await;
+            let result = self.save_if_due(owner, clock, status, &take).await.map_err(|error| format!("{error:#}"));
+            status.send_modify(|status| status.error = result.clone().err());
+            delay = match result {
+                Ok(newest) => {
+                    retry.reset();
+                    self.interval.saturating_sub(clock.since(newest)).min(MAX_SLEEP)
+                }
+                Err(error) => {
+                    tracing::error!(error, "the scheduled snapshot failed; retrying");
+                    retry.next_delay().min(self.interval)
+                }
+            };
+        }
+    }
+
+    /// Returns the time of the newest snapshot.
+    async fn save_if_due<F, W>(
+        &self,
+        owner: &Owner,
+        clock: &Clock,
+        status: &watch::Sender<ScheduleStatus>,
+        take: &impl Fn() -> F,
+    ) -> anyhow::Result<Timestamp>
+    where
+        F: Future<Output = anyhow::Result<W>>,
+        W: Fn(&mut dyn Write) -> anyhow::Result<()> + Send + 'static,
+    {
+        let files = self.with_destination(Destination::list).await?;
+        let existing: Vec<Timestamp> = files.iter().filter_map(|file| owner.time(&file.name)).collect();
+        // Names have whole seconds.
+        let now = Timestamp::from_second(clock.now().as_second())?;
+        let newest = newest(&existing, now);
+        status.send_modify(|status| status.last_success = newest);
+        if let Some(newest) = newest.filter(|newest| clock.since(*newest) < self.interval) {
+            return Ok(newest);
+        }
+        let (write, name) = (take().await?, owner.name(now));
+        let location = self.location.join(&name);
+        let size = self.with_destination(move |destination| save(destination, &name, write)).await?;
+        tracing::info!(%location, size, "saved a scheduled snapshot");
+        status.send_modify(|status| status.last_success = Some(now));
+        let names: Vec<String> =
+            expired(existing, now, self.retention).into_iter().map(|old| owner.name(old)).collect();
+        let deleted =
+            self.with_destination(move |destination| names.iter().try_for_each(|name| destination.delete(name)));
+        if let Err(error) = deleted.await {
+            tracing::warn!(error = format!("{error:#}"), "cannot delete old snapshots; retrying after the next one");
+        }
+        Ok(now)
+    }
+
+    /// Runs blocking work on its own thread, so that an unresponsive destination cannot delay a shutdown.
+    async fn with_destination<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Destination) -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let ((sender, receiver), location, s3) = (oneshot::channel(), self.location.clone(), self.s3.clone());
+        std::thread::Builder::new().name("snapshot".to_owned()).spawn(move || {
+            let _ =
+                sender.send(Destination::open(&location, &s3).and_then(|opened| work(&opened.keeping_free_space())));
+        })?;
+        receiver.await.context("the snapshot thread panicked")?
+    }
+}
+
+/// Times in the future come from a wrong clock, and must not postpone the schedule.
+fn newest(existing: &[Timestamp], now: Timestamp) -> Option<Timestamp> {
+    existing.iter().copied().filter(|time| *time <= now).max()
+}
+
+/// Returns the snapshots to delete once one was saved at `now`. Later ones are kept: either their time or `now` is wrong.
+fn expired(mut existing: Vec<Timestamp>, now: Timestamp, retention: usize) -> Vec<Timestamp> {
+    existing.retain(|time| *time < now);
+    existing.sort_unstable();
+    existing.truncate(existing.len().saturating_sub(retention.saturating_sub(1)));
+    existing
+}
+
+/// Compares checksums, because parsing the snapshot would need a second copy of the state in memory.
+fn save(
+    destination: &Destination,
+    name: &str,
+    write: impl Fn(&mut dyn Write) -> anyhow::Result<()>,
+) -> anyhow::Result<u64> {
+    let written = std::cell::Cell::new(0);
+    let mut content = |output: &mut dyn Write| {
+        let mut output = Checksummed { output, checksum: 0 };
+        write(&mut output).map(|()| written.set(output.checksum))
+    };
+    let verify = |input: &mut dyn Read| {
+        let mut read = Checksummed { output: &mut io::sink(), checksum: 0 };
+        io::copy(input, &mut read)?;
+        ensure!(read.checksum == written.get(), "it differs from what was written");
+        Ok(())
+    };
+    destination.save(name, &mut content, &verify)
+}
+
+struct Checksummed<'a> {
+    output: &'a mut dyn Write,
+    checksum: u32,
+}
+
+impl Write for Checksummed<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.output.write(bytes)?;
+        self.checksum = crc32c::crc32c_append(self.checksum, &bytes[..count]);
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 60 * 60;
+
+    #[tokio::test]
+    async fn retention_deletes_only_own_snapshots_and_only_after_a_successful_save() {
+        let dir = tempfile::tempdir().unwrap();
+        let (owner, clock) = (Owner::new("a", "cluster1"), Clock::virtual_from(Timestamp::UNIX_EPOCH));
+        let at = |hours: i64| Timestamp::from_second(hours * HOUR).unwrap();
+        let others = [
+            Owner::new("a", "cluster2").name(at(-9)),
+            Owner::new("a-b", "cluster1").name(at(-9)),
+            owner.name(at(-9)) + ".copy",
+            owner.name(at(9999)),
+            "manual.snapshot".to_owned(),
+        ];
+        others.iter().for_each(|name| std::fs::write(dir.path().join(name), "").unwrap());
+        let location = Location::Local(dir.path().to_owned());
+        let schedule =
+            Schedule { interval: Duration::from_secs(2 * 3600), retention: 2, location, ..Schedule::default() };
+        let status = watch::Sender::default();
+        // Each row is an hour: whether writing works, whether the step succeeds, and the snapshots after it.
+        for (works, succeeds, expected) in [
+            (true, true, &[0][..]),
+            (false, true, &[0]),
+            (true, true, &[0, 2]),
+            (true, true, &[0, 2]),
+            (false, false, &[0, 2]),
+            (true, true, &[2, 5]),
+        ] {
+            let write = move |output: &mut dyn Write| {
+                output.write_all(b"content")?;
+                ensure!(works, "failed");
+                Ok(())
+            };
+            let result = schedule.save_if_due(&owner, &clock, &status, &|| async move { Ok(write) }).await;
+            assert_eq!(result.is_ok(), succeeds, "{result:?}");
+            let names = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string());
+            let (kept, own): (Vec<_>, Vec<_>) = names.map(Result::unwrap).partition(|name| others.contains(name));
+            let mut hours: Vec<i64> = own.iter().map(|name| owner.time(name).unwrap().as_second() / HOUR).collect();
+            hours.sort_unstable();
+            assert_eq!((kept.len(), &hours[..]), (others.len(), expected));
+            assert_eq!(status.borrow().last_success.map(|time| time.as_second() / HOUR), hours.last().copied());
+            clock.jump(HOUR);
+        }
+    }
+}
