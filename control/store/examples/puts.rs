@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use corten_store::{Op, Options, Store, Txn};
+use corten_store::{Directory, Location, Op, Options, Store, Txn};
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
@@ -11,7 +11,11 @@ async fn main() {
     for writers in [1, 16, 64] {
         let dir = tempfile::tempdir_in(&parent).expect("a directory");
         let options = Options {
-            dir: Some(dir.path().to_owned()),
+            location: Location::Disk(Directory {
+                path: dir.path().join("store"),
+                key_file: dir.path().join("keys"),
+                must_exist: false,
+            }),
             history: Duration::from_secs(3600),
             history_bytes: 16 << 20,
             clock: corten_base::Clock::system(),

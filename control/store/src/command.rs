@@ -1,168 +1,156 @@
-//! Commands and the binary encoding of log entries.
+//! The contents of log entries.
 //!
-//! Integers are little-endian; byte strings carry a 32-bit length.
+//! These types are encoded with postcard, on disk and between members. The encoding is positional: reordering or adding
+//! a field, or reordering variants, changes the format.
 
-use bytes::{Buf, BufMut, Bytes};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
 
-use crate::model::{Compare, LeaseId, Op, Revision, Txn};
+use serde::{Deserialize, Serialize};
+
+use crate::machine::Keys;
+use crate::members::Peer;
+use crate::model::{LeaseId, Op, Revision, Txn};
+use crate::script::Script;
+
+/// Estimated memory of a command or an operation, without its keys and values.
+pub(crate) const OVERHEAD_BYTES: usize = 128;
+/// On a full disk, a larger update is refused.
+const MAX_SMALL_UPDATE_BYTES: usize = 64 << 10;
 
 /// A state machine command.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
     Txn(Txn),
     Grant { id: LeaseId, ttl_millis: u64 },
     Revoke { id: LeaseId },
     Compact { revision: Revision },
+    Script(Script),
 }
 
-/// An entry of the write-ahead log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LogEntry {
-    /// From 1, without gaps.
-    pub(crate) index: u64,
-    /// Term of the leader that proposed the entry.
-    pub(crate) term: u64,
-    /// Proposal time in Unix milliseconds, used to expire history. `apply` does not read it.
+impl Command {
+    /// Estimates the memory that the command occupies.
+    pub(crate) fn size(&self) -> usize {
+        let op = |op: &Op| match op {
+            Op::Put { key, value, .. } => OVERHEAD_BYTES + key.len() + value.len(),
+            Op::Delete { key } => OVERHEAD_BYTES + key.len(),
+        };
+        OVERHEAD_BYTES
+            + match self {
+                Self::Txn(txn) => txn.then.iter().map(op).sum(),
+                Self::Script(script) => script.size(),
+                Self::Grant { .. } | Self::Revoke { .. } | Self::Compact { .. } => 0,
+            }
+    }
+
+    /// Whether a full disk refuses the command. The reserve is kept for what it takes to free space: deletions, and the
+    /// updates that lead to them.
+    pub(crate) fn needs_space(&self, keys: &Keys) -> bool {
+        let creates = |op: &Op| matches!(op, Op::Put { key, .. } if !keys.contains_key(key));
+        match self {
+            Self::Txn(txn) => txn.then.iter().any(creates) || self.size() > MAX_SMALL_UPDATE_BYTES,
+            Self::Script(script) => script.any(&|step| matches!(step, Script::Put { .. })),
+            Self::Grant { .. } | Self::Revoke { .. } | Self::Compact { .. } => false,
+        }
+    }
+}
+
+/// Commands that were proposed together.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    /// A random number of the proposing process. With `sequence`, it lets that process recognize the batch.
+    pub(crate) origin: u64,
+    pub(crate) sequence: u64,
+    /// Proposal time in Unix milliseconds, used to expire history. The state machine does not read it.
     pub(crate) at_millis: i64,
-    pub(crate) command: Command,
+    pub(crate) commands: Vec<Command>,
+}
+
+impl fmt::Display for Batch {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} commands", self.commands.len())
+    }
+}
+
+/// The position of a log entry. Indexes start at 1 and have no gaps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogId {
+    /// Term of the leader that appended the entry.
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+/// An entry of the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogEntry {
+    pub(crate) id: LogId,
+    pub(crate) payload: Payload,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Payload {
+    /// The first entry of a leader.
+    Blank,
+    Batch(Arc<Batch>),
+    Membership(Membership),
 }
 
 impl LogEntry {
-    pub(crate) fn encode(&self, to: &mut Vec<u8>) {
-        to.put_u64_le(self.index);
-        to.put_u64_le(self.term);
-        to.put_i64_le(self.at_millis);
-        match &self.command {
-            Command::Txn(txn) => {
-                to.put_u8(0);
-                put_count(to, txn.compare.len());
-                for compare in &txn.compare {
-                    let (tag, key, revision) = match compare {
-                        Compare::ModRevision(key, revision) => (0, key, revision),
-                        Compare::CreateRevision(key, revision) => (1, key, revision),
-                    };
-                    to.put_u8(tag);
-                    put_bytes(to, key);
-                    to.put_u64_le(*revision);
-                }
-                put_count(to, txn.then.len());
-                for op in &txn.then {
-                    match op {
-                        Op::Put { key, value, stamp, lease } => {
-                            to.put_u8(0);
-                            put_bytes(to, key);
-                            put_bytes(to, value);
-                            to.put_u32_le(stamp.unwrap_or(u32::MAX));
-                            to.put_i64_le(*lease);
-                        }
-                        Op::Delete { key } => {
-                            to.put_u8(1);
-                            put_bytes(to, key);
-                        }
-                    }
-                }
-            }
-            Command::Grant { id, ttl_millis } => {
-                to.put_u8(1);
-                to.put_i64_le(*id);
-                to.put_u64_le(*ttl_millis);
-            }
-            Command::Revoke { id } => {
-                to.put_u8(2);
-                to.put_i64_le(*id);
-            }
-            Command::Compact { revision } => {
-                to.put_u8(3);
-                to.put_u64_le(*revision);
-            }
+    pub(crate) fn commands(&self) -> &[Command] {
+        match &self.payload {
+            Payload::Batch(batch) => &batch.commands,
+            Payload::Blank | Payload::Membership(_) => &[],
         }
     }
 
-    /// Decodes and consumes one entry. Returns `None` if the input is malformed.
-    pub(crate) fn decode(from: &mut Bytes) -> Option<Self> {
-        let index = from.try_get_u64_le().ok()?;
-        let term = from.try_get_u64_le().ok()?;
-        let at_millis = from.try_get_i64_le().ok()?;
-        let command = match from.try_get_u8().ok()? {
-            0 => Command::Txn(Txn { compare: get_all(from, get_compare)?, then: get_all(from, get_op)? }),
-            1 => Command::Grant { id: from.try_get_i64_le().ok()?, ttl_millis: from.try_get_u64_le().ok()? },
-            2 => Command::Revoke { id: from.try_get_i64_le().ok()? },
-            3 => Command::Compact { revision: from.try_get_u64_le().ok()? },
-            _ => return None,
-        };
-        Some(Self { index, term, at_millis, command })
+    /// Estimates the memory that the entry occupies.
+    pub(crate) fn size(&self) -> usize {
+        OVERHEAD_BYTES + self.commands().iter().map(Command::size).sum::<usize>()
     }
 }
 
-fn get_compare(from: &mut Bytes) -> Option<Compare> {
-    let make = match from.try_get_u8().ok()? {
-        0 => Compare::ModRevision,
-        1 => Compare::CreateRevision,
-        _ => return None,
-    };
-    Some(make(get_bytes(from)?, from.try_get_u64_le().ok()?))
+/// The members of a cluster; empty until a second one is invited.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Membership {
+    /// One set of voters, or two while the set changes.
+    pub(crate) voters: Vec<BTreeSet<u64>>,
+    /// Voters and learners.
+    pub(crate) members: BTreeMap<u64, Peer>,
 }
 
-fn get_op(from: &mut Bytes) -> Option<Op> {
-    match from.try_get_u8().ok()? {
-        0 => {
-            let (key, value) = (get_bytes(from)?, get_bytes(from)?);
-            let stamp = Some(from.try_get_u32_le().ok()?).filter(|&stamp| stamp != u32::MAX);
-            Some(Op::Put { key, value, stamp, lease: from.try_get_i64_le().ok()? })
-        }
-        1 => Some(Op::Delete { key: get_bytes(from)? }),
-        _ => None,
+impl Membership {
+    pub(crate) fn is_voter(&self, id: u64) -> bool {
+        self.voters.iter().any(|voters| voters.contains(&id))
     }
 }
 
-fn get_all<T>(from: &mut Bytes, get: impl Fn(&mut Bytes) -> Option<T>) -> Option<Vec<T>> {
-    let count = from.try_get_u32_le().ok()?;
-    (0..count).map(|_| get(from)).collect()
-}
-
-pub(crate) fn put_count(to: &mut Vec<u8>, count: usize) {
-    to.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
-}
-
-pub(crate) fn put_bytes(to: &mut Vec<u8>, bytes: &[u8]) {
-    put_count(to, bytes.len());
-    to.extend_from_slice(bytes);
-}
-
-pub(crate) fn get_bytes(from: &mut Bytes) -> Option<Bytes> {
-    let length = usize::try_from(from.try_get_u32_le().ok()?).ok()?;
-    // Copied, so that a small value does not keep a whole log segment in memory.
-    (from.len() >= length).then(|| Bytes::copy_from_slice(&from.split_to(length)))
+/// A member's vote in an election.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Vote {
+    pub(crate) term: u64,
+    pub(crate) candidate: u64,
+    /// Whether the candidate is known to have won.
+    pub(crate) is_committed: bool,
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
+    use crate::machine::StateMachine;
 
     #[test]
-    fn entries_round_trip_and_truncated_input_is_rejected() {
-        let key = Bytes::from_static(b"key");
-        let put = Op::Put { key: key.clone(), value: Bytes::from_static(b"v"), stamp: Some(1), lease: 3 };
-        let txn = Txn {
-            compare: vec![Compare::ModRevision(key.clone(), 4), Compare::CreateRevision(key.clone(), 0)],
-            then: vec![put, Op::Delete { key }],
+    fn a_full_disk_accepts_only_deletions_and_small_updates() {
+        let put = |key: &'static str, size| {
+            let op = Op::Put { key: key.into(), value: Bytes::from(vec![0; size]), stamp: None, lease: 0 };
+            Command::Txn(Txn { compare: vec![], then: vec![op] })
         };
-        let commands = [
-            Command::Txn(txn),
-            Command::Grant { id: -1, ttl_millis: 10 },
-            Command::Revoke { id: 5 },
-            Command::Compact { revision: 9 },
-        ];
-        for command in commands {
-            let entry = LogEntry { index: 1, term: 2, at_millis: 3, command };
-            let mut bytes = Vec::new();
-            entry.encode(&mut bytes);
-            for length in 0..bytes.len() {
-                assert_eq!(LogEntry::decode(&mut Bytes::copy_from_slice(&bytes[..length])), None);
-            }
-            let mut bytes = Bytes::from(bytes);
-            assert_eq!(LogEntry::decode(&mut bytes), Some(entry));
-            assert!(bytes.is_empty());
-        }
+        let mut machine = StateMachine::default();
+        machine.execute(&put("old", 1), &mut Vec::new()).unwrap();
+        let delete = Command::Txn(Txn { compare: vec![], then: vec![Op::Delete { key: "old".into() }] });
+        let commands = [put("new", 1), put("old", 100_000), put("old", 10_000), delete, Command::Revoke { id: 1 }];
+        assert_eq!(commands.map(|command| command.needs_space(&machine.keys)), [true, true, false, false, false]);
     }
 }

@@ -3,39 +3,56 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::error::RevisionError;
 use crate::machine::Keys;
-use crate::model::{Event, Revision, RevisionError};
+use crate::model::{Event, Options, Revision};
 use crate::prefixes::TouchedPrefixes;
 
-/// Revisions between snapshots. An old revision is rebuilt from the nearest earlier snapshot by replaying at most this
+/// Commits between snapshots. An old revision is rebuilt from the nearest earlier snapshot by replaying at most this
 /// many commits.
-const SNAPSHOT_INTERVAL: Revision = 256;
+const SNAPSHOT_INTERVAL: u64 = 256;
 
-/// The changes of one revision.
-#[derive(Clone, Debug)]
-pub(crate) struct Commit {
-    pub(crate) at_millis: i64,
-    pub(crate) events: Arc<[Event]>,
+/// How much history is kept.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Retention {
+    millis: i64,
     bytes: usize,
 }
 
-/// History from `base` to now. The commit of revision `base + 1 + n` is the ring's element `n`.
+impl From<&Options> for Retention {
+    fn from(options: &Options) -> Self {
+        Self { millis: options.history.as_millis().try_into().unwrap_or(i64::MAX), bytes: options.history_bytes }
+    }
+}
+
+/// The changes of one revision.
+#[derive(Clone, Debug)]
+struct Commit {
+    revision: Revision,
+    at_millis: i64,
+    events: Arc<[Event]>,
+    bytes: usize,
+}
+
+/// History from `base` to `newest`. A revision has no commit if it changed only foreign keys of an external etcd.
 #[derive(Debug)]
 pub(crate) struct History {
     /// The oldest revision that can be read.
     base: Revision,
     base_keys: Keys,
+    newest: Revision,
     commits: VecDeque<Commit>,
+    /// Number of commits ever pushed.
+    pushed: u64,
     snapshots: VecDeque<(Revision, Keys)>,
     bytes: usize,
-    keep_millis: i64,
-    keep_bytes: usize,
+    pub(crate) retention: Retention,
 }
 
 impl History {
-    pub(crate) fn new(base: Revision, base_keys: Keys, keep_millis: i64, keep_bytes: usize) -> Self {
+    pub(crate) fn new(base: Revision, base_keys: Keys, retention: Retention) -> Self {
         let (commits, snapshots) = (VecDeque::new(), VecDeque::new());
-        Self { base, base_keys, commits, snapshots, bytes: 0, keep_millis, keep_bytes }
+        Self { base, base_keys, newest: base, commits, pushed: 0, snapshots, bytes: 0, retention }
     }
 
     /// The oldest revision that can be read.
@@ -43,20 +60,29 @@ impl History {
         self.base
     }
 
-    fn newest(&self) -> Revision {
-        self.base + self.commits.len() as Revision
-    }
-
-    /// Appends the next revision; `keys` is the resulting state. Compacts commits beyond the age or size limit.
-    pub(crate) fn push(&mut self, events: Vec<Event>, keys: &Keys, at_millis: i64, touched: &mut TouchedPrefixes) {
+    /// Appends a revision; `keys` is the resulting state. Compacts commits beyond the age or size limit.
+    pub(crate) fn push(
+        &mut self,
+        revision: Revision,
+        events: Vec<Event>,
+        keys: &Keys,
+        at_millis: i64,
+        touched: &mut TouchedPrefixes,
+    ) {
+        self.newest = revision;
+        if events.is_empty() {
+            return;
+        }
+        touched.record_changed(&events);
         let bytes = events.iter().map(size).sum();
         self.bytes += bytes;
-        self.commits.push_back(Commit { at_millis, events: events.into(), bytes });
-        if self.newest().is_multiple_of(SNAPSHOT_INTERVAL) {
-            self.snapshots.push_back((self.newest(), keys.clone()));
+        self.commits.push_back(Commit { revision, at_millis, events: events.into(), bytes });
+        self.pushed += 1;
+        if self.pushed.is_multiple_of(SNAPSHOT_INTERVAL) {
+            self.snapshots.push_back((revision, keys.clone()));
         }
-        let horizon = at_millis.saturating_sub(self.keep_millis);
-        while self.commits.front().is_some_and(|first| first.at_millis < horizon || self.bytes > self.keep_bytes)
+        let horizon = at_millis.saturating_sub(self.retention.millis);
+        while self.commits.front().is_some_and(|first| first.at_millis < horizon || self.bytes > self.retention.bytes)
             && self.commits.len() > 1
         {
             self.compact_oldest(touched);
@@ -65,22 +91,20 @@ impl History {
 
     /// Compacts history before `revision`.
     pub(crate) fn compact(&mut self, revision: Revision, touched: &mut TouchedPrefixes) {
-        while self.base < revision && !self.commits.is_empty() {
+        while self.commits.front().is_some_and(|first| first.revision <= revision) {
             self.compact_oldest(touched);
         }
+        self.base = self.base.max(revision.min(self.newest));
     }
 
     fn compact_oldest(&mut self, touched: &mut TouchedPrefixes) {
         let Some(first) = self.commits.pop_front() else { return };
         self.bytes -= first.bytes;
-        self.base += 1;
+        self.base = first.revision;
         touched.record_compacted(&first.events, self.base);
-        if self.snapshots.front().is_some_and(|(revision, _)| *revision == self.base) {
-            if let Some((_, keys)) = self.snapshots.pop_front() {
-                self.base_keys = keys;
-            }
-        } else {
-            replay(&mut self.base_keys, &first.events);
+        match self.snapshots.pop_front_if(|(revision, _)| *revision == first.revision) {
+            Some((_, keys)) => self.base_keys = keys,
+            None => replay(&mut self.base_keys, &first.events),
         }
     }
 
@@ -99,7 +123,11 @@ impl History {
 
     /// Returns the number of commits up to and including `revision`.
     fn index(&self, revision: Revision) -> usize {
-        usize::try_from(revision.saturating_sub(self.base)).unwrap_or(usize::MAX).min(self.commits.len())
+        let without_gaps = usize::try_from(revision.saturating_sub(self.base)).unwrap_or(usize::MAX);
+        if self.newest - self.base == self.commits.len() as Revision {
+            return without_gaps.min(self.commits.len());
+        }
+        self.commits.partition_point(|commit| commit.revision <= revision)
     }
 
     /// Returns the first commit after `after` that touches the prefix, or the revision up to which there is none.
@@ -107,21 +135,19 @@ impl History {
         if after < self.base {
             return Err(RevisionError::Compacted { requested: after, oldest: self.base });
         }
-        let first = self.index(after);
-        for (offset, commit) in self.commits.range(first..).enumerate() {
+        for commit in self.commits.range(self.index(after)..) {
             let matching = commit.events.iter().filter(|event| event.key.starts_with(prefix)).count();
             if matching == 0 {
                 continue;
             }
-            let revision = self.base + (first + offset) as Revision + 1;
             let events = if matching == commit.events.len() {
                 Arc::clone(&commit.events)
             } else {
                 commit.events.iter().filter(|event| event.key.starts_with(prefix)).cloned().collect()
             };
-            return Ok(Next::Events(revision, events));
+            return Ok(Next::Events(commit.revision, events));
         }
-        Ok(Next::Nothing(self.newest().max(after)))
+        Ok(Next::Nothing(self.newest.max(after)))
     }
 }
 

@@ -3,29 +3,42 @@
 //! Values are opaque bytes. Every transaction that writes creates one new revision; every revision is an immutable
 //! snapshot. README.md lists the guarantees and the test for each.
 //!
-//! Write path: [`Store::transact`] → `engine` (propose) → `single` (order, group commit) → `log` (write-ahead log) →
-//! `machine` (apply) → `history` (publish) → acknowledge.
+//! Reads always come from the `view`, a complete copy in memory. A backend orders the writes and feeds the view:
+//! `local` through the write-ahead log in `disk` and, once there are other members, through `raft`; `etcd` through the
+//! watch of an external cluster.
 //!
 //! Architecture invariant: `apply` reads no clock and no randomness; the proposer stamps both.
 
-mod checkpoint;
+mod backup;
+mod barrier;
+mod chunks;
 mod command;
-mod engine;
+mod disk;
+mod error;
+mod etcd;
 mod history;
+mod keyring;
 mod lease;
-mod log;
+mod local;
 mod machine;
+mod members;
+mod memory;
 mod model;
-mod pace;
+pub mod offline;
 mod prefixes;
-mod single;
+mod proposal;
+mod raft;
+pub mod script;
+mod snapshot;
 mod store;
-#[cfg(test)]
-mod tests;
+mod view;
 mod watch;
 
-pub use model::{
-    Compare, Entry, Event, LeaseId, Op, OpenError, Options, Outcome, Revision, RevisionError, Txn, WriteError,
-};
-pub use store::{Snapshot, Store};
+pub use backup::{Backup, BackupError};
+pub use error::{Damage, OpenError, RevisionError, StoreError};
+pub use etcd::{Endpoint, EtcdOptions};
+pub use members::{Invitation, Member, MemberStatus, Peer, PeerConfig, Role};
+pub use model::{Compare, Directory, Entry, Event, LeaseId, Location, Op, Options, Outcome, Revision, Txn};
+pub use snapshot::Snapshot;
+pub use store::Store;
 pub use watch::Watch;

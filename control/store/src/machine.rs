@@ -2,11 +2,18 @@
 //!
 //! Architecture invariant: `apply` reads no clock and no randomness; the proposer puts both into the entry.
 
+use std::collections::BTreeSet;
+
 use bytes::{Bytes, BytesMut};
 use imbl::{OrdMap, OrdSet};
 
-use crate::command::{Command, LogEntry};
+use crate::command::{Command, LogId, Membership};
+use crate::error::StoreError;
 use crate::model::{Entry, Event, LeaseId, Op, Outcome, Revision, Txn};
+use crate::script::ScriptResult;
+
+/// The least by which a restore raises the revision, in case the clock is wrong.
+const MIN_REVISION_JUMP: Revision = 1_000_000_000;
 
 /// Keys and their entries at one revision.
 pub(crate) type Keys = OrdMap<Bytes, Entry>;
@@ -17,10 +24,14 @@ pub(crate) struct StateMachine {
     pub(crate) revision: Revision,
     pub(crate) keys: Keys,
     pub(crate) leases: OrdMap<LeaseId, Lease>,
-    /// Index of the last entry applied.
-    pub(crate) applied: u64,
+    /// The last entry applied.
+    pub(crate) applied: LogId,
     /// The compaction revision: earlier history may be discarded.
     pub(crate) compacted: Revision,
+    /// The members, and the entry that set them.
+    pub(crate) membership: (LogId, Membership),
+    /// IDs of former members.
+    pub(crate) removed: BTreeSet<u64>,
 }
 
 /// A lease: its TTL and attached keys.
@@ -30,87 +41,134 @@ pub(crate) struct Lease {
     pub(crate) keys: OrdSet<Bytes>,
 }
 
-/// The result of applying an entry.
+/// The result of a command.
 #[derive(Debug)]
-pub(crate) struct Applied {
-    pub(crate) outcome: Outcome,
-    /// Empty if the revision did not change.
-    pub(crate) events: Vec<Event>,
+pub(crate) enum Reply {
+    Txn(Outcome),
+    /// With the revision after the script.
+    Script(Revision, ScriptResult),
+    Done,
 }
+
+/// The result of a command, or the reason why it changed nothing.
+pub(crate) type Applied = Result<Reply, StoreError>;
 
 impl Default for StateMachine {
     fn default() -> Self {
-        Self { revision: 1, keys: Keys::new(), leases: OrdMap::new(), applied: 0, compacted: 0 }
+        Self {
+            revision: 1,
+            keys: Keys::new(),
+            leases: OrdMap::new(),
+            applied: LogId::default(),
+            compacted: 0,
+            membership: Default::default(),
+            removed: BTreeSet::new(),
+        }
     }
 }
 
 impl StateMachine {
-    /// Applies one entry. Never fails: an entry that does not apply, such as revoking an unknown lease, is a no-op.
-    pub(crate) fn apply(&mut self, entry: &LogEntry) -> Applied {
-        self.applied = entry.index;
-        match &entry.command {
-            Command::Txn(txn) => self.transact(txn),
+    /// Executes one command. `events` must be empty; if it receives any, they are the next revision.
+    pub(crate) fn execute(&mut self, command: &Command, events: &mut Vec<Event>) -> Applied {
+        match command {
+            Command::Txn(txn) => return self.transact(txn, events).map(Reply::Txn),
+            Command::Script(script) => {
+                let result = script.run(self, events)?;
+                return Ok(Reply::Script(self.finish(events), result));
+            }
+            Command::Grant { id, .. } if self.leases.contains_key(id) => return Err(StoreError::LeaseExists(*id)),
             Command::Grant { id, ttl_millis } => {
                 self.leases.insert(*id, Lease { ttl_millis: *ttl_millis, keys: OrdSet::new() });
-                self.unchanged()
             }
-            Command::Revoke { id } => self.revoke(*id),
-            Command::Compact { revision } => {
-                self.compacted = self.compacted.max((*revision).min(self.revision));
-                self.unchanged()
+            Command::Revoke { id } => {
+                let lease = self.leases.remove(id).ok_or(StoreError::LeaseNotFound(*id))?;
+                events.extend(lease.keys.iter().filter_map(|key| self.delete(key)));
+                self.finish(events);
             }
+            Command::Compact { revision } => self.compacted = self.compacted.max((*revision).min(self.revision)),
         }
+        Ok(Reply::Done)
     }
 
-    fn transact(&mut self, txn: &Txn) -> Applied {
+    pub(crate) fn set_membership(&mut self, at: LogId, membership: &Membership) {
+        self.removed.extend(self.membership.1.members.keys().filter(|id| !membership.members.contains_key(id)));
+        self.membership = (at, membership.clone());
+    }
+
+    /// Returns the data as the start of a new cluster with one member, after a restore or a repair.
+    ///
+    /// Clients may have seen later revisions than this state has. All keys are therefore rewritten at a revision that
+    /// the abandoned history cannot have reached: the time in microseconds, as no store commits a million per second.
+    pub(crate) fn restarted(&self, now_micros: i64) -> Self {
+        let revision = (self.revision + MIN_REVISION_JUMP).max(now_micros.try_into().unwrap_or(0));
+        let rewrite = |(key, entry): (&Bytes, &Entry)| {
+            let value = entry.stamp.map_or_else(|| entry.value.clone(), |at| stamped(&unstamped(entry), at, revision));
+            (key.clone(), Entry { value, mod_revision: revision, ..entry.clone() })
+        };
+        let (keys, leases) = (self.keys.iter().map(rewrite).collect(), self.leases.clone());
+        Self { revision, keys, leases, applied: LogId { term: 1, index: 1 }, ..Self::default() }
+    }
+
+    fn transact(&mut self, txn: &Txn, events: &mut Vec<Event>) -> Result<Outcome, StoreError> {
         if !txn.compare.iter().all(|compare| compare.holds(self.keys.get(compare.key()))) {
             let current = txn.compare.iter().map(|compare| self.keys.get(compare.key()).cloned()).collect();
-            return Applied { outcome: Outcome::Conflict { revision: self.revision, current }, events: Vec::new() };
+            return Ok(Outcome::Conflict { revision: self.revision, current });
         }
-        let revision = self.revision + 1;
-        let (mut puts, mut events) = (Vec::new(), Vec::new());
         for op in &txn.then {
-            match op {
-                Op::Put { key, value, stamp, lease } => {
-                    // The lease may have expired since the proposal; the key is then stored without a lease.
-                    let lease = if self.leases.contains_key(lease) { *lease } else { 0 };
-                    let previous = self.keys.get(key).cloned();
-                    let entry = Entry {
-                        value: stamp.map_or_else(|| value.clone(), |at| stamped(value, at, revision)),
-                        create_revision: previous.as_ref().map_or(revision, |entry| entry.create_revision),
-                        mod_revision: revision,
-                        version: previous.as_ref().map_or(0, |entry| entry.version) + 1,
-                        lease,
-                        stamp: *stamp,
-                    };
-                    self.reattach_lease(key, previous.as_ref().map_or(0, |entry| entry.lease), lease);
-                    self.keys.insert(key.clone(), entry.clone());
-                    puts.push(entry.clone());
-                    push(&mut events, Event { key: key.clone(), entry: Some(entry), previous, revision });
-                }
-                Op::Delete { key } => {
-                    if let Some(previous) = self.keys.remove(key) {
-                        self.reattach_lease(key, previous.lease, 0);
-                        let event = Event { key: key.clone(), entry: None, previous: Some(previous), revision };
-                        push(&mut events, event);
-                    }
-                }
+            if let Op::Put { lease, .. } = op {
+                self.check_lease(*lease)?;
             }
         }
-        if !events.is_empty() {
-            self.revision = revision;
+        let mut puts = Vec::new();
+        for op in &txn.then {
+            let event = match op {
+                Op::Put { key, value, stamp, lease } => Some(self.put(key, value.clone(), *stamp, *lease)),
+                Op::Delete { key } => self.delete(key),
+            };
+            let Some(event) = event else { continue };
+            puts.extend(event.entry.clone());
+            push(events, event);
         }
-        Applied { outcome: Outcome::Committed { revision: self.revision, puts }, events }
+        Ok(Outcome::Committed { revision: self.finish(events), puts })
     }
 
-    fn revoke(&mut self, id: LeaseId) -> Applied {
-        let Some(lease) = self.leases.remove(&id) else { return self.unchanged() };
-        let then = lease.keys.iter().map(|key| Op::Delete { key: key.clone() }).collect();
-        self.transact(&Txn { compare: Vec::new(), then })
+    pub(crate) fn check_lease(&self, id: LeaseId) -> Result<(), StoreError> {
+        if id == 0 || self.leases.contains_key(&id) { Ok(()) } else { Err(StoreError::LeaseNotFound(id)) }
     }
 
-    fn unchanged(&self) -> Applied {
-        Applied { outcome: Outcome::Committed { revision: self.revision, puts: Vec::new() }, events: Vec::new() }
+    /// Writes a key as part of the next revision.
+    pub(crate) fn put(&mut self, key: &Bytes, value: Bytes, stamp: Option<u32>, lease: LeaseId) -> Event {
+        let (revision, previous) = (self.revision + 1, self.keys.get(key).cloned());
+        let entry = Entry {
+            value: stamp.map(|at| stamped(&value, at, revision)).unwrap_or(value),
+            create_revision: previous.as_ref().map_or(revision, |entry| entry.create_revision),
+            mod_revision: revision,
+            version: previous.as_ref().map_or(0, |entry| entry.version) + 1,
+            lease,
+            stamp,
+        };
+        self.reattach_lease(key, previous.as_ref().map_or(0, |entry| entry.lease), lease);
+        self.keys.insert(key.clone(), entry.clone());
+        Event { key: key.clone(), entry: Some(entry), previous, revision }
+    }
+
+    /// Deletes a key as part of the next revision.
+    pub(crate) fn delete(&mut self, key: &Bytes) -> Option<Event> {
+        let previous = self.keys.remove(key)?;
+        self.reattach_lease(key, previous.lease, 0);
+        Some(Event { key: key.clone(), entry: None, previous: Some(previous), revision: self.revision + 1 })
+    }
+
+    /// Adds a key that was read from a file.
+    pub(crate) fn load(&mut self, key: Bytes, entry: Entry) {
+        self.reattach_lease(&key, 0, entry.lease);
+        self.keys.insert(key, entry);
+    }
+
+    /// Ends a command, and returns the revision after it.
+    fn finish(&mut self, events: &[Event]) -> Revision {
+        self.revision += u64::from(!events.is_empty());
+        self.revision
     }
 
     /// Moves a key from one lease to another; 0 is none.
@@ -136,7 +194,7 @@ fn push(events: &mut Vec<Event>, event: Event) {
 }
 
 /// `value` with the revision's digits inserted at `at` (at the end if `at` lies beyond it).
-fn stamped(value: &Bytes, at: u32, revision: Revision) -> Bytes {
+pub(crate) fn stamped(value: &Bytes, at: u32, revision: Revision) -> Bytes {
     let at = usize::try_from(at).unwrap_or(usize::MAX).min(value.len());
     let digits = revision.to_string();
     let mut bytes = BytesMut::with_capacity(value.len() + digits.len());
@@ -146,9 +204,18 @@ fn stamped(value: &Bytes, at: u32, revision: Revision) -> Bytes {
     bytes.freeze()
 }
 
+/// Returns an entry's value as it was put.
+pub(crate) fn unstamped(entry: &Entry) -> Bytes {
+    let Some(at) = entry.stamp else { return entry.value.clone() };
+    let digits = entry.mod_revision.to_string().len();
+    let at = usize::try_from(at).unwrap_or(usize::MAX).min(entry.value.len().saturating_sub(digits));
+    [&entry.value[..at], entry.value.get(at + digits..).unwrap_or_default()].concat().into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::Compare;
 
     fn put(key: &str, value: &str, lease: LeaseId) -> Op {
         Op::Put {
@@ -159,22 +226,21 @@ mod tests {
         }
     }
 
-    fn apply(machine: &mut StateMachine, command: Command) -> Applied {
-        machine.apply(&LogEntry { index: machine.applied + 1, term: 1, at_millis: 0, command })
+    fn apply(machine: &mut StateMachine, command: Command) -> (Applied, Vec<Event>) {
+        let mut events = Vec::new();
+        (machine.execute(&command, &mut events), events)
     }
 
     fn txn(compare: Vec<Compare>, then: Vec<Op>) -> Command {
         Command::Txn(Txn { compare, then })
     }
 
-    use crate::model::Compare;
-
     #[test]
     fn each_writing_transaction_is_one_revision() {
         let mut machine = StateMachine::default();
         let applied = apply(&mut machine, txn(vec![], vec![put("a", "1", 0), put("b", "2", 0)]));
         assert_eq!(machine.revision, 2);
-        assert_eq!(applied.events.len(), 2);
+        assert_eq!(applied.1.len(), 2);
         apply(&mut machine, txn(vec![], vec![Op::Delete { key: Bytes::from_static(b"none") }]));
         assert_eq!(machine.revision, 2, "deleting nothing is no change");
         apply(&mut machine, txn(vec![], vec![put("a", "3", 0)]));
@@ -189,10 +255,12 @@ mod tests {
         let before = machine.clone();
         let key = Bytes::from_static(b"a");
         let applied = apply(&mut machine, txn(vec![Compare::ModRevision(key.clone(), 0)], vec![put("a", "2", 0)]));
-        assert!(matches!(applied.outcome, Outcome::Conflict { revision: 2, ref current } if current[0].is_some()));
+        assert!(
+            matches!(applied.0, Ok(Reply::Txn(Outcome::Conflict { revision: 2, ref current })) if current[0].is_some())
+        );
         assert_eq!((machine.revision, &machine.keys), (before.revision, &before.keys));
         let applied = apply(&mut machine, txn(vec![Compare::ModRevision(key, 2)], vec![put("a", "2", 0)]));
-        assert!(matches!(applied.outcome, Outcome::Committed { revision: 3, .. }));
+        assert!(matches!(applied.0, Ok(Reply::Txn(Outcome::Committed { revision: 3, .. }))));
     }
 
     #[test]
@@ -211,9 +279,20 @@ mod tests {
         apply(&mut machine, txn(vec![], vec![put("a", "1", 7), put("b", "1", 7), put("c", "1", 0)]));
         apply(&mut machine, txn(vec![], vec![put("b", "2", 0)]));
         let applied = apply(&mut machine, Command::Revoke { id: 7 });
-        assert_eq!(applied.events.len(), 1);
+        assert_eq!(applied.1.len(), 1);
         assert_eq!(machine.keys.keys().collect::<Vec<_>>(), [&b"b"[..], &b"c"[..]]);
-        apply(&mut machine, txn(vec![], vec![put("d", "1", 7)]));
-        assert_eq!(machine.keys.get(&b"d"[..]).expect("d").lease, 0, "the lease has ended");
+        let (result, events) = apply(&mut machine, txn(vec![], vec![put("e", "1", 0), put("d", "1", 7)]));
+        assert!(matches!(result, Err(StoreError::LeaseNotFound(7))) && events.is_empty() && machine.keys.len() == 2);
+    }
+
+    #[test]
+    fn a_restart_rewrites_all_keys_at_a_much_later_revision() {
+        let mut machine = StateMachine::default();
+        let stamped = Op::Put { key: "a".into(), value: "<7>".into(), stamp: Some(1), lease: 0 };
+        apply(&mut machine, txn(vec![], vec![stamped, put("b", "2", 0)]));
+        let restarted = machine.restarted(5_000_000_000);
+        let values: Vec<_> = restarted.keys.values().map(|entry| (&entry.value[..], entry.mod_revision)).collect();
+        assert_eq!(values, [(&b"<50000000007>"[..], 5_000_000_000), (&b"2"[..], 5_000_000_000)]);
+        assert_eq!(restarted.restarted(0).revision, 6_000_000_000, "also with a wrong clock");
     }
 }

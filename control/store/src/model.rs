@@ -1,10 +1,12 @@
-//! Request, response and error types of the store.
+//! Options, requests and responses of the store.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::etcd::EtcdOptions;
 
 /// A store revision. The empty store is at revision 1, as in etcd.
 pub type Revision = u64;
@@ -15,8 +17,8 @@ pub type LeaseId = i64;
 /// How to open a store.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Directory for the write-ahead log and checkpoints; `None` keeps everything in memory (for tests).
-    pub dir: Option<PathBuf>,
+    /// Where the data is.
+    pub location: Location,
     /// How long history stays readable.
     pub history: Duration,
     /// Maximum bytes of superseded values in history before it is compacted early.
@@ -25,8 +27,30 @@ pub struct Options {
     pub clock: corten_base::Clock,
 }
 
+/// Where a store keeps its data.
+#[derive(Clone, Debug)]
+pub enum Location {
+    /// In memory only, for tests.
+    Memory,
+    /// In a directory, and in those of the other members.
+    Disk(Directory),
+    /// In an external etcd cluster.
+    Etcd(EtcdOptions),
+}
+
+/// The files of a member.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    /// Directory of the write-ahead log and the checkpoints.
+    pub path: PathBuf,
+    /// File with the keys that encrypt them; created with the store.
+    pub key_file: PathBuf,
+    /// Whether a store was created earlier, so that an empty location means lost data.
+    pub must_exist: bool,
+}
+
 /// A stored value and its revision metadata.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The value, including the stamped revision if one was requested.
     pub value: Bytes,
@@ -43,7 +67,7 @@ pub struct Entry {
 }
 
 /// One condition of a transaction, on one key. A key that is absent has create and mod revision 0.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compare {
     /// The key was last written by exactly this revision (0: the key does not exist).
     ModRevision(Bytes, Revision),
@@ -70,7 +94,7 @@ impl Compare {
 }
 
 /// One write of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// Writes a value.
     Put {
@@ -90,8 +114,18 @@ pub enum Op {
     },
 }
 
+impl Op {
+    /// Returns the written key.
+    #[must_use]
+    pub fn key(&self) -> &Bytes {
+        match self {
+            Self::Put { key, .. } | Self::Delete { key } => key,
+        }
+    }
+}
+
 /// A transaction: writes applied atomically, at one revision, if all conditions hold.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
     /// Conditions.
     pub compare: Vec<Compare>,
@@ -129,93 +163,4 @@ pub struct Event {
     pub previous: Option<Entry>,
     /// Revision of the change.
     pub revision: Revision,
-}
-
-/// An error from opening a store.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// Another process has it open.
-    #[error("the store in {} is in use by {holder}: stop that process, or choose another data directory", dir.display())]
-    InUse {
-        /// The store's directory.
-        dir: PathBuf,
-        /// `pid N`, or `another process`.
-        holder: String,
-    },
-    /// The directory has an unsupported format version.
-    #[error("the store in {} has format version {found:?}, but only {known:?} is supported", dir.display())]
-    Version {
-        /// The store's directory.
-        dir: PathBuf,
-        /// The content of its VERSION file.
-        found: String,
-        /// The supported version.
-        known: &'static str,
-    },
-    /// Acknowledged data can no longer be read.
-    #[error(
-        "{} is corrupt at offset {offset} ({what}): restore the directory from a backup, or move the file away to continue with the data written before it",
-        path.display()
-    )]
-    Corrupt {
-        /// The damaged file.
-        path: PathBuf,
-        /// Byte offset of the damage.
-        offset: u64,
-        /// Description of the damage.
-        what: String,
-    },
-    /// A file operation failed.
-    #[error("cannot {action} {}", path.display())]
-    Io {
-        /// The attempted operation, such as `read`.
-        action: &'static str,
-        /// The affected file.
-        path: PathBuf,
-        /// The underlying error.
-        #[source]
-        source: std::io::Error,
-    },
-}
-
-impl OpenError {
-    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
-        let path = path.into();
-        move |source| Self::Io { action, path, source }
-    }
-}
-
-/// A revision that cannot be served.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RevisionError {
-    /// History before `oldest` has been compacted.
-    #[error("revision {requested} has been compacted; the oldest available is {oldest}")]
-    Compacted {
-        /// The requested revision.
-        requested: Revision,
-        /// The oldest available revision.
-        oldest: Revision,
-    },
-    /// Not reached yet.
-    #[error("revision {requested} is in the future; the store is at {current}")]
-    Future {
-        /// The requested revision.
-        requested: Revision,
-        /// The current revision.
-        current: Revision,
-    },
-    /// The watcher fell behind compaction and was terminated.
-    #[error("the watcher fell behind")]
-    Slow,
-}
-
-/// A write that failed or whose outcome is unknown.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum WriteError {
-    /// Appending to the write-ahead log failed; the write was not applied.
-    #[error("cannot append to the write-ahead log")]
-    Log(#[source] Arc<std::io::Error>),
-    /// The store is shutting down.
-    #[error("the store is closed")]
-    Closed,
 }

@@ -84,6 +84,11 @@ impl WatchedPrefixes {
         Arc::clone(prefixes.entry(prefix.into()).or_insert_with(|| PrefixState::new(last, compacted)))
     }
 
+    /// Returns the states of all tracked prefixes.
+    pub(crate) fn all(&self) -> Vec<Arc<PrefixState>> {
+        self.0.read().values().cloned().collect()
+    }
+
     /// Updates the tracked prefixes and returns those that changed.
     pub(crate) fn update(&self, touched: &TouchedPrefixes, revision: Revision) -> Vec<Arc<PrefixState>> {
         let prefixes = self.0.read();

@@ -1,32 +1,30 @@
-//! The public store handle and snapshots.
+//! The public store handle.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{Read, Seek, Write};
-use std::ops::{Bound, RangeBounds};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corten_base::Random;
+use corten_base::Clock;
+use futures::future::{BoxFuture, FutureExt};
+use tokio::sync::watch;
 
-use crate::checkpoint;
+use crate::backup::Backup;
 use crate::command::Command;
-use crate::engine::{Consensus, DiskOptions, Inner, View};
-use crate::history::History;
-use crate::lease::{Deadlines, expire};
-use crate::log::{Log, SEGMENT_BYTES};
-use crate::machine::{Keys, StateMachine};
-use crate::model::{Entry, LeaseId, OpenError, Options, Outcome, Revision, RevisionError, Txn, WriteError};
-use crate::prefixes::TouchedPrefixes;
-use crate::single::{InMemory, OnDisk};
+use crate::error::{OpenError, RevisionError, StoreError};
+use crate::etcd::External;
+use crate::keyring::random_id;
+use crate::local::Local;
+use crate::machine::{Applied, Reply};
+use crate::members::{Invitation, Member, MemberStatus, PeerConfig, Role};
+use crate::memory::InMemory;
+use crate::model::{Directory, LeaseId, Location, Options, Outcome, Revision, Txn};
+use crate::script::{Script, ScriptResult};
+use crate::snapshot::Snapshot;
+use crate::view::View;
 use crate::watch::Watch;
 
-/// The on-disk format version, stored in the VERSION file.
-const VERSION: &str = "1";
-
-/// Log bytes after which a checkpoint is written; bounds replay at startup.
-const CHECKPOINT_BYTES: u64 = 16 << 20;
+/// As in etcd; a deadline this far away cannot overflow.
+const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
 
 /// A handle to a store. Clones share the same store.
 #[derive(Clone)]
@@ -36,110 +34,93 @@ pub struct Store {
 
 struct Shared {
     view: Arc<View>,
-    consensus: Arc<dyn Consensus>,
-    deadlines: Arc<Deadlines>,
-    expiry: tokio::task::AbortHandle,
-    random: Random,
-    /// Exclusive lock on the directory, held while the store is open.
-    _lock: Option<File>,
+    backend: Backend,
+    role: watch::Receiver<Role>,
+    clock: Clock,
 }
 
-impl Drop for Shared {
-    fn drop(&mut self) {
-        self.expiry.abort();
-    }
+/// Orders the writes and feeds the view.
+enum Backend {
+    Memory(Arc<InMemory>),
+    Local(Arc<Local>),
+    Etcd(Box<External>),
 }
 
 impl Store {
-    /// Opens a store and recovers its state. Only one process may have a directory open.
-    pub async fn open(options: Options) -> Result<Self, OpenError> {
-        let disk = options.dir.clone().map(|dir| DiskOptions {
-            dir,
-            segment_bytes: SEGMENT_BYTES,
-            checkpoint_bytes: CHECKPOINT_BYTES,
-        });
-        Self::open_at(options, disk).await
+    /// Opens a store and recovers its state. Only one process may have a directory open. If the store
+    /// [has other members](Self::is_shared), it serves requests only after [`Self::replicate`].
+    pub fn open(options: Options) -> BoxFuture<'static, Result<Self, OpenError>> {
+        async move {
+            let (role_sender, role) = watch::channel(Role::Standalone);
+            let (view, backend) = match &options.location {
+                Location::Memory => {
+                    let memory = InMemory::start(&options, role_sender);
+                    (Arc::clone(&memory.view), Backend::Memory(memory))
+                }
+                Location::Disk(directory) => {
+                    let local = Local::open(directory, &options, role_sender).await?;
+                    (Arc::clone(&local.view), Backend::Local(local))
+                }
+                Location::Etcd(etcd) => {
+                    role_sender.send_replace(Role::Client);
+                    let external = External::open(etcd, &options, role_sender).await?;
+                    (Arc::clone(&external.view), Backend::Etcd(Box::new(external)))
+                }
+            };
+            Ok(Self { shared: Arc::new(Shared { view, backend, role, clock: options.clock }) })
+        }
+        .boxed()
     }
 
-    pub(crate) async fn open_at(options: Options, disk: Option<DiskOptions>) -> Result<Self, OpenError> {
-        let (view, consensus, lock): (Arc<View>, Arc<dyn Consensus>, Option<File>) = match disk {
-            None => {
-                let view = new_view(StateMachine::default(), &options);
-                let consensus = InMemory::new(Arc::clone(&view), options.clock.clone());
-                (view, Arc::new(consensus), None)
-            }
-            Some(disk) => {
-                let clock = options.clock.clone();
-                let opened = tokio::task::spawn_blocking(move || {
-                    let dir = disk.dir.clone();
-                    let lock = lock_dir(&dir)?;
-                    let (inner, log, bytes) = recover(&disk, &options)?;
-                    let view = View::new(inner.machine, inner.history);
-                    let writer = OnDisk::start(Arc::clone(&view), clock, disk, log, bytes)
-                        .map_err(OpenError::io("start the writer thread for", dir))?;
-                    Ok((view, writer, lock))
-                });
-                let (view, writer, lock) = opened.await.map_err(|error| OpenError::Io {
-                    action: "open",
-                    path: "the store".into(),
-                    source: std::io::Error::other(error),
-                })??;
-                (view, Arc::new(writer), Some(lock))
-            }
-        };
-        let deadlines = Arc::new(Deadlines::default());
-        view.read(|inner| {
-            for (id, lease) in &inner.machine.leases {
-                deadlines.set(*id, Duration::from_millis(lease.ttl_millis));
-            }
-        });
-        let expiry = tokio::spawn(expire(Arc::clone(&deadlines), Arc::clone(&consensus))).abort_handle();
-        let shared = Shared { view, consensus, deadlines, expiry, random: Random::system(), _lock: lock };
-        Ok(Self { shared: Arc::new(shared) })
+    /// Makes an empty directory a learner of a cluster. Once opened and replicating, it catches up and becomes a voter.
+    pub fn join(
+        directory: Directory,
+        config: PeerConfig,
+        invitation: Invitation,
+    ) -> BoxFuture<'static, Result<(), OpenError>> {
+        Local::join(directory, config, invitation).boxed()
     }
 
-    /// The newest applied state.
+    /// The newest state applied here, which may lag behind other members.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        let (revision, keys) = self.shared.view.keys();
-        Snapshot { revision, keys }
+        self.shared.view.snapshot()
     }
 
     /// The state at `revision`.
-    pub fn snapshot_at(&self, requested: Revision) -> Result<Snapshot, RevisionError> {
-        self.shared.view.read(|inner| {
-            let current = inner.machine.revision;
-            if requested > current {
-                return Err(RevisionError::Future { requested, current });
-            }
-            if requested == current {
-                return Ok(Snapshot { revision: current, keys: inner.machine.keys.clone() });
-            }
-            Ok(Snapshot { revision: requested, keys: inner.history.keys_at(requested)? })
-        })
+    pub fn snapshot_at(&self, revision: Revision) -> Result<Snapshot, RevisionError> {
+        self.shared.view.snapshot_at(revision)
     }
 
-    /// Waits until everything acknowledged anywhere before this call is applied here; returns the newest state.
-    pub async fn read(&self) -> Result<Snapshot, WriteError> {
-        self.shared.consensus.read_barrier().await?;
-        Ok(self.snapshot())
+    /// The newest revision applied here.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.shared.view.revision()
+    }
+
+    /// The oldest revision that can be read, and the highest one that [`Self::compact`] was called with.
+    #[must_use]
+    pub fn compacted(&self) -> (Revision, Revision) {
+        self.shared.view.read(|inner| (inner.history.oldest(), inner.machine.compacted))
+    }
+
+    /// Waits until everything acknowledged anywhere before this call is applied here.
+    pub async fn read_barrier(&self) -> Result<(), StoreError> {
+        match &self.shared.backend {
+            Backend::Local(local) if self.is_shared() => local.read_barrier().boxed().await,
+            Backend::Etcd(external) => external.read_barrier().boxed().await,
+            Backend::Memory(_) | Backend::Local(_) => Ok(()),
+        }
+    }
+
+    /// Returns the newest state after a [`Self::read_barrier`].
+    pub async fn read(&self) -> Result<Snapshot, StoreError> {
+        self.read_barrier().await.map(|()| self.snapshot())
     }
 
     /// Waits until `revision` is applied here.
     pub async fn wait_for_revision(&self, revision: Revision) {
-        // The sender lives in the view, so waiting cannot fail.
-        let _ = self.shared.view.revisions().wait_for(|&current| current >= revision).await;
-    }
-
-    /// Subscribes to the current revision.
-    #[must_use]
-    pub fn revisions(&self) -> tokio::sync::watch::Receiver<Revision> {
-        self.shared.view.revisions()
-    }
-
-    /// Executes a transaction. Returns when it is durable and applied.
-    pub async fn transact(&self, txn: Txn) -> Result<Outcome, WriteError> {
-        self.shared.consensus.propose(Command::Txn(txn)).await
+        self.shared.view.wait_for_revision(revision).await;
     }
 
     /// Watches keys that start with `prefix` for changes at revisions greater than `after`.
@@ -147,142 +128,180 @@ impl Store {
         Watch::new(Arc::clone(&self.shared.view), prefix, after)
     }
 
+    /// Executes a transaction. Returns when it is durable and applied here.
+    pub async fn transact(&self, txn: Txn) -> Result<Outcome, StoreError> {
+        match self.propose(Command::Txn(txn)).await? {
+            Reply::Txn(outcome) => Ok(outcome),
+            reply => Err(unexpected(&reply)),
+        }
+    }
+
+    /// Runs a script, and returns the revision after it. One that cannot write sees the local state, so it is
+    /// linearizable only after a [`Self::read_barrier`].
+    pub async fn run(&self, script: Script) -> Result<(Revision, ScriptResult), StoreError> {
+        if !script.writes() {
+            let mut machine = self.shared.view.machine();
+            return script.run(&mut machine, &mut Vec::new()).map(|result| (machine.revision, result));
+        }
+        match self.propose(Command::Script(script)).await? {
+            Reply::Script(revision, result) => Ok((revision, result)),
+            reply => Err(unexpected(&reply)),
+        }
+    }
+
     /// Compacts history before `revision`.
-    pub async fn compact(&self, revision: Revision) -> Result<(), WriteError> {
-        self.shared.consensus.propose(Command::Compact { revision }).await.map(|_| ())
+    pub async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
+        self.propose(Command::Compact { revision }).await.map(drop)
     }
 
     /// Grants a lease that expires `ttl` after its last renewal, deleting its keys.
-    pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, WriteError> {
-        let bytes = self.shared.random.bytes16();
-        // Positive and never 0, which means none.
-        let id = LeaseId::from_le_bytes([
-            bytes[0],
-            bytes[1],
-            bytes[2],
-            bytes[3],
-            bytes[4],
-            bytes[5],
-            bytes[6],
-            bytes[7] & 0x7f,
-        ]) | 1;
-        let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        self.shared.consensus.propose(Command::Grant { id, ttl_millis }).await?;
-        self.shared.deadlines.set(id, ttl);
-        Ok(id)
+    pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
+        let id = random_id().cast_signed();
+        self.grant_with_id(id, ttl).await.map(|()| id)
     }
 
-    /// Renews a lease. Returns false if it has expired or was revoked.
-    pub async fn keep_alive(&self, lease: LeaseId) -> Result<bool, WriteError> {
-        Ok(self.shared.deadlines.renew(lease))
+    /// Grants a lease with a chosen ID other than 0.
+    pub async fn grant_with_id(&self, id: LeaseId, ttl: Duration) -> Result<(), StoreError> {
+        let ttl_millis = u64::try_from(ttl.min(MAX_TTL).as_millis()).unwrap_or(u64::MAX);
+        self.propose(Command::Grant { id, ttl_millis }).await.map(drop)
+    }
+
+    /// Renews a lease and returns its TTL; `None` if it has expired or was revoked.
+    pub async fn keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, StoreError> {
+        self.lease_remaining(id, true).await
+    }
+
+    /// Returns the time until a lease expires; `None` if it has expired or was revoked.
+    pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, StoreError> {
+        self.lease_remaining(id, false).await
     }
 
     /// Revokes a lease, deleting its keys.
-    pub async fn revoke(&self, lease: LeaseId) -> Result<(), WriteError> {
-        self.shared.consensus.propose(Command::Revoke { id: lease }).await?;
-        self.shared.deadlines.remove(lease);
-        Ok(())
+    pub async fn revoke(&self, id: LeaseId) -> Result<(), StoreError> {
+        self.propose(Command::Revoke { id }).await.map(drop)
     }
 
-    /// Flushes and stops; later writes fail with `Closed`.
+    /// Returns the IDs of the leases in the local state. An external etcd's are not included.
+    #[must_use]
+    pub fn leases(&self) -> Vec<LeaseId> {
+        self.shared.view.machine().leases.keys().copied().collect()
+    }
+
+    /// Returns the granted TTL and the keys of one of [`Self::leases`].
+    #[must_use]
+    pub fn lease(&self, id: LeaseId) -> Option<(Duration, Vec<Bytes>)> {
+        let lease = self.shared.view.read(|inner| inner.machine.leases.get(&id).cloned())?;
+        Some((Duration::from_millis(lease.ttl_millis), lease.keys.into_iter().collect()))
+    }
+
+    /// Whether other processes may write to the store.
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
+        *self.shared.role.borrow() != Role::Standalone
+    }
+
+    /// Subscribes to this process's role.
+    #[must_use]
+    pub fn role(&self) -> watch::Receiver<Role> {
+        self.shared.role.clone()
+    }
+
+    /// Starts the peer protocol. A standalone store becomes the leader of a cluster of one, without interruption.
+    pub async fn replicate(&self, config: PeerConfig) -> Result<(), StoreError> {
+        let local = Arc::clone(self.local()?);
+        // The switch must complete even if the caller stops waiting.
+        tokio::spawn(async move { local.replicate(config, true).await }).await.map_err(|_| StoreError::Closed)?
+    }
+
+    /// Returns what a new member needs for [`Self::join`]; `None` before [`Self::replicate`].
+    pub async fn invitation(&self) -> Option<Invitation> {
+        Some(self.local().ok()?.replica().await?.invitation())
+    }
+
+    /// Asks all members for their status. Empty before [`Self::replicate`].
+    pub async fn members(&self) -> Vec<Member> {
+        let Ok(local) = self.local() else { return Vec::new() };
+        let Some(replica) = local.replica().await else { return Vec::new() };
+        replica.members().await
+    }
+
+    /// Removes a member, unless the remaining ones would lack a quorum.
+    pub async fn remove_member(&self, id: u64) -> Result<(), StoreError> {
+        let only = || StoreError::Refused("this is the only member".to_owned());
+        self.local()?.replica().await.ok_or_else(only)?.remove(id).await
+    }
+
+    /// Returns this member's status. Without a directory, it has only the revision.
+    #[must_use]
+    pub fn status(&self) -> MemberStatus {
+        let revision = || MemberStatus { revision: self.revision(), ..MemberStatus::default() };
+        self.local().map_or_else(|_| revision(), |local| local.status())
+    }
+
+    /// Fails if the disk cannot take writes, or soon will not.
+    pub async fn check_disk(&self) -> Result<(), StoreError> {
+        match self.local() {
+            Ok(local) => local.check_disk().await,
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns the whole state, and whether a quorum confirmed that it is current.
+    pub async fn backup(&self) -> Result<(Backup, bool), StoreError> {
+        let is_current = self.read_barrier().await.is_ok();
+        let machine = match &self.shared.backend {
+            Backend::Etcd(external) => external.machine().boxed().await,
+            Backend::Memory(_) | Backend::Local(_) => self.shared.view.machine(),
+        };
+        if machine.keys.is_empty() && !is_current {
+            return Err(StoreError::NoQuorum);
+        }
+        Ok((Backup::new(machine, self.shared.clock.now()), is_current))
+    }
+
+    /// Encrypts the data with a new key and forgets the old ones: this member's files, or an external etcd's values.
+    pub async fn rotate_key(&self) -> Result<(), StoreError> {
+        match &self.shared.backend {
+            Backend::Etcd(external) => external.rotate_key().boxed().await,
+            Backend::Memory(_) | Backend::Local(_) => self.local()?.rotate_key().await,
+        }
+    }
+
+    /// Hands over the leadership, flushes and stops; later writes fail with `Closed`.
     pub async fn close(&self) {
-        self.shared.expiry.abort();
-        self.shared.consensus.close().await;
-    }
-}
-
-/// The state at one revision; immutable, cheap to clone, never blocks writers.
-#[derive(Clone)]
-pub struct Snapshot {
-    revision: Revision,
-    keys: Keys,
-}
-
-impl Snapshot {
-    /// Revision of this state.
-    #[must_use]
-    pub fn revision(&self) -> Revision {
-        self.revision
-    }
-
-    /// Entry of a key.
-    #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
-        self.keys.get(key)
-    }
-
-    /// Entries in key order.
-    pub fn range(&self, keys: impl RangeBounds<Bytes>) -> impl Iterator<Item = (&Bytes, &Entry)> {
-        self.keys.range(keys)
-    }
-
-    /// Entries whose keys start with `prefix`, in key order.
-    pub fn prefix(&self, prefix: &[u8]) -> impl Iterator<Item = (&Bytes, &Entry)> {
-        let prefix = Bytes::copy_from_slice(prefix);
-        self.keys
-            .range((Bound::Included(prefix.clone()), Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(&prefix))
-    }
-}
-
-fn new_view(machine: StateMachine, options: &Options) -> Arc<View> {
-    let history = new_history(&machine, options);
-    View::new(machine, history)
-}
-
-fn new_history(machine: &StateMachine, options: &Options) -> History {
-    let millis = i64::try_from(options.history.as_millis()).unwrap_or(i64::MAX);
-    History::new(machine.revision, machine.keys.clone(), millis, options.history_bytes)
-}
-
-/// Recovers the state as of the last durable write and opens the log for appending.
-fn recover(disk: &DiskOptions, options: &Options) -> Result<(Inner, Log, u64), OpenError> {
-    let machine = match checkpoint::list(&disk.dir)?.first() {
-        Some(&index) => checkpoint::read(&disk.dir, index)?,
-        None => StateMachine::default(),
-    };
-    let recovered = Log::open(&disk.dir, machine.applied + 1, disk.segment_bytes)?;
-    let history = new_history(&machine, options);
-    let mut inner = Inner { machine, history };
-    for entry in &recovered.entries {
-        inner.apply(entry, &mut TouchedPrefixes::default());
-    }
-    Ok((inner, recovered.log, recovered.bytes))
-}
-
-/// Creates and locks the directory, and checks its format version.
-fn lock_dir(dir: &Path) -> Result<File, OpenError> {
-    fs::create_dir_all(dir).map_err(OpenError::io("create directory", dir))?;
-    let path = dir.join("LOCK");
-    let mut lock = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(&path)
-        .map_err(OpenError::io("open", &path))?;
-    match lock.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            let mut pid = String::new();
-            let _ = lock.read_to_string(&mut pid);
-            let holder = pid.trim().parse::<u32>().map_or("another process".to_owned(), |pid| format!("pid {pid}"));
-            return Err(OpenError::InUse { dir: dir.to_owned(), holder });
+        match &self.shared.backend {
+            Backend::Memory(memory) => memory.close(),
+            Backend::Local(local) => local.close().await,
+            Backend::Etcd(external) => external.close().boxed().await,
         }
-        Err(TryLockError::Error(error)) => return Err(OpenError::io("lock", &path)(error)),
     }
-    lock.set_len(0)
-        .and_then(|()| lock.rewind())
-        .and_then(|()| writeln!(lock, "{}", std::process::id()))
-        .map_err(OpenError::io("write", &path))?;
-    let version = dir.join("VERSION");
-    match fs::read_to_string(&version) {
-        Ok(found) if found.trim() == VERSION => Ok(lock),
-        Ok(found) => Err(OpenError::Version { dir: dir.to_owned(), found: found.trim().to_owned(), known: VERSION }),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            fs::write(&version, format!("{VERSION}\n")).map_err(OpenError::io("write", &version))?;
-            Ok(lock)
+
+    fn local(&self) -> Result<&Arc<Local>, StoreError> {
+        match &self.shared.backend {
+            Backend::Local(local) => Ok(local),
+            _ => {
+                Err(StoreError::Refused("the data is in an external etcd: manage its members with etcdctl".to_owned()))
+            }
         }
-        Err(error) => Err(OpenError::io("read", &version)(error)),
     }
+
+    fn propose(&self, command: Command) -> BoxFuture<'_, Applied> {
+        match &self.shared.backend {
+            Backend::Memory(memory) => std::future::ready(memory.propose(command)).boxed(),
+            Backend::Local(local) => local.propose(command).boxed(),
+            Backend::Etcd(external) => external.propose(command).boxed(),
+        }
+    }
+
+    fn lease_remaining(&self, id: LeaseId, renew: bool) -> BoxFuture<'_, Result<Option<Duration>, StoreError>> {
+        match &self.shared.backend {
+            Backend::Memory(_) => std::future::ready(Ok(self.shared.view.deadlines.remaining(id, renew))).boxed(),
+            Backend::Local(local) => local.lease_remaining(id, renew).boxed(),
+            Backend::Etcd(external) => external.lease_remaining(id, renew).boxed(),
+        }
+    }
+}
+
+fn unexpected(reply: &Reply) -> StoreError {
+    StoreError::Unknown(format!("unexpected result {reply:?}"))
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::engine::View;
+use crate::error::RevisionError;
 use crate::history::Next;
-use crate::model::{Event, Revision, RevisionError};
+use crate::model::{Event, Revision};
 use crate::prefixes::PrefixState;
+use crate::view::View;
 
 /// Maximum number of commits fetched from history at a time.
 const BATCH: usize = 64;

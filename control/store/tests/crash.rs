@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::Clock;
-use corten_store::{Op, Options, Store, Txn};
+use corten_store::{Directory, Location, Op, Options, Store, Txn};
 
 const WRITERS: usize = 16;
 
 fn options(dir: &std::path::Path) -> Options {
     Options {
-        dir: Some(dir.to_owned()),
+        location: Location::Disk(Directory { path: dir.join("store"), key_file: dir.join("keys"), must_exist: false }),
         history: Duration::from_secs(3600),
         history_bytes: 1 << 20,
         clock: Clock::system(),

@@ -14,7 +14,7 @@ use corten_base::{Clock, Random};
 use corten_client::{Client, Informers};
 use corten_controllers::{CertificateOrder, Signer};
 use corten_pki::{Pki, PkiOptions, SigningParams};
-use corten_store::{Options, Store};
+use corten_store::{Directory, Location, Options, Store};
 use parking_lot::RwLock;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -41,8 +41,10 @@ impl ControlPlane {
     /// Starts an API server with a store in `dir`, or in memory.
     pub async fn start(dir: Option<PathBuf>, clock: Clock, random: Random) -> Result<Self> {
         corten_base::run_blocking_inline();
+        let on_disk = |dir: PathBuf| Directory { key_file: dir.join("keys"), path: dir, must_exist: false };
+        let location = dir.map(on_disk).map_or(Location::Memory, Location::Disk);
         let options =
-            Options { dir, history: Duration::from_secs(3600), history_bytes: 16 << 20, clock: clock.clone() };
+            Options { location, history: Duration::from_secs(3600), history_bytes: 16 << 20, clock: clock.clone() };
         let names = PkiOptions {
             node_name: "control".to_owned(),
             addresses: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],

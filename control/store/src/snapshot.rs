@@ -1,0 +1,53 @@
+//! The state at one revision.
+
+use std::fmt;
+use std::ops::{Bound, RangeBounds};
+
+use bytes::Bytes;
+
+use crate::machine::Keys;
+use crate::model::{Entry, Revision};
+
+/// The state at one revision; immutable, cheap to clone, never blocks writers.
+#[derive(Clone)]
+pub struct Snapshot {
+    revision: Revision,
+    keys: Keys,
+}
+
+impl Snapshot {
+    pub(crate) fn new(revision: Revision, keys: Keys) -> Self {
+        Self { revision, keys }
+    }
+
+    /// Revision of this state.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Entry of a key.
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.keys.get(key)
+    }
+
+    /// Entries in key order.
+    pub fn range(&self, keys: impl RangeBounds<Bytes>) -> impl Iterator<Item = (&Bytes, &Entry)> {
+        self.keys.range(keys)
+    }
+
+    /// Entries whose keys start with `prefix`, in key order.
+    pub fn prefix(&self, prefix: &[u8]) -> impl Iterator<Item = (&Bytes, &Entry)> {
+        let prefix = Bytes::copy_from_slice(prefix);
+        self.keys
+            .range((Bound::Included(prefix.clone()), Bound::Unbounded))
+            .take_while(move |(key, _)| key.starts_with(&prefix))
+    }
+}
+
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} keys at revision {}", self.keys.len(), self.revision)
+    }
+}
