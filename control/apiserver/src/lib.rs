@@ -40,6 +40,7 @@ mod handlers;
 mod server;
 
 pub use admission::{AdmissionHook, AdmissionOperation, AdmissionRequest};
+pub use handlers::documents::RouteRequest;
 pub use identity::Identity;
 pub use kubelet::{NodeDialer, NodeStream};
 pub use server::{Caller, Config, Extension, Server, Service, StartError, decode_static_pod};

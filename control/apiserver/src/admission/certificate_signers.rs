@@ -48,7 +48,7 @@ mod tests {
     use std::time::Duration;
 
     use corten_base::Clock;
-    use corten_store::{Op, Options, Store, Txn};
+    use corten_store::{Location, Op, Options, Store, Txn};
     use serde_json::json;
 
     use super::*;
@@ -65,8 +65,12 @@ mod tests {
 
     /// Returns an authorizer that lets `ann` approve for one signer and sign for a whole domain.
     async fn authorizer() -> Authorizer {
-        let options =
-            Options { dir: None, history: Duration::from_secs(60), history_bytes: 1 << 20, clock: Clock::system() };
+        let options = Options {
+            location: Location::Memory,
+            history: Duration::from_secs(60),
+            history_bytes: 1 << 20,
+            clock: Clock::system(),
+        };
         let store = Store::open(options).await.expect("a store");
         let rule = |verb: &str, name: &str| json!({"verbs": [verb], "apiGroups": [GROUP], "resources": ["signers"], "resourceNames": [name]});
         let role = json!({"rules": [rule("approve", "a.example/one"), rule("sign", "a.example/*")]});

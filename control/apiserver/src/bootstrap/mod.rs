@@ -1,5 +1,6 @@
 //! Bootstrap objects, created in every cluster at startup.
 
+pub(crate) mod endpoints;
 mod rbac;
 pub(crate) mod system_objects;
 
@@ -55,6 +56,7 @@ impl PostStartHooks {
 /// Creates missing bootstrap objects and reconciles the addresses of the `kubernetes` Service.
 pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &PostStartHooks) -> Result<(), Status> {
     let storage = pipeline.storage();
+    storage.store().read_barrier().await.map_err(storage::unavailable)?;
     for name in NAMESPACES {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         ensure(pipeline, "Namespace", None, name, object, false).await?;
@@ -76,33 +78,18 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Po
         ensure(pipeline, "ServiceCIDR", None, "kubernetes", system_objects::service_range(addresses), true).await?;
     }
     let address = first_address(addresses.service_range).to_string();
-    let metadata = |labels: Value| json!({"name": "kubernetes", "namespace": "default", "labels": labels});
     let service = json!({
         "apiVersion": "v1", "kind": "Service",
-        "metadata": metadata(json!({"component": "apiserver", "provider": "kubernetes"})),
+        "metadata": endpoints::metadata(json!({"component": "apiserver", "provider": "kubernetes"})),
         "spec": {
             "type": "ClusterIP", "clusterIP": address, "clusterIPs": [address],
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": addresses.server.port()}],
         },
     });
     ensure(pipeline, "Service", Some("default"), "kubernetes", service, true).await?;
-    let endpoints = json!({
-        "apiVersion": "v1", "kind": "Endpoints",
-        "metadata": metadata(json!({"endpointslice.kubernetes.io/skip-mirror": "true"})),
-        "subsets": [{
-            "addresses": [{"ip": addresses.server.ip()}],
-            "ports": [{"name": "https", "port": addresses.server.port(), "protocol": "TCP"}],
-        }],
-    });
-    ensure(pipeline, "Endpoints", Some("default"), "kubernetes", endpoints, true).await?;
-    let slice = json!({
-        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
-        "metadata": metadata(json!({"kubernetes.io/service-name": "kubernetes"})),
-        "addressType": "IPv4",
-        "endpoints": [{"addresses": [addresses.server.ip()], "conditions": {"ready": true, "serving": true, "terminating": false}}],
-        "ports": [{"name": "https", "port": addresses.server.port(), "protocol": "TCP"}],
-    });
-    ensure(pipeline, "EndpointSlice", Some("default"), "kubernetes", slice, true).await?;
+    if !storage.store().is_shared() {
+        endpoints::publish(pipeline, &[addresses.server.ip()], addresses.server.port()).await?;
+    }
     started.mark_done(SERVICE_HOOK);
     let Some(address) = addresses.dns else { return Ok(()) };
     ensure(pipeline, "Service", Some("kube-system"), "kube-dns", dns_service(address), false).await

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use corten_store::{Compare, Op, Outcome, Snapshot, Txn};
+use corten_store::{Compare, Op, Snapshot, Txn};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -19,7 +19,7 @@ const VERSION: &str = "rbac.authorization.k8s.io/v1";
 /// Maximum attempts when the transaction conflicts with another writer.
 const ATTEMPTS: u32 = 8;
 
-/// Writes all missing policy in one transaction, if there is any.
+/// Writes all missing policy, if there is any.
 pub(crate) async fn reconcile(storage: &Storage) -> Result<(), Status> {
     let presets = presets();
     for _ in 0..ATTEMPTS {
@@ -27,7 +27,7 @@ pub(crate) async fn reconcile(storage: &Storage) -> Result<(), Status> {
         if txn.then.is_empty() {
             return Ok(());
         }
-        if let Outcome::Committed { .. } = storage.store().transact(txn).await.map_err(storage::unavailable)? {
+        if storage.transact_independent(txn).await? {
             return Ok(());
         }
     }

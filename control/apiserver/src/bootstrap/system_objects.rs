@@ -1,14 +1,14 @@
 //! Objects that describe the API server itself: an APIService for each group version, upstream's default FlowSchemas
 //! and PriorityLevelConfigurations, and the default ServiceCIDR.
 //!
-//! Missing objects are created in one transaction. Existing ones are left unchanged, except for auto-updated
+//! Missing objects are created. Existing ones are left unchanged, except for auto-updated
 //! FlowSchemas and PriorityLevelConfigurations.
 
 use std::collections::BTreeSet;
 
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, KINDS, Operation, Warnings, WriteContext};
-use corten_store::{Compare, Op, Outcome, Snapshot, Txn};
+use corten_store::{Compare, Op, Snapshot, Txn};
 use serde_json::{Value, json};
 
 use super::Addresses;
@@ -31,7 +31,7 @@ pub(crate) async fn ensure(storage: &Storage, addresses: &Addresses) -> Result<(
         if txn.then.is_empty() {
             return Ok(());
         }
-        if let Outcome::Committed { .. } = storage.store().transact(txn).await.map_err(storage::unavailable)? {
+        if storage.transact_independent(txn).await? {
             return Ok(());
         }
     }

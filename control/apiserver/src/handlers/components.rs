@@ -43,8 +43,8 @@ impl Components {
 
 /// Checks that the store serves a linearizable read.
 pub(crate) async fn check_store(store: &Store) -> Result<(), String> {
-    match tokio::time::timeout(TIMEOUT, store.read()).await {
-        Ok(Ok(_)) => Ok(()),
+    match tokio::time::timeout(TIMEOUT, store.read_barrier()).await {
+        Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(corten_base::chain(&error)),
         Err(_) => Err("store health check timed out".to_owned()),
     }

@@ -1,33 +1,69 @@
-//! Read-only status documents of control plane components, served under `/corten/v1/NAME`.
+//! Documents and operations of control plane components, served under `/corten/v1/NAME`.
 //!
 //! They are authorized like any other non-resource path.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
 use corten_api::status::Status;
+use futures::future::{BoxFuture, FutureExt};
+use http::Method;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::http::request::Request;
 use crate::http::response::{self, Response};
+use crate::identity::Identity;
 
-/// Returns the document for the given path segments, if there is one.
-type Source = Box<dyn Fn(&[&str]) -> Option<Value> + Send + Sync>;
+/// An authorized request under `/corten/v1/NAME`.
+pub struct RouteRequest {
+    /// The method.
+    pub method: Method,
+    /// The path segments after the name.
+    pub path: Vec<String>,
+    /// The body.
+    pub body: Bytes,
+    /// The user.
+    pub user: Identity,
+}
 
-/// Registered document sources.
+impl RouteRequest {
+    /// Returns a successful response with a JSON document.
+    #[must_use]
+    pub fn respond(&self, document: &Value) -> Response {
+        response::plain(document)
+    }
+}
+
+type Handler = Arc<dyn Fn(RouteRequest) -> BoxFuture<'static, Result<Response, Status>> + Send + Sync>;
+
+/// The handlers by name.
 #[derive(Default)]
-pub(crate) struct Documents(Mutex<Vec<(&'static str, Source)>>);
+pub(crate) struct Documents(Mutex<HashMap<&'static str, Handler>>);
 
 impl Documents {
-    /// Registers a source, replacing one of the same name.
-    pub(crate) fn add(&self, name: &'static str, source: Source) {
-        let mut all = self.0.lock();
-        all.retain(|(existing, _)| *existing != name);
-        all.push((name, source));
+    /// Registers a handler, replacing one of the same name.
+    pub(crate) fn add_route(&self, name: &'static str, handler: Handler) {
+        self.0.lock().insert(name, handler);
+    }
+
+    /// Registers a read-only source, which returns the document for the given path segments if there is one.
+    pub(crate) fn add(&self, name: &'static str, source: impl Fn(&[&str]) -> Option<Value> + Send + Sync + 'static) {
+        let serve = move |request: RouteRequest| {
+            if request.method != Method::GET && request.method != Method::HEAD {
+                return Err(Status::method_not_allowed());
+            }
+            let document = source(&request.path.iter().map(String::as_str).collect::<Vec<_>>());
+            Ok(request.respond(&document.ok_or_else(Status::no_such_path)?))
+        };
+        self.add_route(name, Arc::new(move |request| std::future::ready(serve(request)).boxed()));
     }
 
     /// Serves `/corten/v1/NAME/PATH`.
-    pub(crate) fn serve(&self, name: &str, path: &[&str]) -> Result<Response, Status> {
-        let all = self.0.lock();
-        let source = all.iter().find(|(existing, _)| *existing == name).map(|(_, source)| source);
-        let document = source.and_then(|source| source(path)).ok_or_else(Status::no_such_path)?;
-        Ok(response::plain(&document))
+    pub(crate) async fn serve(&self, request: &Request, name: &str, path: &[&str]) -> Result<Response, Status> {
+        let handler = self.0.lock().get(name).cloned().ok_or_else(Status::no_such_path)?;
+        let (method, body, user) = (request.method.clone(), request.body.clone(), request.user.clone());
+        handler(RouteRequest { method, path: path.iter().map(ToString::to_string).collect(), body, user }).await
     }
 }

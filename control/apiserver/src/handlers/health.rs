@@ -61,7 +61,11 @@ impl Health {
 
 async fn check(health: &Health, name: &str) -> Result<(), String> {
     match name {
-        "etcd" | "etcd-readiness" => components::check_store(&health.store).await,
+        "etcd" => components::check_store(&health.store).await,
+        "etcd-readiness" => match health.store.check_disk().await {
+            Ok(()) => components::check_store(&health.store).await,
+            Err(error) => Err(corten_base::chain(&error)),
+        },
         "log" => check_log(corten_base::log_stuck_for()),
         "shutdown" if health.stopping.is_cancelled() => Err("process is shutting down".to_owned()),
         // `ping` always passes, and so does `shutdown` while the server is running.

@@ -107,12 +107,15 @@ impl Handlers {
         if let Some(response) = openid::serve(&self.authenticator.tokens, self.address, request) {
             return response;
         }
+        let parts: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
+        if let ["corten", "v1", name, rest @ ..] = parts.as_slice() {
+            return self.documents.serve(request, name, rest).await;
+        }
         if request.method != Method::GET && request.method != Method::HEAD {
             return Err(Status::method_not_allowed());
         }
         let metrics =
             |out: Exposition| response::new(StatusCode::OK, METRICS_CONTENT_TYPE, response::full(out.finish()));
-        let parts: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
         match parts.as_slice() {
             [] => Ok(discovery::paths(health::paths())),
             ["healthz" | "livez" | "readyz", ..] => health::serve(&self.health, request, &parts).await,
@@ -125,7 +128,6 @@ impl Handlers {
             ["metrics", "slis"] => Ok(metrics(health::sli_metrics(&self.health).await)),
             ["version"] => Ok(response::plain(&version::version())),
             ["openapi", rest @ ..] => openapi::serve(&self.openapi, request, rest).await,
-            ["corten", "v1", name, rest @ ..] => self.documents.serve(name, rest),
             _ => discovery::serve(self.address, request, &parts),
         }
     }

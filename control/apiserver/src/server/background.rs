@@ -1,6 +1,7 @@
 //! The server's background tasks. They hold it weakly and end when it stops or is dropped.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use corten_api::status::Status;
 use corten_kinds::KINDS;
@@ -9,9 +10,9 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::Server;
+use super::{Server, shared_store};
 use crate::authn::legacy_token_usage;
-use crate::bootstrap::{Addresses, system_objects};
+use crate::bootstrap::{self, Addresses, system_objects};
 use crate::http::route::Target;
 use crate::identity::Identity;
 use crate::write::managed_fields::{FieldManager, Tracking};
@@ -29,7 +30,25 @@ pub(super) fn spawn(
     server.handlers.flows.reload(&snapshot);
     let (weak, stopping) = (Arc::downgrade(server), server.stopping.clone());
     tokio::spawn(record_token_uses(weak.clone(), token_uses));
+    let shared = shared_store::run(weak.clone(), store.clone(), addresses.server.ip());
+    tokio::spawn(stopping.clone().run_until_cancelled_owned(shared));
     tokio::spawn(reconcile_flow_control(weak, store, addresses, snapshot.revision(), stopping));
+}
+
+/// Writes the bootstrap objects once the store is available.
+pub(super) fn retry_bootstrap(server: &Arc<Server>, addresses: Addresses) {
+    const DELAY: Duration = Duration::from_millis(500);
+    let weak = Arc::downgrade(server);
+    tokio::spawn(server.stopping.clone().run_until_cancelled_owned(async move {
+        while let Some(server) = weak.upgrade() {
+            match bootstrap::run(&server.handlers.pipeline, &addresses, &server.handlers.health.post_start_hooks).await
+            {
+                Ok(()) => return tracing::info!("wrote the bootstrap objects"),
+                Err(status) => tracing::debug!(error = status.message, "cannot write the bootstrap objects"),
+            }
+            tokio::time::sleep(DELAY).await;
+        }
+    }));
 }
 
 /// Reloads the flow control configuration when it changes after `revision`, and restores its default objects.

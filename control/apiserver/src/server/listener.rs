@@ -17,11 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::Server;
 use super::extension::use_password_as_token;
+use super::shared_store::Transport;
 use crate::authn::{Peer, strip_credentials};
 use crate::http::chunked::Gzip;
 use crate::http::negotiate::accepts_gzip;
 use crate::http::request::PeerAddress;
-use crate::http::response::Response;
+use crate::http::response::{self, Response};
 use crate::identity::AUTHENTICATED;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,7 +66,11 @@ impl Server {
                 if extension.is_some() {
                     use_password_as_token(request.headers_mut());
                 }
-                let user = server.handlers.authenticator.authenticate(&peer, request.headers());
+                let user = match server.catch_up(&request, Transport::Network).await {
+                    Ok(()) => server.handlers.authenticator.authenticate(&peer, request.headers()),
+                    Err(status) if extension.is_some() => return Ok(response::status(&status)),
+                    Err(status) => Err(status),
+                };
                 strip_credentials(request.headers_mut());
                 if user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED)) {
                     visit.mark_authenticated();

@@ -5,6 +5,7 @@ mod dispatch;
 mod extension;
 mod listener;
 mod service;
+mod shared_store;
 mod static_pods;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -28,9 +29,10 @@ use crate::authz::Authorizer;
 use crate::bootstrap;
 use crate::discovery::openapi;
 use crate::flow_control::Flows;
-use crate::handlers::documents::Documents;
+use crate::handlers::documents::{Documents, RouteRequest};
 use crate::handlers::health::Health;
 use crate::handlers::{Handlers, Watches};
+use crate::http::response::Response;
 use crate::identity::Identity;
 use crate::kubelet::NodeDialer;
 use crate::metrics::Metrics;
@@ -88,7 +90,8 @@ pub enum StartError {
 }
 
 impl Server {
-    /// Creates a server on the store, and writes the bootstrap objects that are missing.
+    /// Creates a server on the store, and writes the bootstrap objects that are missing. If the store is unavailable,
+    /// that continues in the background, and the server is not ready until it succeeds.
     pub fn new(config: Config) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
         async move {
             let addresses = bootstrap::Addresses {
@@ -100,7 +103,13 @@ impl Server {
             let (used_tokens, token_uses) = mpsc::channel(MAX_PENDING_TOKEN_USES);
             let server = Arc::new(Self::assemble(config, used_tokens)?);
             let Handlers { pipeline, health, .. } = &server.handlers;
-            bootstrap::run(pipeline, &addresses, &health.post_start_hooks).await.map_err(StartError::Bootstrap)?;
+            match bootstrap::run(pipeline, &addresses, &health.post_start_hooks).await {
+                Err(status) if status.code == 503 => {
+                    tracing::warn!(error = status.message, "cannot write the bootstrap objects yet; retrying");
+                    background::retry_bootstrap(&server, addresses);
+                }
+                result => result.map_err(StartError::Bootstrap)?,
+            }
             background::spawn(&server, addresses, token_uses);
             Ok(server)
         }
@@ -159,6 +168,15 @@ impl Server {
 
     /// Serves read-only JSON under `/corten/v1/NAME`. `source` receives the remaining path segments and must not block.
     pub fn add_document(&self, name: &'static str, source: impl Fn(&[&str]) -> Option<Value> + Send + Sync + 'static) {
-        self.handlers.documents.add(name, Box::new(source));
+        self.handlers.documents.add(name, source);
+    }
+
+    /// Serves all methods under `/corten/v1/NAME`, which RBAC authorizes as a non-resource path.
+    pub fn add_route(
+        &self,
+        name: &'static str,
+        handler: impl Fn(RouteRequest) -> BoxFuture<'static, Result<Response, Status>> + Send + Sync + 'static,
+    ) {
+        self.handlers.documents.add_route(name, Arc::new(handler));
     }
 }

@@ -9,6 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::Server;
+use super::shared_store::Transport;
 use crate::http::response::Body;
 use crate::identity::Identity;
 
@@ -34,6 +35,10 @@ where
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let Self { server, user } = self.clone();
-        async move { Ok(server.handle(Ok(user), request).await) }.boxed()
+        async move {
+            let user = server.catch_up(&request, Transport::InProcess).await.map(|()| user);
+            Ok(server.handle(user, request).await)
+        }
+        .boxed()
     }
 }

@@ -108,7 +108,7 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
         }
     }
     let expected = old.map_or(0, |(_, revision)| revision);
-    match storage.store().transact(txn).await.map_err(unavailable)? {
+    match storage.transact(txn).await? {
         Outcome::Committed { revision, puts } => {
             Ok(CommitResult::Done(puts.into_iter().next().filter(|_| new.is_some()), revision))
         }

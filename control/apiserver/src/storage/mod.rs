@@ -11,7 +11,7 @@ use bytes::Bytes;
 use corten_api::Typed;
 use corten_api::status::Status;
 use corten_base::{Clock, Random};
-use corten_store::{Entry, LeaseId, Revision, Snapshot, Store, WriteError};
+use corten_store::{Entry, LeaseId, Outcome, Revision, Snapshot, Store, StoreError, Txn};
 use serde_json::{Map, Value};
 
 use crate::http::route::Target;
@@ -79,6 +79,30 @@ impl Storage {
         let lease = self.store.grant(time_to_live).await.map_err(unavailable)?;
         *shared = Some((minute, lease));
         Ok(lease)
+    }
+
+    /// Executes a transaction.
+    pub(crate) async fn transact(&self, txn: Txn) -> Result<Outcome, Status> {
+        let result = self.store.transact(txn).await;
+        // The shared lease can end early, for example while the machine is suspended.
+        if let Err(StoreError::LeaseNotFound(id)) = &result {
+            self.shared_lease.lock().await.take_if(|(_, lease)| lease == id);
+        }
+        result.map_err(unavailable)
+    }
+
+    /// Executes writes that do not depend on each other, each with the conditions on its own key, in transactions that
+    /// an external etcd accepts. Returns false on a conflict.
+    pub(crate) async fn transact_independent(&self, txn: Txn) -> Result<bool, Status> {
+        const MAX_OPERATIONS: usize = 100;
+        for then in txn.then.chunks(if self.store.is_shared() { MAX_OPERATIONS } else { usize::MAX }) {
+            let compare = txn.compare.iter().filter(|compare| then.iter().any(|op| op.key() == compare.key()));
+            let part = Txn { compare: compare.cloned().collect(), then: then.to_vec() };
+            if let Outcome::Conflict { .. } = self.transact(part).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 
@@ -191,8 +215,8 @@ pub(crate) fn check_size(object: &Value, length: usize) -> Result<(), Status> {
 }
 
 /// Converts a store error to a retryable 503.
-pub(crate) fn unavailable(error: WriteError) -> Status {
-    Status::failure(503, "ServiceUnavailable", format!("the store cannot write now: {}", corten_base::chain(&error)))
+pub(crate) fn unavailable(error: StoreError) -> Status {
+    Status::failure(503, "ServiceUnavailable", format!("the store is unavailable: {}", corten_base::chain(&error)))
 }
 
 #[cfg(test)]

@@ -137,7 +137,7 @@ async fn snapshot(
 ) -> Result<Snapshot, Status> {
     let store = storage.store();
     match from {
-        Some(ContinueToken { rv: 0, .. }) => return store.read().await.map_err(storage::unavailable),
+        Some(ContinueToken { rv: 0, .. }) => return Ok(store.snapshot()),
         Some(from) => return store.snapshot_at(from.rv).map_err(|error| continue_error(&error)),
         None => {}
     }
@@ -160,8 +160,8 @@ async fn snapshot(
             wait_for_revision(storage, version).await?;
             Ok(store.snapshot())
         }
-        Some(0) => Ok(store.snapshot()),
-        None => store.read().await.map_err(storage::unavailable),
+        // Without a version, the request has passed the read barrier.
+        Some(0) | None => Ok(store.snapshot()),
     }
 }
 

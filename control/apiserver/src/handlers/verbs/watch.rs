@@ -9,6 +9,7 @@ use corten_api::status::Status;
 use corten_store::{Event, Revision, RevisionError, Watch};
 use futures::FutureExt;
 use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -21,8 +22,8 @@ use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
 use crate::metrics::Metrics;
+use crate::storage::Storage;
 use crate::storage::filter::Filter;
-use crate::storage::{self, Storage};
 
 /// Interval between bookmarks on an idle watch, as upstream.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,13 +42,21 @@ pub(crate) struct Watches {
     metrics: Arc<Metrics>,
     /// Ends all watches when the server stops.
     stopping: CancellationToken,
+    /// Ends the current watches of remote clients.
+    remote: Mutex<CancellationToken>,
     cache: Arc<EventCache>,
     batching: WatchBatching,
 }
 
 impl Watches {
     pub(crate) fn new(storage: Arc<Storage>, metrics: Arc<Metrics>, stopping: CancellationToken) -> Self {
-        Self { storage, metrics, stopping, cache: Arc::default(), batching: WatchBatching::default() }
+        let remote = Mutex::new(stopping.child_token());
+        Self { storage, metrics, stopping, remote, cache: Arc::default(), batching: WatchBatching::default() }
+    }
+
+    /// Ends the watches of remote clients.
+    pub(crate) fn end_remote(&self) {
+        std::mem::replace(&mut *self.remote.lock(), self.stopping.child_token()).cancel();
     }
 }
 
@@ -94,7 +103,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
         sent: None,
         activity: Activity::default(),
         in_process: request.peer.is_none(),
-        stopping: watches.stopping.clone(),
+        stopping: if request.peer.is_none() { watches.stopping.clone() } else { watches.remote.lock().clone() },
         initial: None,
         watch: None,
         watches: Arc::clone(watches),
@@ -103,11 +112,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
         if version > 0 {
             wait_for_revision(storage, version).await?;
         }
-        // resourceVersion 0 accepts any revision; an unset one requires the latest.
-        let snapshot = match revision(request)? {
-            None => storage.store().read().await.map_err(storage::unavailable)?,
-            Some(_) => storage.snapshot(),
-        };
+        let snapshot = storage.snapshot();
         stream.initial = Some(InitialEvents {
             revision: snapshot.revision(),
             prefix: prefix.clone(),

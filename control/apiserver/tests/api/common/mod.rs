@@ -11,7 +11,7 @@ use corten_api::api::core::v1::Node;
 use corten_apiserver::{Config, Identity, NodeDialer, NodeStream, Server};
 use corten_base::{Clock, Random};
 use corten_pki::{Credentials, Pki, PkiOptions};
-use corten_store::{Options, Store};
+use corten_store::{Location, Options, Store};
 use futures::StreamExt;
 use http::{Method, Request, header};
 use http_body_util::{BodyExt, Full};
@@ -37,15 +37,18 @@ impl NodeDialer for NoNodes {
 async fn new_cluster_state() -> (Store, Arc<Pki>) {
     let clock = Clock::system();
     let options =
-        Options { dir: None, history: Duration::from_secs(3600), history_bytes: 16 << 20, clock: clock.clone() };
-    let store = Store::open(options).await.expect("a store");
+        Options { location: Location::Memory, history: Duration::from_secs(3600), history_bytes: 16 << 20, clock };
+    (Store::open(options).await.expect("a store"), new_pki())
+}
+
+pub(crate) fn new_pki() -> Arc<Pki> {
     let options = PkiOptions {
         node_name: "n".to_owned(),
         addresses: vec![IpAddr::from([127, 0, 0, 1])],
         service_address: IpAddr::from([10, 43, 0, 1]),
         names: vec![],
     };
-    (store, Arc::new(Pki::ephemeral(&options, clock.now()).expect("keys")))
+    Arc::new(Pki::ephemeral(&options, Clock::system().now()).expect("keys"))
 }
 
 /// In-memory API server under test, without nodes by default.
