@@ -6,10 +6,11 @@ use std::sync::Arc;
 use corten_base::Clock;
 use corten_pki::{ClusterCa, NodePki, NodeUsage};
 use http::StatusCode;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::connection::Connection;
-use crate::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, Error, JoinToken, ServerUrl, compatibility, csr};
+use crate::connection::{Connection, RESPONSE_TIMEOUT};
+use crate::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, Error, JOIN_SERVER, JoinToken, ServerUrl, compatibility, csr};
 
 /// A connection to a verified server, authenticated by a join token. Nothing that it does adds a node.
 pub struct Bootstrap {
@@ -56,11 +57,37 @@ impl Bootstrap {
             let why = match status {
                 StatusCode::UNAUTHORIZED => "it is wrong, has expired or was deleted".to_owned(),
                 StatusCode::FORBIDDEN => "it may not add nodes".to_owned(),
+                StatusCode::SERVICE_UNAVAILABLE => {
+                    let message = format!("the server {} has no quorum", self.connection.url);
+                    return Error::new("NoQuorum", message, "start the other servers, or see `corten member list`");
+                }
                 status => format!("unexpected response with HTTP status {}", status.as_u16()),
             };
             let message = format!("the server rejected the token {} ({why})", self.token_id);
             Error::new("TokenRejected", message, "run `corten token create` on the server for a new one")
         })
+    }
+
+    /// Asks for what a new server needs.
+    pub async fn join_server<T: DeserializeOwned>(&self, request: &impl Serialize) -> Result<T, Error> {
+        let invalid =
+            |error: &dyn std::error::Error| Error::new("RequestFailed", error.to_string(), "see the server's log");
+        let body = serde_json::to_vec(request).map_err(|error| invalid(&error))?;
+        let request =
+            http::Request::post(format!("/corten/v1/{JOIN_SERVER}")).body(body).map_err(|error| invalid(&error))?;
+        let client = self.connection.client(str::to_owned);
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT * 2, client.request_text(request)).await;
+        match response.map_err(|error| invalid(&error))? {
+            Ok(text) => serde_json::from_str(&text).map_err(|error| invalid(&error)),
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                let message = format!("the token {} adds only workers", self.token_id);
+                Err(Error::new("TokenRejected", message, "run `corten token create --server` on a server"))
+            }
+            Err(kube::Error::Api(status)) => {
+                Err(Error::new("JoinRefused", "the server refused to add this machine", status.message))
+            }
+            Err(error) => Err(Error::request("join as a server", &error)),
+        }
     }
 
     /// Obtains the certificates of a new node. Fails if its name or address is taken, or no pod CIDR is left.

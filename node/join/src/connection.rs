@@ -1,4 +1,4 @@
-//! HTTP/2 connections to the API server.
+//! HTTP/2 connections to the API server, with failover if there are several.
 
 use std::io;
 use std::sync::Arc;
@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::{Clock, Timestamp, chain};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use http::header::{AUTHORIZATION, DATE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
@@ -25,10 +27,13 @@ use crate::{Error, ServerUrl, compatibility};
 /// name that leads to the server works.
 const SERVER_NAME: &str = "kubernetes";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limit for the TLS handshake, for a small request, and for the response to a ping.
+/// A server's head start over the next one.
+const FAILOVER_DELAY: Duration = Duration::from_millis(250);
+/// Limit for the TLS handshake and for a small request.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that has been silent this long is pinged. A partition would otherwise go unnoticed by watches.
-const PING_INTERVAL: Duration = Duration::from_secs(15);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests share the result of a failed connection attempt for this long.
 const FAILURE_TTL: Duration = Duration::from_millis(300);
 /// Below the server's limit, at which new requests would wait for a watch to end.
@@ -50,9 +55,11 @@ pub(crate) struct Health {
 #[error("{}", .0.message)]
 pub(crate) struct SendError(pub(crate) Error);
 
-/// A pool of connections to one server.
+/// A pool of connections to a cluster.
 pub(crate) struct Connection {
+    /// The preferred server.
     pub(crate) url: ServerUrl,
+    alternatives: watch::Sender<Vec<ServerUrl>>,
     tls: Arc<rustls::ClientConfig>,
     authorization: Option<HeaderValue>,
     clock: Clock,
@@ -64,10 +71,13 @@ pub(crate) struct Connection {
 struct Pool {
     open: Vec<Sender>,
     failure: Option<(Instant, Error)>,
+    /// The server that last responded with 503, which is tried last.
+    unavailable: Option<ServerUrl>,
 }
 
 #[derive(Clone)]
 struct Sender {
+    url: ServerUrl,
     requests: SendRequest<Body>,
     /// Each open stream holds a reference.
     streams: Arc<()>,
@@ -81,8 +91,8 @@ impl Connection {
         clock: &Clock,
     ) -> Arc<Self> {
         let authorization = bearer.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
-        let (pool, health) = Default::default();
-        Arc::new(Self { url: url.clone(), tls, authorization, clock: clock.clone(), pool, health })
+        let (pool, health, alternatives) = Default::default();
+        Arc::new(Self { url: url.clone(), alternatives, tls, authorization, clock: clock.clone(), pool, health })
     }
 
     /// Returns an API client. `rewrite` maps each request's path and query.
@@ -106,7 +116,12 @@ impl Connection {
             Ok(body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok()).ok_or(status))
         };
         let limit = CONNECT_TIMEOUT + RESPONSE_TIMEOUT * 2;
-        timeout(limit, download).await.map_err(|_| self.unreachable("the request timed out"))?
+        timeout(limit, download).await.map_err(|_| unreachable(&self.url, "the request timed out"))?
+    }
+
+    pub(crate) fn set_alternatives(&self, mut servers: Vec<ServerUrl>) {
+        servers.retain(|url| *url != self.url);
+        self.alternatives.send_replace(servers);
     }
 
     /// Makes later requests use new connections, and so the current client certificate.
@@ -119,11 +134,16 @@ impl Connection {
         target: &str,
         mut request: Request<Body>,
     ) -> Result<Response<BoxBody<Bytes, hyper::Error>>, Error> {
-        let uri = format!("{}{target}", self.url).parse();
-        *request.uri_mut() = uri.map_err(|error| self.unreachable(&format!("invalid request path: {error}")))?;
+        let Sender { url, mut requests, streams } = self.sender().await?;
+        let uri = format!("{url}{target}").parse();
+        *request.uri_mut() = uri.map_err(|error| unreachable(&url, &format!("invalid request path: {error}")))?;
         request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
-        let Sender { mut requests, streams } = self.sender().await?;
-        let response = requests.send_request(request).await.map_err(|error| self.unreachable(&chain(&error)))?;
+        let response = requests.send_request(request).await.map_err(|error| unreachable(&url, &chain(&error)))?;
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE && !self.alternatives.borrow().is_empty() {
+            let mut pool = self.pool.lock().await;
+            pool.open.retain(|sender| sender.url != url);
+            pool.unavailable = Some(url);
+        }
         self.observe(&response);
         Ok(response.map(|body| {
             body.map_frame(move |frame| {
@@ -158,9 +178,8 @@ impl Connection {
         if let Some((_, error)) = pool.failure.as_ref().filter(|(time, _)| time.elapsed() < FAILURE_TTL) {
             return Err(error.clone());
         }
-        match self.connect().await {
-            Ok(requests) => {
-                let sender = Sender { requests, streams: Arc::default() };
+        match self.connect_any(pool.unavailable.as_ref()).await {
+            Ok(sender) => {
                 pool.open.push(sender.clone());
                 self.update(|health| Health { connections: health.connections + 1, unreachable: None, ..health });
                 Ok(sender)
@@ -173,10 +192,39 @@ impl Connection {
         }
     }
 
-    async fn connect(&self) -> Result<SendRequest<Body>, Error> {
-        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect((self.url.host.as_str(), self.url.port))).await;
-        let stream = stream.map_err(|_| self.unreachable("the connection timed out"))?;
-        let stream = stream.map_err(|error| self.unreachable(&error.to_string()))?;
+    /// Connects to the first server that responds. If none does, returns the preferred server's error.
+    async fn connect_any(&self, unavailable: Option<&ServerUrl>) -> Result<Sender, Error> {
+        let mut servers: Vec<ServerUrl> =
+            [self.url.clone()].into_iter().chain(self.alternatives.borrow().clone()).collect();
+        let next = servers.iter().position(|url| Some(url) == unavailable).map_or(0, |position| position + 1);
+        servers.rotate_left(next);
+        let attempt = |(position, url): (u32, ServerUrl)| async move {
+            if position > 0 {
+                tokio::time::sleep(FAILOVER_DELAY * position).await;
+            }
+            (self.connect(&url).await, url)
+        };
+        let mut attempts: FuturesUnordered<_> = (0..).zip(servers).map(attempt).collect();
+        let mut failure = unreachable(&self.url, "no server responds");
+        while let Some((result, url)) = attempts.next().await {
+            match result {
+                Ok(requests) => {
+                    if url != self.url {
+                        tracing::info!(%url, "connected to another API server");
+                    }
+                    return Ok(Sender { url, requests, streams: Arc::default() });
+                }
+                Err(error) if url == self.url => failure = error,
+                Err(error) => tracing::debug!(%error, "cannot connect to another API server"),
+            }
+        }
+        Err(failure)
+    }
+
+    async fn connect(&self, url: &ServerUrl) -> Result<SendRequest<Body>, Error> {
+        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect((url.host.as_str(), url.port))).await;
+        let stream = stream.map_err(|_| unreachable(url, "the connection timed out"))?;
+        let stream = stream.map_err(|error| unreachable(url, &error.to_string()))?;
         let handshake = async {
             stream.set_nodelay(true)?;
             let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
@@ -185,37 +233,35 @@ impl Connection {
                 return Err(io::Error::other("the peer does not support HTTP/2"));
             }
             let mut builder = Builder::new(TokioExecutor::new());
-            builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(RESPONSE_TIMEOUT);
+            builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
             builder.keep_alive_while_idle(true).handshake(TokioIo::new(stream)).await.map_err(io::Error::other)
         };
         let handshake =
             timeout(RESPONSE_TIMEOUT, handshake).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let (requests, connection) = handshake.map_err(|error| self.handshake_failed(&error))?;
+        let (requests, connection) = handshake.map_err(|error| handshake_failed(url, &error))?;
         tokio::spawn(connection);
         Ok(requests)
     }
+}
 
-    fn unreachable(&self, why: &str) -> Error {
-        let remedy = format!(
-            "check the address, that corten runs on the server, and that no firewall blocks TCP port {}",
-            self.url.port
-        );
-        Error::new("ServerUnreachable", format!("cannot reach the API server at {}: {why}", self.url), remedy)
-    }
+fn unreachable(url: &ServerUrl, why: &str) -> Error {
+    let remedy =
+        format!("check the address, that corten runs on the server, and that no firewall blocks TCP port {}", url.port);
+    Error::new("ServerUnreachable", format!("cannot reach the API server at {url}: {why}"), remedy)
+}
 
-    fn handshake_failed(&self, error: &io::Error) -> Error {
-        use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
-        let (reason, remedy) = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(rustls::Error::InvalidCertificate(
-                Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
-            )) => ("ClockSkew", "synchronize the clocks of both machines"),
-            Some(rustls::Error::InvalidCertificate(_)) => (
-                "WrongCluster",
-                "this is not the API server of the node's cluster; check the address and port, or, if the cluster was \
+fn handshake_failed(url: &ServerUrl, error: &io::Error) -> Error {
+    use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    let (reason, remedy) = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
+        )) => ("ClockSkew", "synchronize the clocks of both machines"),
+        Some(rustls::Error::InvalidCertificate(_)) => (
+            "WrongCluster",
+            "this is not the API server of the node's cluster; check the address and port, or, if the cluster was \
                  recreated, run `corten reset` here and join again",
-            ),
-            _ => ("ServerUnreachable", "check that this is the address and port of the API server"),
-        };
-        Error::new(reason, format!("the TLS handshake with {} failed: {error}", self.url), remedy)
-    }
+        ),
+        _ => ("ServerUnreachable", "check that this is the address and port of the API server"),
+    };
+    Error::new(reason, format!("the TLS handshake with {url} failed: {error}"), remedy)
 }

@@ -1,7 +1,7 @@
-//! Joins a worker to a cluster, and maintains its connection and certificates.
+//! Joins a machine to a cluster, and maintains a worker's connection and certificates.
 //!
-//! Architecture invariant: a token is sent only to a server whose CA matches the fingerprint in that token, and private
-//! keys never leave the machine.
+//! Architecture invariant: a token is sent only to a server whose CA matches the fingerprint in that token, and a worker's
+//! private keys never leave the machine.
 
 mod bootstrap;
 mod compatibility;
@@ -22,6 +22,11 @@ pub use worker::Worker;
 pub const CLUSTER_INFO: &str = "cluster-info";
 /// Name of the document under `/corten/v1/` that holds the settings which all nodes share.
 pub const CLUSTER_CONFIG: &str = "cluster-config";
+
+/// Name of the route under `/corten/v1/` that gives a new server the cluster's keys.
+pub const JOIN_SERVER: &str = "join-server";
+/// The group of the tokens that may add servers.
+pub const SERVER_JOIN_GROUP: &str = "system:bootstrappers:corten:servers";
 
 /// The information that a server gives to any client.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -33,18 +33,26 @@ impl JoinToken {
         &self.bootstrap.id
     }
 
+    /// Whether the token is for the cluster with this CA.
+    #[must_use]
+    pub fn is_for(&self, ca: &corten_pki::ClusterCa) -> bool {
+        self.ca_fingerprint == ca.fingerprint()
+    }
+
     pub(crate) fn bearer(&self) -> String {
         format!("{}.{}", self.bootstrap.id, self.bootstrap.secret)
     }
 
-    /// Returns the Secret that makes the token valid.
+    /// Returns the Secret that makes the token valid for workers and, with `for_servers`, for servers too.
     #[must_use]
-    pub fn secret(&self, expires: Option<Timestamp>, description: Option<&str>) -> Secret {
+    pub fn secret(&self, expires: Option<Timestamp>, description: Option<&str>, for_servers: bool) -> Secret {
+        let groups: Vec<&str> =
+            [format::JOIN_GROUP].into_iter().chain(for_servers.then_some(crate::SERVER_JOIN_GROUP)).collect();
         let data = [
             (format::ID_KEY, Some(self.bootstrap.id.clone())),
             (format::SECRET_KEY, Some(self.bootstrap.secret.clone())),
             (format::AUTHENTICATION_KEY, Some("true".to_owned())),
-            (format::GROUPS_KEY, Some(format::JOIN_GROUP.to_owned())),
+            (format::GROUPS_KEY, Some(groups.join(","))),
             (format::EXPIRATION_KEY, expires.map(|time| format!("{time:.0}"))),
             (format::DESCRIPTION_KEY, description.map(str::to_owned)),
         ];

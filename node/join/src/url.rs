@@ -1,7 +1,7 @@
 //! The address of an API server.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,12 @@ impl ServerUrl {
     #[must_use]
     pub fn address(&self) -> Option<Ipv4Addr> {
         self.host.parse().ok()
+    }
+}
+
+impl From<SocketAddr> for ServerUrl {
+    fn from(address: SocketAddr) -> Self {
+        Self { host: address.ip().to_string(), port: address.port() }
     }
 }
 

@@ -57,6 +57,11 @@ impl Worker {
         &self.pki
     }
 
+    /// Sets the servers to which requests fail over.
+    pub fn set_servers(&self, servers: Vec<ServerUrl>) {
+        self.connection.set_alternatives(servers);
+    }
+
     /// Returns a client with the node's identity.
     #[must_use]
     pub fn client(&self) -> Client {
