@@ -11,6 +11,8 @@ use corten_client::Informers;
 use corten_join::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, ServerUrl, Worker};
 use corten_pki::NodePki;
 use corten_roles::{ControlPlane, Node, NodeConnection, sockets};
+use corten_store::Role as StoreRole;
+use futures::FutureExt;
 use serde_json::json;
 use tokio::net::TcpListener;
 
@@ -18,7 +20,7 @@ use crate::cluster_config::ClusterConfig;
 use crate::host::{Monitor, PROBLEMS, Problem};
 use crate::listeners::Listeners;
 use crate::settings::Settings;
-use crate::{control, role_config};
+use crate::{control, known_servers, role_config};
 
 const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -48,7 +50,7 @@ impl Cluster {
             None => {
                 let listener = listeners.api.context("the API server's port is not bound")?;
                 let listener = TcpListener::from_std(listener).context("cannot use the API server's socket")?;
-                let config = role_config::control_plane(&settings, clock, random);
+                let config = role_config::control_plane(&settings, clock, random)?;
                 let control_plane = ControlPlane::start(config, listener, &tasks).await?;
                 let service = control_plane.server().service(Identity::admin());
                 tasks.spawn("control", control::serve(socket()?, service, tasks.cancelled()));
@@ -59,11 +61,11 @@ impl Cluster {
         let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
         let node = node.start(connection, listener, &tasks).await?;
 
-        let worker = match &role {
-            Role::Server(_) => None,
-            Role::Worker(worker) => Some(Arc::clone(worker)),
+        let (store, worker) = match &role {
+            Role::Server(plane) => (Some(plane.role()), None),
+            Role::Worker(worker) => (None, Some(Arc::clone(worker))),
         };
-        let monitor = Monitor::new(Arc::clone(&settings), &node, informers.get(), worker);
+        let monitor = Monitor::new(Arc::clone(&settings), &node, informers.get(), worker, store);
         let shared = Arc::clone(&monitor);
         let problems = move || json!(shared.recheck());
         match &role {
@@ -79,23 +81,45 @@ impl Cluster {
     }
 
     /// Waits until the node is Ready, and returns the host's problems. A worker does not wait for a server that it
-    /// cannot reach.
+    /// cannot reach, nor a server for a quorum.
     pub(crate) async fn ready(&self) -> Vec<Problem> {
         let ready = async {
             self.node.ready().await;
             tracing::info!(node = self.node_name, "the node is Ready");
             self.monitor.published().await
         };
-        let Role::Worker(worker) = &self.role else { return ready.await };
+        let ready = async {
+            self.store_role(|role| *role != StoreRole::Learner).await;
+            ready.await
+        };
         let disconnected = async {
-            while let (changed, None) = (worker.problems_changed(), worker.disconnected()) {
-                changed.await;
+            match &self.role {
+                Role::Server(_) => drop(self.store_role(|role| *role == StoreRole::Disconnected).await),
+                Role::Worker(worker) => {
+                    while let (changed, None) = (worker.problems_changed(), worker.disconnected()) {
+                        changed.await;
+                    }
+                }
             }
         };
         tokio::select! {
             problems = ready => problems,
             () = disconnected => self.monitor.recheck(),
         }
+    }
+
+    /// Waits until the store has stopped for good, and returns why. Never returns on a worker.
+    pub(crate) async fn store_failed(&self) -> String {
+        match self.store_role(|role| matches!(role, StoreRole::Failed(_))).await {
+            Some(StoreRole::Failed(why)) => why,
+            _ => std::future::pending().await,
+        }
+    }
+
+    /// Waits for a role in the store. Returns `None` at once on a worker.
+    async fn store_role(&self, matches: fn(&StoreRole) -> bool) -> Option<StoreRole> {
+        let Role::Server(plane) = &self.role else { return None };
+        plane.role().wait_for(matches).await.ok().map(|role| role.clone())
     }
 
     /// Waits until the server publishes other settings than this worker runs with. Never returns on a server.
@@ -149,6 +173,8 @@ fn start_worker(
         cancel.run_until_cancelled(shared.renew_certificates(&dir, address)).await;
     });
     let informers = Informers::new(worker.network_client(), tasks.cancelled());
+    let follow = known_servers::follow(Arc::clone(&worker), &informers.get(), &settings.data_dir);
+    tasks.spawn("servers", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
     let connection =
         NodeConnection { url: url.to_string(), client: worker.client(), informers, pki, recreate_node: false };
     Ok((Role::Worker(worker), connection))

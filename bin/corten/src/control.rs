@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -85,10 +86,18 @@ pub(crate) fn query<T>(
     run_dir: &Path,
     requests: impl AsyncFnOnce(&kube::Client) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+    query_within(Duration::from_secs(5), run_dir, requests)
+}
+
+/// Like [`query`], with another timeout.
+pub(crate) fn query_within<T>(
+    timeout: Duration,
+    run_dir: &Path,
+    requests: impl AsyncFnOnce(&kube::Client) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        tokio::time::timeout(TIMEOUT, requests(&client(run_dir))).await.context("the request timed out")?
+        tokio::time::timeout(timeout, requests(&client(run_dir))).await.context("the request timed out")?
     })
 }
 

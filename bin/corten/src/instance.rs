@@ -5,7 +5,7 @@
 //! a lock always refers to the same inode.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{Read, Seek, Write};
+use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -63,11 +63,14 @@ fn lock(option: &str, dir: &Path, name: &str) -> anyhow::Result<File> {
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.with_context(|| format!("cannot create {option} {}", dir.display()))?;
     let mut file = try_lock(&path).with_context(|| in_use_message(option, dir, &path))?;
-    file.set_len(0)
-        .and_then(|()| file.rewind())
-        .and_then(|()| writeln!(file, "{}", std::process::id()))
-        .context("cannot write the pid file")?;
-    Ok(file)
+    // Overwritten in place, which needs no free space.
+    let text = format!("{}\n", std::process::id());
+    match file.write_all(text.as_bytes()).and_then(|()| file.set_len(text.len() as u64)) {
+        Err(error) if name == PID_FILE || !crate::files::is_disk_full(&error) => {
+            Err(error).context("cannot write the pid file")
+        }
+        _ => Ok(file),
+    }
 }
 
 fn open(path: &Path) -> std::io::Result<File> {

@@ -19,7 +19,9 @@ pub(crate) fn file(run_dir: &Path) -> PathBuf {
 
 /// Parses a filter such as `info` or `info,corten_agent=debug`.
 pub(crate) fn filter(text: &str) -> anyhow::Result<EnvFilter> {
-    EnvFilter::try_new(text)
+    // openraft logs every failed heartbeat; the store reports changes of state itself.
+    let text_with_defaults = if text.contains("openraft") { text.to_owned() } else { format!("{text},openraft=off") };
+    EnvFilter::try_new(text_with_defaults)
         .with_context(|| format!("--log {text:?} is not a filter: try info, debug, or info,corten_agent=debug"))
 }
 

@@ -15,13 +15,16 @@ macro_rules! say {
 mod address;
 mod cluster;
 mod cluster_config;
+mod cluster_files;
 mod commands;
 mod control;
 mod daemon;
 mod descriptors;
 mod files;
+mod formats;
 mod host;
 mod instance;
+mod known_servers;
 mod kubeconfig;
 mod listeners;
 mod logging;

@@ -9,7 +9,7 @@ use rustix::thread::CapabilitySet;
 
 use crate::address::check_node_name;
 use crate::settings::Settings;
-use crate::{control, kubeconfig};
+use crate::{control, files, kubeconfig};
 
 /// The store preallocates its log, and images need space as well.
 const MIN_FREE_BYTES: u64 = 64 << 20;
@@ -24,6 +24,15 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     }
     if settings.server.is_none() && settings.api_port == settings.node_port {
         bail!("--api-port and --node-port are both {}: they must differ", settings.api_port);
+    }
+    if settings.server.is_none() {
+        let datastore = &settings.datastore;
+        let etcd = datastore.etcd_listen.map(|address| ("--etcd-listen", address.port()));
+        let taken = [settings.api_port, settings.node_port];
+        if let Some((option, port)) = etcd.filter(|(_, port)| taken.contains(port) || *port == datastore.peer_port) {
+            bail!("{option} has the port {port}, which corten uses already: choose another");
+        }
+        datastore.tls()?;
     }
     settings.ranges.check(settings.node_ip, settings.node_cidr_mask_size)?;
     let plain = |path: &Path| !path.components().any(|part| matches!(part, Component::ParentDir | Component::CurDir));
@@ -99,10 +108,12 @@ fn create_dir(option: &str, dir: &Path, settings: &Settings) -> anyhow::Result<(
     let attempt = || -> std::io::Result<()> {
         create_private(dir, &settings.private_dirs(dir))?;
         let probe = dir.join(".writable");
-        fs::write(&probe, "x")?;
+        fs::write(&probe, "")?;
         fs::remove_file(&probe)
     };
-    attempt().with_context(|| format!("{option} {} is not writable", dir.display()))
+    let result = attempt()
+        .or_else(|error| if settings.was_saved() && files::is_disk_full(&error) { Ok(()) } else { Err(error) });
+    result.with_context(|| format!("{option} {} is not writable", dir.display()))
 }
 
 /// Creates the run directory. Called last, so that a failed check leaves none behind.
@@ -121,7 +132,10 @@ pub(crate) fn create_data_dir(settings: &Settings) -> anyhow::Result<()> {
         }
         corten_roles::sockets::remove_stale_socket(socket).with_context(option)?;
     }
-    check_free_space(settings)?;
+    // An existing cluster must start, or the pod that filled the disk could not be deleted.
+    if !settings.was_saved() {
+        check_free_space(settings)?;
+    }
     create_dir("--data-dir", dir, settings)
 }
 

@@ -7,12 +7,19 @@ use anyhow::{Context, bail};
 
 use crate::files::remove;
 use crate::instance::{ClusterProcess, Lock};
-use crate::settings::Settings;
-use crate::{instance, kubeconfig, mounts, network_namespace};
+use crate::settings::{KEY_FILE, Settings};
+use crate::{cluster_files, instance, known_servers, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 10] = [
+const DATA_DIR_ENTRIES: [&str; 17] = [
     "store",
+    KEY_FILE,
+    "encryption.tmp",
+    "encryption.damaged",
+    cluster_files::OPTIONS,
+    "cluster-options.tmp",
+    known_servers::FILE,
+    "servers.tmp",
     "pki",
     "images",
     "agent",
@@ -251,7 +258,7 @@ impl StoppedCluster {
 
 /// Removes the files of a join that failed. Images that were imported before stay.
 pub(crate) fn undo_join(settings: &Settings) -> anyhow::Result<()> {
-    for name in ["pki", "corten.json", "corten.lock"] {
+    for name in ["pki", "store", KEY_FILE, "corten.json", "corten.lock"] {
         remove(&settings.data_dir.join(name))?;
     }
     for dir in settings.private_dirs(&settings.data_dir).iter().chain([&settings.data_dir]) {

@@ -8,20 +8,30 @@ use std::time::Duration;
 use anyhow::Context;
 use corten_agent::{ShutdownGracePeriod, log_root};
 use corten_base::{Clock, Random};
-use corten_roles::{BuiltinRuntime, ControlPlaneConfig, HOST_RESOLV_CONF, NodeConfig, RuntimeConfig, dns_process};
+use corten_roles::{
+    BuiltinRuntime, ControlPlaneConfig, FilesFor, HOST_RESOLV_CONF, NodeConfig, RuntimeConfig, dns_process,
+};
+use corten_store::{EtcdOptions, Location};
 
 use crate::ranges::split_cidr;
 use crate::settings::{DOMAIN, Settings};
-use crate::{kubeconfig, registries};
+use crate::{cluster_files, kubeconfig, registries};
 
-pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -> ControlPlaneConfig {
-    let (path, url) = (settings.kubeconfig.clone(), settings.url());
-    ControlPlaneConfig {
+pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -> anyhow::Result<ControlPlaneConfig> {
+    let (path, url, shared) = (settings.kubeconfig.clone(), settings.url(), settings.clone());
+    Ok(ControlPlaneConfig {
         node_name: settings.node_name.clone(),
         address: settings.node_ip,
         port: settings.api_port,
         tls_sans: settings.tls_sans.clone(),
-        store_dir: settings.store_dir(),
+        store: store_location(settings)?,
+        peer_port: settings.datastore.peer_port,
+        etcd_listen: settings.datastore.etcd_listen,
+        backup: settings.backup.clone(),
+        read_files: Arc::new(move |receiver| match receiver {
+            FilesFor::Snapshot => cluster_files::collect(&shared),
+            FilesFor::Server => cluster_files::collect_for_server(&shared),
+        }),
         pki_dir: settings.pki_dir(),
         images_dir: settings.images_dir(),
         cluster_cidr: settings.ranges.cluster_cidr,
@@ -35,7 +45,16 @@ pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -
         save_credentials: Arc::new(move |pki| kubeconfig::write(&path, &pki.admin_kubeconfig(&url))),
         clock,
         random,
+    })
+}
+
+fn store_location(settings: &Settings) -> anyhow::Result<Location> {
+    let (datastore, directory) = (&settings.datastore, settings.store_directory());
+    if !datastore.is_external() {
+        return Ok(Location::Disk(directory));
     }
+    let (endpoints, encrypted_prefix) = (datastore.datastore_endpoint.clone(), corten_roles::SECRETS_PREFIX.into());
+    Ok(Location::Etcd(EtcdOptions { endpoints, tls: datastore.tls()?, directory, encrypted_prefix }))
 }
 
 pub(crate) fn node(settings: &Settings, clock: &Clock, random: &Random) -> anyhow::Result<NodeConfig> {

@@ -10,13 +10,17 @@ use anyhow::Context;
 use corten_agent::settings::NodeSettings;
 use corten_join::ServerUrl;
 use corten_network::{Overlay, VXLAN_PORT};
+use corten_pki::Pki;
+use corten_roles::BackupConfig;
 use corten_runtime::LogLimits;
+use corten_store::Directory;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster_config::{ClusterConfig, Membership};
 use crate::options::Values;
+use crate::options::datastore::Datastore;
 use crate::ranges::Ranges;
-use crate::{files, remove};
+use crate::{files, formats, remove};
 
 /// Cluster DNS domain.
 pub(crate) const DOMAIN: &str = "cluster.local";
@@ -33,6 +37,8 @@ pub(crate) const KUBECONFIG: &str = "/etc/corten/admin.conf";
 pub(crate) const NODE_CIDR_MASK_SIZE: u8 = 24;
 
 const FILE: &str = "corten.json";
+/// Default name of the store's key file.
+pub(crate) const KEY_FILE: &str = "encryption.keys";
 /// Subdirectory and child cgroup for pods created through the CRI socket.
 const CRI_SUBDIR: &str = "cri";
 
@@ -40,6 +46,9 @@ const CRI_SUBDIR: &str = "cri";
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Settings {
+    /// Format version of the file.
+    #[serde(default = "formats::first")]
+    pub(crate) version: u32,
     /// Name of this machine's node.
     pub(crate) node_name: String,
     /// IP address of the node.
@@ -130,6 +139,15 @@ pub(crate) struct Settings {
     /// The options in the configuration file at startup.
     #[serde(default)]
     pub(crate) file_options: Values,
+    /// The options from the snapshot that was restored here, or from the server that this one joined.
+    #[serde(default)]
+    pub(crate) inherited: Values,
+    /// Options of the store. Not saved; see [`Self::options`].
+    #[serde(skip)]
+    pub(crate) datastore: Datastore,
+    /// Scheduled snapshots. Not saved.
+    #[serde(skip)]
+    pub(crate) backup: BackupConfig,
 }
 
 /// An external CRI runtime, such as containerd.
@@ -216,6 +234,21 @@ impl Settings {
         self.data_dir.join("store")
     }
 
+    /// Returns the options that were given or inherited.
+    pub(crate) fn options(&self) -> Values {
+        self.flags.clone().unwrap_or_default().over(&self.file_options).over(&self.inherited)
+    }
+
+    pub(crate) fn store_directory(&self) -> Directory {
+        let key_file = self.options().path("encryption-key-file").unwrap_or_else(|| self.data_dir.join(KEY_FILE));
+        Directory { path: self.store_dir(), key_file, must_exist: Pki::was_used(&self.pki_dir()) }
+    }
+
+    /// Whether a cluster has been started in the data directory.
+    pub(crate) fn was_saved(&self) -> bool {
+        self.data_dir.join(FILE).exists()
+    }
+
     pub(crate) fn pki_dir(&self) -> PathBuf {
         self.data_dir.join("pki")
     }
@@ -291,7 +324,10 @@ impl Settings {
     pub(crate) fn load(data_dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = data_dir.join(FILE);
         match fs::read(&path) {
+            // Release 0.1.0 did not sync this file, so a power failure could empty it.
+            Ok(bytes) if bytes.iter().all(|byte| *byte == 0) => Ok(None),
             Ok(bytes) => {
+                formats::check_json(&path, &bytes, formats::SETTINGS)?;
                 serde_json::from_slice(&bytes).map(|saved: Self| Some(saved.located_in(data_dir))).with_context(|| {
                     format!(
                         "{} is damaged: delete it, and start the cluster with the settings that it had",
@@ -352,7 +388,11 @@ impl Settings {
 
     /// Saves the settings in the data directory.
     pub(crate) fn save(&self) -> anyhow::Result<()> {
-        files::replace(&self.data_dir.join(FILE), serde_json::to_string_pretty(self)?.as_bytes(), 0o644)
+        let (path, text) = (self.data_dir.join(FILE), serde_json::to_string_pretty(self)?);
+        if fs::read(&path).is_ok_and(|saved| saved == text.as_bytes()) {
+            return Ok(());
+        }
+        files::replace(&path, text.as_bytes(), 0o644)
     }
 
     /// Follows a data directory that was moved or copied, so that no command acts on the original by mistake.
@@ -364,6 +404,7 @@ impl Settings {
     /// Returns default settings for these directories, sufficient for cleanup.
     pub(crate) fn with_dirs(data_dir: &Path, run_dir: &Path) -> Self {
         Self {
+            version: formats::SETTINGS,
             node_name: String::new(),
             node_ip: Ipv4Addr::UNSPECIFIED,
             ranges: Ranges::default(),
@@ -397,6 +438,9 @@ impl Settings {
             tls_sans: Vec::new(),
             flags: None,
             file_options: Values::default(),
+            inherited: Values::default(),
+            datastore: Datastore::default(),
+            backup: BackupConfig::default(),
         }
     }
 }

@@ -1,38 +1,50 @@
 //! The control plane role: store, PKI, API server, image registry, controllers and scheduler.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use bytes::Bytes;
 use corten_apiserver::{Identity, Server};
 use corten_base::{Clock, Random, Tasks, blocking};
-use corten_client::{Candidate, Informers};
+use corten_client::Informers;
 use corten_controllers::{CertificateOrder, Signer};
+use corten_etcd::LocalMember;
 use corten_pki::{Pki, PkiOptions, SigningParams};
-use corten_store::Store;
-use futures::future::BoxFuture;
+use corten_store::{Location, Role, Store};
+use futures::future::{BoxFuture, FutureExt};
 use ipnet::Ipv4Net;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::backup::{self, BackupConfig};
 use crate::dialer::Dialer;
-use crate::registry;
+use crate::election::Election;
+use crate::members::Members;
+use crate::{datastore, registry, scheduling};
 
-/// How long old revisions stay readable. Matches upstream's etcd compaction interval: clients expect a continue token
-/// to expire after this time.
-const HISTORY_RETENTION: Duration = Duration::from_secs(5 * 60);
-/// Size limit of the history across all resource types. At hundreds of writes per second it should cover the time
-/// between a client's list and its watch; otherwise the watch fails with 410 and the client relists. An idle cluster
-/// does not use this much, because revisions also expire by age.
-const HISTORY_BYTES: usize = 64 << 20;
 /// Short, because a corrected clock can invalidate certificates at any moment.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Saves the administrator's credentials.
 type SaveCredentials = dyn Fn(&Pki) -> anyhow::Result<()> + Send + Sync;
+
+/// Small files by name.
+pub type ClusterFiles = BTreeMap<String, Bytes>;
+
+/// Who receives the [`ClusterFiles`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FilesFor {
+    /// A snapshot.
+    Snapshot,
+    /// A new server, which also needs the access to an external etcd.
+    Server,
+}
 
 /// Configuration of the control plane.
 pub struct ControlPlaneConfig {
@@ -44,8 +56,16 @@ pub struct ControlPlaneConfig {
     pub port: u16,
     /// Additional names and addresses in the serving certificate.
     pub tls_sans: Vec<String>,
-    /// Directory of the store.
-    pub store_dir: PathBuf,
+    /// Where the store keeps its data.
+    pub store: Location,
+    /// Port on which the servers replicate the store.
+    pub peer_port: u16,
+    /// Address of the etcd API, if it is served.
+    pub etcd_listen: Option<SocketAddr>,
+    /// Scheduled snapshots.
+    pub backup: BackupConfig,
+    /// Reads the keys and options that belong to the cluster and not to this server.
+    pub read_files: Arc<dyn Fn(FilesFor) -> anyhow::Result<ClusterFiles> + Send + Sync>,
     /// Directory of keys and certificates.
     pub pki_dir: PathBuf,
     /// Directory of the image store, which holds the registry's content.
@@ -74,6 +94,12 @@ pub struct ControlPlaneConfig {
     pub random: Random,
 }
 
+impl ControlPlaneConfig {
+    pub(crate) fn cluster_files(&self) -> anyhow::Result<ClusterFiles> {
+        (self.read_files)(FilesFor::Snapshot)
+    }
+}
+
 /// A running control plane.
 pub struct ControlPlane {
     store: Store,
@@ -90,10 +116,18 @@ impl ControlPlane {
         tasks: &Tasks,
     ) -> BoxFuture<'_, anyhow::Result<Self>> {
         Box::pin(async move {
-            let (store, pki) = tokio::try_join!(open_store(&config), open_pki(&config))?;
+            // The store is created first, so that a used PKI without a store means lost data.
+            let (store, pki) = match Pki::was_used(&config.pki_dir) {
+                true => tokio::try_join!(datastore::open(&config), open_pki(&config))?,
+                false => (datastore::open(&config).await?, open_pki(&config).await?),
+            };
+            let members = Members::start(&config, &store, &pki).await?;
             let server =
                 Server::new(server_config(&config, &store, &pki)?).await.context("cannot start the API server")?;
+            datastore::record_cluster_id(&config, &store);
             (config.save_credentials)(&pki)?;
+            members.serve(&server);
+            backup::start(&server, &store, &config, tasks);
             registry::start(&server, &config, pki.apiserver_hosts(), tasks);
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
@@ -101,7 +135,8 @@ impl ControlPlane {
             let informers = Informers::new(client(&server, Identity::controller_manager()), tasks.cancelled());
             let control_plane = Self { store, pki, server, informers };
             control_plane.start_controllers(&config, tasks);
-            control_plane.start_scheduler(&config, tasks);
+            control_plane.start_scheduler(&config, tasks)?;
+            config.etcd_listen.map_or(Ok(()), |address| control_plane.serve_etcd(&config, address, tasks))?;
             Ok(control_plane)
         })
     }
@@ -130,8 +165,15 @@ impl ControlPlane {
         client(&self.server, user)
     }
 
+    /// Subscribes to this server's role in the store.
+    #[must_use]
+    pub fn role(&self) -> watch::Receiver<Role> {
+        self.store.role()
+    }
+
     /// Closes the store. The tasks must have stopped.
     pub async fn close(self) {
+        self.server.leave().await;
         self.store.close().await;
     }
 
@@ -148,26 +190,42 @@ impl ControlPlane {
             disabled: config.disabled_controllers.clone(),
         };
         let (client, informers) = (self.client(Identity::controller_manager()), self.informers.clone());
-        let run = move |stop| corten_controllers::run(client.clone(), informers.clone(), controllers.clone(), stop);
-        tasks.spawn("controllers", self.candidate(config, "kube-controller-manager").lead(tasks.cancelled(), run));
+        let run =
+            move |stop| corten_controllers::run(client.clone(), informers.clone(), controllers.clone(), stop).boxed();
+        let election = self.election(config, "kube-controller-manager");
+        tasks.spawn("controllers", election.lead(tasks.cancelled(), Box::new(run)));
         self.report_health("controller-manager", tasks.cancelled());
     }
 
-    fn start_scheduler(&self, config: &ControlPlaneConfig, tasks: &Tasks) {
+    fn start_scheduler(&self, config: &ControlPlaneConfig, tasks: &Tasks) -> anyhow::Result<()> {
         let scheduler = corten_scheduler::Config {
             profiles: config.scheduler_profiles.clone(),
             ..corten_scheduler::Config::new(config.clock.clone(), config.random.clone())
         };
         let decisions = scheduler.decisions.clone();
-        self.server.add_document("scheduling", move |path| decisions.get_json(path));
+        scheduling::serve(self, config, Box::new(move |path| decisions.get_json(path)))?;
         let (client, informers) = (self.client(Identity::scheduler()), self.informers.clone());
-        let run = move |stop| corten_scheduler::run(client.clone(), informers.clone(), scheduler.clone(), stop);
-        tasks.spawn("scheduler", self.candidate(config, "kube-scheduler").lead(tasks.cancelled(), run));
+        let run = move |stop| corten_scheduler::run(client.clone(), informers.clone(), scheduler.clone(), stop).boxed();
+        tasks.spawn("scheduler", self.election(config, scheduling::LEASE).lead(tasks.cancelled(), Box::new(run)));
         self.report_health("scheduler", tasks.cancelled());
+        Ok(())
     }
 
-    fn candidate(&self, config: &ControlPlaneConfig, lease: &'static str) -> Candidate {
-        Candidate::new(self.client(Identity::controller_manager()), lease, &config.node_name, config.clock.clone())
+    fn election(&self, config: &ControlPlaneConfig, lease: &'static str) -> Election {
+        let (client, identity) = (self.client(Identity::controller_manager()), config.node_name.clone());
+        Election { client, lease, identity, clock: config.clock.clone(), role: self.store.role() }
+    }
+
+    fn serve_etcd(&self, config: &ControlPlaneConfig, address: SocketAddr, tasks: &Tasks) -> anyhow::Result<()> {
+        let listener = std::net::TcpListener::bind(address)
+            .and_then(|listener| listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)))
+            .with_context(|| format!("cannot listen on --etcd-listen {address}"))?;
+        let ip = if address.ip().is_unspecified() { config.address.into() } else { address.ip() };
+        let client_url = format!("https://{}", SocketAddr::new(ip, address.port()));
+        let (member, tls) =
+            (LocalMember { name: config.node_name.clone(), client_url }, self.pki.administrators_tls(&[b"h2"])?);
+        tasks.spawn("etcd", corten_etcd::serve(self.store.clone(), listener, tls, member, tasks.cancelled()));
+        Ok(())
     }
 
     /// A failed component stops the process, so a component is healthy until it is cancelled.
@@ -198,16 +256,6 @@ fn server_config(
         pki: Arc::clone(pki),
         dialer: Arc::new(Dialer::new(pki.kubelet_client_tls()?)),
     })
-}
-
-async fn open_store(config: &ControlPlaneConfig) -> anyhow::Result<Store> {
-    let options = corten_store::Options {
-        dir: Some(config.store_dir.clone()),
-        history: HISTORY_RETENTION,
-        history_bytes: HISTORY_BYTES,
-        clock: config.clock.clone(),
-    };
-    Store::open(options).await.context("cannot open the store")
 }
 
 async fn open_pki(config: &ControlPlaneConfig) -> anyhow::Result<Arc<Pki>> {

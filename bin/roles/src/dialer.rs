@@ -11,6 +11,7 @@ use corten_apiserver::{NodeDialer, NodeStream};
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const KUBELET_PORT: u16 = 10250;
@@ -24,21 +25,24 @@ impl Dialer {
     pub(crate) fn new(tls: Arc<rustls::ClientConfig>) -> Self {
         Self { connector: TlsConnector::from(tls) }
     }
+
+    /// Connects to a kubelet or to another API server.
+    pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TlsStream<TcpStream>> {
+        let connect = async {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            self.connector.connect(ServerName::IpAddress(address.ip().into()), stream).await
+        };
+        let timed_out = |_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("connection to {address} timed out")));
+        tokio::time::timeout(TIMEOUT, connect).await.unwrap_or_else(timed_out)
+    }
 }
 
 #[async_trait]
 impl NodeDialer for Dialer {
     async fn dial(&self, node: &Node) -> io::Result<Box<dyn NodeStream>> {
         let (address, port) = endpoint(node).ok_or_else(|| io::Error::other("the node has no internal address"))?;
-        let connect = async {
-            let stream = TcpStream::connect((address, port)).await?;
-            stream.set_nodelay(true)?;
-            self.connector.connect(ServerName::IpAddress(address.into()), stream).await
-        };
-        match tokio::time::timeout(TIMEOUT, connect).await {
-            Ok(stream) => Ok(Box::new(stream?)),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("connection to {address}:{port} timed out"))),
-        }
+        Ok(Box::new(self.connect(SocketAddr::new(address, port)).await?))
     }
 
     /// Dials directly: the process runs in the node's network namespace, which has routes to pods and nodes.

@@ -3,12 +3,20 @@
 //! Architecture invariant: no Kubernetes logic here, and neither role refers to the other. A node reaches the control
 //! plane only through its [`NodeConnection`].
 
+mod backup;
 mod control_plane;
+mod datastore;
 mod dialer;
+mod election;
+pub mod members;
 mod node;
 mod registry;
+mod scheduling;
 pub mod sockets;
 
-pub use control_plane::{ControlPlane, ControlPlaneConfig};
+pub use backup::BackupConfig;
+pub use control_plane::{ClusterFiles, ControlPlane, ControlPlaneConfig, FilesFor};
+pub use datastore::{CLUSTER_ID_FILE, SECRETS_PREFIX};
 pub use node::resolver::{HOST_RESOLV_CONF, dns_process};
+pub use node::servers::api_servers;
 pub use node::{BuiltinRuntime, DockerConfig, Node, NodeConfig, NodeConnection, OpeningNode, RuntimeConfig};

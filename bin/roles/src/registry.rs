@@ -24,13 +24,17 @@ pub(crate) struct RegistryNames {
 }
 
 /// Adds the registry to a server. `hosts` are the names and addresses in the server's certificate.
-pub(crate) fn start(server: &Server, config: &ControlPlaneConfig, hosts: Vec<String>, tasks: &Tasks) {
-    let with_port = |host: String| match host.contains(':') {
-        true => format!("[{host}]:{}", config.port),
-        false => format!("{host}:{}", config.port),
+pub(crate) fn start(server: &Arc<Server>, config: &ControlPlaneConfig, hosts: Vec<String>, tasks: &Tasks) {
+    let (port, weak) = (config.port, Arc::downgrade(server));
+    let with_port = move |host: String| match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
     };
-    let names = serde_json::json!(RegistryNames { names: hosts.into_iter().map(with_port).collect() });
-    server.add_document(NAMES_DOCUMENT, move |path| path.is_empty().then(|| names.clone()));
+    server.add_document(NAMES_DOCUMENT, move |path| {
+        let others = weak.upgrade()?.servers().into_iter().map(|address| address.to_string());
+        let names = hosts.iter().cloned().chain(others.filter(|other| !hosts.contains(other))).map(with_port);
+        path.is_empty().then(|| serde_json::json!(RegistryNames { names: names.collect() }))
+    });
     let registry =
         Registry::start(config.images_dir.clone(), Limits::default(), config.random.clone(), tasks.cancelled());
     server.add_extension("/v2", Arc::new(RegistryExtension(registry)));

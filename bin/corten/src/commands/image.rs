@@ -223,6 +223,7 @@ fn external_runtime_notice(settings: &Settings) -> Option<String> {
 }
 
 fn open(data_dir: &Path) -> anyhow::Result<ImageStore> {
+    crate::formats::check(data_dir)?;
     ImageStore::open(images_dir(data_dir)).context("cannot open the image store")
 }
 

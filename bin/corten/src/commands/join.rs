@@ -14,7 +14,7 @@ use corten_pki::NodePki;
 use crate::cluster_config::Membership;
 use crate::daemon::{self, Executable};
 use crate::instance::DataLock;
-use crate::options::{Configuration, SERVER_OPTIONS, Values};
+use crate::options::{Configuration, Values, server_options};
 use crate::settings::Settings;
 use crate::{host, preflight, remove};
 
@@ -25,7 +25,11 @@ const MAX_TOKEN_FILE_BYTES: u64 = 4096;
 pub(super) struct Arguments {
     /// URL of the API server, such as https://192.0.2.1:6443
     #[expect(clippy::doc_markdown, rustdoc::bare_urls, reason = "this comment is the help text")]
-    server: ServerUrl,
+    #[arg(value_name = "SERVER")]
+    url: ServerUrl,
+    /// Join as a server, which replicates the store and serves the API; accepts all options of `up`
+    #[arg(long)]
+    server: bool,
     /// Token from `corten token create` on the server; needed only the first time
     #[arg(long, value_name = "TOKEN")]
     token: Option<String>,
@@ -37,7 +41,7 @@ pub(super) struct Arguments {
 }
 
 fn hide_server_option(option: clap::Arg) -> clap::Arg {
-    let is_for_server = option.get_long().is_some_and(|name| SERVER_OPTIONS.contains(&name));
+    let is_for_server = option.get_long().is_some_and(|name| server_options().any(|other| other == name));
     option.hide(is_for_server)
 }
 
@@ -47,10 +51,15 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let executable = Executable::current()?;
     let mut configuration = Configuration::load(&arguments.flags)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(join(&mut configuration, &arguments.server, token.as_ref()))?;
+    match arguments.server {
+        true => {
+            runtime.block_on(Box::pin(super::join_server::join(&mut configuration, &arguments.url, token.as_ref())))?
+        }
+        false => runtime.block_on(join(&mut configuration, &arguments.url, token.as_ref()))?,
+    }
     runtime.shutdown_background();
     // A new program image, so that the token is not in the arguments of the long-running process.
-    Err(executable.command().arg("up").args(arguments.flags.arguments()).exec()).context("cannot start the worker")
+    Err(executable.command().arg("up").args(arguments.flags.arguments()).exec()).context("cannot start corten")
 }
 
 impl Arguments {

@@ -11,10 +11,14 @@ mod hollow;
 mod image;
 mod install;
 mod join;
+mod join_server;
+mod member;
 pub(crate) mod oci;
 mod reset;
 mod shutdown;
+mod snapshot;
 mod status;
+mod store;
 mod token;
 mod uninstall;
 mod up;
@@ -41,11 +45,20 @@ pub(crate) struct Cli {
 enum Command {
     /// Start a cluster on this machine: API server, controllers, scheduler and node; or restart a worker
     Up(up::Arguments),
-    /// Add this machine to a cluster as a worker
+    /// Add this machine to a cluster, as a worker or as a server
     Join(join::Arguments),
     /// Manage the tokens with which machines join the cluster
     #[command(subcommand)]
     Token(token::Token),
+    /// Manage the servers that replicate the store
+    #[command(subcommand)]
+    Member(member::Member),
+    /// Back up and restore the control plane
+    #[command(subcommand)]
+    Snapshot(Box<snapshot::Snapshot>),
+    /// Verify or repair this server's store, or rotate its encryption key
+    #[command(subcommand)]
+    Store(store::Store),
     /// Show the status of the cluster, its node and its pods
     Status(status::Arguments),
     /// Check whether this machine can run pods and suggest fixes; accepts the options of `up`
@@ -89,6 +102,9 @@ impl Cli {
             Command::Up(arguments) => up::run(&arguments),
             Command::Join(arguments) => join::run(&arguments),
             Command::Token(token) => token::run(&token),
+            Command::Member(member) => member::run(&member),
+            Command::Snapshot(snapshot) => snapshot::run(&snapshot),
+            Command::Store(store) => store::run(&store),
             Command::Doctor(arguments) => doctor::run(&arguments),
             Command::Install(arguments) => install::run(&arguments),
             Command::Uninstall => uninstall::run(),
@@ -148,6 +164,23 @@ impl ClusterDirs {
             None => Settings::load(&data_dir)?.map_or(RUN_DIR.into(), |settings| settings.run_dir),
         };
         Ok((data_dir, run_dir))
+    }
+
+    /// Returns the settings of the server on this machine, and its run directory.
+    fn server(&self) -> anyhow::Result<(Settings, PathBuf)> {
+        let (data_dir, run_dir) = self.absolute()?;
+        let settings = Settings::load(&data_dir)?.with_context(|| {
+            format!("there is no cluster in {}: start one with `corten up`, or pass its --data-dir", data_dir.display())
+        })?;
+        settings.require_server().map(|()| (settings, run_dir))
+    }
+
+    /// Like [`Self::server`], and fails unless it is running.
+    fn running_server(&self) -> anyhow::Result<(Settings, PathBuf)> {
+        let (settings, run_dir) = self.server()?;
+        let is_running = crate::instance::find(&run_dir)?.is_some();
+        anyhow::ensure!(is_running, "the cluster is not running: start it with `corten up`");
+        Ok((settings, run_dir))
     }
 }
 

@@ -37,8 +37,11 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
     let remains = found.stop()?;
     let unreachable = remains.remove_pods()?;
-    let foreign = remains.remove_files()?;
+    let (mut foreign, snapshots) = (remains.remove_files()?, data_dir.join("snapshots").display().to_string());
     say!("removed");
+    if foreign.extract_if(.., |path| *path == snapshots).count() > 0 {
+        say!("The snapshots in {snapshots} were kept. They contain the cluster's keys and Secrets.");
+    }
     if unreachable {
         print_unreachable_notice();
     }

@@ -95,6 +95,10 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 /// `worker` is the name of this machine's node if it is a worker, which sees only itself and its pods.
 async fn fetch_status(client: &kube::Client, worker: Option<&str>, status: &mut Status) -> anyhow::Result<()> {
     status.problems = host::fetch(client).await?;
+    if status.problems.iter().any(|problem| problem.reason == host::NO_QUORUM) {
+        status.pods_unknown = true;
+        return Ok(());
+    }
     let Some(name) = worker else { return fetch_objects(client, None, status).await };
     let why = match tokio::time::timeout(WORKER_TIMEOUT, fetch_objects(client, worker, status)).await {
         Ok(Ok(())) => return Ok(()),

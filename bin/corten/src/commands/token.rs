@@ -8,14 +8,14 @@ use corten_api::api::core::v1::Secret;
 use corten_api::bootstrap_token as format;
 use corten_base::{Clock, Random, Timestamp};
 use corten_client::Api;
-use corten_join::{CLUSTER_INFO, ClusterInfo, JoinToken};
+use corten_join::{CLUSTER_INFO, ClusterInfo, JoinToken, SERVER_JOIN_GROUP};
 use corten_pki::ClusterCa;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use serde::Serialize;
 
 use super::{ClusterDirs, Output};
+use crate::control;
 use crate::settings::Settings;
-use crate::{control, instance};
 
 #[derive(clap::Subcommand)]
 pub(super) enum Token {
@@ -29,6 +29,9 @@ pub(super) enum Token {
         /// A note for `corten token list`
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
+        /// Also allow joining as a server, which receives the cluster's private keys
+        #[arg(long)]
+        server: bool,
     },
     /// List the tokens, without their secret parts
     List {
@@ -54,21 +57,18 @@ struct Listed {
     /// `None` for a token that never expires.
     expires: Option<String>,
     description: String,
+    /// Whether it may add servers.
+    server: bool,
 }
 
 pub(super) fn run(command: &Token) -> anyhow::Result<ExitCode> {
     let (Token::Create { dirs, .. } | Token::List { dirs, .. } | Token::Delete { dirs, .. }) = command;
-    let (data_dir, run_dir) = dirs.absolute()?;
-    let Some(settings) = Settings::load(&data_dir)? else {
-        bail!("there is no cluster in {}: start one with `corten up`, or pass its --data-dir", data_dir.display());
-    };
-    settings.require_server()?;
-    ensure!(instance::find(&run_dir)?.is_some(), "the cluster is not running: start it with `corten up`");
+    let (settings, run_dir) = dirs.running_server()?;
     control::query(&run_dir, async |client| {
         let secrets = Api::namespaced(client.clone(), format::NAMESPACE);
         match command {
-            Token::Create { ttl, description, .. } => {
-                create(client, &secrets, &settings, *ttl, description.as_deref()).await
+            Token::Create { ttl, description, server, .. } => {
+                create(client, &secrets, &settings, *ttl, description.as_deref(), *server).await
             }
             Token::List { output, .. } => list(&secrets, *output).await,
             Token::Delete { tokens, .. } => delete(&secrets, tokens).await,
@@ -83,6 +83,7 @@ async fn create(
     settings: &Settings,
     ttl: Duration,
     description: Option<&str>,
+    for_servers: bool,
 ) -> anyhow::Result<()> {
     let request = http::Request::get(format!("/corten/v1/{CLUSTER_INFO}")).body(Vec::new())?;
     let info: ClusterInfo = match client.request(request).await {
@@ -96,13 +97,13 @@ async fn create(
     let end = || Timestamp::from_second(Clock::system().now().checked_add(ttl)?.as_second() + 1);
     let expires = (!ttl.is_zero()).then(end).transpose().context("--ttl is too long: use 0 for no expiry")?;
     secrets
-        .create(&PostParams::default(), &token.secret(expires, description))
+        .create(&PostParams::default(), &token.secret(expires, description, for_servers))
         .await
         .context("cannot save the token")?;
     say!("{token}");
     let validity = expires.map_or("never expires".to_owned(), |time| format!("expires at {time}"));
     eprintln!("The token {validity}. Run this as root on each machine to add:");
-    eprintln!("    corten join {} --token {token}", settings.url());
+    eprintln!("    corten join {} --token {token}{}", settings.url(), if for_servers { " --server" } else { "" });
     Ok(())
 }
 
@@ -111,7 +112,9 @@ async fn list(secrets: &Api<Secret>, output: Output) -> anyhow::Result<()> {
     let describe = |secret: &Secret| {
         let field = |key| Some(String::from_utf8_lossy(&secret.data.as_ref()?.get(key)?.0).into_owned());
         let description = field(format::DESCRIPTION_KEY).unwrap_or_default();
-        Some(Listed { id: field(format::ID_KEY)?, expires: field(format::EXPIRATION_KEY), description })
+        let server =
+            field(format::GROUPS_KEY).is_some_and(|groups| groups.split(',').any(|group| group == SERVER_JOIN_GROUP));
+        Some(Listed { id: field(format::ID_KEY)?, expires: field(format::EXPIRATION_KEY), description, server })
     };
     let tokens: Vec<Listed> = all.iter().filter_map(describe).collect();
     if output == Output::Json {
@@ -119,8 +122,9 @@ async fn list(secrets: &Api<Secret>, output: Output) -> anyhow::Result<()> {
         return Ok(());
     }
     say!("{:8}{:22}DESCRIPTION", "ID", "EXPIRES");
-    for Listed { id, expires, description } in &tokens {
-        let line = format!("{id:8}{:22}{description}", expires.as_deref().unwrap_or("never"));
+    for Listed { id, expires, description, server } in &tokens {
+        let kind = if *server { "(adds servers) " } else { "" };
+        let line = format!("{id:8}{:22}{kind}{description}", expires.as_deref().unwrap_or("never"));
         say!("{}", line.replace(char::is_control, " ").trim_end());
     }
     Ok(())

@@ -16,7 +16,9 @@ use crate::listeners::Listeners;
 use crate::options::Configuration;
 use crate::report::{self, Report};
 use crate::settings::Settings;
-use crate::{address, descriptors, host, logging, mounts, network_namespace, preflight, remove};
+use crate::{
+    address, cluster_files, descriptors, files, formats, host, logging, mounts, network_namespace, preflight, remove,
+};
 pub(crate) use process::{Executable, Mode, Resume};
 pub(crate) use signals::Request;
 use signals::Signals;
@@ -37,6 +39,7 @@ enum Exit {
 pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<()> {
     let executable = Executable::current()?;
     let settings = configuration.settings()?;
+    formats::check(&settings.data_dir)?;
     let (listeners, _claim) = reserve(configuration, &settings, mode.resume.is_some())?;
     preflight::create_data_dir(&settings)?;
     let lock = DataLock::acquire(&settings)?;
@@ -53,7 +56,7 @@ pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<(
             configuration.dropped.arguments().join(" ")
         );
     }
-    settings.save()?;
+    save(&settings)?;
     mounts::make_shared(&settings.agent_dir())?;
     if mode.background && mode.resume != Some(Resume::Serve) {
         rustix::process::setsid().context("cannot start a new session")?;
@@ -74,6 +77,18 @@ pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<(
     }
     runtime.shutdown_timeout(Duration::from_secs(1));
     result.map(drop)
+}
+
+/// Saves the settings. An existing cluster must start on a full disk, or nothing could free it.
+fn save(settings: &Settings) -> anyhow::Result<()> {
+    match settings.save() {
+        Ok(()) => files::remove(&settings.data_dir.join(cluster_files::OPTIONS)),
+        Err(error) if settings.was_saved() && error.downcast_ref().is_some_and(files::is_disk_full) => {
+            eprintln!("warning: {error:#}; changed options apply only to this start");
+            Ok(())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Checks that the cluster process can start, and reserves its ports and the network namespace.
@@ -120,11 +135,15 @@ async fn serve(
         () = signals.stop() => return Ok(Exit::Requested(Request::Stop)),
         cluster = Cluster::start(Arc::clone(settings), listeners) => cluster?,
     };
+    let data_dir = settings.data_dir.clone();
+    tokio::task::spawn_blocking(move || formats::record(&data_dir));
     let (failed, shared) = (cluster.tasks.cancelled(), settings.cluster_config());
     let result = match mode.resume {
         Some(Resume::StopPods) => Ok(Exit::Requested(Request::StopPods)),
         _ => tokio::select! {
+            biased;
             request = signals.next() => Ok(Exit::Requested(request)),
+            why = cluster.store_failed() => Err(anyhow!(why)),
             () = failed.cancelled() => Err(anyhow!("a cluster component exited unexpectedly: see the log")),
             Err(error) = report_ready(settings, &cluster, mode) => Err(error),
             changed = address::changed(settings), if follow_address => changed.map(|()| Exit::Reconfigure),

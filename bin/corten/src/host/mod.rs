@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ranges::split_cidr;
 use crate::settings::Settings;
-pub(crate) use monitor::{Monitor, PROBLEMS, fetch};
+pub(crate) use monitor::{Monitor, NO_QUORUM, PROBLEMS, fetch};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -13,6 +13,7 @@ use corten_client::{Api, Informer};
 use corten_join::Worker;
 use corten_network::{AddressWatch, Network};
 use corten_runtime::Engine;
+use corten_store::Role;
 use futures::future::OptionFuture;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -23,6 +24,8 @@ use crate::settings::Settings;
 
 /// Name of the document under `/corten/v1/`.
 pub(crate) const PROBLEMS: &str = "problems";
+/// Reason of the problem of a server whose store is unavailable.
+pub(crate) const NO_QUORUM: &str = "NoQuorum";
 const CONDITION: &str = "HostProblem";
 const RETRY: Duration = Duration::from_secs(1);
 /// Limits the rate of checks and writes when the node object changes often.
@@ -34,6 +37,8 @@ pub(crate) struct Monitor {
     engine: Option<Arc<Engine>>,
     nodes: Informer<Node>,
     worker: Option<Arc<Worker>>,
+    /// A server's role in the store.
+    store: Option<watch::Receiver<Role>>,
     node_deleted: AtomicBool,
     recheck: Notify,
     /// The problems in the node condition; `None` before the first write.
@@ -46,10 +51,11 @@ impl Monitor {
         node: &corten_roles::Node,
         nodes: Informer<Node>,
         worker: Option<Arc<Worker>>,
+        store: Option<watch::Receiver<Role>>,
     ) -> Arc<Self> {
         let (network, engine) = (Arc::clone(node.network()), node.engine().cloned());
         let (node_deleted, recheck, published) = Default::default();
-        Arc::new(Self { settings, network, engine, nodes, worker, node_deleted, recheck, published })
+        Arc::new(Self { settings, network, engine, nodes, worker, store, node_deleted, recheck, published })
     }
 
     /// Returns the current problems, and brings the node condition up to date.
@@ -119,6 +125,9 @@ impl Monitor {
 
     fn check(&self) -> Vec<Problem> {
         let mut problems = self.membership_problems();
+        if self.store.as_ref().is_some_and(|role| *role.borrow() == Role::Disconnected) {
+            problems.push(no_quorum(self.settings.datastore.is_external()));
+        }
         problems.extend(super::check(&self.settings));
         problems.extend(self.network.problems().borrow().iter().cloned().map(Problem::from));
         problems.extend(self.engine.as_ref().and_then(|engine| engine.self_test_failure()).map(|error| {
@@ -138,6 +147,18 @@ impl Monitor {
         self.published.send_replace(Some(problems));
         Ok(())
     }
+}
+
+fn no_quorum(is_external: bool) -> Problem {
+    let (message, remedy) = match is_external {
+        true => ("the external etcd is unreachable or has no quorum", "check it with `etcdctl endpoint health`"),
+        false => (
+            "this server has no quorum, because it cannot reach a majority of the servers; it keeps trying",
+            "start the others, and open --peer-port between them (see `corten member list`); if they are lost, run \
+             `corten member recover`",
+        ),
+    };
+    Problem::new(Severity::Error, NO_QUORUM, message, remedy)
 }
 
 /// The problems of a running cluster.

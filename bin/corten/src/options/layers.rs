@@ -1,16 +1,22 @@
-//! Option precedence: command line, configuration file, saved flags, defaults.
+//! Option precedence: command line, configuration file, saved flags, options inherited from a snapshot or another
+//! server, defaults.
 
 use std::path::Path;
 
 use anyhow::Context;
 
-use super::{Options, Values, file};
-use crate::address;
+use super::{DATASTORE_OPTIONS, Options, SNAPSHOT_OPTIONS, Values, file};
 use crate::cluster_config::Membership;
 use crate::settings::{DATA_DIR, Settings};
+use crate::{address, cluster_files};
 
-/// Flags that apply to later starts too, because omitting one would move the cluster or cut off its clients.
-pub(super) const SAVED: [&str; 20] = [
+/// Returns the flags that apply to later starts too, because omitting one would move the cluster, cut off its clients
+/// or end its backups.
+pub(super) fn saved() -> impl Iterator<Item = &'static str> {
+    SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS)
+}
+
+const SAVED: [&str; 20] = [
     "config",
     "node-name",
     "node-ip",
@@ -43,6 +49,7 @@ pub(crate) struct Configuration {
     /// Given or saved flags.
     pub(crate) flags: Values,
     pub(crate) file_options: Values,
+    pub(crate) inherited: Values,
     /// Flags of the previous start that no longer apply.
     pub(crate) dropped: Values,
     pub(crate) previous: Option<Settings>,
@@ -86,18 +93,34 @@ impl Configuration {
         dropped: Values,
         previous: Option<Settings>,
     ) -> anyhow::Result<Self> {
-        let mut all = flags.over(&file_options);
+        let saved = || previous.as_ref().map(|saved| saved.inherited.clone()).unwrap_or_default();
+        let forgotten = flags.0.get("forget").cloned().unwrap_or_default();
+        let inherited = cluster_files::pending_options(data_dir)?.unwrap_or_else(saved);
+        let inherited = inherited.filter(|name| !forgotten.iter().any(|forgotten| forgotten == name));
+        let mut all = flags.over(&file_options).over(&inherited);
         all.set("data-dir", data_dir.display());
         let flags = flags.filter(|name| !TRANSIENT.contains(&name));
         let membership = previous.as_ref().and_then(Settings::membership);
-        Ok(Self { options: all.parse()?, flags, file_options, dropped, previous, membership })
+        Ok(Self { options: all.parse()?, flags, file_options, inherited, dropped, previous, membership })
+    }
+
+    /// Takes over the options of the cluster that this machine joins as a server.
+    pub(crate) fn inherit(&mut self, inherited: Values) -> anyhow::Result<()> {
+        let mut all = self.flags.over(&self.file_options).over(&inherited);
+        all.set("data-dir", self.data_dir().display());
+        (self.options, self.inherited) = (all.parse()?, inherited);
+        Ok(())
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.options.data_dir
     }
 }
 
 /// The flags of this start, and those of the previous start that are dropped.
 fn inherit(given: &Values, file: &Values, before: &Values, address_is_gone: bool) -> (Values, Values) {
     let omitted = before.filter(|name| !given.0.contains_key(name) && !file.0.contains_key(name));
-    let is_saved = |name: &str| SAVED.contains(&name) && !(name == "node-ip" && address_is_gone);
+    let is_saved = |name: &str| saved().any(|saved| saved == name) && !(name == "node-ip" && address_is_gone);
     (given.over(&omitted.filter(is_saved)), omitted.filter(|name| !is_saved(name) && !NO_WARNING.contains(&name)))
 }
 

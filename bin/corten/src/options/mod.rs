@@ -3,9 +3,11 @@
 //! [`Options`] is the only declaration: the command line, the configuration file and the saved flags are all parsed by
 //! it.
 
+pub(crate) mod datastore;
 pub(crate) mod file;
 mod layers;
 mod node;
+pub(crate) mod snapshot;
 mod values;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::ArgAction;
+use clap::builder::PossibleValuesParser;
 use corten_controllers::parse_address_range;
 use corten_network::{Overlay, VXLAN_PORT};
 use corten_scheduler::Profile;
@@ -24,13 +27,19 @@ use crate::ranges::{self, Ranges};
 use crate::settings::{
     CGROUP_ROOT, DATA_DIR, ExternalRuntime, KUBECONFIG, NODE_CIDR_MASK_SIZE, RUN_DIR, Settings, ShutdownGrace,
 };
-use crate::{address, logging, network_namespace};
+use crate::{address, formats, logging, network_namespace};
+use datastore::{DATASTORE_OPTIONS, Datastore};
 pub(crate) use layers::Configuration;
 use node::NodeArguments;
+use snapshot::{SNAPSHOT_OPTIONS, SnapshotArguments};
 pub(crate) use values::Values;
 
-/// Options of the control plane, and those that apply to the whole cluster.
-pub(crate) const SERVER_OPTIONS: [&str; 11] = [
+/// Returns the options of the control plane, and those that apply to the whole cluster.
+pub(crate) fn server_options() -> impl Iterator<Item = &'static str> {
+    SERVER_OPTIONS.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS)
+}
+
+const SERVER_OPTIONS: [&str; 11] = [
     "api-port",
     "cluster-cidr",
     "disable-controllers",
@@ -50,7 +59,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Discard the saved values of these options, such as tls-san,api-port
-    #[arg(long, value_name = "OPTIONS", value_delimiter = ',', value_parser = layers::SAVED, hide_possible_values = true)]
+    #[arg(long, value_name = "OPTIONS", value_delimiter = ',', value_parser = PossibleValuesParser::new(layers::saved()), hide_possible_values = true)]
     forget: Vec<String>,
     /// Return when the node is Ready, and keep running in the background
     #[arg(short, long, value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
@@ -154,7 +163,11 @@ pub(crate) struct Options {
     /// Log filter, such as debug or info,corten_agent=debug
     #[arg(long, value_name = "FILTER", default_value = "info")]
     pub(crate) log: String,
-    // Last, because later options would be listed under its heading.
+    // Last, because later options would be listed under their headings.
+    #[command(flatten)]
+    datastore: Datastore,
+    #[command(flatten)]
+    snapshots: SnapshotArguments,
     #[command(flatten)]
     node: NodeArguments,
 }
@@ -168,11 +181,12 @@ impl Configuration {
             "--image-service-endpoint requires --container-runtime-endpoint"
         );
         logging::filter(&options.log)?;
+        options.datastore.check()?;
         let server = self.membership.as_ref().map(|membership| membership.server.clone());
         let ClusterConfig { ranges, node_cidr_mask_size, overlay, overlay_port } = match &self.membership {
             Some(membership) => membership.config,
             None => ClusterConfig {
-                ranges: Ranges::choose(options.cluster_cidr, options.service_cidr, previous.map(|saved| saved.ranges))?,
+                ranges: Ranges::choose(options.cluster_cidr, options.service_cidr, self.existing_ranges())?,
                 node_cidr_mask_size: options.node_cidr_mask_size,
                 overlay: options.overlay,
                 overlay_port: options.overlay_port,
@@ -180,7 +194,11 @@ impl Configuration {
         };
         let detect = || address::node_ip(&ranges, server.as_ref(), previous.map(|saved| saved.node_ip));
         Ok(Settings {
-            node_name: options.node_name.clone().or_else(|| self.saved_node_name()).unwrap_or_else(address::node_name),
+            version: formats::SETTINGS,
+            node_name: self.node_name(),
+            datastore: options.datastore.clone(),
+            backup: options.snapshots.settings(&options.data_dir)?,
+            inherited: self.inherited.clone(),
             node_ip: options.node_ip.map_or_else(detect, Ok)?,
             tls_sans: options.tls_san.clone(),
             ranges,
@@ -214,7 +232,9 @@ impl Configuration {
             network_namespace: network_namespace::current_id()?,
             node: options.node.settings(node_cidr_mask_size)?,
             logs: options.node.logs(),
-            flags: Some(self.flags.filter(|name| self.membership.is_none() || !SERVER_OPTIONS.contains(&name))),
+            flags: Some(
+                self.flags.filter(|name| self.membership.is_none() || server_options().all(|other| other != name)),
+            ),
             file_options: self.file_options.clone(),
         })
     }
@@ -223,7 +243,7 @@ impl Configuration {
     pub(crate) fn check_worker_options(&self) -> anyhow::Result<()> {
         let Some(membership) = &self.membership else { return Ok(()) };
         let (given, shared) = (self.flags.over(&self.file_options), membership.config.options());
-        for (name, value) in SERVER_OPTIONS.into_iter().filter_map(|name| Some((name, given.first(name)?))) {
+        for (name, value) in server_options().filter_map(|name| Some((name, given.first(name)?))) {
             match shared.iter().find(|(option, _)| *option == name) {
                 Some((_, actual)) => ensure!(
                     actual == value,
@@ -252,6 +272,18 @@ impl Configuration {
             settings.node_name
         );
         Ok(())
+    }
+
+    pub(crate) fn node_name(&self) -> String {
+        self.options.node_name.clone().or_else(|| self.saved_node_name()).unwrap_or_else(address::node_name)
+    }
+
+    /// Returns the ranges of the cluster that this machine ran, restored or is joining as a server.
+    fn existing_ranges(&self) -> Option<Ranges> {
+        let range = |name| self.inherited.first(name)?.parse().ok();
+        let inherited = range("cluster-cidr").zip(range("service-cidr"));
+        let inherited = inherited.map(|(cluster_cidr, service_cidr)| Ranges { cluster_cidr, service_cidr });
+        inherited.or(self.previous.as_ref().map(|saved| saved.ranges))
     }
 
     fn saved_node_name(&self) -> Option<String> {

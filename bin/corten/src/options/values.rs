@@ -59,7 +59,11 @@ pub(super) fn declarations() -> Vec<Arg> {
 
 /// Resolves the value against `base` if the option takes a path.
 pub(super) fn resolve(option: &Arg, value: &str, base: &Path) -> std::io::Result<String> {
-    let is_path = option.get_value_names().unwrap_or_default().iter().any(|name| name == "FILE" || name == "DIR");
+    let is_path = option
+        .get_value_names()
+        .unwrap_or_default()
+        .iter()
+        .any(|name| name == "FILE" || name == "DIR" || (name == "LOCATION" && !value.contains("://")));
     if !is_path || value.is_empty() {
         return Ok(value.to_owned());
     }

@@ -5,6 +5,7 @@ mod docker;
 mod peers;
 mod ports;
 pub(crate) mod resolver;
+pub(crate) mod servers;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -56,7 +57,7 @@ impl OpeningNode {
             let NodeConnection { url, client, informers, pki, recreate_node } = connection;
             let config = &*self.config;
             let mut containers = join(self.containers).await.context("cannot start the container runtime")?;
-            let cluster = containers.use_cluster_registry(&url, client.clone(), &pki)?;
+            let cluster = containers.use_cluster_registry(&url, client.clone(), informers.get(), &pki)?;
             let network = join(self.network).await.context("cannot set up the node's network")?;
             network.expect_run();
             let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));
@@ -91,6 +92,7 @@ impl OpeningNode {
                 labels: BTreeMap::new(),
                 manifests: Some(config.manifests()),
                 plugins: true,
+                secrets_in_memory: true,
                 recreate_node,
                 shutdown: config.shutdown.clone(),
             });

@@ -1,21 +1,27 @@
 //! Sends pulls of the API server's names to the cluster's registry, and all others to the node's image service.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use async_trait::async_trait;
 use corten_agent::ports::{self, Image, PortError, SharedPull, SharedResponse};
+use corten_api::api::discovery::v1::EndpointSlice;
+use corten_client::Informer;
 use corten_image::{ClusterRegistry, ImageRef, ImageStore, PullOptions, Registries};
 use corten_pki::NodePki;
 use parking_lot::Mutex;
 
 use super::Containers;
 use super::images::{image, port_error, pull_failed};
+use crate::node::servers::api_servers;
 use crate::registry::{NAMES_DOCUMENT, RegistryNames};
 
 /// Time to wait for the registry's names. Pulls from other registries must work while the server is unreachable.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time that each server has to say whether it has an image.
+const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 const EXTERNAL_RUNTIME: &str = "this node's external runtime does not use the node's credentials for the cluster's \
     registry: configure it to trust the cluster's CA, and give the pod imagePullSecrets with a token";
 
@@ -24,7 +30,10 @@ pub(crate) struct ClusterImages {
     local: Arc<dyn ports::Images>,
     /// `None` with an external runtime.
     store: Option<ImageStore>,
+    /// The registry of the server that this node was started with.
     registry: ClusterRegistry,
+    pki: NodePki,
+    slices: Informer<EndpointSlice>,
     client: kube::Client,
     /// The last names that the server gave.
     names: Mutex<Vec<String>>,
@@ -36,6 +45,7 @@ impl Containers {
         &mut self,
         url: &str,
         client: kube::Client,
+        slices: Informer<EndpointSlice>,
         pki: &NodePki,
     ) -> anyhow::Result<Arc<ClusterImages>> {
         let uri: http::Uri = url.parse().with_context(|| format!("invalid server URL {url}"))?;
@@ -44,6 +54,8 @@ impl Containers {
             local: Arc::clone(&self.images),
             store: self.builtin_images.as_ref().map(|images| images.store.clone()),
             registry: ClusterRegistry::new(host.to_owned(), port, pki.peer_tls()?, pki.ca().pem())?,
+            pki: pki.clone(),
+            slices,
             client,
             names: Mutex::default(),
         });
@@ -66,7 +78,37 @@ impl ClusterImages {
             }
         }
         let is_named = self.registry.has_name(name, &self.names.lock());
-        is_named.then(|| self.registry.clone())
+        is_named.then(|| self.registries(name).swap_remove(0))
+    }
+
+    /// Returns at least one registry. Each server has its own content; the one that `name` addresses comes first.
+    fn registries(&self, name: &str) -> Vec<ClusterRegistry> {
+        let slice = self.slices.get("default", "kubernetes");
+        let mut servers = slice.and_then(|slice| api_servers(&slice)).unwrap_or_default();
+        servers.sort_by_key(|server| server.to_string() != name);
+        let registry = |server: &SocketAddr| {
+            ClusterRegistry::new(server.ip().to_string(), server.port(), self.pki.peer_tls().ok()?, self.pki.ca().pem())
+                .ok()
+        };
+        // A single server may be reachable only at the address that this node was given.
+        let is_single = servers.len() < 2;
+        let others = servers.iter().filter_map(registry);
+        let default = [self.registry.clone()].into_iter();
+        if is_single { default.chain(others).collect() } else { others.chain(default).collect() }
+    }
+
+    /// Returns the first registry that has the image. An error is returned only if none responds.
+    async fn find_registry(&self, reference: &ImageRef) -> corten_image::Result<Option<ClusterRegistry>> {
+        let mut result = None;
+        for registry in self.registries(reference.registry()) {
+            match tokio::time::timeout(FIND_TIMEOUT, Box::pin(registry.contains(reference))).await {
+                Ok(Ok(true)) => return Ok(Some(registry)),
+                Ok(Ok(false)) => result = Some(Ok(None)),
+                Ok(Err(error)) => result = result.or(Some(Err(error))),
+                Err(_) => {}
+            }
+        }
+        result.unwrap_or_else(|| Ok(Some(self.registry.clone())))
     }
 
     /// Parses a reference if it names the cluster's registry.
@@ -88,7 +130,10 @@ impl ports::Images for ClusterImages {
         match (self.in_registry(reference).await, &self.store) {
             (None, _) => self.local.pull(reference, credential).await,
             (Some(parsed), Some(store)) => {
-                let registries = Registries::default().with_cluster(parsed.registry(), self.registry.clone());
+                // If no server has the image, the pull reports why.
+                let found = self.find_registry(&parsed).await.ok().flatten();
+                let registry = found.unwrap_or_else(|| self.registries(parsed.registry()).swap_remove(0));
+                let registries = Registries::default().with_cluster(parsed.registry(), registry);
                 let options = PullOptions { registries, ..PullOptions::default() };
                 store.pull(&parsed, options).await.map(image).map_err(port_error).map_err(pull_failed)
             }
@@ -104,7 +149,7 @@ impl ports::Images for ClusterImages {
         // A push outranks an import, or an image that was built under this name would hide all later pushes.
         if self.store.is_some()
             && let Some(parsed) = self.in_registry(reference).await
-            && Box::pin(self.registry.contains(&parsed)).await.map_err(port_error).map_err(pull_failed)?
+            && self.find_registry(&parsed).await.map_err(port_error).map_err(pull_failed)?.is_some()
         {
             return Ok(SharedPull::Disabled);
         }

@@ -1,0 +1,118 @@
+//! The keys and options that belong to a cluster and not to one server. Snapshots contain them, and new servers
+//! receive them.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use corten_pki::SHARED_FILES;
+use corten_roles::{CLUSTER_ID_FILE, ClusterFiles};
+use serde::{Deserialize, Serialize};
+
+use crate::options::Values;
+use crate::settings::{KEY_FILE, RUN_DIR, Settings};
+use crate::{files, formats};
+
+/// Name of the options among the files, and in the data directory until the next start has saved them.
+pub(crate) const OPTIONS: &str = "cluster-options.json";
+const VERSION: u32 = 1;
+/// Options that are passed on if they were given. Those of [`fixed_options`] always are.
+const SHARED_OPTIONS: [&str; 3] = ["tls-san", "load-balancer-pool", "disable-controllers"];
+
+#[derive(Serialize, Deserialize)]
+struct OptionsFile {
+    version: u32,
+    options: Values,
+}
+
+/// Returns the options in which the servers of a cluster must agree.
+pub(crate) fn fixed_options(settings: &Settings) -> Values {
+    let mut options = Values::default();
+    settings.cluster_config().options().into_iter().for_each(|(name, value)| options.set(name, value));
+    options.set("api-port", settings.api_port);
+    // The port is 0 if the settings are unknown.
+    options.filter(|_| settings.api_port != 0)
+}
+
+/// Reads the files for a snapshot.
+pub(crate) fn collect(settings: &Settings) -> anyhow::Result<ClusterFiles> {
+    collect_with(settings, &[])
+}
+
+/// Reads the files for a new server, which include the access to an external etcd.
+pub(crate) fn collect_for_server(settings: &Settings) -> anyhow::Result<ClusterFiles> {
+    let mut files = collect_with(settings, &["datastore-endpoint"])?;
+    let key_file = settings.store_directory().key_file;
+    for (name, path) in
+        settings.datastore.files().chain(settings.datastore.is_external().then_some((KEY_FILE, &*key_file)))
+    {
+        files.insert(name.to_owned(), read(path)?.into());
+    }
+    Ok(files)
+}
+
+fn collect_with(settings: &Settings, more_options: &[&str]) -> anyhow::Result<ClusterFiles> {
+    let given = settings.options().filter(|name| SHARED_OPTIONS.contains(&name) || more_options.contains(&name));
+    let options = OptionsFile { version: VERSION, options: fixed_options(settings).over(&given) };
+    let mut files = ClusterFiles::from([(OPTIONS.to_owned(), serde_json::to_vec(&options)?.into())]);
+    for name in SHARED_FILES {
+        files.insert(name.to_owned(), read(&settings.pki_dir().join(name))?.into());
+    }
+    Ok(files)
+}
+
+/// Returns the options among the files.
+pub(crate) fn options(files: &ClusterFiles) -> anyhow::Result<Values> {
+    parse_options(Path::new(OPTIONS), file(files, OPTIONS)?)
+}
+
+/// Returns the options that [`install`] left for the next start.
+pub(crate) fn pending_options(data_dir: &Path) -> anyhow::Result<Option<Values>> {
+    let path = data_dir.join(OPTIONS);
+    path.exists().then(|| parse_options(&path, &read(&path)?)).transpose()
+}
+
+/// Fails if the files are incomplete, or the data directory belongs to a worker or to another cluster.
+pub(crate) fn check(data_dir: &Path, files: &ClusterFiles) -> anyhow::Result<()> {
+    options(files)?;
+    SHARED_FILES.iter().try_for_each(|name| file(files, name).map(drop))?;
+    formats::check(data_dir)?;
+    let (dir, remedy) = (data_dir.display(), "run `corten reset` first, or choose another --data-dir");
+    let is_worker = matches!(Settings::load(data_dir), Ok(Some(Settings { server: Some(_), .. })));
+    ensure!(!is_worker, "{dir} belongs to a worker: {remedy}");
+    // One matching file is enough, so that a restore can replace a damaged one.
+    let pki_dir = Settings::with_dirs(data_dir, Path::new(RUN_DIR)).pki_dir();
+    let matches = |name: &&str| Some(fs::read(pki_dir.join(name)).ok()? == file(files, name).ok()?);
+    let found: Vec<bool> = SHARED_FILES.iter().filter_map(matches).collect();
+    ensure!(found.is_empty() || found.contains(&true), "{dir} holds another cluster, with a different CA: {remedy}");
+    Ok(())
+}
+
+/// Writes the keys, and the options for the next start.
+pub(crate) fn install(data_dir: &Path, files: &ClusterFiles) -> anyhow::Result<()> {
+    let pki_dir = Settings::with_dirs(data_dir, Path::new(RUN_DIR)).pki_dir();
+    install_keys(&pki_dir, files)?;
+    files::remove(&pki_dir.join(CLUSTER_ID_FILE))?;
+    files::replace(&data_dir.join(OPTIONS), file(files, OPTIONS)?, 0o600)
+}
+
+pub(crate) fn install_keys(pki_dir: &Path, files: &ClusterFiles) -> anyhow::Result<()> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(pki_dir);
+    created.with_context(|| format!("cannot create {}", pki_dir.display()))?;
+    SHARED_FILES.iter().try_for_each(|name| files::replace(&pki_dir.join(name), file(files, name)?, 0o600))
+}
+
+fn parse_options(path: &Path, bytes: &[u8]) -> anyhow::Result<Values> {
+    formats::check_json(path, bytes, VERSION)?;
+    let file: OptionsFile = serde_json::from_slice(bytes).with_context(|| format!("{} is damaged", path.display()))?;
+    Ok(file.options)
+}
+
+fn file<'a>(files: &'a ClusterFiles, name: &str) -> anyhow::Result<&'a [u8]> {
+    files.get(name).map(|bytes| &bytes[..]).with_context(|| format!("the cluster's {name} is missing"))
+}
+
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+}

@@ -1,0 +1,44 @@
+//! `corten snapshot restore`.
+
+use anyhow::Context;
+use corten_backup::Destination;
+use corten_base::Clock;
+use corten_roles::BackupConfig;
+use corten_store::{Backup, offline};
+
+use super::server_dir::ServerDir;
+use crate::cluster_files;
+use crate::instance::DataLock;
+
+/// `has_key_option` is whether the user passed `--encryption-key-file`.
+pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: bool) -> anyhow::Result<()> {
+    let (file, data_dir) = (&config.schedule.location, &server.settings.data_dir);
+    let (directory, name) = file.split()?;
+    let source = Destination::open(&directory, &config.schedule.s3)?;
+    let refused = || format!("cannot restore {file}");
+    let backup = Backup::read(&mut source.read(&name)?, config.passphrase()?.as_deref()).with_context(refused)?;
+    let check = || cluster_files::check(data_dir, &backup.files).with_context(refused);
+    // Before the lock, which creates the directory, and again under it.
+    check()?;
+    let _lock = DataLock::acquire(&server.settings).with_context(refused)?;
+    check()?;
+    let replaced = offline::restore(&server.store, &backup, Clock::system().now()).with_context(refused)?;
+    cluster_files::install(data_dir, &backup.files).context("the restore is incomplete: run this command again")?;
+
+    let (objects, created) = (backup.keys(), backup.created);
+    say!("Restored {objects} objects, the CA and the keys, as of {created:.0}, to {}.", data_dir.display());
+    if let Some(archive) = replaced.archive {
+        say!("The previous store is in {}; delete it when you no longer need it.", archive.display());
+    }
+    say!("A snapshot has no volume data, images or registry content: restore them separately.");
+    say!("If the cluster had other servers, run `corten reset` on each of them first, and join them again later.");
+    if server.uses_etcd() {
+        say!("Delete the cluster's keys from etcd: the next start imports the restored data into an empty etcd.");
+    }
+    if has_key_option {
+        say!("Start the server with `corten up --encryption-key-file {}`.", server.store.key_file.display());
+    } else {
+        say!("Start the server with `corten up`.");
+    }
+    Ok(())
+}

@@ -1,0 +1,242 @@
+//! The servers of a cluster: starts replication, and serves the routes that add, list and remove servers.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::{Arc, Weak};
+
+use anyhow::Context;
+use corten_api::api::core::v1::Node;
+use corten_api::status::Status;
+use corten_apiserver::{Identity, RouteRequest, Server};
+use corten_client::Api;
+use corten_join::JOIN_SERVER;
+use corten_pki::Pki;
+use corten_store::{Invitation, Location, Member, Peer, PeerConfig, Store, StoreError};
+use futures::FutureExt;
+use http::Method;
+use kube::api::DeleteParams;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{ClusterFiles, ControlPlaneConfig, FilesFor};
+
+/// Name of the route under `/corten/v1/` that lists the [`MemberInfo`]s. DELETE on a member's name removes it.
+pub const MEMBERS: &str = "members";
+/// Name of the route under `/corten/v1/` that rotates the encryption key on POST.
+const ROTATE_KEY: &str = "rotate-key";
+/// Only servers have this name in a certificate of the cluster's CA.
+const SERVER_NAME: &str = "kubernetes";
+
+/// The request of a new server.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JoinRequest {
+    /// Name of its node.
+    pub node_name: String,
+}
+
+/// What a new server receives.
+#[derive(Serialize, Deserialize)]
+pub struct JoinResponse {
+    /// The cluster's keys and options.
+    pub files: BTreeMap<String, String>,
+    /// `None` with an external etcd.
+    pub invitation: Option<Invitation>,
+}
+
+/// A member of the built-in store.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MemberInfo {
+    /// Name of its node.
+    pub name: String,
+    /// Its ID, hexadecimal.
+    pub id: String,
+    /// Its peer address.
+    pub address: SocketAddr,
+    /// `leader`, `follower`, `learner` or `unreachable`.
+    pub role: String,
+    /// Its revision, if it is reachable.
+    pub revision: Option<u64>,
+    /// Its version of Corten, if it is reachable.
+    pub version: Option<String>,
+    /// What is wrong with it.
+    pub error: Option<String>,
+}
+
+impl From<Member> for MemberInfo {
+    fn from(Member { id, peer, is_voter, status }: Member) -> Self {
+        let (role, error) = match &status {
+            Err(why) => ("unreachable", Some(why.as_str())),
+            Ok(status) => (
+                match () {
+                    () if status.leader == Some(id) => "leader",
+                    () if is_voter => "follower",
+                    () => "learner",
+                },
+                status
+                    .is_disk_full
+                    .then_some("its disk is full")
+                    .or(status.leader.is_none().then_some("it has no leader")),
+            ),
+        };
+        let (role, error, status) = (role.to_owned(), error.map(str::to_owned), status.ok());
+        let (revision, version) = status.map(|status| (status.revision, status.version)).unzip();
+        Self { name: peer.name, id: format!("{id:016x}"), address: peer.address, role, revision, version, error }
+    }
+}
+
+/// Binds the peer port.
+pub fn peer_config(peer: Peer, pki: &Pki) -> anyhow::Result<PeerConfig> {
+    let port = peer.address.port();
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| {
+        format!("cannot listen on port {port} of the server {}; free it, or choose another with --peer-port", peer.name)
+    })?;
+    let (server_tls, client_tls) = (pki.administrators_tls(&[])?, pki.kubelet_client_tls()?);
+    Ok(PeerConfig { peer, listener, server_tls, client_tls, server_name: SERVER_NAME.try_into()? })
+}
+
+pub(crate) struct Members {
+    store: Store,
+    pki: Arc<Pki>,
+    /// This server; `None` with an external etcd.
+    peer: Option<Peer>,
+    read_files: Arc<dyn Fn(FilesFor) -> anyhow::Result<ClusterFiles> + Send + Sync>,
+    /// Held while replication starts.
+    starting: tokio::sync::Mutex<()>,
+}
+
+impl Members {
+    /// Starts replication if the store has other members.
+    pub(crate) async fn start(config: &ControlPlaneConfig, store: &Store, pki: &Arc<Pki>) -> anyhow::Result<Arc<Self>> {
+        let peer = Peer { name: config.node_name.clone(), address: (config.address, config.peer_port).into() };
+        let members = Self {
+            store: store.clone(),
+            pki: Arc::clone(pki),
+            peer: matches!(config.store, Location::Disk(_)).then_some(peer),
+            read_files: Arc::clone(&config.read_files),
+            starting: tokio::sync::Mutex::default(),
+        };
+        if store.is_shared() {
+            members.replicate().await?;
+        }
+        Ok(Arc::new(members))
+    }
+
+    pub(crate) fn serve(self: Arc<Self>, server: &Arc<Server>) {
+        for route in [JOIN_SERVER, MEMBERS, ROTATE_KEY] {
+            let (members, weak) = (Arc::clone(&self), Arc::downgrade(server));
+            server.add_route(route, move |request| {
+                let (members, server) = (Arc::clone(&members), Weak::clone(&weak));
+                // A task, because a change should not stop halfway if its client goes away.
+                let task = tokio::spawn(async move {
+                    let service = server.upgrade().ok_or_else(Status::no_such_path)?.service(Identity::admin());
+                    let nodes = Api::all(kube::Client::new(service, "default"));
+                    Ok(request.respond(&members.handle(route, &request, &nodes).await?))
+                });
+                task.map(|result| result.map_err(Status::internal).flatten()).boxed()
+            });
+        }
+    }
+
+    async fn handle(&self, route: &str, request: &RouteRequest, nodes: &Api<Node>) -> Result<Value, Status> {
+        match (route, &request.method, request.path.as_slice()) {
+            (JOIN_SERVER, &Method::POST, []) => {
+                let join: JoinRequest = serde_json::from_slice(&request.body).map_err(|error| refused(&error))?;
+                let response = self.invite(&join.node_name, nodes).await?;
+                tracing::info!(
+                    server = join.node_name,
+                    user = request.user.name,
+                    "gave the cluster's keys to a new server"
+                );
+                Ok(json!(response))
+            }
+            (MEMBERS, &Method::GET, []) => {
+                Ok(json!(self.list().await?.into_iter().map(MemberInfo::from).collect::<Vec<_>>()))
+            }
+            (MEMBERS, &Method::DELETE, [name]) => self.remove(name, nodes).await.map(|()| json!({})),
+            (ROTATE_KEY, &Method::POST, []) => self.store.rotate_key().await.map(|()| json!({})).map_err(store_error),
+            _ => Err(Status::method_not_allowed()),
+        }
+    }
+
+    /// Starts the peer protocol unless it runs. Returns `None` with an external etcd.
+    async fn replicate(&self) -> anyhow::Result<Option<Invitation>> {
+        let _starting = self.starting.lock().await;
+        if let (Some(peer), None) = (&self.peer, self.store.invitation().await) {
+            self.store.replicate(peer_config(peer.clone(), &self.pki)?).await?;
+        }
+        Ok(self.store.invitation().await)
+    }
+
+    async fn invite(&self, name: &str, nodes: &Api<Node>) -> Result<JoinResponse, Status> {
+        if self.peer.is_some() && self.list().await?.iter().any(|member| member.peer.name == name) {
+            return Err(refused(&format!(
+                "a server named {name:?} is a member already: if it lost its data, run `corten member remove {name}` on \
+                 another server and join again; otherwise choose another --node-name"
+            )));
+        }
+        if nodes.get_opt(name).await.map_err(|error| refused(&error))?.is_some() {
+            return Err(refused(&format!(
+                "a node named {name:?} is already in the cluster: run `kubectl delete node {name}`, or choose another \
+                 --node-name"
+            )));
+        }
+        let prepare = async {
+            let text = |(name, bytes): (String, bytes::Bytes)| Ok((name, String::from_utf8(bytes.into())?));
+            let files = (self.read_files)(FilesFor::Server)?.into_iter().map(text).collect::<anyhow::Result<_>>()?;
+            anyhow::Ok(JoinResponse { files, invitation: self.replicate().await? })
+        };
+        prepare.await.map_err(|error| refused(&format!("{error:#}")))
+    }
+
+    async fn list(&self) -> Result<Vec<Member>, Status> {
+        let Some(peer) = &self.peer else {
+            return Err(refused(
+                &"the data is in an external etcd, whose members etcdctl manages; `kubectl get endpoints kubernetes` \
+                  lists the servers, and `kubectl delete node` removes one",
+            ));
+        };
+        let (members, status) = (self.store.members().await, self.store.status());
+        if !members.is_empty() || self.store.is_shared() {
+            return Ok(members);
+        }
+        Ok(vec![Member { id: status.id, peer: peer.clone(), is_voter: true, status: Ok(status) }])
+    }
+
+    async fn remove(&self, name: &str, nodes: &Api<Node>) -> Result<(), Status> {
+        self.store.read_barrier().await.map_err(|error| {
+            refused(&format!("{error}: start the other servers or, if they are lost, run `corten member recover`"))
+        })?;
+        let members = self.list().await?;
+        let Some(member) =
+            members.iter().find(|member| member.peer.name == name || format!("{:016x}", member.id) == name)
+        else {
+            return Err(Status::failure(
+                404,
+                "NotFound",
+                format!("{name:?} is not a member: see `corten member list`"),
+            ));
+        };
+        // Afterwards, this server could neither confirm the removal nor delete the Node.
+        if member.id == self.store.status().id && members.len() > 1 {
+            return Err(refused(&format!("{name} is this server: run the command on another one")));
+        }
+        self.store.remove_member(member.id).await.map_err(store_error)?;
+        match nodes.delete(&member.peer.name, &DeleteParams::default()).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+            Err(error) => Err(Status::internal(format!("the member was removed, but not its Node: {error}"))),
+            Ok(_) => Ok(()),
+        }
+    }
+}
+
+fn refused(why: &impl ToString) -> Status {
+    Status::failure(409, "Conflict", why.to_string())
+}
+
+fn store_error(error: StoreError) -> Status {
+    match error {
+        StoreError::Refused(why) => refused(&why),
+        error => Status::failure(503, "ServiceUnavailable", corten_base::chain(&error)),
+    }
+}
