@@ -121,7 +121,6 @@ pub(super) fn conflict(request: &AdmissionRequest<'_>, intent: Intent<'_>) -> Re
             Ok(Outcome::Conflict(Status::no_unique_name(names, name)))
         }
         Intent::Create(_) => Err(Status::already_exists(names, name)),
-        Intent::Delete(options) if options.version.is_some() => Err(Status::modified(names, name)),
         // The next attempt rejects a resourceVersion precondition, but not a version that a patch merely carried along.
         Intent::Update(_) | Intent::Internal(_) | Intent::Delete(_) => {
             Ok(Outcome::Conflict(Status::modified(names, name)))

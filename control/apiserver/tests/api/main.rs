@@ -11,6 +11,7 @@ mod encoding_benchmarks;
 mod encodings;
 mod evictions;
 mod flow_control;
+#[cfg(test)]
 mod lagging_replica;
 mod nodes;
 mod non_resource_endpoints;
