@@ -213,7 +213,8 @@ impl ControlPlane {
 
     fn election(&self, config: &ControlPlaneConfig, lease: &'static str) -> Election {
         let (client, identity) = (self.client(Identity::controller_manager()), config.node_name.clone());
-        Election { client, lease, identity, clock: config.clock.clone(), role: self.store.role() }
+        let (informers, clock) = (self.informers.clone(), config.clock.clone());
+        Election { client, informers, lease, identity, clock, role: self.store.role() }
     }
 
     fn serve_etcd(&self, config: &ControlPlaneConfig, address: SocketAddr, tasks: &Tasks) -> anyhow::Result<()> {

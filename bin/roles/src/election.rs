@@ -1,13 +1,14 @@
 //! Decides which server runs the controllers and the scheduler.
 //!
 //! They always hold their Lease. With the built-in store only the Raft leader asks for it, and takes it without waiting
-//! for it to expire: the previous leader stops as soon as it learns of the election, and cannot write before that.
+//! for it to expire: the previous leader cannot write until it learns of the election, and then it stops. Only the
+//! requests that it had in flight can still take effect.
 
 use std::time::Duration;
 
 use corten_api::api::coordination::v1::Lease;
 use corten_base::Clock;
-use corten_client::{Api, Candidate};
+use corten_client::{Api, Candidate, Informers};
 use corten_store::Role;
 use futures::future::BoxFuture;
 use kube::api::{Patch, PatchParams};
@@ -22,6 +23,7 @@ type Work = Box<dyn Fn(CancellationToken) -> BoxFuture<'static, ()> + Send + Syn
 /// One component's election.
 pub(crate) struct Election {
     pub(crate) client: kube::Client,
+    pub(crate) informers: Informers,
     pub(crate) lease: &'static str,
     pub(crate) identity: String,
     pub(crate) clock: Clock,
@@ -40,7 +42,13 @@ impl Election {
                     stop.run_until_cancelled(self.take_over()).await;
                 }
                 let candidate = Candidate::new(self.client.clone(), self.lease, &self.identity, self.clock.clone());
-                candidate.lead(stop.clone(), &work).await;
+                let (informers, work) = (&self.informers, &work);
+                let run = |stop: CancellationToken| async move {
+                    if stop.run_until_cancelled(informers.wait_for_relists()).await.is_some() {
+                        work(stop).await;
+                    }
+                };
+                candidate.lead(stop.clone(), run).await;
             });
             tokio::select! {
                 () = &mut term => return,

@@ -88,6 +88,8 @@ struct Progress {
     /// Number of lists started, and the number of the last completed one.
     lists_started: u64,
     last_completed_list: u64,
+    /// Whether the watch has missed changes, until a list replaces them.
+    is_stale: bool,
 }
 
 impl<K: Kind> Informer<K> {
@@ -257,6 +259,7 @@ impl<K: Kind> Informer<K> {
         self.0.progress.send_modify(|seen| {
             seen.version = seen.version.max(Some(newest));
             seen.last_completed_list = seen.lists_started;
+            seen.is_stale = false;
         });
     }
 
@@ -282,6 +285,9 @@ impl<K: Kind> Informer<K> {
         };
         let (mut newest, mut last_warning) = (0, None::<Instant>);
         while let Some(event) = events.next().await {
+            if matches!(&event, Err(watcher::Error::WatchError(status)) if status.code == 410) {
+                self.0.progress.send_modify(|seen| seen.is_stale = true);
+            }
             match event {
                 Ok(Event::Init) => {
                     newest = 0;
@@ -320,7 +326,7 @@ fn version_of<K: Resource>(object: &K) -> u64 {
 }
 
 /// Caches by type and field selector.
-type InformerMap = HashMap<(TypeId, String), Box<dyn Any + Send>>;
+type InformerMap = HashMap<(TypeId, String), (Box<dyn Any + Send>, watch::Receiver<Progress>)>;
 
 /// Shared informer factory: all caches of a process. Clones share them.
 #[derive(Clone)]
@@ -345,6 +351,14 @@ impl Informers {
         Self { listening: end, ..self.clone() }
     }
 
+    /// Waits for the caches whose watches have missed changes to list again. A new leader must not act on them before.
+    pub async fn wait_for_relists(&self) {
+        let all: Vec<_> = self.informers.lock().values().map(|(_, progress)| progress.clone()).collect();
+        for mut progress in all {
+            let _ = progress.wait_for(|seen| !seen.is_stale).await;
+        }
+    }
+
     /// Returns the underlying client.
     #[must_use]
     pub fn client(&self) -> &Client {
@@ -364,11 +378,11 @@ impl Informers {
     pub fn filtered<K: Kind>(&self, fields: &str) -> Informer<K> {
         let mut informers = self.informers.lock();
         let key = (TypeId::of::<K>(), fields.to_owned());
-        if let Some(informer) = informers.get(&key).and_then(|any| any.downcast_ref::<Informer<K>>()) {
+        if let Some(informer) = informers.get(&key).and_then(|(any, _)| any.downcast_ref::<Informer<K>>()) {
             return Informer(Arc::clone(&informer.0), self.listening.clone());
         }
         let informer = Informer(Informer::new().0, self.listening.clone());
-        informers.insert(key, Box::new(informer.clone()));
+        informers.insert(key, (Box::new(informer.clone()), informer.0.progress.subscribe()));
         let mut config = watcher::Config::default();
         let mut transform: fn(&mut K) = trim;
         if !fields.is_empty() {
@@ -405,5 +419,16 @@ mod tests {
         cache.begin_list();
         cache.complete(0);
         reached.await;
+    }
+
+    #[tokio::test]
+    async fn a_cache_is_stale_between_an_expired_watch_and_the_next_list() {
+        let cache = Informer::<ConfigMap>::fixed(Vec::new());
+        let feed = |events: Vec<_>| cache.clone().run(futures::stream::iter(events).boxed(), |_| {});
+        let expired = serde_json::from_value(serde_json::json!({"code": 410})).unwrap();
+        feed(vec![Err(watcher::Error::WatchError(expired)), Ok(Event::Init)]).await;
+        assert!(cache.0.progress.borrow().is_stale);
+        feed(vec![Ok(Event::InitDone)]).await;
+        assert!(!cache.0.progress.borrow().is_stale);
     }
 }
