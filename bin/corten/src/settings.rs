@@ -241,7 +241,9 @@ impl Settings {
 
     pub(crate) fn store_directory(&self) -> Directory {
         let key_file = self.options().path("encryption-key-file").unwrap_or_else(|| self.data_dir.join(KEY_FILE));
-        Directory { path: self.store_dir(), key_file, must_exist: Pki::was_used(&self.pki_dir()) }
+        // A server that joined or was restored must never start an empty cluster with that cluster's keys.
+        let must_exist = Pki::was_used(&self.pki_dir()) || !self.inherited.0.is_empty();
+        Directory { path: self.store_dir(), key_file, must_exist }
     }
 
     /// Whether a cluster has been started in the data directory.

@@ -71,7 +71,7 @@ impl Assembler {
                 self.machine = Some(StateMachine { revision, keys, leases, applied, compacted, membership, removed });
             }
             (Chunk::Keys(entries), Some(machine)) => {
-                entries.into_iter().for_each(|(key, entry)| machine.load(key, entry))
+                entries.into_iter().for_each(|(key, entry)| machine.load(key, entry));
             }
             (Chunk::End { keys }, Some(machine)) => self.is_complete = machine.keys.len() as u64 == keys,
             (_, None) => {}

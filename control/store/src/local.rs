@@ -12,9 +12,8 @@ use futures::future::join_all;
 use tokio::sync::{Mutex, RwLock, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::command::{Command, LogEntry, Membership, Payload, Vote};
+use crate::command::{Command, LogEntry};
 use crate::disk::directory::{self, Format};
-use crate::disk::log::Record;
 use crate::disk::manifest::Identity;
 use crate::disk::writer::Writer;
 use crate::disk::{self, Disk, SIZES};
@@ -22,7 +21,7 @@ use crate::error::{OpenError, StoreError};
 use crate::history::Retention;
 use crate::keyring::{Keyring, random_id};
 use crate::machine::{Applied, StateMachine};
-use crate::members::{Invitation, MemberStatus, Peer, PeerConfig, Role};
+use crate::members::{Invitation, MemberStatus, PeerConfig, Role};
 use crate::model::{Directory, LeaseId, Location, Options};
 use crate::proposal::REQUEST_TIMEOUT;
 use crate::raft::{self, Replica};
@@ -149,8 +148,8 @@ impl Local {
                 Mode::Standalone(expiry) => {
                     expiry.abort();
                     let _ = expiry.await;
-                    let (id, peer) = (self.identity.member, config.peer.clone());
-                    self.writer.run(move |disk| become_first_member(disk, id, peer)).await?;
+                    let peer = config.peer.clone();
+                    self.writer.run(move |disk| disk.start_replication(peer)).await?;
                     self.role.send_replace(Role::Leader);
                     VecDeque::new()
                 }
@@ -214,13 +213,6 @@ impl Local {
         }
         self.writer.close().await;
     }
-}
-
-/// Commits a membership of one, in a new term.
-fn become_first_member(disk: &mut Disk, id: u64, peer: Peer) -> std::io::Result<()> {
-    let term = disk.view.read(|inner| inner.machine.applied.term).max(disk.vote.term) + 1;
-    disk.append(&[Record::Vote(Vote { term, candidate: id, is_committed: false })])?;
-    disk.commit(Payload::Membership(Membership { voters: vec![[id].into()], members: [(id, peer)].into() })).map(drop)
 }
 
 async fn expire(view: Arc<View>, writer: Writer) -> Infallible {

@@ -241,9 +241,9 @@ mod tests {
         let applied = apply(&mut machine, txn(vec![], vec![put("a", "1", 0), put("b", "2", 0)]));
         assert_eq!(machine.revision, 2);
         assert_eq!(applied.1.len(), 2);
-        apply(&mut machine, txn(vec![], vec![Op::Delete { key: Bytes::from_static(b"none") }]));
+        apply(&mut machine, txn(vec![], vec![Op::Delete { key: Bytes::from_static(b"none") }])).0.unwrap();
         assert_eq!(machine.revision, 2, "deleting nothing is no change");
-        apply(&mut machine, txn(vec![], vec![put("a", "3", 0)]));
+        apply(&mut machine, txn(vec![], vec![put("a", "3", 0)])).0.unwrap();
         let a = machine.keys.get(&b"a"[..]).expect("a");
         assert_eq!((a.create_revision, a.mod_revision, a.version), (2, 3, 2));
     }
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn a_failed_condition_writes_nothing() {
         let mut machine = StateMachine::default();
-        apply(&mut machine, txn(vec![], vec![put("a", "1", 0)]));
+        apply(&mut machine, txn(vec![], vec![put("a", "1", 0)])).0.unwrap();
         let before = machine.clone();
         let key = Bytes::from_static(b"a");
         let applied = apply(&mut machine, txn(vec![Compare::ModRevision(key.clone(), 0)], vec![put("a", "2", 0)]));
@@ -268,16 +268,16 @@ mod tests {
         let mut machine = StateMachine::default();
         let value = Bytes::from_static(br#"{"resourceVersion":""}"#);
         let key = Bytes::from_static(b"a");
-        apply(&mut machine, txn(vec![], vec![Op::Put { key, value, stamp: Some(20), lease: 0 }]));
+        apply(&mut machine, txn(vec![], vec![Op::Put { key, value, stamp: Some(20), lease: 0 }])).0.unwrap();
         assert_eq!(machine.keys.get(&b"a"[..]).expect("a").value, &br#"{"resourceVersion":"2"}"#[..]);
     }
 
     #[test]
     fn revoking_a_lease_deletes_its_keys() {
         let mut machine = StateMachine::default();
-        apply(&mut machine, Command::Grant { id: 7, ttl_millis: 1000 });
-        apply(&mut machine, txn(vec![], vec![put("a", "1", 7), put("b", "1", 7), put("c", "1", 0)]));
-        apply(&mut machine, txn(vec![], vec![put("b", "2", 0)]));
+        apply(&mut machine, Command::Grant { id: 7, ttl_millis: 1000 }).0.unwrap();
+        apply(&mut machine, txn(vec![], vec![put("a", "1", 7), put("b", "1", 7), put("c", "1", 0)])).0.unwrap();
+        apply(&mut machine, txn(vec![], vec![put("b", "2", 0)])).0.unwrap();
         let applied = apply(&mut machine, Command::Revoke { id: 7 });
         assert_eq!(applied.1.len(), 1);
         assert_eq!(machine.keys.keys().collect::<Vec<_>>(), [&b"b"[..], &b"c"[..]]);
@@ -289,7 +289,7 @@ mod tests {
     fn a_restart_rewrites_all_keys_at_a_much_later_revision() {
         let mut machine = StateMachine::default();
         let stamped = Op::Put { key: "a".into(), value: "<7>".into(), stamp: Some(1), lease: 0 };
-        apply(&mut machine, txn(vec![], vec![stamped, put("b", "2", 0)]));
+        apply(&mut machine, txn(vec![], vec![stamped, put("b", "2", 0)])).0.unwrap();
         let restarted = machine.restarted(5_000_000_000);
         let values: Vec<_> = restarted.keys.values().map(|entry| (&entry.value[..], entry.mod_revision)).collect();
         assert_eq!(values, [(&b"<50000000007>"[..], 5_000_000_000), (&b"2"[..], 5_000_000_000)]);

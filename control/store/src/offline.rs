@@ -22,6 +22,8 @@ pub struct Report {
     pub revision: Revision,
     /// Number of keys at that revision.
     pub keys: usize,
+    /// The Raft term and index of the last entry. Of two members, the one with the greater pair is more current.
+    pub last_entry: (u64, u64),
     /// Whether the store has other members.
     pub has_peers: bool,
     /// The damage at which the data ends. Later writes are lost.
@@ -110,6 +112,7 @@ pub(crate) fn read(directory: &Directory) -> Result<(Scan, Report), OpenError> {
     let report = Report {
         revision: scan.state.machine.revision,
         keys: scan.state.machine.keys.len(),
+        last_entry: (scan.state.machine.applied.term, scan.state.machine.applied.index),
         has_peers: !scan.is_standalone(),
         damage: scan.damage.clone(),
         redundant: scan.redundant.clone(),

@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.server {
         true => {
-            runtime.block_on(Box::pin(super::join_server::join(&mut configuration, &arguments.url, token.as_ref())))?
+            runtime.block_on(Box::pin(super::join_server::join(&mut configuration, &arguments.url, token.as_ref())))?;
         }
         false => runtime.block_on(join(&mut configuration, &arguments.url, token.as_ref()))?,
     }

@@ -48,6 +48,8 @@ struct Verification {
     /// The last readable revision; `None` if nothing can be read.
     revision: Option<u64>,
     objects: Option<usize>,
+    /// The Raft term and index of the last log entry.
+    last_entry: Option<(u64, u64)>,
     /// Why the data ends at `revision`.
     damage: Option<String>,
     /// Damage that loses nothing.
@@ -73,6 +75,7 @@ fn verify(server: &ServerDir, output: Output) -> anyhow::Result<ExitCode> {
             intact: report.damage.is_none() && report.redundant.is_empty(),
             revision: Some(report.revision),
             objects: Some(report.keys),
+            last_entry: Some(report.last_entry),
             damage: report.damage.as_ref().map(Damage::to_string),
             redundant_damage: report.redundant.iter().map(Damage::to_string).collect(),
         },
@@ -80,7 +83,12 @@ fn verify(server: &ServerDir, output: Output) -> anyhow::Result<ExitCode> {
     };
     match (output, &report) {
         (Output::Json, _) => say!("{}", serde_json::to_string_pretty(&verification)?),
-        (Output::Text, Ok(report)) => say!("{}{}", findings(report), advice(report)),
+        (Output::Text, Ok(report)) => {
+            say!("{}{}", findings(report), advice(report));
+            if let (true, (term, index)) = (report.has_peers, report.last_entry) {
+                say!("The log ends at term {term}, index {index}.");
+            }
+        }
         (Output::Text, Err(error)) => say!("damaged: {error}"),
     }
     Ok(if verification.intact { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -151,7 +159,8 @@ fn advice(report: &Report) -> String {
     match &report.damage {
         None if report.redundant.is_empty() => format!("The store is intact, with {state}."),
         None => format!(
-            "Nothing is lost: the store has {state}. `corten store repair` or a restart replaces the damaged files."
+            "Nothing is lost: the store has {state}. `corten store repair` or a restart \
+             replaces the damaged files."
         ),
         Some(_) if report.has_peers => format!(
             "This copy ends with {state}. The other servers have the data: run `corten member remove` on one of them, \

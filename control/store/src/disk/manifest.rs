@@ -73,6 +73,8 @@ pub(crate) struct Manifest {
     pub(crate) vote: Vote,
     /// The log has committed entries at least up to this index.
     pub(crate) committed: u64,
+    /// Whether there may be other members, even if damage hides the entries that added them.
+    pub(crate) is_replicated: bool,
 }
 
 impl Manifest {

@@ -23,11 +23,12 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 
-use crate::command::{LogEntry, LogId, Payload, Vote};
+use crate::command::{LogEntry, LogId, Membership, Payload, Vote};
 use crate::error::OpenError;
 use crate::history::Retention;
 use crate::keyring::Keyring;
 use crate::machine::{Applied, StateMachine};
+use crate::members::Peer;
 use crate::model::Directory;
 use crate::view::View;
 use directory::{CHECKPOINTS, Format, SEGMENTS};
@@ -140,8 +141,8 @@ impl Disk {
         }
         // Makes both copies equal, and durable what a killed process wrote without syncing.
         File::open(&path)?.sync_data()?;
-        let applied = scan.state.machine.applied.index;
-        scan.manifest.update(&dir, |manifest| manifest.committed = applied)?;
+        let state = (scan.state.machine.applied.index, !scan.is_standalone());
+        scan.manifest.update(&dir, |manifest| (manifest.committed, manifest.is_replicated) = state)?;
         directory::write_version(&dir)?;
         directory::remove_unlisted(&dir, &scan.manifest)?;
         let mut disk = Self {
@@ -175,6 +176,21 @@ impl Disk {
 
     pub(crate) fn identity(&self) -> Identity {
         self.manifest.lock().identity.clone()
+    }
+
+    /// Commits a membership of one, in a new term, after which other members can be added.
+    pub(crate) fn start_replication(&mut self, peer: Peer) -> io::Result<()> {
+        self.manifest.lock().update(&self.dir, |manifest| manifest.is_replicated = true)?;
+        let id = self.identity().member;
+        let term = self.view.read(|inner| inner.machine.applied.term).max(self.vote.term) + 1;
+        self.append(&[Record::Vote(Vote { term, candidate: id, is_committed: false })])?;
+        let membership = Membership { voters: vec![[id].into()], members: [(id, peer)].into() };
+        self.commit(Payload::Membership(membership)).map(drop)
+    }
+
+    /// Jumps to the leader's state. The view changes before any other job can checkpoint the old one.
+    pub(crate) fn install_snapshot(&mut self, machine: StateMachine) -> io::Result<()> {
+        self.replace_checkpoints(machine.clone()).map(|()| self.view.replace(machine))
     }
 
     /// Appends and applies an entry, as the only member.

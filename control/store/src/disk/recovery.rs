@@ -69,7 +69,11 @@ pub(crate) fn scan(dir: &Path, keyring: &Keyring, retention: Retention) -> Resul
             Ok(Some(machine)) => {
                 let mut scan = Scan::new(manifest.clone(), Inner::new(machine, retention));
                 scan.damage = as_damage(scan.replay(dir, checkpoint, keyring))?;
-                found.extend(scan.damage.clone());
+                if scan.damage.is_some() {
+                    // A gap starts at the damaged end of the previous segment.
+                    scan.damage = scan.redundant.pop().or(scan.damage);
+                }
+                found.extend(scan.redundant.drain(..).chain(scan.damage.clone()));
                 best = best.filter(|best| best.last_index() > scan.last_index()).or(Some(scan));
             }
             Err(error) => found.extend(as_damage(Err(error))?),
@@ -80,6 +84,7 @@ pub(crate) fn scan(dir: &Path, keyring: &Keyring, retention: Retention) -> Resul
         return Err(OpenError::Unrecoverable(damage));
     };
     scan.damage = scan.damage.or(lost_manifest);
+    found.sort_by(|a, b| a.path.cmp(&b.path));
     found.dedup();
     scan.redundant = found.into_iter().filter(|damage| Some(damage) != scan.damage.as_ref()).collect();
     Ok(scan)
@@ -125,6 +130,7 @@ impl Scan {
     pub(crate) fn is_standalone(&self) -> bool {
         let (identity, members) = (&self.manifest.identity, &self.membership().members);
         match members.len() {
+            _ if self.damage.is_some() && self.manifest.is_replicated => false,
             0 => identity.seeds.is_empty(),
             // The ID is 0 if the manifest was lost.
             1 => members.contains_key(&identity.member) || identity.member == 0,
@@ -174,6 +180,10 @@ impl Scan {
         match frame::rest(&bytes, offset) {
             Rest::Zeros => {}
             Rest::Torn(length) if is_last => self.torn_bytes = length,
+            // Without Raft every frame has an entry, so the loss of one shows as a gap in what follows.
+            Rest::Torn(_) if self.is_standalone() && self.membership().members.is_empty() => {
+                self.redundant.push(Damage::at(path, offset, "checksum mismatch"));
+            }
             _ => return Err(corrupt(offset, "checksum mismatch before acknowledged writes")),
         }
         Ok(())

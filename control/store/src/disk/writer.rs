@@ -177,7 +177,7 @@ impl Thread {
             let batch = Batch { at_millis: self.clock.now().as_millisecond(), commands, ..Batch::default() };
             match self.disk.commit(Payload::Batch(Arc::new(batch))).map_err(StoreError::from) {
                 Ok(results) => {
-                    responders.into_iter().zip(results).for_each(|(responder, result)| responder.send(result))
+                    responders.into_iter().zip(results).for_each(|(responder, result)| responder.send(result));
                 }
                 Err(error) => {
                     tracing::error!(error = corten_base::chain(&error), "cannot append to the write-ahead log");

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -76,6 +77,9 @@ pub(super) struct Dialer {
     pub(super) tls: TlsConnector,
     pub(super) server_name: ServerName<'static>,
     pub(super) state: watch::Receiver<State>,
+    /// New addresses that members have announced. Without them, a member that moved could not vote for the leader that
+    /// is needed to commit its address.
+    pub(super) announced: Arc<Mutex<HashMap<u64, SocketAddr>>>,
 }
 
 impl Dialer {
@@ -84,6 +88,7 @@ impl Dialer {
             Target::Address(address, id) => (address, id),
             Target::Member(id) => {
                 let address = self.state.borrow().membership.members.get(&id).map(|peer| peer.address);
+                let address = self.announced.lock().get(&id).copied().or(address);
                 (address.ok_or("it is not a member")?, Some(id))
             }
         };
@@ -101,7 +106,10 @@ impl Dialer {
             };
             within(HANDSHAKE_TIMEOUT, handshake).await
         };
-        connect.await.map_err(|error| format!("cannot connect to {address}: {error}"))
+        connect.await.map_err(|error| {
+            self.announced.lock().retain(|_, announced| *announced != address);
+            format!("cannot connect to {address}: {error}")
+        })
     }
 }
 
@@ -114,6 +122,13 @@ pub(super) struct Clients {
 impl Clients {
     pub(super) fn new(dialer: Dialer) -> Self {
         Self { dialer, shared: Mutex::default() }
+    }
+
+    /// Records the address at which a member says it is.
+    pub(super) fn announced(&self, id: u64, address: SocketAddr) {
+        if self.dialer.state.borrow().membership.members.contains_key(&id) {
+            self.dialer.announced.lock().insert(id, address);
+        }
     }
 
     pub(super) fn get(&self, id: u64, lane: Lane) -> Client {

@@ -38,6 +38,8 @@ struct Tail {
     entries: VecDeque<LogEntry>,
     bytes: usize,
     vote: Vote,
+    /// The index up to which a purge is due.
+    purge_due: u64,
 }
 
 impl Tail {
@@ -71,15 +73,24 @@ impl Tail {
 impl LogStore {
     pub(super) fn new(applied: LogId, entries: VecDeque<LogEntry>, vote: Vote, writer: Writer) -> Self {
         let bytes = entries.iter().map(LogEntry::size).sum();
-        Self { tail: Arc::new(Mutex::new(Tail { purged: applied, entries, bytes, vote })), writer }
+        Self { tail: Arc::new(Mutex::new(Tail { purged: applied, entries, bytes, vote, purge_due: 0 })), writer }
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.tail.lock().bytes
     }
 
-    pub(super) fn purge_target(&self, replicated: u64) -> Option<u64> {
-        self.tail.lock().purge_target(replicated)
+    /// Returns the index up to which entries should be purged, and remembers it.
+    pub(super) fn plan_purge(&self, replicated: u64) -> Option<u64> {
+        let mut tail = self.tail.lock();
+        let target = tail.purge_target(replicated);
+        tail.purge_due = target.unwrap_or(0);
+        target
+    }
+
+    /// Whether sending this entry would hold up a purge.
+    pub(super) fn is_due_for_purge(&self, index: u64) -> bool {
+        index <= self.tail.lock().purge_due
     }
 }
 
@@ -174,7 +185,7 @@ mod tests {
             let entry = |index| LogEntry { id: LogId { term: 1, index }, payload: payload.clone() };
             let entries: VecDeque<LogEntry> = (11..11 + count).map(entry).collect();
             let (purged, bytes) = (LogId { term: 1, index: 10 }, entries.iter().map(LogEntry::size).sum());
-            Tail { purged, entries, bytes, vote: Vote::default() }
+            Tail { purged, entries, bytes, vote: Vote::default(), purge_due: 0 }
         };
         let targets = [(2, u64::MAX), (20, u64::MAX), (20, 15), (20, 0), (100, 0)];
         let targets = targets.map(|(count, replicated)| tail(count).purge_target(replicated));

@@ -103,7 +103,7 @@ impl Node {
                 self.raft.metrics().borrow_watched().replication.as_ref().and_then(|members| {
                     members.values().map(|matched| matched.as_ref().map_or(0, |id| id.index())).min()
                 });
-            if let Some(index) = self.log.purge_target(replicated.unwrap_or(u64::MAX)) {
+            if let Some(index) = self.log.plan_purge(replicated.unwrap_or(u64::MAX)) {
                 // openraft purges only what its last snapshot covers, so this takes effect on the next tick.
                 let _ = self.raft.trigger().snapshot().await;
                 let _ = self.raft.trigger().purge_log(index).await;

@@ -26,7 +26,7 @@ impl Node {
             let (id, peer, is_voter) = (*id, peer.clone(), membership.is_voter(*id));
             async move {
                 let status = tokio::time::timeout(STATUS_TIMEOUT, self.call(id, Lane::Control, Request::Status)).await;
-                let status = status.map_or(Err("no response".to_owned()), |status| as_status(status));
+                let status = status.map_or(Err("no response".to_owned()), as_status);
                 Member { id, peer, is_voter, status }
             }
         };
@@ -41,6 +41,7 @@ impl Node {
         if is_removed() {
             return Response::Removed;
         }
+        self.clients.announced(id, peer.address);
         let Ok(_changing) = self.changing.try_lock() else { return Response::Retry };
         let Some(membership) = self.settled_membership().await else { return Response::Retry };
         if is_removed() {

@@ -235,12 +235,17 @@ impl Node {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let (applied, membership) = view.read(|inner| (inner.machine.applied, inner.machine.membership.1.clone()));
         let state = watch::Sender::new(State { leader: None, membership });
-        let dialer =
-            Dialer { cluster: identity.cluster, tls: client_tls.into(), server_name, state: state.subscribe() };
+        let dialer = Dialer {
+            cluster: identity.cluster,
+            tls: client_tls.into(),
+            server_name,
+            state: state.subscribe(),
+            announced: Arc::default(),
+        };
         let (clients, pending) = (Arc::new(Clients::new(dialer)), Arc::new(Pending::new()));
         let log = LogStore::new(applied, tail, vote, writer.clone());
         let applier = Applier { view: Arc::clone(&view), writer: writer.clone(), pending: Arc::clone(&pending) };
-        let network = network::Factory(Arc::clone(&clients));
+        let network = network::Factory(Arc::clone(&clients), log.clone());
         let raft = Raft::new(identity.member, raft_config()?, network, log.clone(), applier).await;
         let raft = raft.map_err(io::Error::other)?;
         // The metrics are empty until openraft has handled a request.

@@ -15,6 +15,7 @@ use openraft::type_config::alias::VoteOf;
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 
 use super::client::{CallError, Client, Clients, Lane, Target};
+use super::log_store::LogStore;
 use super::protocol::{Request, Response};
 use super::types::{RaftSnapshot, Types};
 use crate::chunks;
@@ -26,22 +27,23 @@ use crate::members::Peer;
 const APPEND_WINDOW: usize = 4;
 const SNAPSHOT_WINDOW: usize = 8;
 
-pub(super) struct Factory(pub(super) Arc<Clients>);
+pub(super) struct Factory(pub(super) Arc<Clients>, pub(super) LogStore);
 
 impl RaftNetworkFactory<Types> for Factory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, _peer: &Peer) -> Network {
-        Network { clients: Arc::clone(&self.0), target, lane: Lane::Entries }
+        Network { clients: Arc::clone(&self.0), log: self.1.clone(), target, lane: Lane::Entries }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, _peer: &Peer) -> Network {
-        Network { clients: Arc::clone(&self.0), target, lane: Lane::Heartbeats }
+        Network { clients: Arc::clone(&self.0), log: self.1.clone(), target, lane: Lane::Heartbeats }
     }
 }
 
 pub(super) struct Network {
     clients: Arc<Clients>,
+    log: LogStore,
     target: u64,
     /// The lane for AppendEntries.
     lane: Lane,
@@ -84,7 +86,16 @@ impl RaftNetworkV2<Types> for Network {
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let client = self.clients.get(self.target, self.lane);
-        let responses = input.map(move |request| append(&client, request)).buffered(APPEND_WINDOW);
+        let log = &self.log;
+        // openraft purges no entry that a working stream has yet to send, so a follower that stays slow would make the
+        // log grow without limit. After an error, it purges and sends a snapshot.
+        let send = move |request: AppendEntriesRequest<Types>| match request.entries.first() {
+            Some(first) if log.is_due_for_purge(first.log_id.index()) => {
+                std::future::ready(Err(Unreachable::from_string("the follower is too far behind").into())).left_future()
+            }
+            _ => append(&client, request).right_future(),
+        };
+        let responses = input.map(send).buffered(APPEND_WINDOW);
         std::future::ready(Ok(responses.boxed())).boxed()
     }
 

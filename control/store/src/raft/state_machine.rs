@@ -65,7 +65,7 @@ impl RaftStateMachine<Types> for Applier {
     async fn install_snapshot(&mut self, _meta: &SnapshotMetaOf<Types>, machine: StateMachine) -> io::Result<()> {
         loop {
             let copy = machine.clone();
-            match self.writer.run(move |disk| disk.replace_checkpoints(copy)).await {
+            match self.writer.run(move |disk| disk.install_snapshot(copy)).await {
                 Err(error) if is_disk_full(&error) => tracing::error!(%error, "cannot save the leader's snapshot"),
                 result => break result?,
             }
@@ -73,7 +73,6 @@ impl RaftStateMachine<Types> for Applier {
         }
         tracing::info!(revision = machine.revision, keys = machine.keys.len(), "installed the leader's snapshot");
         self.pending.skipped_to(machine.applied.term);
-        self.view.replace(machine);
         Ok(())
     }
 

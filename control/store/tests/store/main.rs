@@ -1,5 +1,7 @@
 //! Tests of the store's guarantees, which README.md lists.
 
+#![cfg(test)]
+
 mod common;
 mod etcd;
 mod format1;

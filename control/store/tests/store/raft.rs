@@ -8,6 +8,8 @@ use corten_base::Clock;
 use corten_pki::{Pki, PkiOptions};
 use corten_store::{Invitation, OpenError, Peer, PeerConfig, Role, Store, StoreError, Txn, offline};
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::common::{contents, directory, on_disk, put, write};
 use crate::suite;
@@ -18,6 +20,8 @@ struct Server {
     dir: TempDir,
     /// Keeps the port while the member is stopped.
     listener: TcpListener,
+    /// The address that the others use, if it is not the listener's.
+    proxy: Option<SocketAddr>,
     name: String,
     pki: Arc<Pki>,
     store: Option<Store>,
@@ -26,11 +30,11 @@ struct Server {
 impl Server {
     fn new(name: &str, pki: &Arc<Pki>) -> Self {
         let (dir, listener) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
-        Self { dir, listener, name: name.to_owned(), pki: Arc::clone(pki), store: None }
+        Self { dir, listener, proxy: None, name: name.to_owned(), pki: Arc::clone(pki), store: None }
     }
 
     fn address(&self) -> SocketAddr {
-        self.listener.local_addr().unwrap()
+        self.proxy.unwrap_or(self.listener.local_addr().unwrap())
     }
 
     fn config(&self) -> PeerConfig {
@@ -222,6 +226,50 @@ async fn a_member_that_is_far_behind_receives_a_snapshot_and_its_watches_fail() 
     assert_equal(&servers).await;
 }
 
+/// Forwards connections to `target`, and limits each to about 2 MiB/s in that direction.
+async fn slow_proxy(target: SocketAddr) -> SocketAddr {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let forward = move |mut client: TcpStream| async move {
+        let mut server = TcpStream::connect(target).await?;
+        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+        let throttled = async {
+            let mut bytes = vec![0; 64 << 10];
+            while let count @ 1.. = from_client.read(&mut bytes).await? {
+                to_server.write_all(&bytes[..count]).await?;
+                tokio::time::sleep(Duration::from_micros(count as u64 / 2)).await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = throttled => result,
+            result = tokio::io::copy(&mut from_server, &mut to_client) => result.map(drop),
+        }
+    };
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(forward(client));
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_follower_that_stays_slow_does_not_stop_writes() {
+    let mut servers = cluster(2).await;
+    let mut slow = Server::new("slow", &servers[0].pki);
+    slow.proxy = Some(slow_proxy(slow.address()).await);
+    slow.join(servers[0].store().invitation().await.unwrap()).await.unwrap();
+    let value = "x".repeat(1 << 20);
+    for _ in 0..200 {
+        write(servers[0].store(), put("k", &value)).await;
+    }
+    let last = write(servers[0].store(), put("last", "")).await;
+    tokio::time::timeout(2 * TIMEOUT, slow.store().wait_for_revision(last)).await.expect("it catches up");
+    servers.push(slow);
+    assert_equal(&servers).await;
+}
+
 #[tokio::test]
 async fn a_stopping_leader_hands_over() {
     let mut servers = cluster(3).await;
@@ -298,6 +346,45 @@ async fn a_member_moves_to_a_new_address_and_rotates_its_key() {
     servers[2].crash().await;
     servers[2].start().await;
     assert_equal(&servers).await;
+}
+
+#[tokio::test]
+async fn a_member_that_is_needed_for_the_quorum_can_move() {
+    let mut servers = cluster(2).await;
+    servers[1].crash().await;
+    // Gives the other member the longer log, so that only it can be elected.
+    let unconfirmed = servers[0].store().transact(Txn { compare: vec![], then: vec![put("pending", "")] });
+    assert!(tokio::time::timeout(Duration::from_millis(200), unconfirmed).await.is_err());
+    servers[0].crash().await;
+    servers[1].listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    servers[0].start().await;
+    servers[1].start().await;
+    servers[0].wait_for(|role| *role == Role::Leader).await;
+    write(servers[1].store(), put("moved", "")).await;
+}
+
+#[tokio::test]
+async fn a_new_member_has_two_usable_checkpoints() {
+    let mut servers = cluster(2).await;
+    let value = "x".repeat(1 << 20);
+    for _ in 0..20 {
+        write(servers[1].store(), put("k", &value)).await;
+    }
+    servers[1].stop().await;
+    let report = offline::verify(&directory(servers[1].dir.path())).unwrap();
+    assert_eq!((report.damage, report.redundant), (None, vec![]));
+}
+
+#[tokio::test]
+async fn damage_that_hides_the_other_members_is_not_repaired_into_a_second_cluster() {
+    let mut servers = cluster(3).await;
+    servers[0].stop().await;
+    let segment = servers[0].dir.path().join("store/log-0000000000000001.wal");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    bytes[20] ^= 1;
+    std::fs::write(segment, bytes).unwrap();
+    let error = offline::repair(&directory(servers[0].dir.path()), Clock::system().now()).unwrap_err().to_string();
+    assert!(error.contains("corten member remove"), "{error}");
 }
 
 #[tokio::test]
