@@ -205,6 +205,10 @@ async fn connect(etcd: &EtcdOptions, master: &Keyring, local: Option<&StateMachi
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
+    // With TLS 1.3, a member that requires a certificate closes the connection only after the handshake.
+    if etcd.tls.as_ref().is_some_and(|tls| !tls.client_auth_cert_resolver.has_certs()) {
+        errors.push("no client certificate was given".to_owned());
+    }
     Err(OpenError::Refused(format!(
         "cannot use etcd ({}): check that a majority of its members runs, and check --datastore-endpoint, \
          --datastore-cafile, --datastore-certfile and --datastore-keyfile",
