@@ -206,3 +206,23 @@ fn a_checkpoint_of_another_history_is_not_used() {
     crate::disk::checkpoint::write(&path, &foreign, &keyring).unwrap();
     assert_eq!(fixture.contents().unwrap(), expected);
 }
+
+#[test]
+fn damage_at_the_end_of_a_segment_loses_data_only_if_it_hits_a_frame() {
+    let (fixture, mut expected) = (Fixture::new(), Contents::new());
+    let mut disk = fixture.open().unwrap();
+    fill(&mut disk, "key", 3, &mut expected);
+    let end = usize::try_from(disk.segment.end.offset).unwrap();
+    disk.start_segment(0).unwrap();
+    let with_empty_segment = fixture.copy();
+    fill(&mut disk, "later", 3, &mut expected);
+    drop(disk);
+    for hit in [fixture.copy(), with_empty_segment] {
+        edit(&hit.segment(1), |bytes| bytes[end - 20] ^= 1);
+        assert!(matches!(hit.refusal(), OpenError::Corrupt(damage) if damage.path == hit.segment(1)));
+    }
+    edit(&fixture.segment(1), |bytes| bytes[end + 20] ^= 1);
+    assert_eq!(offline::verify(&fixture.directory).unwrap().redundant.len(), 1);
+    assert_eq!(fixture.contents().unwrap(), expected);
+    assert_eq!(offline::verify(&fixture.directory).unwrap().redundant, []);
+}
