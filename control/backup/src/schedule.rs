@@ -130,7 +130,7 @@ fn newest(existing: &[Timestamp], now: Timestamp) -> Option<Timestamp> {
     existing.iter().copied().filter(|time| *time <= now).max()
 }
 
-/// Returns the snapshots to delete once one was saved at `now`. Later ones are kept: either their time or `now` is wrong.
+/// Returns the snapshots to delete once one was saved at `now`. Later ones are kept, as a clock was wrong.
 fn expired(mut existing: Vec<Timestamp>, now: Timestamp, retention: usize) -> Vec<Timestamp> {
     existing.retain(|time| *time < now);
     existing.sort_unstable();

@@ -30,6 +30,9 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig) -> anyhow::Result<(
             server.require_store("start the server with `corten up` to save a snapshot")?;
             let mut backup = offline::backup(&server.store, Clock::system().now())?;
             backup.files = cluster_files::collect(&server.settings)?;
+            if cluster_files::fixed_options(&server.settings).0.is_empty() {
+                eprintln!("warning: the cluster's options are unknown: pass them to `corten up` after a restore");
+            }
             backup
         }
     };

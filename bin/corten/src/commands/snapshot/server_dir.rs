@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use corten_store::{Directory, offline};
 
 use crate::commands::DataDir;
+use crate::formats;
 use crate::instance::{self, DataLock};
 use crate::options::{Values, file};
 use crate::settings::{DATA_DIR, RUN_DIR, Settings};
@@ -44,14 +45,18 @@ impl ServerArguments {
     /// Loads what is known about the server. Fails on a worker.
     pub(in crate::commands) fn load(&self) -> anyhow::Result<ServerDir> {
         let data_dir = self.data.path()?;
-        let saved = Settings::load(&data_dir).unwrap_or_else(|error| {
-            eprintln!("warning: continuing without the saved options: {error:#}");
-            None
-        });
-        let flags = saved.as_ref().and_then(|saved| saved.flags.clone()).unwrap_or_default();
+        formats::check(&data_dir)?;
+        let saved = match Settings::load(&data_dir) {
+            Err(error) if error.is::<serde_json::Error>() => {
+                eprintln!("warning: continuing without the saved options: {error:#}");
+                None
+            }
+            saved => saved?,
+        };
         let options = match &saved {
-            Some(saved) if self.data.config.is_none() => flags.over(&saved.file_options),
-            _ => flags.over(&file::load(self.data.config.as_deref())?),
+            Some(saved) if self.data.config.is_none() => saved.options(),
+            _ => file::load(self.data.config.as_deref())?
+                .over(&saved.as_ref().map(Settings::options).unwrap_or_default()),
         };
         let run_dir = (self.run_dir.clone().or_else(|| Some(saved.as_ref()?.run_dir.clone())))
             .or_else(|| options.path("run-dir"))
