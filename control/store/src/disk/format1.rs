@@ -12,7 +12,7 @@ use std::path::Path;
 use bytes::{Buf, Bytes};
 use imbl::OrdSet;
 
-use super::directory::{FORMAT_1_CHECKPOINTS, FORMAT_1_SEGMENTS};
+use super::directory::{FORMAT_1_CHECKPOINTS, FORMAT_1_SEGMENTS, Series};
 use super::frame::{self, Rest};
 use super::manifest::Manifest;
 use super::recovery::{Scan, as_damage};
@@ -36,8 +36,12 @@ pub(crate) fn scan(dir: &Path) -> Result<Scan, OpenError> {
             found.push(damage);
             continue;
         }
-        let mut damage = as_damage(replay(dir, &segments, &mut machine))?;
-        if let Some(newest) = checkpoints.last().filter(|newest| machine.applied.index < **newest) {
+        let mut end = 0;
+        let mut damage = as_damage(replay(dir, &segments, &mut machine, &mut end))?;
+        // If the user moved log files away and went on, later checkpoints belong to the abandoned history.
+        let is_continued =
+            checkpoints.first() == Some(&index) && end >= index && is_log_newer(dir, &segments, &checkpoints);
+        if let Some(newest) = checkpoints.last().filter(|newest| end < **newest && !is_continued) {
             damage.get_or_insert_with(|| Damage::new(dir, format!("lacks the log up to entry {newest}")));
         }
         let scan = Scan { damage, ..Scan::new(Manifest::default(), Inner::new(machine, Retention::default())) };
@@ -52,7 +56,13 @@ pub(crate) fn scan(dir: &Path) -> Result<Scan, OpenError> {
     }
 }
 
-fn replay(dir: &Path, segments: &[u64], machine: &mut StateMachine) -> Result<(), OpenError> {
+fn is_log_newer(dir: &Path, segments: &[u64], checkpoints: &[u64]) -> bool {
+    let modified = |series: Series, all: &[u64]| fs::metadata(series.path(dir, *all.last()?)).ok()?.modified().ok();
+    modified(FORMAT_1_SEGMENTS, segments) > modified(FORMAT_1_CHECKPOINTS, checkpoints)
+}
+
+/// Applies the log. `end` is the index up to which it reaches, whether or not those entries are needed.
+fn replay(dir: &Path, segments: &[u64], machine: &mut StateMachine, end: &mut u64) -> Result<(), OpenError> {
     let last = segments.last().ok_or_else(|| OpenError::Corrupt(Damage::new(dir, "has no log")))?;
     let first = segments.iter().rposition(|start| *start <= machine.applied.index + 1).unwrap_or(0);
     for start in &segments[first..] {
@@ -60,10 +70,12 @@ fn replay(dir: &Path, segments: &[u64], machine: &mut StateMachine) -> Result<()
         let bytes = fs::read(&path).map_err(|error| OpenError::read(&path, error))?;
         let corrupt = |offset: usize, why: &str| OpenError::Corrupt(Damage::at(&path, offset, why));
         let mut offset = 0;
+        *end = start.saturating_sub(1);
         while let Some((payload, next)) = frame::at(&bytes, offset) {
             let mut payload = &bytes[payload];
             while !payload.is_empty() {
                 let (index, command) = entry(&mut payload).ok_or_else(|| corrupt(offset, "invalid entry"))?;
+                *end = index;
                 match machine.applied.index {
                     applied if index <= applied => {}
                     applied if index == applied + 1 => apply(machine, index, command),

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use corten_base::Clock;
 use corten_store::{Location, OpenError, Store, offline};
@@ -93,4 +94,27 @@ async fn a_missing_log_is_refused_until_it_is_repaired() {
     assert!(replaced.is_some() && report.keys > 100);
     let keys = contents(&on_disk(dir.path()).await);
     assert!(keys.keys().any(|key| key.ends_with("demo/early")) && !keys.keys().any(|key| key.ends_with("demo/late")));
+}
+
+/// Release 0.1.0 advised moving a damaged log away, and then went on from its older checkpoint.
+#[tokio::test]
+async fn writes_after_the_log_was_moved_away_are_migrated_instead_of_the_abandoned_ones() {
+    let dir = unpack();
+    files(dir.path(), "log-").iter().for_each(|path| fs::remove_file(path).unwrap());
+    let checkpoint = files(dir.path(), "checkpoint-")[0].to_string_lossy().into_owned();
+    let index = u64::from_str_radix(checkpoint.rsplit('-').next().unwrap(), 16).unwrap() + 1;
+    let (long, short) = (|number: u64| number.to_le_bytes().to_vec(), |number: u32| number.to_le_bytes().to_vec());
+    let text = |text: &str| [short(text.len() as u32), text.into()].concat();
+    let put = [vec![0], text("new"), text("value"), short(u32::MAX), long(0)].concat();
+    let entry = [long(index), long(1), long(0), vec![0], short(0), short(1), put].concat();
+    let frame = [short(0x3143_4f4c), short(entry.len() as u32), short(crc32c::crc32c(&entry)), entry].concat();
+    let log = dir.path().join(format!("store/log-{index:016x}"));
+    fs::write(&log, [frame, vec![0; 64]].concat()).unwrap();
+
+    let set_modified = |time| fs::File::open(&log).unwrap().set_modified(time).unwrap();
+    let checkpointed = fs::metadata(&files(dir.path(), "checkpoint-")[1]).unwrap().modified().unwrap();
+    set_modified(checkpointed - Duration::from_secs(1));
+    assert!(offline::verify(&directory(dir.path())).unwrap().damage.is_some(), "the end of the log is missing");
+    set_modified(checkpointed + Duration::from_secs(1));
+    assert_eq!(contents(&on_disk(dir.path()).await)["new"], "value");
 }
