@@ -52,7 +52,7 @@ pub(crate) fn from_store(error: StoreError) -> Status {
         StoreError::LeaseExists(_) => LEASE_EXISTS.into(),
         StoreError::KeyNotFound => KEY_NOT_FOUND.into(),
         StoreError::Closed => STOPPED.into(),
-        StoreError::Refused(why) => Status::failed_precondition(why),
+        StoreError::Refused(why) | StoreError::TooLarge(why) => Status::failed_precondition(why),
         StoreError::Disk(_) => Status::internal(corten_base::chain(&error)),
     }
 }

@@ -100,6 +100,10 @@ impl Session {
             }
             Some(RequestUnion::ProgressRequest(_)) if !self.watchers.is_empty() => {
                 let revision = self.deliver().await?;
+                // A client that resumed here from a later revision would otherwise move backwards.
+                if self.watchers.values().any(|watcher| watcher.options.start_revision > revision.cast_signed() + 1) {
+                    return Ok(());
+                }
                 self.send(self.response(NO_WATCH, revision)).await
             }
             _ => Ok(()),

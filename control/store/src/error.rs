@@ -161,6 +161,9 @@ pub enum StoreError {
     /// The request is not possible in this state. The message has the cause and the remedy.
     #[error("{0}")]
     Refused(String),
+    /// The transaction exceeds a limit of an external etcd. The message has the remedy.
+    #[error("{0}")]
+    TooLarge(String),
     /// The store is shutting down.
     #[error("the store is closed")]
     Closed,

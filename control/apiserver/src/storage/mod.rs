@@ -214,9 +214,15 @@ pub(crate) fn check_size(object: &Value, length: usize) -> Result<(), Status> {
     Err(Status::failure(413, "RequestEntityTooLarge", message))
 }
 
-/// Converts a store error to a retryable 503.
+/// Converts a store error. It has no `Retry-After`, on which client-go would repeat a write that may have taken effect.
 pub(crate) fn unavailable(error: StoreError) -> Status {
-    Status::failure(503, "ServiceUnavailable", format!("the store is unavailable: {}", corten_base::chain(&error)))
+    if let StoreError::TooLarge(why) = error {
+        return Status::failure(413, "RequestEntityTooLarge", why);
+    }
+    let message = format!("the store is unavailable: {}", corten_base::chain(&error));
+    let mut status = Status::failure(503, "ServiceUnavailable", message);
+    status.details = Some(Value::Object(Map::new()));
+    status
 }
 
 #[cfg(test)]
@@ -224,6 +230,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn clients_are_not_told_to_repeat_an_unconfirmed_write() {
+        let response = crate::http::response::status(&unavailable(StoreError::Unknown(String::new())));
+        assert_eq!((response.status().as_u16(), response.headers().get("retry-after")), (503, None));
+    }
 
     #[test]
     fn the_stamp_lands_in_the_resource_version() {

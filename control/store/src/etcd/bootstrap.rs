@@ -97,8 +97,10 @@ impl Bootstrap<'_> {
     async fn create(&self, condition: pb::Compare) -> Result<(), Failure> {
         if let Some(local) = self.local {
             let outside = local.keys.keys().find_map(|key| translate::check_key(key).err());
-            outside
-                .map_or(Ok(()), |why| Err(OpenError::Refused(format!("cannot import the built-in store: {why}"))))?;
+            outside.map_or(Ok(()), |why| {
+                let remedy = "start without --datastore-endpoint, and delete such keys through --etcd-listen";
+                Err(OpenError::Refused(format!("cannot import the built-in store: {why}; {remedy}")))
+            })?;
         }
         self.master.ensure_key()?;
         let mut cluster = Cluster::generate(self.local.map_or(0, |local| local.revision), self.local.is_some())?;

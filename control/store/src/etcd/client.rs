@@ -110,7 +110,12 @@ impl Client {
 }
 
 pub(super) fn refused(status: &Status) -> StoreError {
-    StoreError::Refused(format!("etcd refused the request: {}", status.message()))
+    let (why, limit) = (format!("etcd refused the request: {}", status.message()), StoreError::TooLarge);
+    match status.message() {
+        "etcdserver: too many operations in txn request" => limit(format!("{why}; raise its --max-txn-ops")),
+        "etcdserver: request is too large" => limit(format!("{why}; raise its --max-request-bytes")),
+        _ => StoreError::Refused(why),
+    }
 }
 
 /// Whether etcd examined the request and changed nothing.

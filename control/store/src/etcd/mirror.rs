@@ -94,11 +94,9 @@ impl Mirror {
             match failure {
                 Failure::Fatal(error) => return error,
                 Failure::Transient(error) if was_connected => tracing::warn!(%endpoint, error, "lost an etcd member"),
-                Failure::Transient(error) => {
-                    tracing::debug!(%endpoint, error, "cannot use an etcd member");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
+                Failure::Transient(error) => tracing::debug!(%endpoint, error, "cannot use an etcd member"),
             }
+            tokio::time::sleep(RETRY_DELAY).await;
             index = (index + 1) % options.endpoints.len();
             next = Connection::open(&options.endpoints[index], options.tls.as_ref()).await;
         }
@@ -176,6 +174,10 @@ impl Mirror {
         while let Some(response) = responses.message().await? {
             if response.compact_revision != 0 {
                 return Ok(());
+            }
+            if response.canceled && response.cancel_reason.contains("permission denied") {
+                let why = "etcd does not let this client watch all keys: grant its user read access to all of them";
+                return Err(Failure::Fatal(OpenError::Refused(why.to_owned())));
             }
             if response.canceled {
                 return Err(Failure::Transient(format!("etcd cancelled the watch: {}", response.cancel_reason)));
