@@ -88,9 +88,9 @@ impl Bucket {
             }
             return Err(error);
         }
-        // An object is readable only once it is published. If it cannot be read back, it may still be intact.
+        // An object is readable only once it is published. If it stayed, the schedule would take it for a success.
         let verified = self.read(name).and_then(|mut reader| verify(&mut reader));
-        verified.context("it was uploaded, but cannot be read back")?;
+        verified.inspect_err(|_| drop(self.delete(name))).context("it was uploaded, but cannot be read back")?;
         Ok(upload.size)
     }
 

@@ -89,18 +89,27 @@ pub fn recover(directory: &Directory, now: Timestamp) -> Result<Replaced, OpenEr
     }
 }
 
-/// Reads the state for a backup.
-pub fn backup(directory: &Directory, now: Timestamp) -> Result<Backup, OpenError> {
+/// Reads the state for a backup. Also returns whether it is current, which is unknown if there are other members.
+pub fn backup(directory: &Directory, now: Timestamp) -> Result<(Backup, bool), OpenError> {
     let _lock = directory::lock(&directory.path)?;
     let (scan, report) = read(directory)?;
-    report.damage.map_or(Ok(Backup::new(scan.state.machine, now)), |damage| Err(OpenError::Corrupt(damage)))
+    match report.damage {
+        Some(damage) => Err(OpenError::Corrupt(damage)),
+        None if report.has_peers && scan.last_index() == 0 => {
+            Err(OpenError::Refused("this server never received the cluster's data: use another one".to_owned()))
+        }
+        None => Ok((Backup::new(scan.state.machine, now), !report.has_peers)),
+    }
 }
 
 /// Makes the directory the only member of a new cluster with the data of a backup.
 pub fn restore(directory: &Directory, backup: &Backup, now: Timestamp) -> Result<Replaced, OpenError> {
     let _lock = directory::lock(&directory.path)?;
     // Clients have seen the revision of the current data, which may itself come from a restore.
-    let current = read(directory).map_or(0, |(_, report)| report.revision);
+    let current = match read(directory) {
+        Err(newer @ OpenError::Version { .. }) => return Err(newer),
+        result => result.map_or(0, |(_, report)| report.revision),
+    };
     let machine = StateMachine { revision: backup.machine.revision.max(current), ..backup.machine.clone() };
     replace(directory, &machine, now)
 }
@@ -122,7 +131,8 @@ pub(crate) fn read(directory: &Directory) -> Result<(Scan, Report), OpenError> {
 
 fn replace(directory: &Directory, machine: &StateMachine, now: Timestamp) -> Result<Replaced, OpenError> {
     let keyring = match Keyring::load(&directory.key_file) {
-        Err(OpenError::Key { key_file, .. }) => {
+        // A file elsewhere was named by the user, and may be something else.
+        Err(OpenError::Key { key_file, .. }) if key_file.parent() == directory.path.parent() => {
             let aside = key_file.with_extension("damaged");
             std::fs::rename(&key_file, &aside).map_err(OpenError::io("move a damaged key file to", aside))?;
             Keyring::load(&key_file)?

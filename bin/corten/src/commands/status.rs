@@ -5,12 +5,14 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use corten_api::api::core::v1::{Node, Pod};
+use corten_backup::ScheduleStatus;
 use corten_client::Api;
+use corten_roles::BackupConfig;
 use kube::api::ListParams;
 use serde::Serialize;
 
 use super::{ClusterDirs, Output};
-use crate::host::{self, Problem};
+use crate::host::{self, Problem, Severity};
 use crate::settings::Settings;
 use crate::{control, instance, remove};
 
@@ -95,6 +97,9 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 /// `worker` is the name of this machine's node if it is a worker, which sees only itself and its pods.
 async fn fetch_status(client: &kube::Client, worker: Option<&str>, status: &mut Status) -> anyhow::Result<()> {
     status.problems = host::fetch(client).await?;
+    if worker.is_none() {
+        status.problems.extend(snapshot_problem(client).await);
+    }
     if status.problems.iter().any(|problem| problem.reason == host::NO_QUORUM) {
         status.pods_unknown = true;
         return Ok(());
@@ -108,6 +113,13 @@ async fn fetch_status(client: &kube::Client, worker: Option<&str>, status: &mut 
     status.nodes = vec![NodeStatus { name: name.to_owned(), ready: false, message: why.to_owned() }];
     status.pods_unknown = true;
     Ok(())
+}
+
+async fn snapshot_problem(client: &kube::Client) -> Option<Problem> {
+    let request = http::Request::get(format!("/corten/v1/{}", BackupConfig::STATUS)).body(Vec::new()).ok()?;
+    let error = client.request::<ScheduleStatus>(request).await.ok()?.error?;
+    let (message, remedy) = (format!("the last scheduled snapshot failed: {error}"), "check the --snapshot options");
+    Some(Problem::new(Severity::Warning, "SnapshotFailed", message, remedy))
 }
 
 async fn fetch_objects(client: &kube::Client, only: Option<&str>, status: &mut Status) -> anyhow::Result<()> {

@@ -28,7 +28,10 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig) -> anyhow::Result<(
         State::Running(run_dir) => download(&run_dir).context("cannot get a snapshot from the server")?,
         State::Stopped(_lock) => {
             server.require_store("start the server with `corten up` to save a snapshot")?;
-            let mut backup = offline::backup(&server.store, Clock::system().now())?;
+            let (mut backup, is_current) = offline::backup(&server.store, Clock::system().now())?;
+            if !is_current {
+                eprintln!("warning: this server is stopped, so the snapshot lacks the other servers' later writes");
+            }
             backup.files = cluster_files::collect(&server.settings)?;
             if cluster_files::fixed_options(&server.settings).0.is_empty() {
                 eprintln!("warning: the cluster's options are unknown: pass them to `corten up` after a restore");

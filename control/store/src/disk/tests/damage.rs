@@ -160,7 +160,7 @@ fn a_store_without_its_log_does_not_start_on_old_state() {
 #[test]
 fn a_store_without_checkpoints_needs_a_snapshot() {
     let (fixture, expected) = Fixture::populated();
-    let backup = offline::backup(&fixture.directory, NOW).unwrap();
+    let backup = offline::backup(&fixture.directory, NOW).unwrap().0;
     for number in CHECKPOINTS.list(fixture.path()).unwrap() {
         edit(&CHECKPOINTS.path(fixture.path(), number), |bytes| bytes[30] ^= 1);
     }
@@ -171,6 +171,8 @@ fn a_store_without_checkpoints_needs_a_snapshot() {
     let second = offline::restore(&fixture.directory, &backup, Timestamp::UNIX_EPOCH).unwrap();
     assert!(backup.revision() < first.revision && first.revision < second.revision);
     assert_eq!(fixture.contents().unwrap(), expected);
+    std::fs::write(fixture.path().join("VERSION"), "3\n").unwrap();
+    assert!(matches!(offline::restore(&fixture.directory, &backup, NOW), Err(OpenError::Version { .. })));
 }
 
 #[test]
