@@ -4,19 +4,21 @@ use anyhow::Result;
 
 use super::{ADDRESS, Sandbox};
 
-const ADDRESSES: [&str; 4] = [ADDRESS, "172.30.0.2", "172.30.0.3", "172.30.0.4"];
+const ADDRESSES: [&str; 6] = [ADDRESS, "172.30.0.2", "172.30.0.3", "172.30.0.4", "172.30.0.5", "172.30.0.6"];
 const OUTSIDE_ADDRESS: &str = "172.30.0.254";
+/// The nftables table, in the receiving machine's namespace, that drops packets.
+const FAULTS: &str = "inet lan-faults";
 
 /// Machines on the network 172.30.0.0/24, which has no route out.
 pub struct Lan {
-    /// The machines, with nodes named from `node-1`. The first is the server.
+    /// The machines, with nodes named from `node-1`. The first creates the cluster.
     pub hosts: Vec<Sandbox>,
     /// A client that is not part of the cluster. Its network namespace has the bridge.
     pub outside: Sandbox,
 }
 
 impl Lan {
-    /// Creates up to four machines; `None` as in [`Sandbox::new`].
+    /// Creates up to six machines; `None` as in [`Sandbox::new`].
     #[must_use]
     pub fn new(hosts: usize) -> Option<Self> {
         let hosts = ADDRESSES[..hosts].iter().map(|_| Sandbox::new()).collect::<Option<_>>()?;
@@ -59,6 +61,55 @@ impl Lan {
         host.join(&self.server().url()).args(["--token", token.trim()]).run()
     }
 
+    /// Starts the first machine with these additional options, and joins the next ones until there are `count` servers.
+    pub fn start_servers(&self, count: usize, options: &[&str]) -> Result<()> {
+        self.server().up().args(["--detach"]).args(options).timeout(super::START_TIMEOUT).run()?;
+        self.hosts[1..count].iter().try_for_each(|host| self.join_server(host).map(drop))
+    }
+
+    /// Joins a machine as a server through the first one, and waits until its node is Ready. Returns the command's
+    /// output.
+    pub fn join_server(&self, host: &Sandbox) -> Result<String> {
+        host.join_as_server(self.server())?.run()
+    }
+
+    /// Drops the packets that one machine sends to another. The opposite direction still works.
+    pub fn block(&self, from: usize, to: usize) -> Result<()> {
+        self.drop_matching(from, to, "")
+    }
+
+    /// Blocks the TCP connections from one machine to a port of another, which can still connect to the first.
+    pub fn block_port(&self, from: usize, to: usize, port: u16) -> Result<()> {
+        self.drop_matching(from, to, &format!("tcp dport {port}"))
+    }
+
+    /// Drops all packets between a machine and the other machines. [`Lan::outside`] still reaches it.
+    pub fn isolate(&self, host: usize) -> Result<()> {
+        self.others(host).try_for_each(|other| self.block(host, other).and_then(|()| self.block(other, host)))
+    }
+
+    /// Limits what a machine receives from each other machine, so that it lags. [`Lan::outside`] is not affected.
+    pub fn throttle(&self, host: usize, kib_per_second: u32) -> Result<()> {
+        let limit = format!("limit rate over {kib_per_second} kbytes/second");
+        self.others(host).try_for_each(|other| self.drop_matching(other, host, &limit))
+    }
+
+    /// Ends every [`Lan::block`], [`Lan::block_port`], [`Lan::isolate`] and [`Lan::throttle`].
+    pub fn unblock_all(&self) -> Result<()> {
+        self.hosts.iter().try_for_each(|host| nft(host, &format!("add table {FAULTS}\ndelete table {FAULTS}")))
+    }
+
+    fn others(&self, host: usize) -> impl Iterator<Item = usize> {
+        (0..self.hosts.len()).filter(move |other| *other != host)
+    }
+
+    /// Drops at the receiver, because a sender would get an error from the kernel instead of silence.
+    fn drop_matching(&self, from: usize, to: usize, condition: &str) -> Result<()> {
+        let chain = format!("add chain {FAULTS} input {{ type filter hook prerouting priority raw; }}");
+        let rule = format!("add rule {FAULTS} input ip saddr {} {condition} drop", self.hosts[from].address);
+        nft(&self.hosts[to], &format!("add table {FAULTS}\n{chain}\n{rule}"))
+    }
+
     /// Drops all packets from and to a machine. Its link stays up.
     pub fn partition(&self, host: usize) -> Result<()> {
         ip(&self.outside, &format!("link set port{host} nomaster"))
@@ -72,4 +123,8 @@ impl Lan {
 
 fn ip(sandbox: &Sandbox, commands: &str) -> Result<()> {
     sandbox.inside(["ip", "-batch", "-"]).input(format!("{commands}\n")).run().map(drop)
+}
+
+fn nft(sandbox: &Sandbox, commands: &str) -> Result<()> {
+    sandbox.inside(["nft", "-f", "-"]).input(format!("{commands}\n")).run().map(drop)
 }

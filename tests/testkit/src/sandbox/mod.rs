@@ -2,6 +2,7 @@
 
 mod background;
 mod cleanup;
+mod faults;
 mod lan;
 
 use std::ffi::OsStr;
@@ -226,7 +227,16 @@ impl Sandbox {
         self.node_command("join", &self.dir().join("log/pods")).args([url, "--detach"]).timeout(START_TIMEOUT)
     }
 
-    /// Restarts a worker from its saved settings, and waits until its node is Ready.
+    /// `corten join --server` through a running server, with a new token from it.
+    pub fn join_as_server(&self, server: &Self) -> Result<Program> {
+        let token = server.token(["create", "--server"]).run()?;
+        Ok(self
+            .join(&server.url())
+            .args(["--server", "--token", token.trim(), "--kubeconfig"])
+            .args([self.kubeconfig()]))
+    }
+
+    /// Restarts a worker or a server from its saved settings, and waits until its node is Ready.
     pub fn resume(&self) -> Result<String> {
         self.corten("up", ["--detach"]).timeout(START_TIMEOUT).run()
     }
@@ -235,6 +245,17 @@ impl Sandbox {
         let root = format!("/{}", self.name);
         self.corten(verb, ["--config=/dev/null", "--node-name", &self.node_name, "--cgroup-root", &root])
             .args([OsStr::new("--pod-logs-dir"), pod_logs_dir.as_os_str()])
+    }
+
+    /// Runs later commands with another build of corten. Returns the previous one.
+    pub fn set_program(&mut self, program: &Path) -> PathBuf {
+        std::mem::replace(&mut self.corten, program.to_owned())
+    }
+
+    /// Returns the path of kubectl.
+    #[must_use]
+    pub fn kubectl_program(&self) -> &Path {
+        &self.kubectl
     }
 
     /// Runs later commands from a copy of the program, so that this machine shares no memory pages with the others.
@@ -274,19 +295,6 @@ impl Sandbox {
         let path = self.run_dir().join("corten.pid");
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         text.trim().parse().with_context(|| format!("{} does not contain a PID", path.display()))
-    }
-
-    /// Sends SIGKILL to the cluster's process and waits for it to exit.
-    pub fn kill(&self) -> Result<()> {
-        let pid = rustix::process::Pid::from_raw(self.pid()?).context("no process id")?;
-        rustix::process::kill_process(pid, rustix::process::Signal::KILL).context("cannot kill corten")?;
-        eventually("corten exits", Duration::from_secs(5), || {
-            if Path::new(&format!("/proc/{}/ns/net", pid.as_raw_nonzero())).exists() {
-                bail!("the process still exists")
-            } else {
-                Ok(())
-            }
-        })
     }
 
     /// Starts the cluster without `--detach`, with its output in `run.log` in the sandbox directory.
@@ -356,6 +364,18 @@ impl Sandbox {
         fs::read_to_string(self.run_dir().join("corten.log")).unwrap_or_default()
     }
 
+    /// Returns the end of the log, with a heading.
+    #[must_use]
+    pub fn log_tail(&self) -> String {
+        let log = self.log();
+        let lines: Vec<&str> = log.lines().collect();
+        format!(
+            "the end of corten's log on {}:\n{}",
+            self.node_name,
+            lines[lines.len().saturating_sub(60)..].join("\n")
+        )
+    }
+
     /// Lists the cluster's remaining resources on the host: processes, mounts, cgroups, links, rules and files.
     #[must_use]
     pub fn leftovers(&self) -> Vec<String> {
@@ -380,9 +400,7 @@ impl Sandbox {
 impl Drop for Sandbox {
     fn drop(&mut self) {
         if thread::panicking() {
-            let log = self.log();
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!("the end of corten's log:\n{}", lines[lines.len().saturating_sub(60)..].join("\n"));
+            eprintln!("{}", self.log_tail());
         }
         self.clear();
     }
