@@ -113,14 +113,14 @@ fn milliseconds(time: Duration) -> f64 {
 }
 
 /// Timings of a load run.
-struct LoadResult {
+pub(super) struct LoadResult {
     elapsed: Duration,
     /// Latency of each request in milliseconds.
     times: Vec<f64>,
 }
 
 impl LoadResult {
-    fn rate(&self) -> f64 {
+    pub(super) fn rate(&self) -> f64 {
         self.times.len() as f64 / self.elapsed.as_secs_f64()
     }
 }
@@ -158,11 +158,16 @@ async fn load(
 }
 
 /// Creates `count` objects.
-async fn fill(target: &Target, path: &'static str, count: usize, object: fn(usize) -> String) -> Result<LoadResult> {
+pub(super) async fn fill(
+    target: &Target,
+    path: &'static str,
+    count: usize,
+    object: fn(usize) -> String,
+) -> Result<LoadResult> {
     load(target, count, move |number| (Method::POST, path.to_owned(), object(number).into())).await
 }
 
-fn config_map(number: usize) -> String {
+pub(super) fn config_map(number: usize) -> String {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("object-{number}")}, "data": {"key": "x".repeat(1000)}}).to_string()
 }
 

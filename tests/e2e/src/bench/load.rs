@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use corten_grpc::tonic::transport::{Channel, Endpoint};
 use corten_testkit::Sandbox;
 use http::header::{ACCEPT, CONTENT_TYPE, HOST};
 use http::{Method, Request};
@@ -18,6 +19,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// Read buffer size in bytes.
 const READ_BUFFER_SIZE: usize = 64 << 10;
@@ -56,14 +58,27 @@ impl Target {
         Ok(Self { address, host, tls: TlsConnector::from(Arc::new(tls)), protocol })
     }
 
-    /// Opens a new connection.
-    pub(super) async fn connect(&self) -> Result<Connection> {
-        let stream = TcpStream::connect(self.address).await?;
+    async fn handshake(&self, port: u16) -> std::io::Result<TokioIo<TlsStream<BufReader<TcpStream>>>> {
+        let stream = TcpStream::connect((self.address.ip(), port)).await?;
         stream.set_nodelay(true)?;
         // rustls reads 4 KiB at a time, which is five system calls for a record.
         let stream = BufReader::with_capacity(READ_BUFFER_SIZE, stream);
-        let name = self.address.ip().into();
-        let stream = TokioIo::new(self.tls.connect(name, stream).await?);
+        Ok(TokioIo::new(self.tls.connect(self.address.ip().into(), stream).await?))
+    }
+
+    /// Opens a gRPC connection to another port of the server. Needs [`Protocol::Http2`].
+    pub(super) async fn grpc(&self, port: u16) -> Result<Channel> {
+        let target = self.clone();
+        let connector = tower::service_fn(move |_| {
+            let target = target.clone();
+            async move { target.handshake(port).await }
+        });
+        Ok(Endpoint::from_shared(format!("http://{}:{port}", self.host))?.connect_with_connector(connector).await?)
+    }
+
+    /// Opens a new connection.
+    pub(super) async fn connect(&self) -> Result<Connection> {
+        let stream = self.handshake(self.address.port()).await?;
         let sender = match self.protocol {
             Protocol::Http1 => {
                 let (sender, connection) = http1::handshake(stream).await?;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use corten_e2e::bench::{self, LifecycleArgs, Protocol};
+use corten_e2e::bench::{self, LifecycleArgs, Protocol, StoreArgs};
 
 /// Benchmarks of Corten.
 #[derive(Parser)]
@@ -86,6 +86,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 3)]
         runs: usize,
     },
+    /// Three members beside etcd: puts, failover and idle CPU; one server beside another build
+    Store(StoreArgs),
     /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
     Lives(LifecycleArgs),
@@ -101,6 +103,7 @@ fn main() -> ExitCode {
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
         Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),
         Benchmark::Docker { runs } => bench::docker(runs),
+        Benchmark::Store(args) => bench::store(&args),
         Benchmark::Lives(lives) => bench::lifecycles(&lives).map(|()| String::new()),
     };
     match table {

@@ -6,6 +6,7 @@ mod inspection;
 mod nodes;
 mod restart;
 mod self_healing;
+mod servers;
 mod setup;
 mod teardown;
 mod update;
@@ -76,6 +77,13 @@ pub const NODES: Chapter<Lan> = &[
     ("kubectl drain under load: no request fails", nodes::drain),
     ("remove the workers: nothing is left on them", nodes::remove),
 ];
+/// Grows the control plane to three servers, and shrinks it again.
+pub const SERVERS: Chapter<Lan> = &[
+    ("corten join --server on two more machines: no pod restarts", servers::join),
+    ("kill -9 the leader during a rollout under load: no request fails", servers::kill_leader),
+    ("start it again: it catches up", servers::restart),
+    ("remove the two servers: nothing is left on them", servers::remove),
+];
 /// Stops and removes the cluster.
 pub const TEARDOWN: Chapter = &[
     ("corten down stops everything and keeps the data", teardown::down),
@@ -86,7 +94,7 @@ pub const TEARDOWN: Chapter = &[
 pub fn run_all(lan: &Lan) -> Result<()> {
     let start = Instant::now();
     run_chapters(start, lan.server(), &[SETUP, INSPECTION, SELF_HEALING, RESTART, UPDATE])?;
-    run_chapters(start, lan, &[NODES])?;
+    run_chapters(start, lan, &[NODES, SERVERS])?;
     run_chapters(start, lan.server(), &[EXAMPLES, FAILURES, TEARDOWN])
 }
 

@@ -13,7 +13,7 @@ const LOAD_SECONDS: &str = "20";
 const MIN_REQUESTS: u32 = 100;
 
 /// Returns the number of successful requests, or `None` if any failed.
-fn all_served(output: &str) -> Option<u32> {
+pub(super) fn all_served(output: &str) -> Option<u32> {
     output.lines().last()?.strip_suffix(" ok, 0 failed")?.parse().ok()
 }
 
