@@ -32,7 +32,7 @@ pub(crate) struct Client {
     pub(crate) fetch: fn() -> Result<PathBuf>,
 }
 
-/// All clients.
+/// The clients of the tests that need root.
 pub(crate) const CLIENTS: &[Client] = &[
     Client {
         // It supports only SPDY.

@@ -5,6 +5,7 @@ mod clients;
 mod dist;
 mod docker;
 mod fuzz;
+mod ha;
 mod lint;
 mod metadata;
 mod requirements;
@@ -34,10 +35,14 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   vm [install | node | FILTER]
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
+  ha [FILTER]     test several servers, external etcd, the etcd API, backup and repair
   upgrade [FILTER]
                   build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
-  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network, docker) with a release
-                  build and print its medians
+  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network, docker, store) with a
+                  release build and print its medians; `bench store --baseline PATH` compares with another build
+  chaos [--seconds N] [--seed S] [--stale-reads]
+                  inject faults into three servers under load, and check that requests are linearizable and watches
+                  complete; with --stale-reads, bypass the read barrier and expect a violation
   storm [--kills N] [--seed S]
                   kill -9 corten, supervisors and containers at random, and check that nothing is lost or leaked
   fuzz [S] [NAME] run the fuzzers of fuzz/, or those named, for S seconds each (default: 60)
@@ -59,8 +64,10 @@ fn main() -> Result<()> {
         ["test", filters @ ..] => test::run(filters, OnUnmet::Skip),
         ["vm", filters @ ..] => vm::test(filters),
         ["docker", filters @ ..] => docker::test(filters),
+        ["ha", filters @ ..] => ha::test(filters),
         ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
+        ["chaos", words @ ..] => end_to_end("chaos", words),
         ["storm", words @ ..] => end_to_end("storm", words),
         ["fuzz", words @ ..] => fuzz::run(words),
         ["sim", words @ ..] => Cargo::new("run").args(["--release", "-p", "corten-simulation", "--"]).args(words).run(),
@@ -86,6 +93,9 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     }
     if let ("bench", Some(&"docker")) = (program, words.first()) {
         command.envs(docker::programs()?);
+    }
+    if let ("bench", Some(&"store")) = (program, words.first()) {
+        command.env(ha::ETCD.variable, ha::etcd()?);
     }
     if program == "demo" {
         command.env(base_images::VARIABLE, base_images::build()?);

@@ -19,11 +19,12 @@ type Test = (&'static str, &'static str);
 
 pub(crate) const E2E: &str = "corten-e2e::e2e";
 pub(crate) const DOCKER: &str = "corten-e2e::docker";
+pub(crate) const HA: &str = "corten-e2e::ha";
 pub(crate) const BUILDS: &str = "corten-build::builds";
 pub(crate) const NETWORK: &str = "corten-network::network";
 
 /// Test binaries whose tests create namespaces.
-const ROOT_BINARIES: &[&str] = &[BUILDS, DOCKER, E2E, NETWORK, "corten-runtime::containers"];
+const ROOT_BINARIES: &[&str] = &[BUILDS, DOCKER, E2E, HA, NETWORK, "corten-runtime::containers"];
 /// Unit tests that need root, for example to mount.
 const ROOT_UNIT_TESTS: &[Test] = &[
     ("corten", "existing_mounts_can_be_unmounted_after_sharing"),
@@ -58,10 +59,11 @@ const REFERENCE_TESTS: &[Test] = &[
     ("corten-e2e", "public_compose_files_convert_or_name_the_unsupported_key"),
     ("corten-kinds", "defaulting_preserves_set_fields"),
 ];
-/// The other tests marked `#[ignore]`, which `cargo xtask test` never runs: benchmarks and child processes of tests.
+/// Tests marked `#[ignore]` that xtask never runs: benchmarks, generators of fixtures and child processes of tests.
 const MANUAL_TESTS: &[Test] = &[
     ("corten-apiserver", "list_latency"),
     ("corten-apiserver", "watch_throughput"),
+    ("corten-e2e", "write_format_1_fixture"),
     ("corten-scheduler", "decisions_per_second"),
     ("corten-store", "write_until_killed"),
 ];
@@ -149,6 +151,7 @@ mod tests {
 
     use super::*;
     use crate::clients::CLIENTS;
+    use crate::ha::{ETCD, SEAWEEDFS};
     use crate::metadata::{Package, packages, rust_files};
 
     /// Returns the package and name of each function that `find` reports in a source file, sorted.
@@ -191,13 +194,16 @@ mod tests {
         source.split(attribute).skip(1).filter_map(|text| Some(function_name(text.split_once("fn ")?.1))).collect()
     }
 
-    /// Returns the full names of the tests of a binary in `tests/NAME/main.rs`.
+    /// Returns the full names of the tests of a binary in `tests/NAME/main.rs` or `tests/NAME.rs`, without inline modules.
     fn test_names(packages: &[Package], binary: &str) -> Vec<String> {
         let (package, name) = binary.split_once("::").unwrap();
         let directory = packages.iter().find(|other| other.name == package).unwrap().directory.join("tests").join(name);
+        let files =
+            if directory.is_dir() { rust_files(&directory).unwrap() } else { vec![directory.with_extension("rs")] };
         let mut names = Vec::new();
-        for file in rust_files(&directory).unwrap() {
-            let path = file.strip_prefix(&directory).unwrap().with_extension("");
+        for file in files {
+            let path = file.with_extension("");
+            let path = path.strip_prefix(&directory).unwrap();
             let module = path.to_string_lossy().trim_end_matches("/mod").replace('/', "::");
             let source = fs::read_to_string(file).unwrap();
             let tests = marked(&source, "#[test]").into_iter().chain(marked(&source, "#[tokio::test"));
@@ -229,13 +235,21 @@ mod tests {
         assert_eq!(reference, owned(REFERENCE_TESTS));
         let mut others = scan(&["src", "tests"], |source| marked(source, "#[ignore"));
         others.retain(|test| !reference.contains(test));
+        let packages = packages().unwrap();
+        for (binary, prefix) in ETCD.tests {
+            for name in test_names(&packages, binary).iter().filter(|name| name.starts_with(prefix)) {
+                others.retain(|(package, test)| {
+                    !(binary.starts_with(&format!("{package}::")) && name.ends_with(&format!("::{test}")))
+                });
+            }
+        }
         assert_eq!(others, owned(MANUAL_TESTS));
     }
 
     #[test]
     fn every_prefix_of_a_client_matches_a_test() {
         let packages = packages().unwrap();
-        for (binary, prefix) in CLIENTS.iter().flat_map(|client| client.tests) {
+        for (binary, prefix) in CLIENTS.iter().chain([&ETCD, &SEAWEEDFS]).flat_map(|client| client.tests) {
             assert!(test_names(&packages, binary).iter().any(|name| name.starts_with(prefix)), "{binary} {prefix}");
         }
     }
@@ -243,7 +257,7 @@ mod tests {
     #[test]
     fn every_module_in_the_nextest_profiles_has_tests() {
         let packages = packages().unwrap();
-        let names = [test_names(&packages, E2E), test_names(&packages, DOCKER)].concat();
+        let names = [E2E, DOCKER, HA].map(|binary| test_names(&packages, binary)).concat();
         let profiles = fs::read_to_string(root().join(".config/nextest.toml")).unwrap();
         for pattern in profiles.split("test(/^").skip(1) {
             for module in pattern.split_once("::/").unwrap().0.trim_matches(['(', ')']).split('|') {

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use crate::requirements::{self, Unmet};
 use crate::run::{Cargo, step, target};
-use crate::{clients, lint, setup, testbox, tidy};
+use crate::{clients, ha, lint, setup, testbox, tidy};
 
 /// The policy for tests whose requirements this machine does not meet.
 #[derive(Clone, Copy, PartialEq)]
@@ -37,17 +37,18 @@ pub(crate) fn run(filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
         Some(directory) => tests = tests.env(requirements::REFERENCE_DATA, directory),
         None => unmet.push(Unmet::reference_data()),
     }
+    let mut needed = vec![&ha::ETCD];
     if requirements::can_create_namespaces() {
         tests = tests.env(requirements::MUST_RUN, "1");
-        // Every test that needs a client also needs root.
-        for client in clients::CLIENTS {
-            match (client.fetch)() {
-                Ok(path) => tests = tests.env(client.variable, path),
-                Err(error) => unmet.push(Unmet::client(client, &error)),
-            }
-        }
+        needed.extend(clients::CLIENTS);
     } else {
         unmet.push(Unmet::root());
+    }
+    for client in needed {
+        match (client.fetch)() {
+            Ok(path) => tests = tests.env(client.variable, path),
+            Err(error) => unmet.push(Unmet::client(client, &error)),
+        }
     }
     let reasons: Vec<&str> = unmet.iter().map(|unmet| unmet.reason.as_str()).collect();
     ensure!(
