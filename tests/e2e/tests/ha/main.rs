@@ -1,0 +1,15 @@
+//! End-to-end tests of the control plane's durability: several servers, external etcd, the etcd API, backup and repair.
+
+#![cfg(test)]
+
+mod backup;
+mod chaos;
+mod encryption;
+mod etcd_api;
+mod external_etcd;
+mod full_disk;
+mod manual;
+mod objects;
+mod repair;
+mod servers;
+mod upgrade;
