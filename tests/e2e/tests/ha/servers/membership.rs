@@ -32,7 +32,14 @@ fn rejoin(server: &Sandbox, host: &Sandbox) -> Result<()> {
 fn a_follower_the_leader_and_a_dead_member_are_removed_and_rejoin() {
     check(3, |lan| {
         start(lan, 3)?;
-        for (case, distance, is_dead) in [("follower", 1, false), ("leader", 0, false), ("dead", 1, true)] {
+        leader(&lan.hosts)?;
+        let list: Vec<Value> = serde_json::from_str(&member(lan.server(), &["list", "-o=json"]).run()?)?;
+        let is_complete =
+            |entry: &Value| ["id", "address", "revision", "version"].iter().all(|key| !entry[key].is_null());
+        assert!(list.len() == 3 && list.iter().all(is_complete), "{list:?}");
+        assert_mentions(&member(lan.server(), &["list"]).run()?, &["node-3", "172.30.0.3:6444", "leader", "follower"]);
+
+        for (case, distance, is_dead) in [("follower", 1, false), ("dead", 1, true), ("leader", 0, false)] {
             let index = (leader(&lan.hosts)? + distance) % 3;
             let (host, server) = (&lan.hosts[index], &lan.hosts[(index + 1) % 3]);
             if is_dead {
@@ -46,13 +53,7 @@ fn a_follower_the_leader_and_a_dead_member_are_removed_and_rejoin() {
             rejoin(server, host)?;
             read(host, case)?;
         }
-        leader(&lan.hosts)?;
-        let list: Vec<Value> = serde_json::from_str(&member(lan.server(), &["list", "-o=json"]).run()?)?;
-        let is_complete =
-            |entry: &Value| ["id", "address", "revision", "version"].iter().all(|key| !entry[key].is_null());
-        assert!(list.len() == 3 && list.iter().all(is_complete), "{list:?}");
-        assert_mentions(&member(lan.server(), &["list"]).run()?, &["node-3", "172.30.0.3:6444", "leader", "follower"]);
-        Ok(())
+        leader(&lan.hosts).map(drop)
     });
 }
 
