@@ -35,16 +35,19 @@ impl Node {
         members
     }
 
+    pub(super) fn is_removed(&self, id: u64) -> bool {
+        self.view.read(|inner| inner.machine.removed.contains(&id))
+    }
+
     /// Handles [`Request::Announce`].
     pub(super) async fn admit(&self, id: u64, peer: Peer, promote: bool) -> Response {
-        let is_removed = || self.view.read(|inner| inner.machine.removed.contains(&id));
-        if is_removed() {
+        if self.is_removed(id) {
             return Response::Removed;
         }
         self.clients.announced(id, peer.address);
         let Ok(_changing) = self.changing.try_lock() else { return Response::Retry };
         let Some(membership) = self.settled_membership().await else { return Response::Retry };
-        if is_removed() {
+        if self.is_removed(id) {
             return Response::Removed;
         }
         let (name, known) = (peer.name.clone(), membership.members.get(&id));

@@ -47,9 +47,9 @@ use protocol::{Request, Response};
 use state_machine::Applier;
 use types::Types;
 
-const HEARTBEAT_MILLIS: u64 = 200;
+const HEARTBEAT_MILLIS: u64 = 250;
 /// A follower campaigns after the maximum plus a random time in this range without a heartbeat.
-const ELECTION_MILLIS: (u64, u64) = (450, 750);
+const ELECTION_MILLIS: (u64, u64) = (500, 800);
 /// Limit for a join or a removal.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 

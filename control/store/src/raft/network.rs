@@ -24,7 +24,7 @@ use crate::machine::StateMachine;
 use crate::members::Peer;
 
 /// Requests in flight to one follower.
-const APPEND_WINDOW: usize = 4;
+const APPEND_WINDOW: usize = 2;
 const SNAPSHOT_WINDOW: usize = 8;
 
 pub(super) struct Factory(pub(super) Arc<Clients>, pub(super) LogStore);

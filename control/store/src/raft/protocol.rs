@@ -49,6 +49,7 @@ pub(super) enum Request {
     Status,
     /// This and the following requests are for the leader.
     Propose {
+        from: u64,
         term: u64,
         batch: Arc<Batch>,
     },

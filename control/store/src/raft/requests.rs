@@ -13,8 +13,14 @@ use crate::command::{Batch, Command};
 use crate::error::StoreError;
 use crate::proposal::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Proposal, REQUEST_TIMEOUT, Responder};
 
-/// Batches in flight. Commands that arrive meanwhile form the next batch.
-const MAX_BATCHES: usize = 2;
+/// Commands that arrive while a batch is in flight form the next one. Only a batch that takes longer than this is
+/// overtaken.
+const SLOW_BATCH: Duration = Duration::from_millis(50);
+const MAX_BATCHES: usize = 4;
+/// A batch costs every member a sync and several messages. After one with this many commands, the next waits a moment
+/// for more.
+const BUSY_COMMANDS: usize = 8;
+const BUSY_DELAY: Duration = Duration::from_millis(1);
 /// Pause before a request is repeated, unless the leader changes first.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
@@ -32,12 +38,16 @@ pub(super) async fn propose_all(node: Arc<Node>, mut queue: mpsc::UnboundedRecei
             bytes += proposal.responder.bytes();
             proposals.push(proposal);
         }
-        let node = Arc::clone(&node);
-        tokio::spawn(async move {
+        let (node, is_busy) = (Arc::clone(&node), proposals.len() >= BUSY_COMMANDS);
+        let batch = tokio::spawn(async move {
             // Slightly later than the proposers' own timeouts.
             let _ = tokio::time::timeout(REQUEST_TIMEOUT + RETRY_DELAY, node.propose(proposals)).await;
             drop(slot);
         });
+        let _ = tokio::time::timeout(SLOW_BATCH, batch).await;
+        if is_busy && queue.len() < MAX_BATCH_COMMANDS {
+            tokio::time::sleep(BUSY_DELAY).await;
+        }
     }
 }
 
@@ -58,7 +68,11 @@ impl Node {
                 proposals.into_iter().map(|proposal| (proposal.command, proposal.responder)).unzip();
             let at_millis = self.clock.now().as_millisecond();
             let batch = Arc::new(Batch { origin: self.pending.origin, sequence, at_millis, commands });
-            let sent = self.call(leader, Lane::Proposals, Request::Propose { term, batch: Arc::clone(&batch) });
+            let sent = self.call(
+                leader,
+                Lane::Proposals,
+                Request::Propose { from: self.identity.member, term, batch: Arc::clone(&batch) },
+            );
             let fate = tokio::select! {
                 biased;
                 fate = &mut fate => fate.unwrap_or(Fate::Unknown),

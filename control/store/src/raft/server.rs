@@ -137,7 +137,9 @@ impl Node {
                 self.raft.handle_transfer_leader(request).map(response).boxed()
             }
             Request::Status => std::future::ready(Response::Status(self.status())).boxed(),
-            Request::Propose { term, batch } => self.append_batch(term, batch).boxed(),
+            // A removed server runs on for a moment, in which its node would register again.
+            Request::Propose { from, .. } if self.is_removed(from) => std::future::ready(Response::Removed).boxed(),
+            Request::Propose { term, batch, .. } => self.append_batch(term, batch).boxed(),
             Request::ReadIndex => {
                 self.read_index().map(|read| read.map_or(Response::Retry, |id| Response::Index(id.index))).boxed()
             }
