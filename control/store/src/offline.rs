@@ -6,7 +6,7 @@ use corten_base::Timestamp;
 
 use crate::backup::Backup;
 use crate::disk::directory::{self, Format};
-use crate::disk::manifest::Identity;
+use crate::disk::manifest::{Identity, Manifest};
 use crate::disk::recovery::Scan;
 use crate::disk::{self, Disk, SIZES};
 use crate::error::{Damage, OpenError};
@@ -45,6 +45,12 @@ pub struct Replaced {
 #[must_use]
 pub fn exists(directory: &Directory) -> bool {
     !matches!(directory::format(&directory.path), Ok(Format::Empty))
+}
+
+/// Whether the store was replicated when it last ran. Reads only the manifest.
+#[must_use]
+pub fn has_peers(directory: &Directory) -> bool {
+    Manifest::read(&directory.path).is_ok_and(|(manifest, _)| manifest.is_replicated)
 }
 
 /// Checks every file. Changes nothing, and also works while the store is open.

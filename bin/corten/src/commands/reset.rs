@@ -35,12 +35,17 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(report) = found.orphan_notice() {
         say!("{report}");
     }
+    let (name, store) = (found.settings.node_name.clone(), found.settings.store_directory());
     let remains = found.stop()?;
+    let had_peers = corten_store::offline::has_peers(&store);
     let unreachable = remains.remove_pods()?;
     let (mut foreign, snapshots) = (remains.remove_files()?, data_dir.join("snapshots").display().to_string());
     say!("removed");
     if foreign.extract_if(.., |path| *path == snapshots).count() > 0 {
         say!("The snapshots in {snapshots} were kept. They contain the cluster's keys and Secrets.");
+    }
+    if had_peers {
+        say!("This was one of several servers. Unless that is done, run `corten member remove {name}` on another.");
     }
     if unreachable {
         print_unreachable_notice();

@@ -164,7 +164,7 @@ impl<'a> Session<'a> {
                             *value = self.revisions.iter().position(|revision| value == revision).into();
                         }
                         "id" | "lease" => {
-                            *value = (format!("{:016x}", value.as_u64().expect("a number")) == self.lease).into()
+                            *value = (format!("{:016x}", value.as_u64().expect("a number")) == self.lease).into();
                         }
                         "ttl" => *value = (570..=600).contains(&value.as_i64().expect("a number")).into(),
                         _ => self.normalize(value),
