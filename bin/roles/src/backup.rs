@@ -60,7 +60,7 @@ impl BackupConfig {
     }
 }
 
-/// What a snapshot is made of.
+/// The source of snapshots.
 struct Source {
     store: Store,
     files: anyhow::Result<BTreeMap<String, Bytes>>,

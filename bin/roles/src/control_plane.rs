@@ -37,7 +37,7 @@ type SaveCredentials = dyn Fn(&Pki) -> anyhow::Result<()> + Send + Sync;
 /// Small files by name.
 pub type ClusterFiles = BTreeMap<String, Bytes>;
 
-/// Who receives the [`ClusterFiles`].
+/// The receiver of the [`ClusterFiles`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FilesFor {
     /// A snapshot.

@@ -35,7 +35,7 @@ pub struct JoinRequest {
     pub node_name: String,
 }
 
-/// What a new server receives.
+/// The response to a [`JoinRequest`].
 #[derive(Serialize, Deserialize)]
 pub struct JoinResponse {
     /// The cluster's keys and options.
@@ -59,7 +59,7 @@ pub struct MemberInfo {
     pub revision: Option<u64>,
     /// Its version of Corten, if it is reachable.
     pub version: Option<String>,
-    /// What is wrong with it.
+    /// Its problem, if any.
     pub error: Option<String>,
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 /// Parses `name = value` lines, outside any section or in `[default]`.
 fn parse(text: &str) -> Option<AwsCredential> {
     let (mut is_default, mut values) = (true, Vec::new());
-    for line in text.lines().map(str::trim) {
+    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
         if line.starts_with('[') {
             is_default = line == "[default]";
         } else if is_default {
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn only_the_default_profile_is_read() {
         for text in [
-            "AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY=\"a=b\"\r\n",
+            "\u{feff}AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY=\"a=b\"\r\n",
             "[other]\naws_access_key_id = no\n[default]\n# note\naws_access_key_id = id\naws_secret_access_key = a=b",
         ] {
             let credential = parse(text).unwrap();

@@ -32,7 +32,7 @@ pub struct Listed {
     pub name: String,
     /// Its size in bytes.
     pub size: u64,
-    /// When it was written.
+    /// Modification time.
     pub modified: Timestamp,
 }
 

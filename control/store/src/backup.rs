@@ -81,7 +81,7 @@ impl From<io::Error> for BackupError {
 /// A store's state at one revision.
 pub struct Backup {
     pub(crate) machine: StateMachine,
-    /// When it was taken.
+    /// Creation time.
     pub created: Timestamp,
     /// Small files that belong to it, by name.
     pub files: BTreeMap<String, Bytes>,

@@ -11,7 +11,7 @@ use crate::model::{LeaseId, Revision};
 pub struct Damage {
     /// The file.
     pub path: PathBuf,
-    /// What is wrong with it, as a predicate: "is missing".
+    /// The damage, as a predicate: "is missing".
     pub what: String,
 }
 
@@ -72,7 +72,7 @@ pub enum OpenError {
         what: String,
         /// The key file.
         key_file: PathBuf,
-        /// What is wrong with the key file, as a predicate.
+        /// The key file's problem, as a predicate.
         why: String,
     },
     /// The operation is not possible in this state. The message has the cause and the remedy.

@@ -12,7 +12,7 @@ use crate::prefixes::TouchedPrefixes;
 /// many commits.
 const SNAPSHOT_INTERVAL: u64 = 256;
 
-/// How much history is kept.
+/// Limits of the history.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Retention {
     millis: i64,

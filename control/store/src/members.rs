@@ -17,7 +17,7 @@ pub struct Peer {
     pub address: SocketAddr,
 }
 
-/// What a member needs to talk to the others.
+/// Configuration of the peer protocol.
 pub struct PeerConfig {
     /// This member.
     pub peer: Peer,
@@ -31,7 +31,7 @@ pub struct PeerConfig {
     pub server_name: ServerName<'static>,
 }
 
-/// What a new member needs to find its cluster.
+/// The cluster that a new member joins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     /// ID of the cluster.

@@ -17,7 +17,7 @@ pub type LeaseId = i64;
 /// How to open a store.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where the data is.
+    /// Location of the data.
     pub location: Location,
     /// How long history stays readable.
     pub history: Duration,

@@ -15,7 +15,7 @@ use crate::keyring::Keyring;
 use crate::machine::StateMachine;
 use crate::model::{Directory, Revision};
 
-/// What a directory holds.
+/// The result of verifying a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The last revision that can be read.

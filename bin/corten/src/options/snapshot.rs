@@ -37,7 +37,7 @@ pub(crate) struct SnapshotArguments {
     access: SnapshotAccess,
 }
 
-// What is needed to read or write a snapshot, besides its location.
+// Credentials and passphrase for a snapshot.
 #[derive(Clone, clap::Args)]
 pub(crate) struct SnapshotAccess {
     /// URL of an S3-compatible service, such as https://s3.example.com [default: $AWS_ENDPOINT_URL, or Amazon S3]

@@ -1,4 +1,4 @@
-//! What a server does when other servers share its store.
+//! Read barrier, registration and endpoints of a server whose store is shared.
 
 use std::net::IpAddr;
 use std::sync::Weak;
@@ -16,7 +16,7 @@ use crate::storage;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a request arrived.
+/// The transport of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transport {
     Network,

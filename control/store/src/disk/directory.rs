@@ -50,7 +50,7 @@ impl Series {
     }
 }
 
-/// What a directory holds.
+/// The format of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Empty,

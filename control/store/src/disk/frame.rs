@@ -45,7 +45,7 @@ pub(crate) fn at(bytes: &[u8], offset: usize) -> Option<(Range<usize>, usize)> {
     (crc32c::crc32c(bytes.get(payload.clone())?) == checksum).then_some((payload, next))
 }
 
-/// What follows the last intact frame of a log segment.
+/// The bytes after the last intact frame of a log segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Rest {
     Zeros,

@@ -33,7 +33,7 @@ pub(crate) enum Record {
 #[derive(Debug)]
 pub(crate) struct Segment {
     file: File,
-    /// Where the next frame goes.
+    /// Position of the next frame.
     pub(crate) end: Position,
     pub(crate) allocated: u64,
     /// Set if the content on disk is unknown, so that this process must write nothing more.

@@ -20,7 +20,7 @@ use crate::keyring::random_id;
 pub(crate) const FILE: &str = "MANIFEST";
 const COPY_BYTES: usize = 4096;
 
-/// Who this member is.
+/// The IDs of this member and its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) cluster: u64,

@@ -25,7 +25,7 @@ pub(super) enum Link {
     Closed,
 }
 
-/// What the mirror and the requests share.
+/// State shared by the mirror and the requests.
 pub(super) struct Client {
     pub(super) options: EtcdOptions,
     /// The keys of the key file.

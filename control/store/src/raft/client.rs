@@ -50,7 +50,7 @@ impl Lane {
     }
 }
 
-/// Where a connection goes.
+/// The target of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target {
     /// A member, at its current address.

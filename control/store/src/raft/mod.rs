@@ -53,7 +53,7 @@ const ELECTION_MILLIS: (u64, u64) = (500, 800);
 /// Limit for a join or a removal.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a member is started from.
+/// The recovered state that a member starts from.
 pub(crate) struct Parts {
     pub(crate) view: Arc<View>,
     pub(crate) writer: Writer,

@@ -1,4 +1,4 @@
-//! The batches that this process has proposed, until their fate is known.
+//! The batches that this process has proposed, until their outcome is known.
 //!
 //! A batch is proposed for one term, and only that term's leader appends it. Terms never decrease along the log, so a
 //! batch that has not appeared before an entry of a later term never will, and can be proposed again.
@@ -12,9 +12,9 @@ use crate::command::{LogEntry, Payload};
 use crate::keyring::random_id;
 use crate::machine::Applied;
 
-/// What became of a batch.
+/// The outcome of a batch.
 #[derive(Debug)]
-pub(super) enum Fate {
+pub(super) enum BatchOutcome {
     /// The result of each command.
     Applied(Vec<Applied>),
     /// It will never be applied.
@@ -34,7 +34,7 @@ struct State {
     last_sequence: u64,
     applied_term: u64,
     /// By sequence number, with the term.
-    batches: BTreeMap<u64, (u64, oneshot::Sender<Fate>)>,
+    batches: BTreeMap<u64, (u64, oneshot::Sender<BatchOutcome>)>,
 }
 
 impl Pending {
@@ -42,9 +42,9 @@ impl Pending {
         Self { origin: random_id(), state: Mutex::default() }
     }
 
-    /// Returns the sequence number for a batch of `term`, and its fate; `None` if that term is over.
-    pub(super) fn register(&self, term: u64) -> Option<(u64, oneshot::Receiver<Fate>)> {
-        let (mut state, (sender, fate)) = (self.state.lock(), oneshot::channel());
+    /// Returns the sequence number for a batch of `term`, and its outcome; `None` if that term is over.
+    pub(super) fn register(&self, term: u64) -> Option<(u64, oneshot::Receiver<BatchOutcome>)> {
+        let (mut state, (sender, outcome)) = (self.state.lock(), oneshot::channel());
         if term < state.applied_term {
             return None;
         }
@@ -52,7 +52,7 @@ impl Pending {
         state.last_sequence += 1;
         let sequence = state.last_sequence;
         state.batches.insert(sequence, (term, sender));
-        Some((sequence, fate))
+        Some((sequence, outcome))
     }
 
     pub(super) fn applied(&self, entry: &LogEntry, results: Vec<Applied>) {
@@ -61,10 +61,10 @@ impl Pending {
             && batch.origin == self.origin
             && let Some((_, sender)) = state.batches.remove(&batch.sequence)
         {
-            let _ = sender.send(Fate::Applied(results));
+            let _ = sender.send(BatchOutcome::Applied(results));
         }
         if std::mem::replace(&mut state.applied_term, entry.id.term) < entry.id.term {
-            state.resolve(entry.id.term - 1, || Fate::Dropped);
+            state.resolve(entry.id.term - 1, || BatchOutcome::Dropped);
         }
     }
 
@@ -72,14 +72,14 @@ impl Pending {
     pub(super) fn skipped_to(&self, term: u64) {
         let mut state = self.state.lock();
         state.applied_term = term;
-        state.resolve(term, || Fate::Unknown);
+        state.resolve(term, || BatchOutcome::Unknown);
     }
 }
 
 impl State {
-    fn resolve(&mut self, last_term: u64, fate: fn() -> Fate) {
+    fn resolve(&mut self, last_term: u64, outcome: fn() -> BatchOutcome) {
         for (_, (_, sender)) in self.batches.extract_if(.., |_, (term, _)| *term <= last_term) {
-            let _ = sender.send(fate());
+            let _ = sender.send(outcome());
         }
     }
 }
@@ -101,11 +101,11 @@ mod tests {
         let [mut first, mut second, mut third] = [2, 2, 3].map(|term| pending.register(term).unwrap().1);
         apply(2, pending.origin + 1, 2);
         apply(2, pending.origin, 1);
-        assert!(matches!((first.try_recv(), second.try_recv()), (Ok(Fate::Applied(_)), Err(_))));
+        assert!(matches!((first.try_recv(), second.try_recv()), (Ok(BatchOutcome::Applied(_)), Err(_))));
         apply(3, 0, 0);
-        assert!(matches!((second.try_recv(), third.try_recv()), (Ok(Fate::Dropped), Err(_))));
+        assert!(matches!((second.try_recv(), third.try_recv()), (Ok(BatchOutcome::Dropped), Err(_))));
         assert!(pending.register(2).is_none());
         pending.skipped_to(4);
-        assert!(matches!(third.try_recv(), Ok(Fate::Unknown)));
+        assert!(matches!(third.try_recv(), Ok(BatchOutcome::Unknown)));
     }
 }

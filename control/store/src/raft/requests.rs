@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::Node;
 use super::client::{CallError, Lane};
-use super::pending::Fate;
+use super::pending::BatchOutcome;
 use super::protocol::{Request, Response};
 use crate::command::{Batch, Command};
 use crate::error::StoreError;
@@ -52,7 +52,7 @@ pub(super) async fn propose_all(node: Arc<Node>, mut queue: mpsc::UnboundedRecei
 }
 
 impl Node {
-    /// Proposes a batch until it is applied or its fate is unknown.
+    /// Proposes a batch until it is applied or its outcome is unknown.
     async fn propose(&self, mut proposals: Vec<Proposal>) {
         loop {
             let (term, leader) = self.leader().await;
@@ -60,7 +60,7 @@ impl Node {
             if proposals.is_empty() {
                 return;
             }
-            let Some((sequence, mut fate)) = self.pending.register(term) else {
+            let Some((sequence, mut outcome)) = self.pending.register(term) else {
                 self.pause().await;
                 continue;
             };
@@ -73,20 +73,20 @@ impl Node {
                 Lane::Proposals,
                 Request::Propose { from: self.identity.member, term, batch: Arc::clone(&batch) },
             );
-            let fate = tokio::select! {
+            let outcome = tokio::select! {
                 biased;
-                fate = &mut fate => fate.unwrap_or(Fate::Unknown),
-                Ok(Response::Retry) | Err(CallError::NotSent(_)) = sent => Fate::Dropped,
+                outcome = &mut outcome => outcome.unwrap_or(BatchOutcome::Unknown),
+                Ok(Response::Retry) | Err(CallError::NotSent(_)) = sent => BatchOutcome::Dropped,
             };
-            match fate {
-                Fate::Applied(results) => {
+            match outcome {
+                BatchOutcome::Applied(results) => {
                     return responders.into_iter().zip(results).for_each(|(responder, result)| responder.send(result));
                 }
-                Fate::Unknown => {
+                BatchOutcome::Unknown => {
                     let error = || StoreError::Unknown("this server caught up from a snapshot".to_owned());
                     return responders.into_iter().for_each(|responder| responder.send(Err(error())));
                 }
-                Fate::Dropped => {}
+                BatchOutcome::Dropped => {}
             }
             let commands = Arc::unwrap_or_clone(batch).commands.into_iter();
             proposals = commands.zip(responders).map(|(command, responder)| Proposal { command, responder }).collect();

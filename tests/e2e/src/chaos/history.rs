@@ -1,4 +1,4 @@
-//! What the clients observed, and its representation as ConfigMaps.
+//! The history of client operations, and its representation as ConfigMaps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

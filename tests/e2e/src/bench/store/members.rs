@@ -51,7 +51,7 @@ const fn put_figures(row: usize, name: &'static str, goal: f64) -> [Figure; 3] {
     ]
 }
 
-/// What is measured on both systems.
+/// The measurements of one system.
 struct Measured {
     idle_percent: f64,
     /// In the order of [`PUTS`].
