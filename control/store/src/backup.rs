@@ -85,11 +85,13 @@ pub struct Backup {
     pub created: Timestamp,
     /// Small files that belong to it, by name.
     pub files: BTreeMap<String, Bytes>,
+    /// Whether it was read from a file that a passphrase protects.
+    pub has_passphrase: bool,
 }
 
 impl Backup {
     pub(crate) fn new(machine: StateMachine, created: Timestamp) -> Self {
-        Self { machine, created, files: BTreeMap::new() }
+        Self { machine, created, files: BTreeMap::new(), has_passphrase: false }
     }
 
     /// Returns the revision.
@@ -143,7 +145,8 @@ impl Backup {
             }
         }
         let created = Timestamp::from_millisecond(header.created_millis).map_err(|_| BackupError::Corrupt)?;
-        Ok(Self { machine: assembler.finish().ok_or(BackupError::Truncated)?, created, files })
+        let has_passphrase = matches!(header.key, Key::Derived(_));
+        Ok(Self { machine: assembler.finish().ok_or(BackupError::Truncated)?, created, files, has_passphrase })
     }
 }
 

@@ -27,6 +27,9 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: boo
 
     let (objects, created) = (backup.keys(), backup.created);
     say!("Restored {objects} objects, the CA and the keys, as of {created:.0}, to {}.", data_dir.display());
+    if config.passphrase_file.is_some() && !backup.has_passphrase {
+        say!("The passphrase was not used: this snapshot has none, so anyone with access could read or change it.");
+    }
     if let Some(archive) = replaced.archive {
         say!("The previous store is in {}; delete it when you no longer need it.", archive.display());
     }

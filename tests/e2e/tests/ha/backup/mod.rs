@@ -254,6 +254,8 @@ fn a_passphrase_protects_manual_and_scheduled_snapshots() {
         confine(&mut page, sandbox, sandbox)?;
         sandbox.start()?;
         page.run(sandbox, "encrypted.snapshot")?;
+        let plain = sandbox.dir().join("plain.snapshot");
+        corten(sandbox, "snapshot save").args([&plain]).run()?;
         sandbox.terminate()?;
         let (right, wrong) = (sandbox.dir().join("snapshot-passphrase"), sandbox.dir().join("wrong"));
         fs::write(&wrong, "wrong")?;
@@ -267,8 +269,9 @@ fn a_passphrase_protects_manual_and_scheduled_snapshots() {
                 &restore().args(["--snapshot-passphrase-file"]).args([&wrong]),
                 "passphrase is missing or wrong",
             )?;
-            restore().run()?;
+            assert!(!restore().run()?.contains("passphrase was not used"));
         }
+        assert!(corten(sandbox, "snapshot restore").args([&plain]).run()?.contains("passphrase was not used"));
         Ok(())
     });
 }
