@@ -62,7 +62,8 @@ fn lock(option: &str, dir: &Path, name: &str) -> anyhow::Result<File> {
     // The run directory is gone after a reboot.
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.with_context(|| format!("cannot create {option} {}", dir.display()))?;
-    let mut file = try_lock(&path).with_context(|| in_use_message(option, dir, &path))?;
+    let locked = try_lock(&path).or_else(|error| if holder_has_exited(&path) { try_lock(&path) } else { Err(error) });
+    let mut file = locked.with_context(|| in_use_message(option, dir, &path))?;
     // Overwritten in place, which needs no free space.
     let text = format!("{}\n", std::process::id());
     match file.write_all(text.as_bytes()).and_then(|()| file.set_len(text.len() as u64)) {
@@ -87,9 +88,21 @@ fn try_lock(path: &Path) -> anyhow::Result<File> {
     }
 }
 
+/// Returns the process that last locked `file`.
+fn holder(file: &Path) -> Option<Pid> {
+    std::fs::read_to_string(file).ok()?.trim().parse().ok().and_then(Pid::from_raw)
+}
+
+/// Waits for the holder of `file` if it was killed: it keeps its locks until its last thread exits.
+fn holder_has_exited(file: &Path) -> bool {
+    let Some(pid) = holder(file) else { return false };
+    let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty()) else { return true };
+    let process = ClusterProcess { pid: pid.as_raw_nonzero().get(), pidfd };
+    process.is_exiting() && process.wait_for_exit(EXIT_TIMEOUT).unwrap_or(false)
+}
+
 fn in_use_message(option: &str, dir: &Path, file: &Path) -> String {
-    let holder = std::fs::read_to_string(file).unwrap_or_default();
-    let holder = holder.trim().parse::<u32>().map_or("another process".to_owned(), |pid| format!("process {pid}"));
+    let holder = holder(file).map_or("another process".to_owned(), |pid| format!("process {}", pid.as_raw_nonzero()));
     format!("{option} {} is in use by {holder}", dir.display())
 }
 
