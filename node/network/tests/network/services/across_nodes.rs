@@ -41,12 +41,15 @@ fn servers(from: &Namespace, to: (Ipv4Addr, u16)) -> Vec<String> {
 
 /// Returns once every node has applied all earlier changes.
 fn settle(lan: &Lan, round: &mut u8) {
-    *round += 1;
-    let (name, address) = (format!("marker-{round}"), Ipv4Addr::new(10, 43, 9, *round));
-    lan.api.apply(service(&name, &address.to_string(), 80, json!({})));
-    lan.set_endpoints(&name, "TCP", &["b0"]);
-    for node in &lan.nodes {
-        wait("the marker responds", || request(&node.host, (address, 80)).starts_with("b0"));
+    // The first marker shows that the changes are in the cache. A batch that was already running can apply it before them.
+    for _ in 0..2 {
+        *round += 1;
+        let (name, address) = (format!("marker-{round}"), Ipv4Addr::new(10, 43, 9, *round));
+        lan.api.apply(service(&name, &address.to_string(), 80, json!({})));
+        lan.set_endpoints(&name, "TCP", &["b0"]);
+        for node in &lan.nodes {
+            wait("the marker responds", || request(&node.host, (address, 80)).starts_with("b0"));
+        }
     }
 }
 

@@ -71,7 +71,7 @@ fn a_worker_has_only_the_credentials_of_its_node() {
         let mut files: Vec<_> =
             fs::read_dir(worker.data_dir().join("pki"))?.flatten().map(|file| file.file_name()).collect();
         files.sort();
-        assert_eq!(files, ["ca.crt", "node-client.pem", "node-server.pem"]);
+        assert_eq!(files, ["VERSION", "ca.crt", "node-client.pem", "node-server.pem"]);
         let search = Program::new(["grep", "-rlD", "skip", secret]).args([worker.dir()]);
         let search = search.args([format!("/proc/{}/cmdline", worker.pid()?)]).output()?;
         assert_eq!((search.code, search.stdout.as_str()), (1, ""), "the token is kept");
