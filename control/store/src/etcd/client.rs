@@ -113,7 +113,10 @@ pub(super) fn refused(status: &Status) -> StoreError {
     let (why, limit) = (format!("etcd refused the request: {}", status.message()), StoreError::TooLarge);
     match status.message() {
         "etcdserver: too many operations in txn request" => limit(format!("{why}; raise its --max-txn-ops")),
-        "etcdserver: request is too large" => limit(format!("{why}; raise its --max-request-bytes")),
+        // The second is for a request so large that etcd's gRPC server does not read it.
+        message if message == "etcdserver: request is too large" || message.contains("message larger than max") => {
+            limit(format!("{why}; raise its --max-request-bytes"))
+        }
         _ => StoreError::Refused(why),
     }
 }

@@ -386,14 +386,13 @@ async fn foreign_and_missing_data_are_refused() {
     assert_refused(etcd.options("a"), "is in use").await;
     assert_refused(with(directory(&etcd.path("other"))), "corten join --server").await;
     assert!(!etcd.path("other/keys").exists());
-    for op in [
-        put("/other", "x"),
-        delete(RECORD),
-        put("/registry/large", &"x".repeat(1_600_000)),
-        put("/registry/larger", &"x".repeat(3 << 20)),
-    ] {
+    for op in [put("/other", "x"), delete(RECORD)] {
         let result = store.transact(single(op)).await;
         assert!(matches!(result, Err(StoreError::Refused(_))), "{result:?}");
+    }
+    for bytes in [1_600_000, 3 << 20] {
+        let result = store.transact(single(put("/registry/large", &"x".repeat(bytes)))).await;
+        assert!(matches!(result, Err(StoreError::TooLarge(_))), "{result:?}");
     }
     assert_eq!(etcd.ctl(&["get", "", "--prefix", "-w", "json"]).await, all);
 
