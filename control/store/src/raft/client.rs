@@ -69,6 +69,7 @@ pub(super) enum CallError {
 }
 
 type Responder = oneshot::Sender<Result<Response, CallError>>;
+type Call = (Request, Responder);
 
 /// Opens connections.
 #[derive(Clone)]
@@ -83,15 +84,19 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    async fn connect(&self, target: Target) -> Result<TlsStream<TcpStream>, String> {
-        let (address, to) = match target {
-            Target::Address(address, id) => (address, id),
+    /// Returns the target's current address, and the member that must be there.
+    fn resolve(&self, target: Target) -> Option<(SocketAddr, Option<u64>)> {
+        match target {
+            Target::Address(address, id) => Some((address, id)),
             Target::Member(id) => {
                 let address = self.state.borrow().membership.members.get(&id).map(|peer| peer.address);
-                let address = self.announced.lock().get(&id).copied().or(address);
-                (address.ok_or("it is not a member")?, Some(id))
+                Some((self.announced.lock().get(&id).copied().or(address)?, Some(id)))
             }
-        };
+        }
+    }
+
+    async fn connect(&self, target: Target) -> Result<(TlsStream<TcpStream>, SocketAddr), String> {
+        let (address, to) = self.resolve(target).ok_or("it is not a member")?;
         let connect = async {
             let stream = within(CONNECT_TIMEOUT, TcpStream::connect(address)).await?;
             stream.set_nodelay(true)?;
@@ -101,7 +106,7 @@ impl Dialer {
                 protocol::write(&mut stream, &hello).await?;
                 match protocol::read(&mut stream).await? {
                     Response::Refused(why) => Err(io::Error::other(why)),
-                    _ => Ok(stream),
+                    _ => Ok((stream, address)),
                 }
             };
             within(HANDSHAKE_TIMEOUT, handshake).await
@@ -145,7 +150,7 @@ impl Clients {
 
 /// Sends requests in order over one connection, which it opens on demand.
 #[derive(Clone)]
-pub(super) struct Client(mpsc::Sender<(Request, Responder)>);
+pub(super) struct Client(mpsc::Sender<Call>);
 
 impl Client {
     /// Queues the request at once.
@@ -162,9 +167,11 @@ impl Client {
     }
 }
 
-async fn run(dialer: Dialer, target: Target, lane: Lane, mut calls: mpsc::Receiver<(Request, Responder)>) {
-    let mut is_reachable = true;
-    while let Some(first) = calls.recv().await {
+async fn run(dialer: Dialer, target: Target, lane: Lane, mut calls: mpsc::Receiver<Call>) {
+    let (mut is_reachable, mut unsent) = (true, None);
+    loop {
+        let next = if unsent.is_some() { unsent.take() } else { calls.recv().await };
+        let Some(first) = next else { return };
         let connected = dialer.connect(target).await;
         if let (Target::Member(id), Lane::Heartbeats) = (target, lane)
             && std::mem::replace(&mut is_reachable, connected.is_ok()) != is_reachable
@@ -176,7 +183,10 @@ async fn run(dialer: Dialer, target: Target, lane: Lane, mut calls: mpsc::Receiv
             }
         }
         match connected {
-            Ok(stream) => exchange(stream, lane.timeout(), first, &mut calls).await,
+            Ok((stream, address)) => {
+                let has_moved = || dialer.resolve(target).is_some_and(|(current, _)| current != address);
+                unsent = exchange(stream, lane.timeout(), first, &mut calls, has_moved).await;
+            }
             Err(why) => {
                 for (_, responder) in [first].into_iter().chain(std::iter::from_fn(|| calls.try_recv().ok())) {
                     let _ = responder.send(Err(CallError::NotSent(why.clone())));
@@ -186,24 +196,30 @@ async fn run(dialer: Dialer, target: Target, lane: Lane, mut calls: mpsc::Receiv
     }
 }
 
-/// Uses a connection until it fails or is idle.
+/// Uses a connection until it fails or is idle. If the member has moved, returns the next call unsent: nothing closes a
+/// connection to an address that is gone, and a write that is lost on it cannot be repeated.
 async fn exchange(
     stream: TlsStream<TcpStream>,
     timeout: Duration,
-    first: (Request, Responder),
-    calls: &mut mpsc::Receiver<(Request, Responder)>,
-) {
+    first: Call,
+    calls: &mut mpsc::Receiver<Call>,
+    has_moved: impl Fn() -> bool,
+) -> Option<Call> {
     let (reader, mut writer) = tokio::io::split(stream);
     let (mut reader, (sent, mut waiting)) = (BufReader::new(reader), mpsc::channel::<Responder>(QUEUE_CAPACITY));
     let send = async {
-        let mut next = Some(first);
-        while let Some((request, responder)) = next {
+        let mut next = first;
+        loop {
+            let (request, responder) = next;
             if !responder.is_closed()
                 && (sent.send(responder).await.is_err() || protocol::write(&mut writer, &request).await.is_err())
             {
-                return;
+                return None;
             }
-            next = calls.recv().await;
+            next = calls.recv().await?;
+            if has_moved() {
+                return Some(next);
+            }
         }
     };
     let receive = async {
@@ -224,7 +240,7 @@ async fn exchange(
     };
     tokio::select! {
         biased;
-        () = send => {}
-        () = receive => {}
+        unsent = send => unsent,
+        () = receive => None,
     }
 }

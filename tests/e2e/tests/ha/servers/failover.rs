@@ -166,6 +166,8 @@ fn members_follow_a_server_to_its_new_address() {
         wait_for_endpoints(unmoved, &expected)?;
         unmoved.kill()?;
         leader(&lan.hosts)?;
-        schedule_pod(follower, "new", old_leader)
+        // Whichever leads, the other must not send its write over a connection to the old address.
+        schedule_pod(follower, "new", old_leader)?;
+        schedule_pod(old_leader, "newer", follower)
     });
 }
