@@ -31,10 +31,12 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var_os(name)?.into_string().ok().filter(|value| !value.is_empty())
 }
 
-/// Parses `name = value` lines, outside any section or in `[default]`.
+/// Parses `name = value` lines, outside any section or in `[default]`. A comment may follow after a space.
 fn parse(text: &str) -> Option<AwsCredential> {
     let (mut is_default, mut values) = (true, Vec::new());
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.trim_start_matches('\u{feff}').split(['\n', '\r']) {
+        let is_comment = |(at, _): &(usize, &str)| line[..*at].ends_with(char::is_whitespace);
+        let line = line.match_indices(['#', ';']).find(is_comment).map_or(line, |(at, _)| &line[..at]).trim();
         if line.starts_with('[') {
             is_default = line == "[default]";
         } else if is_default {
@@ -62,6 +64,7 @@ mod tests {
     fn only_the_default_profile_is_read() {
         for text in [
             "\u{feff}AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY=\"a=b\"\r\n",
+            "[default] ; note\raws_access_key_id = id # note\raws_secret_access_key = a=b\t; note",
             "[other]\naws_access_key_id = no\n[default]\n# note\naws_access_key_id = id\naws_secret_access_key = a=b",
         ] {
             let credential = parse(text).unwrap();
