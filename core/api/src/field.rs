@@ -13,6 +13,8 @@ pub enum Problem {
     Invalid(String, String),
     /// The field is invalid; detail only, for values too large to show.
     InvalidOmitValue(String),
+    /// The value has the wrong type or format: the formatted value and the detail.
+    TypeInvalid(String, String),
     /// The value is unsupported: the formatted value and the supported values.
     NotSupported(String, Vec<String>),
     /// Another entry has this value.
@@ -25,6 +27,8 @@ pub enum Problem {
     TooLong(usize),
     /// The list has too many items: the actual and the maximum count.
     TooMany(usize, usize),
+    /// The field could not be validated; holds the detail.
+    Internal(String),
 }
 
 impl Problem {
@@ -34,12 +38,14 @@ impl Problem {
         match self {
             Self::Required(_) => "FieldValueRequired",
             Self::Invalid(..) | Self::InvalidOmitValue(_) => "FieldValueInvalid",
+            Self::TypeInvalid(..) => "FieldValueTypeInvalid",
             Self::NotSupported(..) => "FieldValueNotSupported",
             Self::Duplicate(_) => "FieldValueDuplicate",
             Self::NotFound(_) => "FieldValueNotFound",
             Self::Forbidden(_) => "FieldValueForbidden",
             Self::TooLong(_) => "FieldValueTooLong",
             Self::TooMany(..) => "FieldValueTooMany",
+            Self::Internal(_) => "InternalError",
         }
     }
 }
@@ -49,7 +55,7 @@ impl fmt::Display for Problem {
         match self {
             Self::Required(why) if why.is_empty() => write!(f, "Required value"),
             Self::Required(why) => write!(f, "Required value: {why}"),
-            Self::Invalid(value, why) => write!(f, "Invalid value: {value}: {why}"),
+            Self::Invalid(value, why) | Self::TypeInvalid(value, why) => write!(f, "Invalid value: {value}: {why}"),
             Self::InvalidOmitValue(why) => write!(f, "Invalid value: {why}"),
             Self::NotSupported(value, supported) => {
                 let list: Vec<String> = supported.iter().map(|value| format!("{value:?}")).collect();
@@ -58,8 +64,11 @@ impl fmt::Display for Problem {
             Self::Duplicate(value) => write!(f, "Duplicate value: {value}"),
             Self::NotFound(value) => write!(f, "Not found: {value}"),
             Self::Forbidden(why) => write!(f, "Forbidden: {why}"),
+            Self::TooLong(1) => write!(f, "Too long: may not be more than 1 byte"),
             Self::TooLong(max) => write!(f, "Too long: may not be more than {max} bytes"),
+            Self::TooMany(actual, 1) => write!(f, "Too many: {actual}: must have at most 1 item"),
             Self::TooMany(actual, max) => write!(f, "Too many: {actual}: must have at most {max} items"),
+            Self::Internal(why) => write!(f, "Internal error: {why}"),
         }
     }
 }
