@@ -4,24 +4,24 @@ use std::fmt;
 
 /// The names of one kind in one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Names {
+pub struct Names<'a> {
     /// API group; empty for the core group.
-    pub group: &'static str,
+    pub group: &'a str,
     /// API version, such as `v1`.
-    pub version: &'static str,
+    pub version: &'a str,
     /// Kind, such as `Pod`.
-    pub kind: &'static str,
+    pub kind: &'a str,
     /// Resource: the plural in URLs, such as `pods`.
-    pub plural: &'static str,
+    pub plural: &'a str,
     /// Singular, such as `pod`.
-    pub singular: &'static str,
+    pub singular: &'a str,
     /// Short names, such as `po`.
-    pub short: &'static [&'static str],
+    pub short: &'a [&'a str],
     /// Categories, such as `all`.
-    pub categories: &'static [&'static str],
+    pub categories: &'a [&'a str],
 }
 
-impl Names {
+impl Names<'_> {
     /// `v1` or `apps/v1`.
     #[must_use]
     pub fn api_version(&self) -> String {
@@ -35,7 +35,7 @@ impl Names {
     }
 }
 
-impl fmt::Display for Names {
+impl fmt::Display for Names<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.api_version(), self.plural)
     }
@@ -48,4 +48,33 @@ pub enum Scope {
     Cluster,
     /// Names are unique within a namespace.
     Namespaced,
+}
+
+/// Orders API versions from the most preferred: `v2`, `v1`, `v1beta2`, `v1alpha1`, then other names alphabetically.
+#[must_use]
+pub fn compare_versions(left: &str, right: &str) -> std::cmp::Ordering {
+    version_rank(right).cmp(&version_rank(left)).then_with(|| left.cmp(right))
+}
+
+/// Returns stability, major and minor number of a version with the conventional form.
+fn version_rank(version: &str) -> Option<(u8, u64, u64)> {
+    let numbers = version.strip_prefix('v')?;
+    for (stability, word) in [(0, "alpha"), (1, "beta")] {
+        if let Some((major, minor)) = numbers.split_once(word) {
+            return Some((stability, major.parse().ok()?, minor.parse().ok()?));
+        }
+    }
+    Some((2, numbers.parse().ok()?, 0))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn versions_are_ordered_by_stability_and_number() {
+        let ordered = ["v10", "v2", "v1", "v11beta2", "v10beta3", "v3beta1", "v12alpha1", "v11alpha2", "foo1", "foo10"];
+        let mut versions = ordered;
+        versions.reverse();
+        versions.sort_by(|left, right| super::compare_versions(left, right));
+        assert_eq!(versions, ordered);
+    }
 }

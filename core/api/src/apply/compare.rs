@@ -128,7 +128,12 @@ fn compare_entries(node: Node<'_>, shape: Shape<'_>, left: Option<&Value>, right
         let (mut old, mut new) = (left.and_then(|map| map.get(key)), right.and_then(|map| map.get(key)));
         match shape {
             Shape::Struct(object) => {
-                let Some(field) = object.field(key) else { continue };
+                let Some(field) = object.field(key) else {
+                    if let Some(ty) = object.unknown {
+                        difference.add_child(|| Element::field(key), compare(node.inner(ty), old, new));
+                    }
+                    continue;
+                };
                 if old.is_none() && left.is_some() {
                     old = absent(field);
                 }

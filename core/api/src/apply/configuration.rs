@@ -86,6 +86,9 @@ pub fn apply(
 /// Returns the configuration with quantities and times in canonical form and its explicit nulls preserved.
 fn canonical(typed: Typed<'_>, config: &Value) -> Result<Value, ApplyError> {
     let mut value = config.clone();
+    if typed.schema.is_custom() {
+        return Ok(value);
+    }
     codec::conform_partial(typed.schema, typed.root, &mut value, &mut StrictErrors::default())
         .map_err(|error| ApplyError::Invalid(error.0))?;
     restore_nulls(config, &mut value);

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::shape::{Index, Node, Shape};
 use super::{Element, FieldSet};
+use crate::schema::Object;
 
 /// Returns the set of all fields that a configuration specifies.
 pub(super) fn field_set(node: Node<'_>, value: &Value) -> FieldSet {
@@ -38,6 +39,7 @@ fn collect(node: Node<'_>, value: &Value, set: &mut FieldSet) -> bool {
                 let inner = match (shape, field) {
                     (_, Some(field)) => node.field(field),
                     (Shape::Map(inner), None) => inner,
+                    (Shape::Struct(&Object { unknown: Some(ty), .. }), None) => node.inner(ty),
                     _ => continue,
                 };
                 let mut below = FieldSet::default();

@@ -38,8 +38,8 @@ fn merged(node: Node<'_>, live: Option<&Value>, config: &Value) -> Value {
             let mut map = old.clone();
             for (key, value) in new {
                 let inner = match shape {
-                    Shape::Struct(object) => match object.field(key) {
-                        Some(field) => node.field(field),
+                    Shape::Struct(object) => match node.member(object, key) {
+                        Some(inner) => inner,
                         None => continue,
                     },
                     Shape::Map(inner) => inner,

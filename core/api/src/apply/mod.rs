@@ -73,6 +73,8 @@ pub enum ResetFields {
     Status,
     /// Only the status and metadata can be owned.
     AllButStatus,
+    /// Only the status can be owned.
+    OnlyStatusOwned,
 }
 
 impl ResetFields {
@@ -82,6 +84,7 @@ impl ResetFields {
             Self::Nothing => set,
             Self::Status => set.without_field("status"),
             Self::AllButStatus => set.only_fields(&["metadata", "status"]),
+            Self::OnlyStatusOwned => set.only_fields(&["status"]),
         }
     }
 }

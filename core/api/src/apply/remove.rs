@@ -33,7 +33,7 @@ pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet) -> Option<Va
                     continue;
                 }
                 let inner = match shape {
-                    Shape::Struct(object) => object.field(key).map(|field| node.field(field)),
+                    Shape::Struct(object) => node.member(object, key),
                     Shape::Map(inner) => Some(inner),
                     _ => None,
                 };

@@ -45,7 +45,12 @@ impl<'a> Node<'a> {
 
     /// The type of a list's items or a map's values.
     pub(super) fn inner(self, ty: TypeRef) -> Self {
-        Self { schema: self.schema, ty, markers: None }
+        Self { schema: self.schema, ty, markers: self.schema.type_markers(ty) }
+    }
+
+    /// The position of a struct's field, declared or preserved.
+    pub(super) fn member(self, object: &'a Object, name: &str) -> Option<Self> {
+        object.field(name).map(|field| self.field(field)).or_else(|| object.unknown.map(|ty| self.inner(ty)))
     }
 
     pub(super) fn is_any(self) -> bool {
@@ -117,7 +122,7 @@ impl<'a> Node<'a> {
 
     /// Returns the value of an omitted key field: its default, or its zero value if it is required.
     fn default(self, field: &Field) -> Option<Value> {
-        if let Some(default) = field.markers().default {
+        if let Some(default) = &field.markers().default {
             return serde_json::from_str(default).ok();
         }
         match self.schema.get(field.ty) {

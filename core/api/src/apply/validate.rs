@@ -76,8 +76,8 @@ impl Walk<'_> {
                     return self.report(format!("expected map, got {}", describe(value)));
                 };
                 for (key, entry) in map {
-                    self.within(Element::field(key), |walk| match object.field(key) {
-                        Some(field) => walk.value(node.field(field), entry),
+                    self.within(Element::field(key), |walk| match node.member(object, key) {
+                        Some(inner) => walk.value(inner, entry),
                         None => walk.report("field not declared in schema"),
                     });
                 }

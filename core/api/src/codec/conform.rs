@@ -127,8 +127,10 @@ impl Walk<'_> {
                     self.report_duplicates(&mut duplicates, index);
                     index += 1;
                     let Some(field) = object.field(key) else {
-                        self.unknown(key);
-                        return false;
+                        if object.unknown.is_none() {
+                            self.unknown(key);
+                        }
+                        return object.unknown.is_some();
                     };
                     if entry.is_null() {
                         return false;
@@ -396,7 +398,7 @@ mod tests {
         let yaml = "a: 1\nspec: {paused: true, paused: false}\n";
         assert_eq!(
             messages(crate::codec::yaml(yaml.as_bytes()).expect("YAML")),
-            "duplicate field \"spec.paused\"\nunknown field \"a\""
+            "line 2: key \"paused\" already set in map\nunknown field \"a\""
         );
     }
 

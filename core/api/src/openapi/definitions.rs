@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::operations::{DELETE_OPTIONS, Gvk, WATCH_EVENT};
 use crate::schema::{Field, ListKind, MapKind, Schema, Type, descriptions};
 
-const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
+pub(super) const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
 /// Discovery kinds, which are not API objects.
 const DISCOVERY: [&str; 4] = ["APIGroup", "APIGroupList", "APIResourceList", "APIVersions"];
 
@@ -61,20 +61,28 @@ impl SpecVersion {
 /// All schemars definitions, and the schema graph with the markers of their fields.
 pub(super) struct Definitions {
     definitions: Map<String, Value>,
-    schema: Schema,
+    schema: &'static Schema,
     /// All served group versions, for kinds that exist in every group.
-    group_versions: Vec<(&'static str, &'static str)>,
+    group_versions: Vec<(String, String)>,
 }
 
 impl Definitions {
-    pub(super) fn read(group_versions: Vec<(&'static str, &'static str)>) -> Self {
-        Self { definitions: descriptions(), schema: Schema::build(), group_versions }
+    pub(super) fn read(group_versions: &[(&str, &str)]) -> Self {
+        let group_versions = group_versions.iter().map(|&(group, version)| (group.into(), version.into())).collect();
+        Self { definitions: descriptions(), schema: Schema::shared(), group_versions }
     }
 
     /// Returns the definition name of a kind, or an empty string if there is none.
     pub(super) fn find(&self, (group, version, kind): Gvk) -> String {
         let found = self.schema.find(group, version, kind).and_then(|ty| self.schema.object(ty));
         found.map(|object| object.name.to_string()).unwrap_or_default()
+    }
+
+    /// Returns the description of a field that all kinds have.
+    pub(super) fn standard_description(&self, field: &str) -> &Value {
+        self.definitions
+            .get("io.k8s.api.core.v1.Pod")
+            .map_or(&Value::Null, |pod| &pod["properties"][field]["description"])
     }
 
     /// The named definitions and everything they refer to.
@@ -96,7 +104,8 @@ impl Definitions {
         let in_every_group = [DELETE_OPTIONS, WATCH_EVENT].contains(&name);
         let mut kinds: Vec<(&str, &str, &str)> = if in_every_group {
             let kind = name.rsplit('.').next().unwrap_or_default();
-            let everywhere = self.group_versions.iter().map(|(group, version)| (*group, kind, *version));
+            let everywhere =
+                self.group_versions.iter().map(|(group, version)| (group.as_str(), kind, version.as_str()));
             everywhere.collect()
         } else {
             let has_name = |ty| self.schema.object(ty).is_some_and(|object| *object.name == *name);
@@ -141,7 +150,7 @@ impl Definitions {
             definition.insert("properties".to_owned(), properties.into());
         }
         if let Some(object) = object {
-            let is_required = |field: &&Field| field.required && field.markers().default != Some("\"\"");
+            let is_required = |field: &&Field| field.required && field.markers().default.as_deref() != Some("\"\"");
             let mut required: Vec<&str> =
                 object.fields().iter().filter(is_required).map(|field| &*field.name).collect();
             required.extend(REQUIRED.iter().filter(|(of, _)| *of == name).map(|(_, field)| *field));
@@ -214,7 +223,7 @@ fn add_extensions(
         _ => {}
     }
     if form == SpecVersion::V3
-        && let Some(default) = markers.default.and_then(|text| serde_json::from_str(text).ok())
+        && let Some(default) = markers.default.as_deref().and_then(|text| serde_json::from_str(text).ok())
     {
         property.insert("default".to_owned(), default);
     }

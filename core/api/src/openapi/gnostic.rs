@@ -165,10 +165,20 @@ fn parameter(message: &mut Message, value: &Value) {
 fn schema(message: &mut Message, value: &Value) {
     message.string(1, value.get("$ref"));
     message.string(2, value.get("format"));
+    message.string(3, value.get("title"));
     message.string(4, value.get("description"));
+    message.string(13, value.get("pattern"));
     message.strings(19, value.get("required"));
-    if let Some(inner) = value.get("additionalProperties") {
-        message.message(21, |item| item.message(1, |message| schema(message, inner)));
+    for allowed in value["enum"].as_array().into_iter().flatten() {
+        message.message(20, |any| any.bytes(2, allowed.to_string().as_bytes()));
+    }
+    match value.get("additionalProperties") {
+        Some(&Value::Bool(allowed)) => message.message(21, |item| {
+            item.varint(2 << 3);
+            item.varint(allowed.into());
+        }),
+        Some(inner) => message.message(21, |item| item.message(1, |message| schema(message, inner))),
+        None => {}
     }
     if value.get("type").is_some() {
         message.message(22, |item| item.string(1, value.get("type")));

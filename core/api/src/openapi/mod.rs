@@ -3,6 +3,7 @@
 //! `kubectl` reads v3 (explain, validation by the server) and, up to 1.26, v2 in gnostic's protobuf form.
 //! Specs: OpenAPI 2.0 and 3.0; extensions as k8s.io/kube-openapi writes them.
 
+mod custom;
 mod definitions;
 mod gnostic;
 mod non_resource;
@@ -18,11 +19,11 @@ use operations::{DELETE_OPTIONS, Gvk, PATCH, STATUS, WATCH_EVENT};
 
 /// A served resource.
 #[derive(Clone, Debug)]
-pub struct ServedResource {
+pub struct ServedResource<'a> {
     /// Its names.
-    pub names: &'static Names,
+    pub names: &'a Names<'a>,
     /// Kind of its lists.
-    pub list_kind: &'static str,
+    pub list_kind: &'a str,
     /// Its scope.
     pub scope: Scope,
     /// Its verbs.
@@ -30,24 +31,35 @@ pub struct ServedResource {
     /// Whether a delete responds with the deleted object.
     pub returns_deleted_object: bool,
     /// Its subresources.
-    pub subresources: &'static [ServedSubresource],
+    pub subresources: Vec<ServedSubresource<'a>>,
+    /// The schema of a custom resource.
+    pub custom: Option<CustomResource<'a>>,
+}
+
+/// What OpenAPI publishes about a version of a custom resource.
+#[derive(Clone, Debug)]
+pub struct CustomResource<'a> {
+    /// Its `openAPIV3Schema`.
+    pub schema: Value,
+    /// The fields that selectors support.
+    pub selectable_fields: &'a [&'a str],
 }
 
 /// A served subresource.
 #[derive(Clone, Copy, Debug)]
-pub struct ServedSubresource {
+pub struct ServedSubresource<'a> {
     /// Its name in paths.
     pub name: &'static str,
     /// The group, version and kind of its requests and responses.
-    pub gvk: (&'static str, &'static str, &'static str),
+    pub gvk: (&'a str, &'a str, &'a str),
     /// Its verbs.
     pub verbs: &'static [&'static str],
 }
 
 /// OpenAPI document generator. Holds megabytes, so drop it after use.
 pub struct Documents<'a> {
-    served: &'a [ServedResource],
-    group_versions: &'a [(&'static str, &'static str)],
+    served: &'a [ServedResource<'a>],
+    group_versions: &'a [(&'a str, &'a str)],
     library: Definitions,
     version: &'a str,
 }
@@ -55,12 +67,8 @@ pub struct Documents<'a> {
 impl<'a> Documents<'a> {
     /// Reads all definitions. `version` is the server's, such as `v1.36.0`.
     #[must_use]
-    pub fn new(
-        served: &'a [ServedResource],
-        group_versions: &'a [(&'static str, &'static str)],
-        version: &'a str,
-    ) -> Self {
-        Self { served, group_versions, library: Definitions::read(group_versions.to_vec()), version }
+    pub fn new(served: &'a [ServedResource<'a>], group_versions: &'a [(&'a str, &'a str)], version: &'a str) -> Self {
+        Self { served, group_versions, library: Definitions::read(group_versions), version }
     }
 
     /// Returns the names of the v3 documents: the path prefixes that they describe, such as `apis/apps/v1`.
@@ -81,17 +89,21 @@ impl<'a> Documents<'a> {
             "" => name == format!("api/{}", kind.names.version),
             group => name == format!("apis/{group}/{}", kind.names.version),
         };
+        let mut schemas = Map::new();
         for kind in self.served.iter().filter(in_document) {
-            paths::add(&mut paths, kind, SpecVersion::V3, &|gvk| self.library.find(gvk));
+            schemas.extend(custom::definitions(kind, SpecVersion::V3, &self.library));
+            paths::add(&mut paths, kind, SpecVersion::V3, &|gvk| self.find(kind, gvk));
             roots.extend(self.roots(kind));
         }
         paths.sort_keys();
+        schemas.extend(self.library.closure(roots, SpecVersion::V3));
+        schemas.sort_keys();
         json!({
             "openapi": "3.0.0",
             "info": {"title": "Kubernetes", "version": self.version},
             "paths": paths,
             "components": {
-                "schemas": self.library.closure(roots, SpecVersion::V3),
+                "schemas": schemas,
                 "securitySchemes": {"BearerToken": {
                     "type": "apiKey", "description": "A bearer token.", "name": "authorization", "in": "header",
                 }},
@@ -106,22 +118,32 @@ impl<'a> Documents<'a> {
         let (mut paths, mut roots) = (Map::new(), Vec::new());
         paths.extend(non_resource::all(self.group_versions, SpecVersion::V2).into_values());
         roots.extend(non_resource::DEFINITIONS.map(non_resource::definition));
+        let mut schemas = Map::new();
         for kind in self.served {
-            paths::add(&mut paths, kind, SpecVersion::V2, &|gvk| self.library.find(gvk));
+            schemas.extend(custom::definitions(kind, SpecVersion::V2, &self.library));
+            paths::add(&mut paths, kind, SpecVersion::V2, &|gvk| self.find(kind, gvk));
             roots.extend(self.roots(kind));
         }
         paths.sort_keys();
+        schemas.extend(self.library.closure(roots, SpecVersion::V2));
+        schemas.sort_keys();
         json!({
             "swagger": "2.0",
             "info": {"title": "Kubernetes", "version": self.version},
             "paths": paths,
-            "definitions": self.library.closure(roots, SpecVersion::V2),
+            "definitions": schemas,
             "parameters": parameters::shared(),
             "security": [{"BearerToken": []}],
             "securityDefinitions": {"BearerToken": {
                 "type": "apiKey", "description": "A bearer token.", "name": "authorization", "in": "header",
             }},
         })
+    }
+
+    /// Returns the definition name of a type in the operations of `kind`.
+    fn find(&self, kind: &ServedResource, gvk: Gvk) -> String {
+        let is_custom = kind.custom.is_some() && gvk.0 == kind.names.group;
+        if is_custom { custom::name(gvk) } else { self.library.find(gvk) }
     }
 
     /// Returns the definitions that a kind's operations refer to.
@@ -131,7 +153,7 @@ impl<'a> Documents<'a> {
         let subresources = kind.subresources.iter().map(|subresource| subresource.gvk);
         let gvks: Vec<Gvk> = kinds.into_iter().chain(subresources).collect();
         let common = [DELETE_OPTIONS, PATCH, STATUS, WATCH_EVENT].map(str::to_owned);
-        gvks.into_iter().map(|gvk| self.library.find(gvk)).chain(common).collect()
+        gvks.into_iter().map(|gvk| self.library.find(gvk)).chain(common).chain(custom::references(kind)).collect()
     }
 }
 
@@ -155,26 +177,33 @@ mod tests {
         categories: &[],
     };
 
-    const SERVED: &[ServedResource] = &[ServedResource {
-        names: &DEPLOYMENTS,
-        list_kind: "DeploymentList",
-        scope: Scope::Namespaced,
-        verbs: &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"],
-        returns_deleted_object: false,
-        subresources: &[
-            ServedSubresource { name: "status", gvk: ("apps", "v1", "Deployment"), verbs: &["get", "patch", "update"] },
-            ServedSubresource {
-                name: "scale",
-                gvk: ("autoscaling", "v1", "Scale"),
-                verbs: &["get", "patch", "update"],
-            },
-        ],
-    }];
+    static SERVED: std::sync::LazyLock<[ServedResource; 1]> = std::sync::LazyLock::new(|| {
+        [ServedResource {
+            names: &DEPLOYMENTS,
+            list_kind: "DeploymentList",
+            scope: Scope::Namespaced,
+            verbs: &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"],
+            returns_deleted_object: false,
+            custom: None,
+            subresources: vec![
+                ServedSubresource {
+                    name: "status",
+                    gvk: ("apps", "v1", "Deployment"),
+                    verbs: &["get", "patch", "update"],
+                },
+                ServedSubresource {
+                    name: "scale",
+                    gvk: ("autoscaling", "v1", "Scale"),
+                    verbs: &["get", "patch", "update"],
+                },
+            ],
+        }]
+    });
     const GROUPS: &[(&str, &str)] = &[("apps", "v1")];
 
     #[test]
     fn v3_describes_paths_and_everything_they_refer_to() {
-        let documents = Documents::new(SERVED, GROUPS, "v1.36.0");
+        let documents = Documents::new(&*SERVED, GROUPS, "v1.36.0");
         assert!(documents.v3_names().contains(&"apis/apps/v1".to_owned()), "{:?}", documents.v3_names());
         let document = documents.v3("apis/apps/v1");
         let patch = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
@@ -196,14 +225,14 @@ mod tests {
 
     #[test]
     fn v3_discovery_document_includes_response_schemas() {
-        let document = Documents::new(SERVED, GROUPS, "v1.36.0").v3("apis/apps");
+        let document = Documents::new(&*SERVED, GROUPS, "v1.36.0").v3("apis/apps");
         assert!(document["components"]["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.APIGroup"].is_object());
         assert!(document["paths"]["/apis/apps/"]["get"].is_object());
     }
 
     #[test]
     fn v2_has_a_protobuf_form() {
-        let document = Documents::new(SERVED, GROUPS, "v1.36.0").v2();
+        let document = Documents::new(&*SERVED, GROUPS, "v1.36.0").v2();
         assert!(document["definitions"]["io.k8s.api.apps.v1.Deployment"].is_object());
         let bytes = protobuf(&document);
         assert!(bytes.len() > 10_000 && bytes.starts_with(b"\x0a\x032.0"));

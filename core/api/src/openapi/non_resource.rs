@@ -13,7 +13,7 @@ const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 /// Definitions of the responses of these paths.
 pub(super) const DEFINITIONS: [&str; 5] = ["APIVersions", "APIGroupList", "APIGroup", "APIResourceList", "Info"];
 
-fn operation(id: &str, tag: &str, description: &str, response: Response) -> Operation {
+fn operation(id: &str, tag: &str, description: &str, response: Response) -> Operation<'static> {
     Operation {
         method: "get",
         action: "",
@@ -37,10 +37,7 @@ pub(super) fn definition(kind: &str) -> String {
 }
 
 /// Returns the path and path item of each non-resource document, by document name.
-pub(super) fn all(
-    group_versions: &[(&'static str, &'static str)],
-    form: SpecVersion,
-) -> BTreeMap<String, (String, Value)> {
+pub(super) fn all(group_versions: &[(&str, &str)], form: SpecVersion) -> BTreeMap<String, (String, Value)> {
     let object = |kind: &str| Response::Object(definition(kind));
     let mut all = BTreeMap::new();
     let mut put = |name: &str, operation: Operation| {

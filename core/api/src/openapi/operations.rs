@@ -35,7 +35,7 @@ pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 pub(super) const KEYS: &str = "openid";
 
 /// Group, version, kind.
-pub(super) type Gvk = (&'static str, &'static str, &'static str);
+pub(super) type Gvk<'a> = (&'a str, &'a str, &'a str);
 
 /// The response body of an operation.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub(super) enum Response {
 
 /// One method on one path.
 #[derive(Clone, Debug)]
-pub(super) struct Operation {
+pub(super) struct Operation<'a> {
     pub(super) method: &'static str,
     /// `x-kubernetes-action`; empty for non-resource paths.
     pub(super) action: &'static str,
@@ -60,7 +60,7 @@ pub(super) struct Operation {
     pub(super) body: Option<(String, bool)>,
     pub(super) response: Response,
     pub(super) codes: &'static [(&'static str, &'static str)],
-    pub(super) gvk: Option<Gvk>,
+    pub(super) gvk: Option<Gvk<'a>>,
 }
 
 pub(super) const OK: &[(&str, &str)] = &[("200", "OK")];
@@ -68,7 +68,7 @@ pub(super) const CREATED: &[(&str, &str)] = &[("200", "OK"), ("201", "Created"),
 pub(super) const REPLACED: &[(&str, &str)] = &[("200", "OK"), ("201", "Created")];
 pub(super) const DELETED: &[(&str, &str)] = &[("200", "OK"), ("202", "Accepted")];
 
-impl Operation {
+impl Operation<'_> {
     fn consumes(&self) -> &'static [&'static str] {
         match self.action {
             "patch" => PATCHES,

@@ -7,7 +7,7 @@ use super::operations::{
     CREATED, DELETE_OPTIONS, DELETED, Gvk, OK, Operation, PATCH, REPLACED, Response, STATUS, WATCH_EVENT, item,
 };
 use super::parameters::{self, NAME, NAMESPACE, PRETTY, PROXY_PATH, Parameter};
-use super::{ServedResource, ServedSubresource};
+use super::{ServedResource, ServedSubresource, custom};
 use crate::names::Scope;
 
 /// Finds the definition of a group, version and kind.
@@ -24,12 +24,16 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &ServedResource, form: S
     let scope = if writer.namespaced { "/namespaces/{namespace}" } else { "" };
     let mut put = |path: String, operations: &[Operation]| {
         if !operations.is_empty() {
-            paths.insert(path, item(operations, form));
+            let mut item = item(operations, form);
+            if kind.custom.is_some() {
+                custom::restrict_media_types(&mut item);
+            }
+            paths.insert(path, item);
         }
     };
     put(format!("{root}{scope}/{}", names.plural), &writer.collection());
     put(format!("{root}{scope}/{}/{{name}}", names.plural), &writer.object());
-    for subresource in kind.subresources {
+    for subresource in &kind.subresources {
         let path = format!("{root}{scope}/{}/{{name}}/{}", names.plural, subresource.name);
         put(path.clone(), &writer.subresource(subresource));
         if subresource.name == "proxy" {
@@ -39,7 +43,7 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &ServedResource, form: S
     if writer.namespaced && writer.has_verb("list") {
         put(format!("{root}/{}", names.plural), &[writer.list(true)]);
     }
-    if writer.has_verb("watch") {
+    if writer.has_verb("watch") && kind.custom.is_none() {
         put(format!("{root}/watch{scope}/{}", names.plural), &[writer.watch_list(false)]);
         put(format!("{root}/watch{scope}/{}/{{name}}", names.plural), &[writer.watch()]);
         if writer.namespaced {
@@ -49,17 +53,17 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &ServedResource, form: S
 }
 
 struct Writer<'a> {
-    kind: &'a ServedResource,
+    kind: &'a ServedResource<'a>,
     find: Find<'a>,
     namespaced: bool,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
     fn has_verb(&self, verb: &str) -> bool {
         self.kind.verbs.contains(&verb)
     }
 
-    fn gvk(&self) -> Gvk {
+    fn gvk(&self) -> Gvk<'a> {
         let names = self.kind.names;
         (names.group, names.version, names.kind)
     }
@@ -74,7 +78,7 @@ impl Writer<'_> {
         format!("{}{}", if self.namespaced { "Namespaced" } else { "" }, self.kind.names.kind)
     }
 
-    fn base(&self, method: &'static str, action: &'static str) -> Operation {
+    fn base(&self, method: &'static str, action: &'static str) -> Operation<'a> {
         let mut parameters = Vec::new();
         if self.namespaced {
             parameters.push(NAMESPACE);
@@ -96,7 +100,7 @@ impl Writer<'_> {
         }
     }
 
-    fn named(&self, method: &'static str, action: &'static str, parameters: &[Parameter]) -> Operation {
+    fn named(&self, method: &'static str, action: &'static str, parameters: &[Parameter]) -> Operation<'a> {
         let mut operation = self.base(method, action);
         operation.parameters.insert(0, NAME);
         operation.parameters.extend_from_slice(parameters);
@@ -104,7 +108,7 @@ impl Writer<'_> {
     }
 
     /// Returns the list operation, within one scope or across all namespaces.
-    fn list(&self, all_namespaces: bool) -> Operation {
+    fn list(&self, all_namespaces: bool) -> Operation<'a> {
         let names = self.kind.names;
         let list = (self.find)((names.group, names.version, self.kind.list_kind));
         let mut operation = self.base("get", "list");
@@ -125,7 +129,7 @@ impl Writer<'_> {
         }
     }
 
-    fn watch_list(&self, all_namespaces: bool) -> Operation {
+    fn watch_list(&self, all_namespaces: bool) -> Operation<'a> {
         let mut operation = self.base("get", "watchlist");
         operation.parameters.extend_from_slice(parameters::LIST);
         operation.response = Response::Object(WATCH_EVENT.to_owned());
@@ -135,7 +139,7 @@ impl Writer<'_> {
         operation
     }
 
-    fn watch(&self) -> Operation {
+    fn watch(&self) -> Operation<'a> {
         let mut operation = self.named("get", "watch", parameters::LIST);
         operation.response = Response::Object(WATCH_EVENT.to_owned());
         operation.description = format!(
@@ -146,7 +150,7 @@ impl Writer<'_> {
         operation
     }
 
-    fn collection(&self) -> Vec<Operation> {
+    fn collection(&self) -> Vec<Operation<'a>> {
         let mut operations = Vec::new();
         let kind = self.kind.names.kind;
         if self.has_verb("list") {
@@ -177,7 +181,7 @@ impl Writer<'_> {
         operations
     }
 
-    fn object(&self) -> Vec<Operation> {
+    fn object(&self) -> Vec<Operation<'a>> {
         let gvk = self.gvk();
         let mut operations = self.read_write_operations("", gvk, self.kind.verbs);
         if self.has_verb("delete") {
@@ -195,7 +199,7 @@ impl Writer<'_> {
     }
 
     /// Returns the read, replace and patch operations of an object or subresource.
-    fn read_write_operations(&self, suffix: &str, gvk: Gvk, verbs: &[&str]) -> Vec<Operation> {
+    fn read_write_operations(&self, suffix: &str, gvk: Gvk<'a>, verbs: &[&str]) -> Vec<Operation<'a>> {
         let kind = self.kind.names.kind;
         let definition = (self.find)(gvk);
         let of =
@@ -235,7 +239,7 @@ impl Writer<'_> {
         operations
     }
 
-    fn subresource(&self, subresource: &ServedSubresource) -> Vec<Operation> {
+    fn subresource(&self, subresource: &ServedSubresource<'a>) -> Vec<Operation<'a>> {
         let suffix = capitalize(subresource.name);
         match subresource.name {
             "attach" | "exec" | "portforward" | "proxy" => self.connect_operations(subresource, false),
@@ -265,7 +269,7 @@ impl Writer<'_> {
     }
 
     /// Returns the connect operations of a streaming or proxy subresource.
-    fn connect_operations(&self, subresource: &ServedSubresource, with_path: bool) -> Vec<Operation> {
+    fn connect_operations(&self, subresource: &ServedSubresource<'a>, with_path: bool) -> Vec<Operation<'a>> {
         const STREAM: &[&str] = &["get", "post"];
         const PROXY: &[&str] = &["get", "put", "post", "delete", "options", "head", "patch"];
         let (methods, query) = match subresource.name {

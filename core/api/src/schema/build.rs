@@ -89,7 +89,7 @@ impl Builder {
             .collect();
         fields.sort_unstable_by(|left, right| left.name.cmp(&right.name));
         let map = markers.and_then(|markers| markers.get("")).map_or(MapKind::Undeclared, |markers| markers.map);
-        let object = Object { name: self.intern(name), map, fields: fields.into() };
+        let object = Object { name: self.intern(name), map, fields: fields.into(), unknown: None };
         if let Some(slot) = self.schema.types.get_mut(ty.0 as usize) {
             *slot = Type::Object(object);
         }

@@ -25,7 +25,7 @@ pub struct Markers {
     /// Go's name of the type, where it does not follow from the schema: `v1.RestartPolicy`.
     pub go: Option<&'static str>,
     /// The OpenAPI default, as JSON.
-    pub default: Option<&'static str>,
+    pub default: Option<Cow<'static, str>>,
 }
 
 /// The server-side apply topology of a list (`x-kubernetes-list-type`).
@@ -102,7 +102,7 @@ impl Markers {
             ("retainKeys", _) => self.retain_keys = true,
             ("replace", _) => self.replace = true,
             ("go", go) => self.go = go,
-            ("default", default) => self.default = default,
+            ("default", default) => self.default = default.map(Cow::Borrowed),
             _ => {}
         }
     }

@@ -6,6 +6,7 @@
 //! Architecture invariant: descriptions are not held in memory; OpenAPI regenerates them from schemars.
 
 mod build;
+mod custom;
 mod markers;
 mod metrics;
 mod roots;
@@ -15,6 +16,7 @@ use std::sync::{Arc, LazyLock};
 
 use serde_json::{Map, Value};
 
+pub use custom::CustomSchema;
 pub use markers::{ListKind, MapKind, Markers};
 
 /// A type in the graph, by index.
@@ -29,6 +31,9 @@ pub struct Schema {
     definitions: HashMap<Arc<str>, TypeRef>,
     /// (group, version, kind); a group of `*` stands for every group.
     kinds: HashMap<(&'static str, &'static str, &'static str), TypeRef>,
+    /// Markers of list items and map values, which have no field to carry them. Only custom resources have any.
+    type_markers: HashMap<TypeRef, Markers>,
+    is_custom: bool,
 }
 
 /// The shape of values.
@@ -80,6 +85,8 @@ pub struct Object {
     pub map: MapKind,
     /// Sorted by name.
     fields: Box<[Field]>,
+    /// The type of undeclared fields, if they are preserved.
+    pub unknown: Option<TypeRef>,
 }
 
 /// A field of a struct.
@@ -130,6 +137,17 @@ impl Schema {
     #[must_use]
     pub fn get(&self, ty: TypeRef) -> &Type {
         self.types.get(ty.0 as usize).unwrap_or(&Type::Any)
+    }
+
+    /// Whether this is the graph of a custom resource.
+    #[must_use]
+    pub fn is_custom(&self) -> bool {
+        self.is_custom
+    }
+
+    /// Returns the markers of a type that is a list item or a map value.
+    pub(crate) fn type_markers(&self, ty: TypeRef) -> Option<&Markers> {
+        self.type_markers.get(&ty)
     }
 
     /// The struct behind a type, if it is one.

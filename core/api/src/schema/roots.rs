@@ -8,6 +8,7 @@ use crate::api::{
     admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates, coordination, core,
     discovery, events, flowcontrol, networking, node, policy, rbac, resource, scheduling, storage,
 };
+use crate::k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
 use crate::k8s_openapi::kube_aggregator::pkg::apis::apiregistration;
 use crate::k8s_openapi::{ListableResource, Resource};
 use crate::meta;
@@ -72,6 +73,7 @@ fn register(roots: &mut Roots) {
     roots.listed::<storage::v1::StorageClass>();
     roots.listed::<storage::v1::VolumeAttachment>();
     roots.listed::<storage::v1::VolumeAttributesClass>();
+    roots.listed::<apiextensions::v1::CustomResourceDefinition>();
     roots.listed::<apiregistration::v1::APIService>();
     roots.single::<authentication::v1::SelfSubjectReview>();
     roots.single::<authentication::v1::TokenRequest>();
