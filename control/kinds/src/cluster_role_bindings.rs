@@ -17,7 +17,7 @@ pub(crate) struct ClusterRoleBindings;
 impl Kind for ClusterRoleBindings {
     type Object = ClusterRoleBinding;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: GROUP,
         version: "v1",
         kind: "ClusterRoleBinding",
@@ -27,7 +27,7 @@ impl Kind for ClusterRoleBindings {
         categories: &[],
     };
     const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead] =
+    const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, column("Role"), column("Age"), wide("Users"), wide("Groups"), wide("ServiceAccounts")];
     const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;

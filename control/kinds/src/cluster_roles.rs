@@ -18,7 +18,7 @@ pub(crate) struct ClusterRoles;
 impl Kind for ClusterRoles {
     type Object = ClusterRole;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: GROUP,
         version: "v1",
         kind: "ClusterRole",
@@ -28,7 +28,7 @@ impl Kind for ClusterRoles {
         categories: &[],
     };
     const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, CREATED_AT];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, CREATED_AT];
     const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;
 

@@ -18,7 +18,7 @@ pub(crate) struct ConfigMaps;
 impl Kind for ConfigMaps {
     type Object = ConfigMap;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "ConfigMap",
@@ -27,7 +27,7 @@ impl Kind for ConfigMaps {
         short: &["cm"],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Data"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Data"), column("Age")];
 
     fn cells(map: &ConfigMap, now: Timestamp) -> Vec<Value> {
         let count =

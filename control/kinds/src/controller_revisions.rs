@@ -15,7 +15,7 @@ pub(crate) struct ControllerRevisions;
 impl Kind for ControllerRevisions {
     type Object = ControllerRevision;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "apps",
         version: "v1",
         kind: "ControllerRevision",
@@ -24,7 +24,7 @@ impl Kind for ControllerRevisions {
         short: &[],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Controller"), column("Revision"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Controller"), column("Revision"), column("Age")];
 
     fn cells(revision: &ControllerRevision, now: Timestamp) -> Vec<Value> {
         let owners = revision.metadata.owner_references.iter().flatten();

@@ -22,7 +22,7 @@ pub(crate) struct CronJobs;
 impl Kind for CronJobs {
     type Object = CronJob;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "batch",
         version: "v1",
         kind: "CronJob",
@@ -32,11 +32,11 @@ impl Kind for CronJobs {
         categories: &["all"],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Schedule"),
         column("Timezone"),
-        ColumnHead { title: "Suspend", kind: "boolean", format: "", wide: false },
+        ColumnHead { title: "Suspend", kind: "boolean", format: "", description: "", priority: 0 },
         number("Active"),
         column("Last Schedule"),
         column("Age"),

@@ -15,7 +15,7 @@ pub(crate) struct CsiDrivers;
 impl Kind for CsiDrivers {
     type Object = CSIDriver;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "storage.k8s.io",
         version: "v1",
         kind: "CSIDriver",
@@ -27,7 +27,7 @@ impl Kind for CsiDrivers {
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         boolean("AttachRequired"),
         boolean("PodInfoOnMount"),

@@ -18,7 +18,7 @@ pub(crate) struct CsiNodes;
 impl Kind for CsiNodes {
     type Object = CSINode;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "storage.k8s.io",
         version: "v1",
         kind: "CSINode",
@@ -30,7 +30,7 @@ impl Kind for CsiNodes {
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, number("Drivers"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Drivers"), column("Age")];
 
     fn cells(node: &CSINode, now: Timestamp) -> Vec<Value> {
         vec![

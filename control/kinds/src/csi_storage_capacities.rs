@@ -16,7 +16,7 @@ pub(crate) struct CsiStorageCapacities;
 impl Kind for CsiStorageCapacities {
     type Object = CSIStorageCapacity;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "storage.k8s.io",
         version: "v1",
         kind: "CSIStorageCapacity",
@@ -26,7 +26,7 @@ impl Kind for CsiStorageCapacities {
         categories: &[],
     };
     const UNCONDITIONAL_UPDATE: bool = false;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("StorageClassName"), column("Capacity")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("StorageClassName"), column("Capacity")];
 
     fn cells(capacity: &CSIStorageCapacity, _now: Timestamp) -> Vec<Value> {
         vec![

@@ -25,7 +25,7 @@ pub(crate) struct DaemonSets;
 impl Kind for DaemonSets {
     type Object = DaemonSet;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "apps",
         version: "v1",
         kind: "DaemonSet",
@@ -35,7 +35,7 @@ impl Kind for DaemonSets {
         categories: &["all"],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         number("Desired"),
         number("Current"),

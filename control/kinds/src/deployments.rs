@@ -21,7 +21,7 @@ pub(crate) struct Deployments;
 impl Kind for Deployments {
     type Object = Deployment;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "apps",
         version: "v1",
         kind: "Deployment",
@@ -31,7 +31,7 @@ impl Kind for Deployments {
         categories: &["all"],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Ready"),
         column("Up-to-date"),

@@ -28,7 +28,7 @@ pub(crate) struct EndpointSlices;
 impl Kind for EndpointSlices {
     type Object = EndpointSlice;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "discovery.k8s.io",
         version: "v1",
         kind: "EndpointSlice",
@@ -37,7 +37,7 @@ impl Kind for EndpointSlices {
         short: &[],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] =
+    const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, column("AddressType"), column("Ports"), column("Endpoints"), column("Age")];
     const GENERATION: bool = true;
 

@@ -19,7 +19,7 @@ pub(crate) struct EndpointsKind;
 impl Kind for EndpointsKind {
     type Object = Endpoints;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "Endpoints",
@@ -32,7 +32,7 @@ impl Kind for EndpointsKind {
     const CREATE_ON_UPDATE: bool = true;
     const DEPRECATION: Option<&'static str> =
         Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice");
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Endpoints"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Endpoints"), column("Age")];
 
     fn cells(endpoints: &Endpoints, now: Timestamp) -> Vec<Value> {
         let mut targets = Vec::new();

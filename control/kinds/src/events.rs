@@ -18,7 +18,7 @@ pub(crate) struct Events;
 impl Kind for Events {
     type Object = Event;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "Event",
@@ -28,7 +28,7 @@ impl Kind for Events {
         categories: &[],
     };
     const CREATE_ON_UPDATE: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         column("Last Seen"),
         column("Type"),
         column("Reason"),
@@ -38,7 +38,7 @@ impl Kind for Events {
         column("Message"),
         wide("First Seen"),
         wide("Count"),
-        ColumnHead { title: "Name", kind: "string", format: "name", wide: true },
+        ColumnHead { title: "Name", kind: "string", format: "name", description: "", priority: 1 },
     ];
     const FIELDS: &'static [&'static str] = &[
         "involvedObject.kind",

@@ -17,7 +17,7 @@ impl View for EventsV1 {
     type Hub = Events;
 
     const HUB: &'static Erased<Events> = &Erased(Events);
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "events.k8s.io",
         version: "v1",
         kind: "Event",

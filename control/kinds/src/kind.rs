@@ -15,16 +15,16 @@ use crate::{AnyKind, ColumnHead, Deletion, Operation, ProxyTarget, Row, Subresou
 
 /// A kind's declaration and strategy: defaulting, preparation and validation. The defaults suit a kind with no special
 /// behavior.
-pub(crate) trait Kind: Sync + 'static {
+pub(crate) trait Kind: Send + Sync + 'static {
     /// The type of its objects.
     type Object: Typed + Metadata<Ty = ObjectMeta>;
 
-    const NAMES: Names;
+    const NAMES: Names<'static>;
     const SCOPE: Scope = Scope::Namespaced;
     /// Storage key prefix after `/registry/`.
     const STORAGE: &'static str = Self::NAMES.plural;
     const SUBRESOURCES: &'static [Subresource] = &[];
-    const COLUMNS: &'static [ColumnHead];
+    const COLUMNS: &'static [ColumnHead<'static>];
     /// Validation rule for object names.
     const NAME_RULE: meta::NameRule = meta::NameRule::Subdomain;
     /// Whether `metadata.generation` is incremented on changes outside metadata and status.
@@ -42,8 +42,6 @@ pub(crate) trait Kind: Sync + 'static {
     const UNCONDITIONAL_UPDATE: bool = true;
     /// The target of `/proxy`.
     const PROXY_TARGET: Option<ProxyTarget> = None;
-    /// Whether any component acts on the objects. If not, a create returns a warning.
-    const ENFORCED: bool = true;
     /// Deprecation warning sent with every request, if the kind is deprecated.
     const DEPRECATION: Option<&'static str> = None;
     /// Whether a delete without a propagation policy orphans dependents.
@@ -171,7 +169,7 @@ impl<K: Kind> Erased<K> {
 }
 
 impl<K: Kind> AnyKind for Erased<K> {
-    fn names(&self) -> &'static Names {
+    fn names(&self) -> &Names<'_> {
         &const { K::NAMES }
     }
 
@@ -195,7 +193,7 @@ impl<K: Kind> AnyKind for Erased<K> {
         }
     }
 
-    fn columns(&self) -> &'static [ColumnHead] {
+    fn columns(&self) -> &[ColumnHead<'_>] {
         K::COLUMNS
     }
 
@@ -233,9 +231,6 @@ impl<K: Kind> AnyKind for Erased<K> {
                 K::validate(&object, None, &mut errs);
                 Self::reject_if_invalid(&object, &errs)?;
                 cx.warnings.extend(K::warnings(&object, None));
-                if !K::ENFORCED {
-                    cx.warnings.extend(vec![format!("a {} is stored, but not enforced yet", K::NAMES.kind)]);
-                }
                 object.to_value().map_err(Status::internal)
             }
             Operation::Update { old } => {
@@ -316,8 +311,8 @@ impl<K: Kind> AnyKind for Erased<K> {
         K::blocks_deletion(object)
     }
 
-    fn fields(&self, object: &Value) -> Vec<(&'static str, String)> {
-        K::FIELDS.iter().map(|name| (*name, K::field(object, name))).collect()
+    fn fields(&self, object: &Value) -> Vec<String> {
+        K::FIELDS.iter().map(|name| K::field(object, name)).collect()
     }
 
     fn field_names(&self) -> &'static [&'static str] {
@@ -378,7 +373,7 @@ fn set_generation(object: &mut Value, generation: i64) {
     object["metadata"]["generation"] = generation.into();
 }
 
-fn put_or_remove(map: &mut Map<String, Value>, key: &str, value: Option<&Value>) {
+pub(crate) fn put_or_remove(map: &mut Map<String, Value>, key: &str, value: Option<&Value>) {
     match value {
         Some(value) => drop(map.insert(key.to_owned(), value.clone())),
         None => drop(map.shift_remove(key)),
@@ -387,23 +382,27 @@ fn put_or_remove(map: &mut Map<String, Value>, key: &str, value: Option<&Value>)
 
 /// `autoscaling/v1` Scale of an object with `spec.replicas`, `status.replicas` and a label selector.
 fn scale(object: &Value) -> Value {
-    let metadata = &object["metadata"];
+    let replicas = |path: &str| value_at(object, path).as_i64();
+    let (desired, current) = (replicas("spec.replicas").unwrap_or(1), replicas("status.replicas").unwrap_or(0));
+    scale_object(&object["metadata"], desired, current, &scale_selector(value_at(object, "spec.selector")))
+}
+
+/// Builds an `autoscaling/v1` Scale.
+pub(crate) fn scale_object(metadata: &Value, desired: i64, current: i64, selector: &str) -> Value {
     let mut meta = Map::new();
     for key in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         put_or_remove(&mut meta, key, metadata.get(key));
     }
-    let selector = scale_selector(value_at(object, "spec.selector"));
     let mut scale = json!({
         "kind": "Scale",
         "apiVersion": "autoscaling/v1",
         "metadata": meta,
         "spec": {},
-        "status": {"replicas": value_at(object, "status.replicas").as_i64().unwrap_or(0)},
+        "status": {"replicas": current},
     });
     // Upstream omits a zero `spec.replicas` and an empty selector, but always writes `status.replicas`.
-    match value_at(object, "spec.replicas").as_i64().unwrap_or(1) {
-        0 => {}
-        replicas => scale["spec"]["replicas"] = replicas.into(),
+    if desired != 0 {
+        scale["spec"]["replicas"] = desired.into();
     }
     if !selector.is_empty() {
         scale["status"]["selector"] = selector.into();

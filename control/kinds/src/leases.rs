@@ -16,7 +16,7 @@ pub(crate) struct Leases;
 impl Kind for Leases {
     type Object = Lease;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "coordination.k8s.io",
         version: "v1",
         kind: "Lease",
@@ -27,7 +27,7 @@ impl Kind for Leases {
     };
     const UNCONDITIONAL_UPDATE: bool = false;
     const CREATE_ON_UPDATE: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Holder"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Holder"), column("Age")];
 
     fn cells(lease: &Lease, now: Timestamp) -> Vec<Value> {
         let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.clone()).unwrap_or_default();

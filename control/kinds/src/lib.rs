@@ -1,8 +1,8 @@
-//! Built-in API kinds, one module each.
+//! API kinds: the built-in ones, one module each, and custom resources.
 //!
 //! A kind is a declaration (`Kind`) of its names, scope, columns and subresources, plus its own
 //! defaulting, validation and update rules. Everything else (routes, discovery, OpenAPI, tables) derives from it.
-//! `KINDS` is the only list of all kinds.
+//! `KINDS` is the only list of built-in kinds; a `CustomDefinition` gives the kinds of a CustomResourceDefinition.
 
 mod access_modes;
 mod admission;
@@ -19,6 +19,7 @@ mod cron_jobs;
 mod csi_drivers;
 mod csi_nodes;
 mod csi_storage_capacities;
+mod custom;
 mod daemon_sets;
 mod deployments;
 mod devices;
@@ -29,6 +30,7 @@ mod events_k8s_io;
 mod flow;
 mod horizontal_pod_autoscalers;
 mod jobs;
+mod key_pair;
 mod kind;
 mod leases;
 mod limit_ranges;
@@ -67,8 +69,10 @@ mod volume_attachments;
 mod volume_attributes_classes;
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
 
 use corten_api::names::{Names, Scope};
+use corten_api::schema::{Schema, TypeRef};
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use parking_lot::Mutex;
@@ -78,114 +82,133 @@ use serde_json::Value;
 use kind::Erased;
 use view::Viewed;
 
+pub use api_services::local_api_service_condition;
+pub use admission::{ExpressionCompiler, ExpressionRole};
+pub use custom::{CLEANUP_FINALIZER, CustomDefinition, CustomKind, DefinitionSummary, definition_status};
+pub use meta::validate_labels_and_annotations;
 pub use priority_classes::SYSTEM_CLASSES;
 pub use virtual_kinds::{SCALE, VirtualKind};
 
-/// All served kinds, in discovery order.
-pub static KINDS: &[&dyn AnyKind] = &[
-    // core
-    &virtual_kinds::BINDINGS,
-    &virtual_kinds::COMPONENT_STATUSES,
-    &Erased(config_maps::ConfigMaps),
-    &Erased(endpoints::EndpointsKind),
-    &Erased(events::Events),
-    &Erased(limit_ranges::LimitRanges),
-    &Erased(namespaces::Namespaces),
-    &Erased(nodes::Nodes),
-    &Erased(persistent_volume_claims::PersistentVolumeClaims),
-    &Erased(persistent_volumes::PersistentVolumes),
-    &Erased(pods::Pods),
-    &Erased(pod_templates::PodTemplates),
-    &Erased(replication_controllers::ReplicationControllers),
-    &Erased(resource_quotas::ResourceQuotas),
-    &Erased(secrets::Secrets),
-    &Erased(service_accounts::ServiceAccounts),
-    &Erased(services::Services),
-    // apiregistration.k8s.io
-    &Erased(api_services::ApiServices),
-    // apps
-    &Erased(controller_revisions::ControllerRevisions),
-    &Erased(daemon_sets::DaemonSets),
-    &Erased(deployments::Deployments),
-    &Erased(replica_sets::ReplicaSets),
-    &Erased(stateful_sets::StatefulSets),
-    // authentication.k8s.io
-    &virtual_kinds::SELF_SUBJECT_REVIEWS,
-    &virtual_kinds::TOKEN_REVIEWS,
-    // authorization.k8s.io
-    &virtual_kinds::LOCAL_SUBJECT_ACCESS_REVIEWS,
-    &virtual_kinds::SELF_SUBJECT_ACCESS_REVIEWS,
-    &virtual_kinds::SELF_SUBJECT_RULES_REVIEWS,
-    &virtual_kinds::SUBJECT_ACCESS_REVIEWS,
-    // autoscaling
-    &Erased(horizontal_pod_autoscalers::HorizontalPodAutoscalers),
-    &Viewed(horizontal_pod_autoscalers::HorizontalPodAutoscalersV1),
-    // batch
-    &Erased(cron_jobs::CronJobs),
-    &Erased(jobs::Jobs),
-    // certificates.k8s.io
-    &Erased(certificates::SigningRequests),
-    // networking.k8s.io
-    &Erased(networking::IngressClasses),
-    &Erased(networking::Ingresses),
-    &Erased(networking::IpAddresses),
-    &Erased(networking::NetworkPolicies),
-    &Erased(networking::ServiceCidrs),
-    // admissionregistration.k8s.io
-    &Erased(admission::MutatingBindings),
-    &Erased(admission::MutatingPolicies),
-    &Erased(admission::MutatingWebhooks),
-    &Erased(admission::ValidatingBindings),
-    &Erased(admission::ValidatingPolicies),
-    &Erased(admission::ValidatingWebhooks),
-    // coordination.k8s.io
-    &Erased(leases::Leases),
-    // events.k8s.io
-    &Viewed(events_k8s_io::EventsV1),
-    // policy
-    &Erased(pod_disruption_budgets::PodDisruptionBudgets),
-    // discovery.k8s.io
-    &Erased(endpoint_slices::EndpointSlices),
-    // storage.k8s.io
-    &Erased(csi_drivers::CsiDrivers),
-    &Erased(csi_nodes::CsiNodes),
-    &Erased(csi_storage_capacities::CsiStorageCapacities),
-    &Erased(storage_classes::StorageClasses),
-    &Erased(volume_attachments::VolumeAttachments),
-    &Erased(volume_attributes_classes::VolumeAttributesClasses),
-    // scheduling.k8s.io
-    &Erased(priority_classes::PriorityClasses),
-    // node.k8s.io
-    &Erased(runtime_classes::RuntimeClasses),
-    // resource.k8s.io
-    &Erased(devices::DeviceClasses),
-    &Erased(devices::ResourceClaims),
-    &Erased(devices::ResourceClaimTemplates),
-    &Erased(devices::ResourceSlices),
-    // rbac.authorization.k8s.io
-    &Erased(cluster_role_bindings::ClusterRoleBindings),
-    &Erased(cluster_roles::ClusterRoles),
-    &Erased(role_bindings::RoleBindings),
-    &Erased(roles::Roles),
-    // flowcontrol.apiserver.k8s.io
-    &Erased(flow::FlowSchemas),
-    &Erased(flow::PriorityLevels),
-    // metrics.k8s.io
-    &virtual_kinds::NODE_METRICS,
-    &virtual_kinds::POD_METRICS,
-];
+/// All built-in kinds, in discovery order.
+pub static KINDS: LazyLock<Vec<KindRef>> = LazyLock::new(|| {
+    vec![
+        // core
+        Arc::new(virtual_kinds::BINDINGS),
+        Arc::new(virtual_kinds::COMPONENT_STATUSES),
+        Arc::new(Erased(config_maps::ConfigMaps)),
+        Arc::new(Erased(endpoints::EndpointsKind)),
+        Arc::new(Erased(events::Events)),
+        Arc::new(Erased(limit_ranges::LimitRanges)),
+        Arc::new(Erased(namespaces::Namespaces)),
+        Arc::new(Erased(nodes::Nodes)),
+        Arc::new(Erased(persistent_volume_claims::PersistentVolumeClaims)),
+        Arc::new(Erased(persistent_volumes::PersistentVolumes)),
+        Arc::new(Erased(pods::Pods)),
+        Arc::new(Erased(pod_templates::PodTemplates)),
+        Arc::new(Erased(replication_controllers::ReplicationControllers)),
+        Arc::new(Erased(resource_quotas::ResourceQuotas)),
+        Arc::new(Erased(secrets::Secrets)),
+        Arc::new(Erased(service_accounts::ServiceAccounts)),
+        Arc::new(Erased(services::Services)),
+        // apiextensions.k8s.io
+        Arc::new(custom::Definitions),
+        // apiregistration.k8s.io
+        Arc::new(Erased(api_services::ApiServices)),
+        // apps
+        Arc::new(Erased(controller_revisions::ControllerRevisions)),
+        Arc::new(Erased(daemon_sets::DaemonSets)),
+        Arc::new(Erased(deployments::Deployments)),
+        Arc::new(Erased(replica_sets::ReplicaSets)),
+        Arc::new(Erased(stateful_sets::StatefulSets)),
+        // authentication.k8s.io
+        Arc::new(virtual_kinds::SELF_SUBJECT_REVIEWS),
+        Arc::new(virtual_kinds::TOKEN_REVIEWS),
+        // authorization.k8s.io
+        Arc::new(virtual_kinds::LOCAL_SUBJECT_ACCESS_REVIEWS),
+        Arc::new(virtual_kinds::SELF_SUBJECT_ACCESS_REVIEWS),
+        Arc::new(virtual_kinds::SELF_SUBJECT_RULES_REVIEWS),
+        Arc::new(virtual_kinds::SUBJECT_ACCESS_REVIEWS),
+        // autoscaling
+        Arc::new(Erased(horizontal_pod_autoscalers::HorizontalPodAutoscalers)),
+        Arc::new(Viewed(horizontal_pod_autoscalers::HorizontalPodAutoscalersV1)),
+        // batch
+        Arc::new(Erased(cron_jobs::CronJobs)),
+        Arc::new(Erased(jobs::Jobs)),
+        // certificates.k8s.io
+        Arc::new(Erased(certificates::SigningRequests)),
+        // networking.k8s.io
+        Arc::new(Erased(networking::IngressClasses)),
+        Arc::new(Erased(networking::Ingresses)),
+        Arc::new(Erased(networking::IpAddresses)),
+        Arc::new(Erased(networking::NetworkPolicies)),
+        Arc::new(Erased(networking::ServiceCidrs)),
+        // admissionregistration.k8s.io
+        Arc::new(Erased(admission::MutatingBindings)),
+        Arc::new(Erased(admission::MutatingPolicies)),
+        Arc::new(Erased(admission::MutatingWebhooks)),
+        Arc::new(Erased(admission::ValidatingBindings)),
+        Arc::new(Erased(admission::ValidatingPolicies)),
+        Arc::new(Erased(admission::ValidatingWebhooks)),
+        // coordination.k8s.io
+        Arc::new(Erased(leases::Leases)),
+        // events.k8s.io
+        Arc::new(Viewed(events_k8s_io::EventsV1)),
+        // policy
+        Arc::new(Erased(pod_disruption_budgets::PodDisruptionBudgets)),
+        // discovery.k8s.io
+        Arc::new(Erased(endpoint_slices::EndpointSlices)),
+        // storage.k8s.io
+        Arc::new(Erased(csi_drivers::CsiDrivers)),
+        Arc::new(Erased(csi_nodes::CsiNodes)),
+        Arc::new(Erased(csi_storage_capacities::CsiStorageCapacities)),
+        Arc::new(Erased(storage_classes::StorageClasses)),
+        Arc::new(Erased(volume_attachments::VolumeAttachments)),
+        Arc::new(Erased(volume_attributes_classes::VolumeAttributesClasses)),
+        // scheduling.k8s.io
+        Arc::new(Erased(priority_classes::PriorityClasses)),
+        // node.k8s.io
+        Arc::new(Erased(runtime_classes::RuntimeClasses)),
+        // resource.k8s.io
+        Arc::new(Erased(devices::DeviceClasses)),
+        Arc::new(Erased(devices::ResourceClaims)),
+        Arc::new(Erased(devices::ResourceClaimTemplates)),
+        Arc::new(Erased(devices::ResourceSlices)),
+        // rbac.authorization.k8s.io
+        Arc::new(Erased(cluster_role_bindings::ClusterRoleBindings)),
+        Arc::new(Erased(cluster_roles::ClusterRoles)),
+        Arc::new(Erased(role_bindings::RoleBindings)),
+        Arc::new(Erased(roles::Roles)),
+        // flowcontrol.apiserver.k8s.io
+        Arc::new(Erased(flow::FlowSchemas)),
+        Arc::new(Erased(flow::PriorityLevels)),
+        // metrics.k8s.io
+        Arc::new(virtual_kinds::NODE_METRICS),
+        Arc::new(virtual_kinds::POD_METRICS),
+    ]
+});
+
+/// A served kind, built-in or custom.
+pub type KindRef = Arc<dyn AnyKind>;
+
+/// Returns a built-in kind in its preferred version.
+#[must_use]
+pub fn builtin(group: &str, kind: &str) -> Option<&'static KindRef> {
+    KINDS.iter().find(|candidate| candidate.names().group == group && candidate.names().kind == kind)
+}
 
 /// A column of a kind's table, as `kubectl get` shows it.
 #[derive(Clone, Copy, Debug)]
-pub struct ColumnHead {
+pub struct ColumnHead<'a> {
     /// Title, such as `Ready`.
-    pub title: &'static str,
+    pub title: &'a str,
     /// JSON type: `string`, `integer`, ...
-    pub kind: &'static str,
+    pub kind: &'a str,
     /// Format, such as `name`; empty if none.
-    pub format: &'static str,
-    /// Shown only with `-o wide`.
-    pub wide: bool,
+    pub format: &'a str,
+    /// Description; empty if none.
+    pub description: &'a str,
+    /// Above 0, the column is shown only with `-o wide`.
+    pub priority: i32,
 }
 
 /// One object's row in a table response.
@@ -353,12 +376,32 @@ pub trait Claims: Send + Sync {
 /// the others are views of it. The pipeline works on the storage version: requests are converted once with
 /// [`AnyKind::to_stored`] and responses with [`AnyKind::to_served`]. All other methods take and return the storage
 /// version.
-pub trait AnyKind: Sync {
+///
+/// A custom resource has no hub: each version has its own schema and works on its own form, so it is its own "storage
+/// version" here. The API server converts its objects when it reads and writes the store.
+pub trait AnyKind: Send + Sync {
     /// Names of the served version.
-    fn names(&self) -> &'static Names;
+    fn names(&self) -> &Names<'_>;
     /// Names of the storage version; differs from `names` only for a view.
-    fn stored(&self) -> &'static Names {
+    fn stored(&self) -> &Names<'_> {
         self.names()
+    }
+    /// Kind of its lists.
+    fn list_kind(&self) -> String {
+        format!("{}List", self.names().kind)
+    }
+    /// Returns the schema graph and the type of the served version.
+    fn schema(&self) -> Option<(&Schema, TypeRef)> {
+        let (names, schema) = (self.names(), Schema::shared());
+        Some((schema, schema.find(names.group, names.version, names.kind)?))
+    }
+    /// Returns the `openAPIV3Schema` of a custom resource. Parses its definition on each call.
+    fn openapi_schema(&self) -> Option<Value> {
+        None
+    }
+    /// Returns the kind as a custom resource, if it is one.
+    fn custom(&self) -> Option<&CustomKind> {
+        None
     }
     /// Whether this is a view of objects that are stored in another version.
     fn is_view(&self) -> bool {
@@ -397,7 +440,7 @@ pub trait AnyKind: Sync {
         None
     }
     /// Returns the deprecation warning sent with every request, if the kind is deprecated.
-    fn deprecation(&self) -> Option<&'static str> {
+    fn deprecation(&self) -> Option<&str> {
         None
     }
     /// Whether a delete responds with the deleted object.
@@ -407,13 +450,13 @@ pub trait AnyKind: Sync {
     /// Whether the kind is namespaced or cluster-scoped.
     fn scope(&self) -> Scope;
     /// Supported subresources.
-    fn subresources(&self) -> &'static [Subresource];
+    fn subresources(&self) -> &[Subresource];
     /// Storage key prefix after `/registry/`, as in upstream (`pods`, `services/specs`, `minions`).
-    fn storage(&self) -> &'static str;
+    fn storage(&self) -> &str;
     /// Supported verbs.
     fn verbs(&self) -> &'static [&'static str];
     /// Columns of the table.
-    fn columns(&self) -> &'static [ColumnHead];
+    fn columns(&self) -> &[ColumnHead<'_>];
     /// Returns the table row of one object.
     fn row(&self, object: &[u8], now: Timestamp) -> Result<Row, Status>;
     /// Returns the object with defaults applied, without preparing or validating it.
@@ -431,9 +474,9 @@ pub trait AnyKind: Sync {
     /// Whether removal is blocked even without `metadata.finalizers` (a namespace with `spec.finalizers`).
     fn blocks_deletion(&self, object: &Value) -> bool;
     /// Values of the field selectors that the kind supports, besides metadata.name and metadata.namespace.
-    fn fields(&self, object: &Value) -> Vec<(&'static str, String)>;
+    fn fields(&self, object: &Value) -> Vec<String>;
     /// Names of those field selectors.
-    fn field_names(&self) -> &'static [&'static str];
+    fn field_names(&self) -> &[&str];
     /// Returns upstream's error message for an unsupported field selector.
     fn unknown_field(&self, name: &str) -> String {
         unknown_field(name, self.field_names())

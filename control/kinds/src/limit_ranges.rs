@@ -21,7 +21,7 @@ pub(crate) struct LimitRanges;
 impl Kind for LimitRanges {
     type Object = LimitRange;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "LimitRange",
@@ -30,7 +30,7 @@ impl Kind for LimitRanges {
         short: &["limits"],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] = &[NAME, CREATED_AT];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, CREATED_AT];
 
     fn cells(range: &LimitRange, _now: Timestamp) -> Vec<Value> {
         vec![json!(range.metadata.name), json!(range.metadata.creation_timestamp)]

@@ -69,8 +69,47 @@ fn name_problems(name: &str, rule: NameRule) -> Vec<String> {
     }
 }
 
-/// Validates the metadata on create, or on update if `old` is given.
+/// Validates the metadata of a built-in kind on create, or on update if `old` is given.
 pub(crate) fn validate(
+    meta: &ObjectMeta,
+    old: Option<&ObjectMeta>,
+    scope: Scope,
+    rule: NameRule,
+    errs: &mut FieldErrors,
+) {
+    validate_custom(meta, old, scope, rule, errs);
+    for (index, finalizer) in unqualified_finalizers(meta, old) {
+        let why = "name is neither a standard finalizer name nor is it fully qualified";
+        errs.invalid(format!("metadata.finalizers[{index}]"), finalizer, why);
+    }
+}
+
+/// Returns the warnings about unqualified finalizers, which custom resources may have.
+pub(crate) fn finalizer_warnings(meta: &ObjectMeta, old: Option<&ObjectMeta>) -> Vec<String> {
+    let warning = |(_, finalizer): (usize, &String)| {
+        let path = if finalizer.contains('.') { " including a path (/)" } else { "" };
+        format!(
+            "metadata.finalizers: {finalizer:?}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other finalizer writers"
+        )
+    };
+    unqualified_finalizers(meta, old).map(warning).collect()
+}
+
+/// Returns the new finalizers that are neither standard nor qualified. Existing ones are accepted, so that others can
+/// still be removed.
+fn unqualified_finalizers<'a>(
+    meta: &'a ObjectMeta,
+    old: Option<&'a ObjectMeta>,
+) -> impl Iterator<Item = (usize, &'a String)> {
+    let before = old.and_then(|old| old.finalizers.as_deref()).unwrap_or_default();
+    meta.finalizers.iter().flatten().enumerate().filter(move |(_, finalizer)| {
+        let is_standard = ["kubernetes", "orphan", "foregroundDeletion"].contains(&finalizer.as_str());
+        !is_standard && !finalizer.contains('/') && !before.contains(finalizer)
+    })
+}
+
+/// Like [`validate`], and accepts any finalizer name.
+pub(crate) fn validate_custom(
     meta: &ObjectMeta,
     old: Option<&ObjectMeta>,
     scope: Scope,
@@ -97,8 +136,7 @@ pub(crate) fn validate(
     }
     validate_labels(meta.labels.iter().flatten(), "metadata.labels", errs);
     validate_annotations(meta.annotations.iter().flatten(), "metadata.annotations", errs);
-    let before = old.and_then(|old| old.finalizers.as_deref()).unwrap_or_default();
-    validate_finalizers(meta.finalizers.as_deref().unwrap_or_default(), before, errs);
+    validate_finalizers(meta.finalizers.as_deref().unwrap_or_default(), errs);
     let owners = meta.owner_references.as_deref().unwrap_or_default();
     for (index, owner) in owners.iter().enumerate() {
         let path = |field: &str| format!("metadata.ownerReferences[{index}].{field}");
@@ -141,7 +179,7 @@ fn mask_trailing_dash(prefix: &str) -> String {
     name
 }
 
-fn validate_finalizers(finalizers: &[String], before: &[String], errs: &mut FieldErrors) {
+fn validate_finalizers(finalizers: &[String], errs: &mut FieldErrors) {
     const PATH: &str = "metadata.finalizers";
     let (orphan, foreground) = ("orphan", "foregroundDeletion");
     for finalizer in finalizers {
@@ -153,14 +191,16 @@ fn validate_finalizers(finalizers: &[String], before: &[String], errs: &mut Fiel
         let why = format!("finalizer {orphan} and {foreground} cannot be both set");
         invalid_value(&finalizers, &why, PATH, errs);
     }
-    for (index, finalizer) in finalizers.iter().enumerate() {
-        let is_known = finalizer.contains('/') || ["kubernetes", orphan, foreground].contains(&finalizer.as_str());
-        // Ratcheting: existing finalizers are accepted, so that others can still be removed.
-        if !is_known && !before.contains(finalizer) {
-            let why = "name is neither a standard finalizer name nor is it fully qualified";
-            errs.invalid(format!("{PATH}[{index}]"), finalizer, why);
-        }
-    }
+}
+
+/// Validates the labels and annotations of untyped metadata. Values that are not strings are skipped.
+pub fn validate_labels_and_annotations(metadata: &serde_json::Map<String, serde_json::Value>, errs: &mut FieldErrors) {
+    let strings = |field: &str| -> Vec<(String, String)> {
+        let entries = metadata.get(field).and_then(|map| map.as_object()).into_iter().flatten();
+        entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+    };
+    validate_labels(strings("labels").iter().map(|(key, value)| (key, value)), "metadata.labels", errs);
+    validate_annotations(strings("annotations").iter().map(|(key, value)| (key, value)), "metadata.annotations", errs);
 }
 
 /// Validates a label map.

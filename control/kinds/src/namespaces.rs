@@ -21,7 +21,7 @@ pub(crate) struct Namespaces;
 impl Kind for Namespaces {
     type Object = Namespace;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "Namespace",
@@ -32,7 +32,7 @@ impl Kind for Namespaces {
     };
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Finalize];
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Status"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Status"), column("Age")];
     const DELETE_COLLECTION: bool = false;
     const NAME_RULE: NameRule = NameRule::Label;
     const FIELDS: &'static [&'static str] = &["status.phase"];

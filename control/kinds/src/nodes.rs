@@ -23,7 +23,7 @@ pub(crate) struct Nodes;
 impl Kind for Nodes {
     type Object = Node;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "Node",
@@ -36,7 +36,7 @@ impl Kind for Nodes {
     const STORAGE: &'static str = "minions";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Proxy];
     const PROXY_TARGET: Option<ProxyTarget> = Some(ProxyTarget::Node);
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Status"),
         column("Roles"),

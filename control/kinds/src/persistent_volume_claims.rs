@@ -26,7 +26,7 @@ pub(crate) struct PersistentVolumeClaims;
 impl Kind for PersistentVolumeClaims {
     type Object = PersistentVolumeClaim;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "PersistentVolumeClaim",
@@ -37,7 +37,7 @@ impl Kind for PersistentVolumeClaims {
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Status"),
         column("Volume"),

@@ -16,7 +16,7 @@ pub(crate) struct PodDisruptionBudgets;
 impl Kind for PodDisruptionBudgets {
     type Object = PodDisruptionBudget;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "policy",
         version: "v1",
         kind: "PodDisruptionBudget",
@@ -27,7 +27,7 @@ impl Kind for PodDisruptionBudgets {
     };
     const UNCONDITIONAL_UPDATE: bool = false;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] =
+    const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, column("Min Available"), column("Max Unavailable"), number("Allowed Disruptions"), column("Age")];
     const GENERATION: bool = true;
 

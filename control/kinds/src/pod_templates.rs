@@ -17,7 +17,7 @@ pub(crate) struct PodTemplates;
 impl Kind for PodTemplates {
     type Object = PodTemplate;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "PodTemplate",
@@ -26,7 +26,8 @@ impl Kind for PodTemplates {
         short: &[],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Containers"), column("Images"), column("Pod Labels")];
+    const COLUMNS: &'static [ColumnHead<'static>] =
+        &[NAME, column("Containers"), column("Images"), column("Pod Labels")];
     const RETURN_DELETED_OBJECT: bool = true;
 
     fn cells(object: &PodTemplate, _now: Timestamp) -> Vec<Value> {

@@ -24,7 +24,7 @@ pub(crate) struct PriorityClasses;
 impl Kind for PriorityClasses {
     type Object = PriorityClass;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "scheduling.k8s.io",
         version: "v1",
         kind: "PriorityClass",
@@ -34,7 +34,7 @@ impl Kind for PriorityClasses {
         categories: &[],
     };
     const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead] =
+    const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, number("Value"), boolean("Global-Default"), column("Age"), column("PreemptionPolicy")];
 
     fn cells(class: &PriorityClass, now: Timestamp) -> Vec<Value> {

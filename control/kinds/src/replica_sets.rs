@@ -18,7 +18,7 @@ pub(crate) struct ReplicaSets;
 impl Kind for ReplicaSets {
     type Object = ReplicaSet;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "apps",
         version: "v1",
         kind: "ReplicaSet",
@@ -28,7 +28,7 @@ impl Kind for ReplicaSets {
         categories: &["all"],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         number("Desired"),
         number("Current"),

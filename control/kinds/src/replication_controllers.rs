@@ -20,7 +20,7 @@ pub(crate) struct ReplicationControllers;
 impl Kind for ReplicationControllers {
     type Object = ReplicationController;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "ReplicationController",
@@ -31,7 +31,7 @@ impl Kind for ReplicationControllers {
     };
     const STORAGE: &'static str = "controllers";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         number("Desired"),
         number("Current"),

@@ -31,7 +31,7 @@ pub(crate) struct ResourceQuotas;
 impl Kind for ResourceQuotas {
     type Object = ResourceQuota;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "ResourceQuota",
@@ -42,7 +42,7 @@ impl Kind for ResourceQuotas {
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Request"), column("Limit"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Request"), column("Limit"), column("Age")];
 
     fn cells(quota: &ResourceQuota, now: Timestamp) -> Vec<Value> {
         let status = quota.status.clone().unwrap_or_default();

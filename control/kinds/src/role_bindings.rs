@@ -17,7 +17,7 @@ pub(crate) struct RoleBindings;
 impl Kind for RoleBindings {
     type Object = RoleBinding;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: GROUP,
         version: "v1",
         kind: "RoleBinding",
@@ -26,7 +26,7 @@ impl Kind for RoleBindings {
         short: &[],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] =
+    const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, column("Role"), column("Age"), wide("Users"), wide("Groups"), wide("ServiceAccounts")];
     const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;

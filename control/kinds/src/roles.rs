@@ -17,7 +17,7 @@ pub(crate) struct Roles;
 impl Kind for Roles {
     type Object = Role;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: GROUP,
         version: "v1",
         kind: "Role",
@@ -26,7 +26,7 @@ impl Kind for Roles {
         short: &[],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] = &[NAME, CREATED_AT];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, CREATED_AT];
     const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;
 

@@ -15,7 +15,7 @@ pub(crate) struct RuntimeClasses;
 impl Kind for RuntimeClasses {
     type Object = RuntimeClass;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "node.k8s.io",
         version: "v1",
         kind: "RuntimeClass",
@@ -26,7 +26,7 @@ impl Kind for RuntimeClasses {
     };
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Handler"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Handler"), column("Age")];
 
     fn cells(class: &RuntimeClass, now: Timestamp) -> Vec<Value> {
         vec![

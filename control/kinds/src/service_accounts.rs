@@ -15,7 +15,7 @@ pub(crate) struct ServiceAccounts;
 impl Kind for ServiceAccounts {
     type Object = ServiceAccount;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "ServiceAccount",
@@ -26,7 +26,7 @@ impl Kind for ServiceAccounts {
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Token];
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Age")];
 
     fn cells(account: &ServiceAccount, now: Timestamp) -> Vec<Value> {
         vec![json!(account.metadata.name), age(account.metadata.creation_timestamp.as_ref(), now).into()]

@@ -31,7 +31,7 @@ pub(crate) struct Services;
 impl Kind for Services {
     type Object = Service;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "Service",
@@ -45,7 +45,7 @@ impl Kind for Services {
     const PROXY_TARGET: Option<ProxyTarget> = Some(ProxyTarget::Service);
     const CREATE_ON_UPDATE: bool = true;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Type"),
         column("Cluster-IP"),

@@ -27,7 +27,7 @@ pub(crate) struct StatefulSets;
 impl Kind for StatefulSets {
     type Object = StatefulSet;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "apps",
         version: "v1",
         kind: "StatefulSet",
@@ -37,7 +37,8 @@ impl Kind for StatefulSets {
         categories: &["all"],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Ready"), column("Age"), wide("Containers"), wide("Images")];
+    const COLUMNS: &'static [ColumnHead<'static>] =
+        &[NAME, column("Ready"), column("Age"), wide("Containers"), wide("Images")];
     const GENERATION: bool = true;
     // Pod hostnames are derived from the name.
     const NAME_RULE: NameRule = NameRule::Label;

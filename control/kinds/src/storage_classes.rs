@@ -21,7 +21,7 @@ pub(crate) struct StorageClasses;
 impl Kind for StorageClasses {
     type Object = StorageClass;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "storage.k8s.io",
         version: "v1",
         kind: "StorageClass",
@@ -32,7 +32,7 @@ impl Kind for StorageClasses {
     };
     const SCOPE: Scope = Scope::Cluster;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Provisioner"),
         column("ReclaimPolicy"),

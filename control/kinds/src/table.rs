@@ -10,29 +10,31 @@ use corten_base::Timestamp;
 use crate::ColumnHead;
 
 /// A string column.
-pub(crate) const fn column(title: &'static str) -> ColumnHead {
-    ColumnHead { title, kind: "string", format: "", wide: false }
+pub(crate) const fn column(title: &'static str) -> ColumnHead<'static> {
+    ColumnHead { title, kind: "string", format: "", description: "", priority: 0 }
 }
 
 /// An integer column.
-pub(crate) const fn number(title: &'static str) -> ColumnHead {
-    ColumnHead { title, kind: "integer", format: "", wide: false }
+pub(crate) const fn number(title: &'static str) -> ColumnHead<'static> {
+    ColumnHead { title, kind: "integer", format: "", description: "", priority: 0 }
 }
 
 /// A boolean column.
-pub(crate) const fn boolean(title: &'static str) -> ColumnHead {
-    ColumnHead { title, kind: "boolean", format: "", wide: false }
+pub(crate) const fn boolean(title: &'static str) -> ColumnHead<'static> {
+    ColumnHead { title, kind: "boolean", format: "", description: "", priority: 0 }
 }
 
 /// The second column of upstream's default table; holds the creation timestamp.
-pub(crate) const CREATED_AT: ColumnHead = ColumnHead { title: "Created At", kind: "date", format: "", wide: false };
+pub(crate) const CREATED_AT: ColumnHead =
+    ColumnHead { title: "Created At", kind: "date", format: "", description: "", priority: 0 };
 
 /// The first column.
-pub(crate) const NAME: ColumnHead = ColumnHead { title: "Name", kind: "string", format: "name", wide: false };
+pub(crate) const NAME: ColumnHead =
+    ColumnHead { title: "Name", kind: "string", format: "name", description: "", priority: 0 };
 
 /// A column that is shown with `-o wide`.
-pub(crate) const fn wide(title: &'static str) -> ColumnHead {
-    ColumnHead { title, kind: "string", format: "", wide: true }
+pub(crate) const fn wide(title: &'static str) -> ColumnHead<'static> {
+    ColumnHead { title, kind: "string", format: "", description: "", priority: 1 }
 }
 
 /// Formats the time since a timestamp as `kubectl` does: `5m20s`, `3d4h`; `<unknown>` if there is none.

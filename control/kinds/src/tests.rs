@@ -36,7 +36,7 @@ impl Claims for FakeClaims {
 }
 
 fn kind(name: &str) -> &'static dyn AnyKind {
-    *KINDS.iter().find(|kind| kind.names().kind == name).expect("a kind")
+    &**KINDS.iter().find(|kind| kind.names().kind == name).expect("a kind")
 }
 
 fn process(name: &str, new: Value, operation: Operation<'_>) -> Result<Value, Status> {
@@ -71,7 +71,7 @@ fn deployment() -> Value {
 #[test]
 fn every_kind_fills_its_columns_and_fields() {
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
-    for kind in KINDS {
+    for kind in KINDS.iter() {
         let names = kind.stored();
         let empty = json!({"apiVersion": names.api_version(), "kind": names.kind, "metadata": {"name": "a"},
             "involvedObject": {}, "addressType": "IPv4", "endpoints": []});

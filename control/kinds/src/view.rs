@@ -19,7 +19,7 @@ use crate::{AnyKind, ColumnHead, Deletion, Operation, Row, Subresource, WriteCon
 /// A view of a hub, the kind's storage version.
 ///
 /// Conversions must round-trip: fields that one version lacks are preserved in annotations.
-pub(crate) trait View: Sync + 'static {
+pub(crate) trait View: Send + Sync + 'static {
     /// The type of its objects.
     type Object: Typed;
     /// The storage version.
@@ -27,7 +27,7 @@ pub(crate) trait View: Sync + 'static {
 
     /// The hub's type-erased instance.
     const HUB: &'static Erased<Self::Hub>;
-    const NAMES: Names;
+    const NAMES: Names<'static>;
     /// Field selectors, if they are not the hub's.
     const FIELDS: Option<&'static [&'static str]> = None;
 
@@ -54,11 +54,11 @@ pub(crate) trait View: Sync + 'static {
 pub(crate) struct Viewed<V>(pub(crate) V);
 
 impl<V: View> AnyKind for Viewed<V> {
-    fn names(&self) -> &'static Names {
+    fn names(&self) -> &Names<'_> {
         &const { V::NAMES }
     }
 
-    fn stored(&self) -> &'static Names {
+    fn stored(&self) -> &Names<'_> {
         V::HUB.names()
     }
 
@@ -96,7 +96,7 @@ impl<V: View> AnyKind for Viewed<V> {
         V::HUB.verbs()
     }
 
-    fn columns(&self) -> &'static [ColumnHead] {
+    fn columns(&self) -> &[ColumnHead<'_>] {
         V::HUB.columns()
     }
 
@@ -154,12 +154,11 @@ impl<V: View> AnyKind for Viewed<V> {
         V::HUB.blocks_deletion(object)
     }
 
-    fn fields(&self, object: &Value) -> Vec<(&'static str, String)> {
+    fn fields(&self, object: &Value) -> Vec<String> {
         let hub_fields = V::HUB.fields(object);
         let Some(view_fields) = V::FIELDS else { return hub_fields };
-        let value =
-            |name| hub_fields.iter().find(|(hub, _)| *hub == V::hub_field(name)).map(|(_, value)| value.clone());
-        view_fields.iter().map(|name| (*name, value(name).unwrap_or_default())).collect()
+        let position = |name| V::HUB.field_names().iter().position(|hub| *hub == V::hub_field(name));
+        view_fields.iter().map(|name| position(name).map(|at| hub_fields[at].clone()).unwrap_or_default()).collect()
     }
 
     fn field_names(&self) -> &'static [&'static str] {

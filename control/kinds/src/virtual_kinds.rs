@@ -15,21 +15,26 @@ use crate::{AnyKind, ColumnHead, Deletion, Operation, Row, Subresource, WriteCon
 
 /// The declaration of a kind that is not stored.
 pub struct VirtualKind {
-    names: &'static Names,
+    names: &'static Names<'static>,
     scope: Scope,
     verbs: &'static [&'static str],
-    columns: &'static [ColumnHead],
+    columns: &'static [ColumnHead<'static>],
     cells: fn(&Value, Timestamp) -> Vec<Value>,
     deprecation: Option<&'static str>,
 }
 
 /// Returns the names of a v1 kind without short names or categories.
-const fn names(group: &'static str, kind: &'static str, plural: &'static str, singular: &'static str) -> Names {
+const fn names(
+    group: &'static str,
+    kind: &'static str,
+    plural: &'static str,
+    singular: &'static str,
+) -> Names<'static> {
     Names { group, version: "v1", kind, plural, singular, short: &[], categories: &[] }
 }
 
 /// Declares a kind that supports only `create`.
-const fn create_only(names: &'static Names, scope: Scope) -> VirtualKind {
+const fn create_only(names: &'static Names<'static>, scope: Scope) -> VirtualKind {
     VirtualKind {
         names,
         scope,
@@ -43,10 +48,10 @@ const fn create_only(names: &'static Names, scope: Scope) -> VirtualKind {
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
 
-pub(crate) static BINDINGS: VirtualKind =
+pub(crate) const BINDINGS: VirtualKind =
     create_only(&const { names("", "Binding", "bindings", "binding") }, Scope::Namespaced);
 
-pub(crate) static COMPONENT_STATUSES: VirtualKind = VirtualKind {
+pub(crate) const COMPONENT_STATUSES: VirtualKind = VirtualKind {
     names: &Names { short: &["cs"], ..names("", "ComponentStatus", "componentstatuses", "componentstatus") },
     scope: Scope::Cluster,
     verbs: &["get", "list"],
@@ -55,25 +60,25 @@ pub(crate) static COMPONENT_STATUSES: VirtualKind = VirtualKind {
     deprecation: Some("v1 ComponentStatus is deprecated in v1.19+"),
 };
 
-pub(crate) static TOKEN_REVIEWS: VirtualKind =
+pub(crate) const TOKEN_REVIEWS: VirtualKind =
     create_only(&const { names(AUTHENTICATION, "TokenReview", "tokenreviews", "tokenreview") }, Scope::Cluster);
-pub(crate) static SELF_SUBJECT_REVIEWS: VirtualKind = create_only(
+pub(crate) const SELF_SUBJECT_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHENTICATION, "SelfSubjectReview", "selfsubjectreviews", "selfsubjectreview") },
     Scope::Cluster,
 );
-pub(crate) static SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
+pub(crate) const SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHORIZATION, "SubjectAccessReview", "subjectaccessreviews", "subjectaccessreview") },
     Scope::Cluster,
 );
-pub(crate) static SELF_SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
+pub(crate) const SELF_SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHORIZATION, "SelfSubjectAccessReview", "selfsubjectaccessreviews", "selfsubjectaccessreview") },
     Scope::Cluster,
 );
-pub(crate) static SELF_SUBJECT_RULES_REVIEWS: VirtualKind = create_only(
+pub(crate) const SELF_SUBJECT_RULES_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHORIZATION, "SelfSubjectRulesReview", "selfsubjectrulesreviews", "selfsubjectrulesreview") },
     Scope::Cluster,
 );
-pub(crate) static LOCAL_SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
+pub(crate) const LOCAL_SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHORIZATION, "LocalSubjectAccessReview", "localsubjectaccessreviews", "localsubjectaccessreview") },
     Scope::Namespaced,
 );
@@ -98,11 +103,11 @@ fn scale_cells(scale: &Value, now: Timestamp) -> Vec<Value> {
 const METRICS: &str = "metrics.k8s.io";
 
 /// Returns the names of a metrics.k8s.io kind, whose resource is named after the measured resource.
-const fn metrics_names(kind: &'static str, plural: &'static str) -> Names {
+const fn metrics_names(kind: &'static str, plural: &'static str) -> Names<'static> {
     Names { version: "v1beta1", ..names(METRICS, kind, plural, "") }
 }
 
-pub(crate) static NODE_METRICS: VirtualKind = VirtualKind {
+pub(crate) const NODE_METRICS: VirtualKind = VirtualKind {
     names: &metrics_names("NodeMetrics", "nodes"),
     scope: Scope::Cluster,
     verbs: &["get", "list"],
@@ -111,7 +116,7 @@ pub(crate) static NODE_METRICS: VirtualKind = VirtualKind {
     deprecation: None,
 };
 
-pub(crate) static POD_METRICS: VirtualKind = VirtualKind {
+pub(crate) const POD_METRICS: VirtualKind = VirtualKind {
     names: &metrics_names("PodMetrics", "pods"),
     scope: Scope::Namespaced,
     verbs: &["get", "list"],
@@ -146,7 +151,7 @@ fn component_status(object: &Value, _now: Timestamp) -> Vec<Value> {
 }
 
 impl AnyKind for VirtualKind {
-    fn names(&self) -> &'static Names {
+    fn names(&self) -> &Names<'_> {
         self.names
     }
 
@@ -174,7 +179,7 @@ impl AnyKind for VirtualKind {
         self.verbs
     }
 
-    fn columns(&self) -> &'static [ColumnHead] {
+    fn columns(&self) -> &[ColumnHead<'_>] {
         self.columns
     }
 
@@ -197,7 +202,7 @@ impl AnyKind for VirtualKind {
         false
     }
 
-    fn fields(&self, _object: &Value) -> Vec<(&'static str, String)> {
+    fn fields(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
 

@@ -19,7 +19,7 @@ pub(crate) struct VolumeAttachments;
 impl Kind for VolumeAttachments {
     type Object = VolumeAttachment;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "storage.k8s.io",
         version: "v1",
         kind: "VolumeAttachment",
@@ -32,9 +32,9 @@ impl Kind for VolumeAttachments {
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
-        ColumnHead { title: "Attacher", kind: "string", format: "name", wide: false },
+        ColumnHead { title: "Attacher", kind: "string", format: "name", description: "", priority: 0 },
         column("PV"),
         column("Node"),
         boolean("Attached"),

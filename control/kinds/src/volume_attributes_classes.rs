@@ -16,7 +16,7 @@ pub(crate) struct VolumeAttributesClasses;
 impl Kind for VolumeAttributesClasses {
     type Object = VolumeAttributesClass;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "storage.k8s.io",
         version: "v1",
         kind: "VolumeAttributesClass",
@@ -27,7 +27,7 @@ impl Kind for VolumeAttributesClasses {
     };
     const SCOPE: Scope = Scope::Cluster;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("DriverName"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("DriverName"), column("Age")];
 
     fn cells(class: &VolumeAttributesClass, now: Timestamp) -> Vec<Value> {
         vec![

@@ -29,7 +29,7 @@ pub(crate) struct SigningRequests;
 impl Kind for SigningRequests {
     type Object = CertificateSigningRequest;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "certificates.k8s.io",
         version: "v1",
         kind: "CertificateSigningRequest",
@@ -40,7 +40,7 @@ impl Kind for SigningRequests {
     };
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Approval];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Age"),
         column("SignerName"),

@@ -16,7 +16,7 @@ pub(crate) struct ResourceClaimTemplates;
 impl Kind for ResourceClaimTemplates {
     type Object = ResourceClaimTemplate;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "resource.k8s.io",
         version: "v1",
         kind: "ResourceClaimTemplate",
@@ -26,7 +26,7 @@ impl Kind for ResourceClaimTemplates {
         categories: &[],
     };
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Age")];
 
     fn cells(template: &ResourceClaimTemplate, now: Timestamp) -> Vec<Value> {
         vec![json!(template.metadata.name), age(template.metadata.creation_timestamp.as_ref(), now).into()]

@@ -17,7 +17,7 @@ pub(crate) struct ResourceClaims;
 impl Kind for ResourceClaims {
     type Object = ResourceClaim;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "resource.k8s.io",
         version: "v1",
         kind: "ResourceClaim",
@@ -28,7 +28,7 @@ impl Kind for ResourceClaims {
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("State"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("State"), column("Age")];
 
     fn cells(claim: &ResourceClaim, now: Timestamp) -> Vec<Value> {
         let status = claim.status.clone().unwrap_or_default();

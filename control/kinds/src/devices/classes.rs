@@ -16,7 +16,7 @@ pub(crate) struct DeviceClasses;
 impl Kind for DeviceClasses {
     type Object = DeviceClass;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "resource.k8s.io",
         version: "v1",
         kind: "DeviceClass",
@@ -28,7 +28,7 @@ impl Kind for DeviceClasses {
     const SCOPE: Scope = Scope::Cluster;
     const GENERATION: bool = true;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Age")];
 
     fn cells(class: &DeviceClass, now: Timestamp) -> Vec<Value> {
         vec![json!(class.metadata.name), age(class.metadata.creation_timestamp.as_ref(), now).into()]

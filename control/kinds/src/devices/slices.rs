@@ -27,7 +27,7 @@ pub(crate) struct ResourceSlices;
 impl Kind for ResourceSlices {
     type Object = ResourceSlice;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "resource.k8s.io",
         version: "v1",
         kind: "ResourceSlice",
@@ -39,7 +39,8 @@ impl Kind for ResourceSlices {
     const SCOPE: Scope = Scope::Cluster;
     const GENERATION: bool = true;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Node"), column("Driver"), column("Pool"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] =
+        &[NAME, column("Node"), column("Driver"), column("Pool"), column("Age")];
     const FIELDS: &'static [&'static str] = &["spec.nodeName", "spec.driver"];
 
     fn cells(slice: &ResourceSlice, now: Timestamp) -> Vec<Value> {

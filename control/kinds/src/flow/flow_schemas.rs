@@ -29,7 +29,7 @@ pub(crate) struct FlowSchemas;
 impl Kind for FlowSchemas {
     type Object = FlowSchema;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "flowcontrol.apiserver.k8s.io",
         version: "v1",
         kind: "FlowSchema",
@@ -40,7 +40,7 @@ impl Kind for FlowSchemas {
     };
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("PriorityLevel"),
         column("MatchingPrecedence"),

@@ -26,7 +26,7 @@ pub(crate) struct PriorityLevels;
 impl Kind for PriorityLevels {
     type Object = PriorityLevelConfiguration;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "flowcontrol.apiserver.k8s.io",
         version: "v1",
         kind: "PriorityLevelConfiguration",
@@ -37,7 +37,7 @@ impl Kind for PriorityLevels {
     };
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Type"),
         column("NominalConcurrencyShares"),

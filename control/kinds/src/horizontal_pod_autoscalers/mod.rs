@@ -24,7 +24,7 @@ const CURRENT_METRICS_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/curren
 const CONDITIONS_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
-const fn names(version: &'static str) -> Names {
+const fn names(version: &'static str) -> Names<'static> {
     Names {
         group: "autoscaling",
         version,
@@ -41,9 +41,9 @@ pub(crate) struct HorizontalPodAutoscalers;
 impl Kind for HorizontalPodAutoscalers {
     type Object = HorizontalPodAutoscaler;
 
-    const NAMES: Names = names("v2");
+    const NAMES: Names<'static> = names("v2");
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = columns::COLUMNS;
+    const COLUMNS: &'static [ColumnHead<'static>] = columns::COLUMNS;
 
     fn cells(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Vec<Value> {
         columns::cells(autoscaler, now)

@@ -25,7 +25,7 @@ impl View for HorizontalPodAutoscalersV1 {
     type Hub = HorizontalPodAutoscalers;
 
     const HUB: &'static Erased<HorizontalPodAutoscalers> = &Erased(HorizontalPodAutoscalers);
-    const NAMES: Names = names("v1");
+    const NAMES: Names<'static> = names("v1");
 
     fn to_hub(view: v1::HorizontalPodAutoscaler) -> Result<v2::HorizontalPodAutoscaler, Status> {
         let v1::HorizontalPodAutoscaler { mut metadata, spec, status } = view;

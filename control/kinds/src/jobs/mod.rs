@@ -33,7 +33,7 @@ pub(crate) struct Jobs;
 impl Kind for Jobs {
     type Object = Job;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "batch",
         version: "v1",
         kind: "Job",
@@ -43,7 +43,7 @@ impl Kind for Jobs {
         categories: &["all"],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Status"),
         column("Completions"),

@@ -21,7 +21,7 @@ pub(crate) struct IngressClasses;
 impl Kind for IngressClasses {
     type Object = IngressClass;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "networking.k8s.io",
         version: "v1",
         kind: "IngressClass",
@@ -31,7 +31,7 @@ impl Kind for IngressClasses {
         categories: &[],
     };
     const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Controller"), column("Parameters"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Controller"), column("Parameters"), column("Age")];
     const GENERATION: bool = true;
 
     fn cells(class: &IngressClass, now: Timestamp) -> Vec<Value> {

@@ -28,7 +28,7 @@ pub(crate) struct Ingresses;
 impl Kind for Ingresses {
     type Object = Ingress;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "networking.k8s.io",
         version: "v1",
         kind: "Ingress",
@@ -39,7 +39,7 @@ impl Kind for Ingresses {
     };
     const STORAGE: &'static str = "ingress";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] =
+    const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, column("Class"), column("Hosts"), column("Address"), column("Ports"), column("Age")];
     const GENERATION: bool = true;
 

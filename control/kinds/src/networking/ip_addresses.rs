@@ -20,7 +20,7 @@ pub(crate) struct IpAddresses;
 impl Kind for IpAddresses {
     type Object = IPAddress;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "networking.k8s.io",
         version: "v1",
         kind: "IPAddress",
@@ -30,7 +30,7 @@ impl Kind for IpAddresses {
         categories: &[],
     };
     const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("ParentRef")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("ParentRef")];
     const NAME_RULE: NameRule = NameRule::Custom(name_problems);
     const GENERATION: bool = true;
 

@@ -21,7 +21,7 @@ pub(crate) struct NetworkPolicies;
 impl Kind for NetworkPolicies {
     type Object = NetworkPolicy;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "networking.k8s.io",
         version: "v1",
         kind: "NetworkPolicy",
@@ -30,7 +30,7 @@ impl Kind for NetworkPolicies {
         short: &["netpol"],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Pod-Selector"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Pod-Selector"), column("Age")];
     const GENERATION: bool = true;
 
     fn cells(policy: &NetworkPolicy, now: Timestamp) -> Vec<Value> {

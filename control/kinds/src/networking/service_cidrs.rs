@@ -19,7 +19,7 @@ pub(crate) struct ServiceCidrs;
 impl Kind for ServiceCidrs {
     type Object = ServiceCIDR;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "networking.k8s.io",
         version: "v1",
         kind: "ServiceCIDR",
@@ -30,7 +30,7 @@ impl Kind for ServiceCidrs {
     };
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("CIDRs"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("CIDRs"), column("Age")];
     const GENERATION: bool = true;
 
     fn cells(cidr: &ServiceCIDR, now: Timestamp) -> Vec<Value> {

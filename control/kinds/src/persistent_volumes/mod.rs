@@ -25,7 +25,7 @@ pub(crate) struct PersistentVolumes;
 impl Kind for PersistentVolumes {
     type Object = PersistentVolume;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "PersistentVolume",
@@ -37,7 +37,7 @@ impl Kind for PersistentVolumes {
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = &[
+    const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Capacity"),
         column("Access Modes"),

@@ -116,7 +116,7 @@ fn webhooks_and_admission_policies_are_validated() {
         "ValidatingWebhookConfiguration",
         json!({"metadata": {"name": "a"}, "webhooks": [wrong]}),
         &expect![[
-            r#"ValidatingWebhookConfiguration.admissionregistration.k8s.io "a" is invalid: [webhooks[0].name: Invalid value: "a.b": should be a domain with at least three segments separated by dots, webhooks[0].rules[0].operations: Invalid value: ["*","CREATE"]: if '*' is present, must not specify other operations, webhooks[0].rules[0].apiGroups: Invalid value: ["*","a"]: if '*' is present, must not specify other API groups, webhooks[0].rules[0].apiVersions: Required value, webhooks[0].rules[0].resources[1]: Invalid value: "pods/status": if 'pods/*' is present, must not specify pods/status, webhooks[0].sideEffects: Unsupported value: "Some": supported values: "None", "NoneOnDryRun", webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds, webhooks[0].clientConfig.url: Invalid value: "http": 'https' is the only allowed URL scheme; desired format: https://host[:port]/path, webhooks[0].clientConfig.url: Invalid value: "u": user information is not permitted in the URL, webhooks[0].clientConfig.url: Invalid value: "f": fragments are not permitted in the URL, webhooks[0].clientConfig.url: Invalid value: "q": query parameters are not permitted in the URL, webhooks[0].admissionReviewVersions: Invalid value: ["v3"]: must include at least one of v1, v1beta1]"#
+            r#"ValidatingWebhookConfiguration.admissionregistration.k8s.io "a" is invalid: [webhooks[0].name: Invalid value: "a.b": should be a domain with at least three segments separated by dots, webhooks[0].rules[0].operations: Invalid value: ["*","CREATE"]: if '*' is present, must not specify other operations, webhooks[0].rules[0].apiGroups: Invalid value: ["*","a"]: if '*' is present, must not specify other API groups, webhooks[0].rules[0].apiVersions: Required value, webhooks[0].rules[0].resources[1]: Invalid value: "pods/status": if 'pods/*' is present, must not specify pods/status, webhooks[0].sideEffects: Unsupported value: "Some": supported values: "None", "NoneOnDryRun", webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds, webhooks[0].clientConfig.url: Invalid value: "http": 'https' is the only allowed URL scheme; desired format: https://host[/path], webhooks[0].clientConfig.url: Invalid value: "u": user information is not permitted in the URL, webhooks[0].clientConfig.url: Invalid value: "f": fragments are not permitted in the URL, webhooks[0].clientConfig.url: Invalid value: "q": query parameters are not permitted in the URL, webhooks[0].admissionReviewVersions: Invalid value: ["v3"]: must include at least one of v1, v1beta1]"#
         ]],
     );
     assert_rejected(
@@ -158,33 +158,6 @@ fn local_api_services_are_available_on_creation() {
         &expect![[
             r#"APIService.apiregistration.k8s.io "apps" is invalid: [metadata.name: Invalid value: "apps": must be `spec.version+"."+spec.group`: "v1.apps", spec.groupPriorityMinimum: Invalid value: 0: must be positive and less than 20000, spec.versionPriority: Invalid value: 1001: must be positive and less than 1000, spec.insecureSkipTLSVerify: Invalid value: true: local APIServices may not have insecureSkipTLSVerify]"#
         ]],
-    );
-}
-
-#[test]
-fn creating_an_unenforced_object_returns_a_warning() {
-    let (warnings, now) = (Warnings::default(), "2026-01-01T00:00:00Z".parse().expect("a time"));
-    let cx = WriteContext { now, claims: &super::FakeClaims, user: None, warnings: &warnings };
-    let write = |name: &str, object: Value, operation: Operation<'_>| {
-        let object = kind(name).process(object, operation, &cx).expect("the write succeeds");
-        (object, warnings.take())
-    };
-    let policy = json!({"metadata": {"name": "a"}, "spec": {"podSelector": {}}});
-    assert_eq!(write("NetworkPolicy", policy, Operation::Create).1, Vec::<String>::new());
-    let kind = "ValidatingWebhookConfiguration";
-    let (webhooks, returned) = write(kind, json!({"metadata": {"name": "a"}}), Operation::Create);
-    assert_eq!(returned, ["a ValidatingWebhookConfiguration is stored, but not enforced yet"]);
-    let (_, returned) = write(kind, webhooks.clone(), Operation::Update { old: &webhooks });
-    assert_eq!(returned, Vec::<String>::new(), "only a create warns");
-    let service = |reference: Value| {
-        let spec = json!({"group": "a.b", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": reference});
-        write("APIService", json!({"metadata": {"name": "v1.a.b"}, "spec": spec}), Operation::Create).1
-    };
-    assert_eq!(service(Value::Null), Vec::<String>::new());
-    let returned = service(json!({"namespace": "n", "name": "s"}));
-    assert_eq!(
-        returned,
-        ["the APIService is stored, but API aggregation is not supported: requests are not proxied to its service"]
     );
 }
 

@@ -335,7 +335,8 @@ fn gated_pod_is_created_with_scheduling_gated_condition() {
 #[test]
 fn legacy_pod_field_selectors_are_supported() {
     let fields = kind("Pod").fields(&json!({"spec": {"nodeName": "n"}, "status": {"podIPs": [{"ip": "10.42.0.1"}]}}));
-    let value = |name: &str| fields.iter().find(|(field, _)| *field == name).map(|(_, value)| value.as_str());
+    let value =
+        |name: &str| kind("Pod").field_names().iter().position(|field| *field == name).map(|at| fields[at].as_str());
     assert_eq!((value("spec.host"), value("status.podIPs")), (Some("n"), Some("")));
 }
 

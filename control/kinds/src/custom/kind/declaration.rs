@@ -1,0 +1,76 @@
+//! The names, columns and selectable fields of one version, borrowed from its definition.
+
+use corten_api::names::Names;
+use self_cell::self_cell;
+use serde_json::Value;
+
+use super::{DefinitionSummary, columns};
+use crate::ColumnHead;
+
+struct NameLists<'a> {
+    short: Vec<&'a str>,
+    categories: Vec<&'a str>,
+}
+
+self_cell!(
+    struct WithNameLists {
+        owner: DefinitionSummary,
+        #[covariant]
+        dependent: NameLists,
+    }
+);
+
+/// What a built-in kind declares in constants.
+pub(super) struct Declared<'a> {
+    pub(super) names: Names<'a>,
+    pub(super) columns: Vec<ColumnHead<'a>>,
+    pub(super) fields: Vec<&'a str>,
+}
+
+self_cell!(
+    struct WithDeclared {
+        owner: WithNameLists,
+        #[covariant]
+        dependent: Declared,
+    }
+);
+
+/// Owns the text of a [`Declared`].
+pub(super) struct Declaration(WithDeclared);
+
+impl Declaration {
+    pub(super) fn new(summary: DefinitionSummary, version: usize) -> Self {
+        let lists = WithNameLists::new(summary, |summary| {
+            let list = |field: &str| items(&summary["status"]["acceptedNames"][field]).iter().map(text).collect();
+            NameLists { short: list("shortNames"), categories: list("categories") }
+        });
+        Self(WithDeclared::new(lists, |lists| {
+            let (summary, NameLists { short, categories }) = (lists.borrow_owner(), lists.borrow_dependent());
+            let (accepted, version) = (&summary["status"]["acceptedNames"], &summary.versions()[version]);
+            let names = Names {
+                group: summary.group(),
+                version: text(&version["name"]),
+                kind: text(&accepted["kind"]),
+                plural: summary.plural(),
+                singular: text(&accepted["singular"]),
+                short,
+                categories,
+            };
+            let selectable = items(&version["selectableFields"]).iter();
+            let fields = selectable.map(|field| text(&field["jsonPath"]).trim_start_matches('.')).collect();
+            Declared { names, columns: columns::heads(version), fields }
+        }))
+    }
+
+    pub(super) fn get(&self) -> &Declared<'_> {
+        self.0.borrow_dependent()
+    }
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(super) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
