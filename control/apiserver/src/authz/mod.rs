@@ -1,8 +1,7 @@
 //! RBAC and Node authorization.
 //!
 //! `attributes` parses a request, `policy` indexes roles and bindings, `rules` matches rules, `node` is the Node
-//! authorizer, `escalation` prevents privilege escalation, and `impersonate` handles impersonation. `synced_index`
-//! keeps the indexes current.
+//! authorizer, `escalation` prevents privilege escalation, and `impersonate` handles impersonation.
 //!
 //! Invariant: a decision reflects everything that was committed before it was requested.
 
@@ -13,7 +12,6 @@ pub(crate) mod impersonate;
 mod node;
 mod policy;
 pub(crate) mod rules;
-mod synced_index;
 
 use std::sync::LazyLock;
 
@@ -28,8 +26,8 @@ pub(crate) use attributes::{Attributes, AuthzTarget, NODE_FIELD, Resource, VOLUM
 pub(crate) use node::{MIRROR_ANNOTATION, Node, References};
 pub(crate) use policy::{Decision, Policy, RoleRef};
 
+use crate::storage::synced_index::SyncedIndex;
 use node::{NodeAuthorizer, PodsByNode};
-use synced_index::SyncedIndex;
 
 /// The superuser group, whose members bypass authorization.
 pub(crate) const MASTERS: &str = "system:masters";

@@ -12,8 +12,8 @@ use serde::Deserialize;
 
 use super::attributes::{Attributes, AuthzTarget};
 use super::rules::Rule;
-use super::synced_index::Index;
 use crate::identity::{Identity, account_name};
+use crate::storage::synced_index::Index;
 
 /// Key prefixes of roles and bindings.
 const CLUSTER_ROLES: &str = "/registry/clusterroles/";

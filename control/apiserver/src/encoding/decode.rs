@@ -5,7 +5,7 @@ use corten_api::names::Names;
 use corten_api::protobuf::{self, Protobuf};
 use corten_api::schema::Schema;
 use corten_api::status::Status;
-use corten_kinds::AnyKind;
+use corten_kinds::{AnyKind, CustomKind};
 use http::header::CONTENT_TYPE;
 use serde_json::Value;
 
@@ -62,6 +62,11 @@ fn summary(body: &[u8]) -> String {
 
 /// Decodes the object in a body and validates it against the schema of its kind.
 pub(crate) fn object(request: &Request, names: &Names) -> Result<(Value, Warnings), Status> {
+    let (value, findings) = parse_object(request, names)?;
+    conform(&request.query, names, value, findings)
+}
+
+fn parse_object(request: &Request, names: &Names) -> Result<(Value, StrictErrors), Status> {
     let (mut value, findings) = parse(request, (&names.api_version(), names.kind)).map_err(|mut status| {
         if status.code == 400 {
             let kind = names.kind;
@@ -78,19 +83,47 @@ pub(crate) fn object(request: &Request, names: &Names) -> Result<(Value, Warning
             }
         }
     }
-    conform(&request.query, names, value, findings)
+    Ok((value, findings))
 }
 
-/// Like [`object`], and converts the result to the storage version.
-pub(crate) fn stored_object(request: &Request, kind: &dyn AnyKind) -> Result<(Value, Warnings), Status> {
-    let (value, warnings) = object(request, kind.names())?;
-    Ok((kind.to_stored(value)?, warnings))
+/// Decodes the object in a body to the form that the pipeline has for `kind`, and records the warnings.
+pub(crate) fn stored_object(request: &Request, kind: &dyn AnyKind) -> Result<Value, Status> {
+    if kind.custom().is_some() && request.header(CONTENT_TYPE).is_some_and(|one| one.starts_with(protobuf::MEDIA_TYPE))
+    {
+        return Err(Status::unsupported_media_type(
+            "the body of the request was in an unknown format - accepted media types include: application/json, application/yaml",
+        ));
+    }
+    let (value, findings) = parse_object(request, kind.names())?;
+    let (value, warnings) = conform_kind(&request.query, kind, value, findings)?;
+    request.warnings.extend(warnings);
+    kind.to_stored(value)
 }
 
-/// Validates an object against the schema of its kind.
+/// Validates an object against the schema of a served kind. A custom object is also pruned and defaulted.
+pub(crate) fn conform_kind(
+    query: &Query,
+    kind: &dyn AnyKind,
+    value: Value,
+    findings: StrictErrors,
+) -> Result<(Value, Warnings), Status> {
+    conform_to(query, kind.names(), kind.custom(), value, findings)
+}
+
+/// Validates an object against the schema of a built-in type.
 pub(crate) fn conform(
     query: &Query,
     names: &Names,
+    value: Value,
+    findings: StrictErrors,
+) -> Result<(Value, Warnings), Status> {
+    conform_to(query, names, None, value, findings)
+}
+
+fn conform_to(
+    query: &Query,
+    names: &Names,
+    custom: Option<&CustomKind>,
     mut value: Value,
     mut findings: StrictErrors,
 ) -> Result<(Value, Warnings), Status> {
@@ -103,6 +136,11 @@ pub(crate) fn conform(
     match (value["apiVersion"].as_str(), value["kind"].as_str()) {
         (_, None | Some("")) => return Err(unrecognized("Object 'Kind' is missing")),
         (None | Some(""), _) => return Err(unrecognized("Object 'apiVersion' is missing")),
+        (Some(found), _) if custom.is_some() && found != version => {
+            return Err(Status::bad_request(format!(
+                "the API version in the data ({found}) does not match the expected API version ({version})"
+            )));
+        }
         (Some(found_version), Some(found)) if found_version != version || found != kind => {
             let short = found_version.rsplit('/').next().unwrap_or_default();
             return Err(Status::bad_request(format!(
@@ -114,8 +152,12 @@ pub(crate) fn conform(
     let decode_error = |why: &str| {
         Status::bad_request(format!("{kind} in version {:?} cannot be handled as a {kind}: {why}", names.version))
     };
-    let root = Schema::shared().find(names.group, names.version, kind).ok_or_else(Status::no_such_path)?;
-    codec::conform(Schema::shared(), root, &mut value, &mut findings).map_err(|error| decode_error(&error.0))?;
+    let conformed = match (custom, Schema::shared().find(names.group, names.version, kind)) {
+        (Some(custom), _) => custom.conform(&mut value, &mut findings),
+        (None, Some(root)) => codec::conform(Schema::shared(), root, &mut value, &mut findings),
+        (None, None) => return Err(Status::no_such_path()),
+    };
+    conformed.map_err(|error| decode_error(&error.0))?;
     let warnings = field_warnings(query, &findings, |why| decode_error(&format!("strict decoding error: {why}")))?;
     Ok((value, warnings))
 }
@@ -124,14 +166,18 @@ pub(crate) fn conform(
 /// which later defaulting then fills in.
 pub(crate) fn omit_empty(kind: &dyn AnyKind, object: &mut Value) {
     let names = kind.stored();
-    Protobuf::shared().omit_empty(&names.api_version(), names.kind, object);
+    if kind.custom().is_none() {
+        Protobuf::shared().omit_empty(&names.api_version(), names.kind, object);
+    }
 }
 
 /// Like [`omit_empty`], and adds the fields that Go always serializes, such as `status: {}`. Objects are stored in this
 /// form.
 pub(crate) fn settle_empty(kind: &dyn AnyKind, object: &mut Value) {
     let names = kind.stored();
-    Protobuf::shared().normalize_empty(&names.api_version(), names.kind, object);
+    if kind.custom().is_none() {
+        Protobuf::shared().normalize_empty(&names.api_version(), names.kind, object);
+    }
 }
 
 /// Applies `fieldValidation` to the findings: ignores them, returns warnings, or fails with `strict_error`.
@@ -141,7 +187,7 @@ pub(crate) fn field_warnings(
     strict_error: impl FnOnce(&str) -> Status,
 ) -> Result<Warnings, Status> {
     match field_validation(query) {
-        FieldValidation::Strict if !findings.is_empty() => Err(strict_error(&findings.messages().join(", "))),
+        FieldValidation::Strict if !findings.is_empty() => Err(strict_error(&findings.summary())),
         FieldValidation::Warn => Ok(findings.messages()),
         _ => Ok(Vec::new()),
     }

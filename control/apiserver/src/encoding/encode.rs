@@ -16,7 +16,6 @@ use crate::http::negotiate::{Encoding, Representation, ResponseFormat};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
-use crate::http::warnings::{self, Warnings};
 use crate::storage::layout;
 
 /// Responds with a list of stored objects.
@@ -32,18 +31,23 @@ pub(crate) fn list(
     let (version, kind) = match format.representation {
         Representation::Table => {
             let include = request.query.get("includeObject");
-            let table = table::encode_table(clock, format, target.kind, items, metadata.clone(), include)?;
+            let table = table::encode_table(clock, format, &*target.kind, items, metadata.clone(), include)?;
             return Ok(response::json(StatusCode::OK, table));
         }
         Representation::Metadata => (format!("meta.k8s.io/{}", format.version), "PartialObjectMetadataList".to_owned()),
         Representation::Object | Representation::Network | Representation::Discovery(_) => {
-            (names.api_version(), format!("{}List", names.kind))
+            (names.api_version(), target.kind.list_kind())
         }
     };
     if format.encoding == Encoding::Protobuf {
         return protobuf_list(format, target, items, metadata, (&version, &kind));
     }
-    let mut head = json!({"kind": kind, "apiVersion": version, "metadata": metadata}).to_string();
+    let is_custom = target.kind.custom().is_some();
+    let mut head = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
+    if is_custom && format.representation == Representation::Object && metadata.get("continue").is_none() {
+        head["metadata"]["continue"] = "".into();
+    }
+    let mut head = head.to_string();
     head.pop();
     head.push_str(",\"items\":");
     let item = |item: &Bytes| -> Result<Bytes, Status> {
@@ -54,10 +58,10 @@ pub(crate) fn list(
         }
         let item = match format.representation {
             Representation::Network => network_view::encode(item)?,
-            _ => to_served(target.kind, item)?,
+            _ => to_served(&*target.kind, item)?,
         };
-        // List items omit `apiVersion` and `kind`. `JsonList` writes their opening brace.
-        let start = layout::body(&item).unwrap_or(1);
+        // Items of built-in kinds omit `apiVersion` and `kind`. `JsonList` writes their opening brace.
+        let start = if is_custom { 1 } else { layout::body(&item).unwrap_or(1) };
         Ok(item.slice(start.min(item.len())..))
     };
     let items = items.iter().map(item).collect::<Result<Vec<_>, _>>()?;
@@ -74,7 +78,7 @@ fn protobuf_list(
     let converted: Vec<Bytes>;
     // Metadata-only responses need no conversion.
     let items = if target.kind.is_view() && format.representation == Representation::Object {
-        converted = items.iter().map(|item| to_served(target.kind, item)).collect::<Result<_, _>>()?;
+        converted = items.iter().map(|item| to_served(&*target.kind, item)).collect::<Result<_, _>>()?;
         converted.as_slice()
     } else {
         items
@@ -85,24 +89,12 @@ fn protobuf_list(
     Ok(response::new(StatusCode::OK, PROTOBUF, response::full(bytes)))
 }
 
-/// Responds with one stored object and the warnings about it.
+/// Responds with one stored object.
 pub(crate) fn object(
     clock: &Clock,
     request: &Request,
     format: ResponseFormat,
-    kind: &'static dyn AnyKind,
-    bytes: &Bytes,
-    code: StatusCode,
-    warnings: &Warnings,
-) -> Result<Response, Status> {
-    Ok(warnings::attach(encode_object(clock, request, format, kind, bytes, code)?, warnings))
-}
-
-fn encode_object(
-    clock: &Clock,
-    request: &Request,
-    format: ResponseFormat,
-    target: &'static dyn AnyKind,
+    target: &dyn AnyKind,
     bytes: &Bytes,
     code: StatusCode,
 ) -> Result<Response, Status> {

@@ -14,7 +14,7 @@ use crate::storage::layout;
 pub(crate) fn encode_table(
     clock: &Clock,
     format: ResponseFormat,
-    kind: &'static dyn AnyKind,
+    kind: &dyn AnyKind,
     objects: &[Bytes],
     metadata: Value,
     include: Option<&str>,
@@ -23,8 +23,8 @@ pub(crate) fn encode_table(
         .columns()
         .iter()
         .map(|column| {
-            json!({"name": column.title, "type": column.kind, "format": column.format, "description": "",
-                "priority": i32::from(column.wide)})
+            json!({"name": column.title, "type": column.kind, "format": column.format, "description": column.description,
+                "priority": column.priority})
         })
         .collect();
     write(clock, format, kind, objects, metadata, include, &columns.into())
@@ -34,7 +34,7 @@ pub(crate) fn encode_table(
 pub(crate) fn encode_row(
     clock: &Clock,
     format: ResponseFormat,
-    kind: &'static dyn AnyKind,
+    kind: &dyn AnyKind,
     object: &Bytes,
     include: Option<&str>,
 ) -> Result<Vec<u8>, Status> {
@@ -44,7 +44,7 @@ pub(crate) fn encode_row(
 fn write(
     clock: &Clock,
     format: ResponseFormat,
-    kind: &'static dyn AnyKind,
+    kind: &dyn AnyKind,
     objects: &[Bytes],
     mut metadata: Value,
     include: Option<&str>,

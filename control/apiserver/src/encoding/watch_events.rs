@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use corten_api::names::Names;
 use corten_api::protobuf::Protobuf;
 use corten_api::status::Status;
 use corten_base::Clock;
-use corten_kinds::AnyKind;
+use corten_kinds::KindRef;
 use corten_store::{Entry, Event, Revision};
 use serde_json::json;
 
@@ -33,7 +32,7 @@ pub(crate) struct EventCache {
     encodings: RevisionCache<EncodingKey, Bytes>,
     /// Number of watches that use `encodings`, which is cleared when the last one ends.
     users: AtomicUsize,
-    attributes: RevisionCache<&'static Names, Arc<ObjectAttributes>>,
+    attributes: RevisionCache<KindId, Arc<ObjectAttributes>>,
 }
 
 impl Default for EventCache {
@@ -46,10 +45,20 @@ impl Default for EventCache {
     }
 }
 
+/// Identifies a kind without keeping it alive: its address, and the serial of its definition, since addresses are reused.
+#[derive(PartialEq)]
+struct KindId(usize, u64);
+
+impl KindId {
+    fn new(kind: &KindRef) -> Self {
+        Self(Arc::as_ptr(kind).addr(), kind.custom().map_or(0, |kind| kind.definition().serial()))
+    }
+}
+
 /// Distinguishes the encodings of an object at one revision.
 #[derive(PartialEq)]
 struct EncodingKey {
-    kind: &'static Names,
+    kind: KindId,
     format: ResponseFormat,
     include: Option<String>,
     /// Whether this is the object's state before this revision.
@@ -68,7 +77,7 @@ pub(crate) enum EventObject<'a> {
 pub(crate) struct EventWriter {
     cache: Arc<EventCache>,
     clock: Clock,
-    kind: &'static dyn AnyKind,
+    kind: KindRef,
     format: ResponseFormat,
     include: Option<String>,
     /// Counter of sent events.
@@ -99,7 +108,7 @@ impl EventWriter {
         let events = Self {
             cache: Arc::clone(cache),
             clock: clock.clone(),
-            kind: target.kind,
+            kind: Arc::clone(&target.kind),
             format,
             include: include.map(str::to_owned),
             sent,
@@ -131,7 +140,7 @@ impl EventWriter {
     pub(crate) fn attributes(&self, key: &Bytes, entry: &Entry) -> Arc<ObjectAttributes> {
         let make = || Ok::<_, Infallible>(Arc::new(ObjectAttributes::parse(&entry.value)));
         let facts = &self.cache.attributes;
-        match facts.get_or_compute(entry.mod_revision, key, self.kind.names(), |facts| facts.size(), make) {
+        match facts.get_or_compute(entry.mod_revision, key, KindId::new(&self.kind), |facts| facts.size(), make) {
             Ok(facts) => facts,
             Err(never) => match never {},
         }
@@ -155,7 +164,7 @@ impl EventWriter {
             return self.object(event, &object);
         }
         let variant = EncodingKey {
-            kind: self.kind.names(),
+            kind: KindId::new(&self.kind),
             format: self.format,
             include: self.include.clone(),
             previous: matches!(seen, EventObject::Previous(_)),
@@ -212,7 +221,7 @@ impl EventWriter {
         let meta = || format!("meta.k8s.io/{}", self.format.version);
         match self.format.representation {
             Representation::Object | Representation::Discovery(_) => {
-                self.transcode(&names.api_version(), names.kind, encode::to_served(self.kind, object)?)
+                self.transcode(&names.api_version(), names.kind, encode::to_served(&*self.kind, object)?)
             }
             Representation::Network => network_view::encode(object),
             Representation::Metadata if self.format.encoding == Encoding::Protobuf => {
@@ -227,9 +236,16 @@ impl EventWriter {
                 let (clock, include) = (&self.clock, self.include.as_deref());
                 let columns_sent = std::mem::replace(&mut self.columns_sent, true);
                 let table = if columns_sent {
-                    table::encode_row(clock, self.format, self.kind, object, include)
+                    table::encode_row(clock, self.format, &*self.kind, object, include)
                 } else {
-                    table::encode_table(clock, self.format, self.kind, std::slice::from_ref(object), json!({}), include)
+                    table::encode_table(
+                        clock,
+                        self.format,
+                        &*self.kind,
+                        std::slice::from_ref(object),
+                        json!({}),
+                        include,
+                    )
                 };
                 table.map(Bytes::from)
             }

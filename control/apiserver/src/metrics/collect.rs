@@ -4,15 +4,15 @@ use std::sync::atomic::Ordering;
 
 use corten_base::metrics::MetricType::{Counter, Gauge, Histogram};
 use corten_base::metrics::{Exposition, process_metrics};
-use corten_kinds::KINDS;
 
 use super::{DURATION_BUCKETS, Labels, Metrics, SIZE_BUCKETS, Series};
 use crate::storage::{self, Storage};
 use crate::version::{self, KUBERNETES_VERSION};
 
 pub(crate) fn collect(out: &mut Exposition, metrics: &Metrics, storage: &Storage) {
+    metrics.retain_served(&storage.kinds());
     let mut series: Vec<(Labels, Series)> = metrics.series.lock().clone().into_iter().collect();
-    series.sort_by_key(|(labels, _)| *labels);
+    series.sort_by(|(left, _), (right, _)| left.cmp(right));
     requests(out, &series);
 
     out.family("apiserver_current_inflight_requests", Gauge, "Number of requests in flight");
@@ -20,10 +20,15 @@ pub(crate) fn collect(out: &mut Exposition, metrics: &Metrics, storage: &Storage
         out.count(&[("request_kind", kind)], number.load(Ordering::Relaxed).max(0));
     }
     out.family("apiserver_watch_events_total", Counter, "Number of watch events sent");
-    let mut events: Vec<_> =
-        metrics.watch_events.lock().iter().map(|(names, count)| (*names, count.load(Ordering::Relaxed))).collect();
+    let mut events: Vec<_> = metrics
+        .watch_events
+        .lock()
+        .iter()
+        .map(|(names, count)| (names.clone(), count.load(Ordering::Relaxed)))
+        .collect();
     events.sort_unstable();
-    for ((group, version, resource), count) in events {
+    for (resource, count) in events {
+        let [group, version, resource] = resource.parts();
         out.count(&[("group", group), ("resource", resource), ("version", version)], count);
     }
     objects(out, storage);
@@ -56,15 +61,16 @@ fn requests(out: &mut Exposition, series: &[(Labels, Series)]) {
     }
 }
 
-fn common(labels: &Labels) -> [(&'static str, &'static str); 7] {
+fn common(labels: &Labels) -> [(&'static str, &str); 7] {
+    let [group, version, resource] = labels.resource.parts();
     [
         ("component", "apiserver"),
-        ("group", labels.group),
-        ("resource", labels.resource),
+        ("group", group),
+        ("resource", resource),
         ("scope", labels.scope),
         ("subresource", labels.subresource),
         ("verb", labels.verb),
-        ("version", labels.version),
+        ("version", version),
     ]
 }
 
@@ -76,7 +82,7 @@ fn dry_run(labels: &Labels) -> (&'static str, &'static str) {
 fn objects(out: &mut Exposition, storage: &Storage) {
     out.family("apiserver_storage_objects", Gauge, "Stored objects, by kind");
     let snapshot = storage.snapshot();
-    for kind in KINDS.iter().filter(|kind| !kind.is_virtual() && !kind.is_view()) {
+    for kind in storage.kinds().stored() {
         let count = snapshot.prefix(&storage::prefix(kind.storage(), None)).count();
         out.count(&[("resource", &kind.names().qualified_resource())], count);
     }

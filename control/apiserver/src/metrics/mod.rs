@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use crate::http::request::Request;
 use crate::http::response::{Body, Response};
 use crate::http::route::{Target, subresource_name};
+use crate::storage::kinds::Kinds;
 
 /// Bucket upper bounds of request durations, in seconds.
 const DURATION_BUCKETS: [f64; 23] = [
@@ -32,16 +33,26 @@ const DURATION_BUCKETS: [f64; 23] = [
 /// Bucket upper bounds of response sizes, in bytes.
 const SIZE_BUCKETS: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
-/// Group, version and plural of a kind.
-type Resource = (&'static str, &'static str, &'static str);
+/// Group, version and plural of a kind, separated by slashes; empty for a non-resource request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+struct Resource(String);
+
+impl Resource {
+    fn new(names: &Names<'_>) -> Self {
+        Self([names.group, names.version, names.plural].join("/"))
+    }
+
+    fn parts(&self) -> [&str; 3] {
+        let mut parts = self.0.split('/');
+        std::array::from_fn(|_| parts.next().unwrap_or_default())
+    }
+}
 
 /// Labels of request metrics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Labels {
     pub(crate) verb: &'static str,
-    pub(crate) group: &'static str,
-    pub(crate) version: &'static str,
-    pub(crate) resource: &'static str,
+    resource: Resource,
     pub(crate) subresource: &'static str,
     pub(crate) scope: &'static str,
     pub(crate) dry_run: bool,
@@ -67,9 +78,7 @@ impl Labels {
                 "deletecollection" => "DELETECOLLECTION",
                 _ => "other",
             },
-            group: names.group,
-            version: names.version,
-            resource: names.plural,
+            resource: Resource::new(names),
             subresource,
             scope: match (&target.name, &target.namespace) {
                 (Some(_), _) => "resource",
@@ -87,9 +96,7 @@ impl Labels {
         let verb = if request.method == Method::GET { "GET" } else { "other" };
         Self {
             verb,
-            group: "",
-            version: "",
-            resource: "",
+            resource: Resource::default(),
             subresource: top.copied().unwrap_or_default(),
             scope: "",
             dry_run: false,
@@ -130,7 +137,7 @@ impl Metrics {
     /// Starts measuring a request.
     pub(crate) fn begin(self: &Arc<Self>, labels: Labels) -> RequestTimer {
         if labels.is_long_running() {
-            self.change(labels, |series| series.running += 1);
+            self.change(&labels, |series| series.running += 1);
         } else {
             self.in_flight(&labels).fetch_add(1, Ordering::Relaxed);
         }
@@ -138,17 +145,31 @@ impl Metrics {
     }
 
     /// The counter of the events that watches of this kind send.
-    pub(crate) fn watch_events(&self, names: &'static Names) -> Arc<AtomicU64> {
+    pub(crate) fn watch_events(&self, names: &Names<'_>) -> Arc<AtomicU64> {
         let mut all = self.watch_events.lock();
-        Arc::clone(all.entry((names.group, names.version, names.plural)).or_default())
+        Arc::clone(all.entry(Resource::new(names)).or_default())
+    }
+
+    /// Drops the series of resources that are no longer served, except those with open requests.
+    pub(crate) fn retain_served(&self, kinds: &Kinds) {
+        let is_served = |resource: &Resource| {
+            let [group, version, plural] = resource.parts();
+            plural.is_empty() || kinds.find(group, version, plural).is_some()
+        };
+        self.series.lock().retain(|labels, series| series.running > 0 || is_served(&labels.resource));
+        self.watch_events.lock().retain(|resource, _| is_served(resource));
     }
 
     fn in_flight(&self, labels: &Labels) -> &AtomicI64 {
         if labels.mutates() { &self.mutating } else { &self.reading }
     }
 
-    fn change(&self, labels: Labels, change: impl FnOnce(&mut Series)) {
-        change(self.series.lock().entry(labels).or_default());
+    fn change(&self, labels: &Labels, change: impl FnOnce(&mut Series)) {
+        let mut all = self.series.lock();
+        match all.get_mut(labels) {
+            Some(series) => change(series),
+            None => change(all.entry(labels.clone()).or_default()),
+        }
     }
 }
 
@@ -183,7 +204,7 @@ impl Drop for RequestTimer {
             self.metrics.in_flight(&self.labels).fetch_sub(1, Ordering::Relaxed);
         }
         let (code, bytes) = (self.code, self.bytes);
-        self.metrics.change(self.labels, |series| {
+        self.metrics.change(&self.labels, |series| {
             if long {
                 series.running -= 1;
             }

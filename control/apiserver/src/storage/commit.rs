@@ -21,6 +21,8 @@ pub(crate) struct Commit<'a> {
     pub(crate) lease: LeaseId,
     /// Quota updates to write in the same transaction.
     pub(crate) charges: &'a Charges,
+    /// The key and revision of a custom object's definition.
+    pub(crate) definition: Option<(Bytes, Revision)>,
 }
 
 /// The result of a commit.
@@ -33,6 +35,8 @@ pub(crate) enum CommitResult {
     AlreadyAllocated(String),
     /// A quota changed concurrently.
     QuotaConflict,
+    /// The definition of a custom object changed concurrently.
+    DefinitionConflict,
 }
 
 /// A quota usage update, committed with the write only if the quota is still at `revision`.
@@ -70,7 +74,7 @@ impl Fence {
 
 /// Commits a write together with the object's claims and quota charges.
 pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<CommitResult, Status> {
-    let Commit { kind, key, old, new, lease, charges } = commit;
+    let Commit { kind, key, old, new, lease, charges, definition } = commit;
     let held = |object: Option<&Value>| object.map_or_else(BTreeSet::new, |o| kind.claims(o).into_iter().collect());
     let (before, after): (BTreeSet<String>, BTreeSet<String>) = (held(old.map(|(value, _)| value)), held(new));
     let mut txn = Txn {
@@ -107,6 +111,7 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
             txn.then.push(Op::Put { key: key.clone(), value: Bytes::new(), stamp: None, lease: 0 });
         }
     }
+    txn.compare.extend(definition.clone().map(|(key, revision)| Compare::ModRevision(key, revision)));
     let expected = old.map_or(0, |(_, revision)| revision);
     match storage.transact(txn).await? {
         Outcome::Committed { revision, puts } => {
@@ -114,9 +119,11 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
         }
         Outcome::Conflict { current, .. } => {
             let actual = current.first().and_then(Option::as_ref).map_or(0, |entry| entry.mod_revision);
+            let last = current.last().and_then(Option::as_ref).map_or(0, |entry| entry.mod_revision);
             let taken = current.iter().skip(1).take(gained.len()).position(Option::is_some);
             Ok(match taken.and_then(|index| gained.get(index)) {
                 Some(claim) => CommitResult::AlreadyAllocated((*claim).clone()),
+                None if definition.is_some_and(|(_, revision)| revision != last) => CommitResult::DefinitionConflict,
                 None if actual == expected => CommitResult::QuotaConflict,
                 None => CommitResult::ObjectConflict,
             })

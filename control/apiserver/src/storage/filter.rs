@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use corten_api::names::Scope;
 use corten_api::selector::{Fields, Labels};
 use corten_api::status::Status;
-use corten_kinds::AnyKind;
+use corten_kinds::KindRef;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ use crate::storage::layout;
 
 /// The selectors of a request.
 pub(crate) struct Filter {
-    kind: &'static dyn AnyKind,
+    kind: KindRef,
     labels: Labels,
     fields: Fields,
     /// Whether the field selector uses more than name and namespace.
@@ -63,7 +63,7 @@ impl<'a> Meta<'a> {
 /// The selectable attributes of an object, cached across watchers.
 pub(crate) struct ObjectAttributes {
     meta: Option<OwnedMeta>,
-    fields: OnceLock<Vec<(&'static str, String)>>,
+    fields: OnceLock<Vec<String>>,
 }
 
 struct OwnedMeta {
@@ -101,21 +101,21 @@ impl ObjectAttributes {
 }
 
 impl Filter {
-    pub(crate) fn parse(kind: &'static dyn AnyKind, query: &Query) -> Result<Self, Status> {
+    pub(crate) fn parse(kind: &KindRef, query: &Query) -> Result<Self, Status> {
         let labels = query.get("labelSelector").map_or(Ok(Labels::default()), Labels::parse);
         let labels = labels.map_err(|error| Status::bad_request(error.0))?;
         let text = query.get("fieldSelector").unwrap_or_default();
         let fields = Fields::parse(text).map_err(|error| Status::bad_request(error.0))?;
         let kind_fields = kind.field_names();
         // As upstream: a cluster-scoped kind with its own selectable fields does not support `metadata.namespace`.
-        let has_namespace = kind.scope() == Scope::Namespaced || kind_fields.is_empty();
+        let has_namespace = kind.scope() == Scope::Namespaced || (kind_fields.is_empty() && kind.custom().is_none());
         let known =
             |name: &str| kind_fields.contains(&name) || is_shallow(name) && (has_namespace || name == "metadata.name");
         if let Some((name, ..)) = fields.terms.iter().find(|(name, ..)| !known(name)) {
             return Err(Status::bad_request(kind.unknown_field(name)));
         }
         let deep = fields.terms.iter().any(|(name, ..)| !is_shallow(name));
-        Ok(Self { kind, labels, fields, deep })
+        Ok(Self { kind: kind.clone(), labels, fields, deep })
     }
 
     /// Limits the filter to one name, as a watch on one object does.
@@ -125,6 +125,11 @@ impl Filter {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.labels.is_empty() && self.fields.is_empty()
+    }
+
+    /// Whether the filter reads more than metadata.
+    pub(crate) fn is_deep(&self) -> bool {
+        self.deep
     }
 
     /// The one name that can match, if the filter names one.
@@ -170,17 +175,17 @@ impl Filter {
         self.deep_match(attributes.fields.get_or_init(|| self.fields_of(object)), of_meta)
     }
 
-    fn fields_of(&self, object: &[u8]) -> Vec<(&'static str, String)> {
+    fn fields_of(&self, object: &[u8]) -> Vec<String> {
         let object: Value = serde_json::from_slice(object).unwrap_or_default();
         self.kind.fields(&object)
     }
 
-    fn deep_match(&self, values: &[(&'static str, String)], of_meta: impl Fn(&str) -> Option<String>) -> bool {
+    fn deep_match(&self, values: &[String], of_meta: impl Fn(&str) -> Option<String>) -> bool {
         self.fields.matches(|name| {
             if is_shallow(name) {
                 return of_meta(name);
             }
-            values.iter().find(|(field, _)| *field == name).map(|(_, value)| value.clone())
+            values.get(self.kind.field_names().iter().position(|field| *field == name)?).cloned()
         })
     }
 }
@@ -196,7 +201,7 @@ mod tests {
     use super::*;
 
     fn check(query: &str, object: &str, expected: bool) {
-        let pods = KINDS.iter().copied().find(|kind| kind.names().plural == "pods").expect("pods");
+        let pods = KINDS.iter().find(|kind| kind.names().plural == "pods").expect("pods");
         let filter = Filter::parse(pods, &Query::parse(Some(query))).expect("parses");
         assert_eq!(filter.matches(object.as_bytes()), expected, "{query} {object}");
         let attributes = ObjectAttributes::parse(object.as_bytes());
@@ -216,7 +221,7 @@ mod tests {
             ("jobs", "data.a", r#"field label "data.a" not supported for Job"#),
             ("resourceslices", "a", "field label not supported for resource.k8s.io/v1, Kind=ResourceSlice: a"),
         ] {
-            let kind = KINDS.iter().copied().find(|kind| kind.names().plural == plural).expect("a kind");
+            let kind = KINDS.iter().find(|kind| kind.names().plural == plural).expect("a kind");
             let refused =
                 Filter::parse(kind, &Query::parse(Some(&format!("fieldSelector={field}%3D1")))).err().expect("refused");
             assert_eq!((refused.code, refused.message.as_str()), (400, expected));

@@ -20,11 +20,22 @@ pub(crate) fn metadata(object: &[u8]) -> Option<Range<usize>> {
 
 /// Returns the resourceVersion, which must be the first metadata field.
 pub(crate) fn resource_version(object: &[u8]) -> Option<&str> {
-    const HEAD: &[u8] = b"{\"resourceVersion\":\"";
-    let start = body(object)? + b"\"metadata\":".len();
-    let rest = object.get(start..)?.strip_prefix(HEAD)?;
+    let rest = &object[stamp(object)?..];
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     str::from_utf8(&rest[..digits]).ok()
+}
+
+/// Returns where the digits of the resourceVersion begin.
+pub(crate) fn stamp(object: &[u8]) -> Option<usize> {
+    const HEAD: &[u8] = b"\"metadata\":{\"resourceVersion\":\"";
+    let start = body(object)?;
+    object[start..].starts_with(HEAD).then_some(start + HEAD.len())
+}
+
+/// Returns the apiVersion.
+pub(crate) fn api_version(object: &[u8]) -> Option<&str> {
+    const HEAD: &[u8] = b"{\"apiVersion\":\"";
+    str::from_utf8(&object[HEAD.len()..skip_string(object, 0, HEAD)? - 1]).ok()
 }
 
 /// Returns the offset after the string value that follows `before` at `at`.

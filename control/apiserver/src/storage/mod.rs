@@ -1,10 +1,14 @@
-//! Object storage: keys, encoding and the commit transaction.
+//! Object storage: the kind registry, keys, encoding, conversion and the commit transaction.
 
 pub(crate) mod claims;
 pub(crate) mod commit;
+pub(crate) mod conversion;
 pub(crate) mod filter;
+pub(crate) mod kinds;
 pub(crate) mod layout;
+pub(crate) mod synced_index;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +19,9 @@ use corten_store::{Entry, LeaseId, Outcome, Revision, Snapshot, Store, StoreErro
 use serde_json::{Map, Value};
 
 use crate::http::route::Target;
+use crate::outbound::Outbound;
+use kinds::{KindIndex, Kinds};
+use synced_index::SyncedIndex;
 
 /// The store, with the clock and the random source that go into stored objects.
 pub(crate) struct Storage {
@@ -25,11 +32,32 @@ pub(crate) struct Storage {
     dual_stack: bool,
     /// The current minute and the lease that its expiring objects share.
     shared_lease: tokio::sync::Mutex<Option<(i64, LeaseId)>>,
+    kinds: SyncedIndex<KindIndex>,
+    /// Calls conversion webhooks.
+    outbound: Arc<Outbound>,
 }
 
 impl Storage {
-    pub(crate) fn new(store: Store, clock: Clock, random: Random, dual_stack: bool) -> Self {
-        Self { store, clock, random, dual_stack, shared_lease: tokio::sync::Mutex::default() }
+    pub(crate) fn new(store: Store, clock: Clock, random: Random, dual_stack: bool, outbound: Arc<Outbound>) -> Self {
+        let kinds = SyncedIndex::new(store.clone());
+        Self { store, clock, random, dual_stack, shared_lease: tokio::sync::Mutex::default(), kinds, outbound }
+    }
+
+    /// Returns the kinds as of the latest revision. The `Arc` is the same until a definition changes.
+    pub(crate) fn kinds(&self) -> Arc<Kinds> {
+        self.kinds.read(|index| Arc::clone(&index.kinds))
+    }
+
+    /// Returns once a CustomResourceDefinition has changed after `revision`, or may have.
+    pub(crate) async fn kinds_changed(&self, revision: Revision) {
+        changed(&self.store, kinds::DEFINITIONS_PREFIX.into(), revision).await;
+    }
+
+    /// Returns an object in the form that the pipeline has for the target's kind, or 404.
+    pub(crate) async fn read(&self, target: &Target) -> Result<Bytes, Status> {
+        let mut bytes = self.get_bytes(target)?;
+        self.to_request_version(&*target.kind, std::slice::from_mut(&mut bytes)).await?;
+        Ok(bytes)
     }
 
     pub(crate) fn store(&self) -> &Store {
@@ -106,6 +134,13 @@ impl Storage {
     }
 }
 
+/// Returns once a key under `prefix` has changed after `revision`, or that revision is compacted.
+pub(crate) async fn changed(store: &Store, prefix: Bytes, revision: Revision) {
+    if let Ok(mut watch) = store.watch(prefix, revision) {
+        let _ = watch.next().await;
+    }
+}
+
 /// Key of an object.
 pub(crate) fn key(storage: &str, namespace: Option<&str>, name: &str) -> Bytes {
     match namespace {
@@ -168,6 +203,16 @@ pub(crate) fn encode_at_revision(object: &Value, revision: Revision) -> Result<B
     check_size(object, bytes.len())?;
     let at = usize::try_from(at).map_err(Status::internal)?;
     Ok([&bytes[..at], revision.to_string().as_bytes(), &bytes[at..]].concat().into())
+}
+
+/// Encodes an object without a resourceVersion, for the response to a dry run of a create.
+pub(crate) fn encode_unversioned(object: &Value) -> Result<Bytes, Status> {
+    let (bytes, at) = encode(object)?;
+    check_size(object, bytes.len())?;
+    let (before, after) = bytes.split_at(usize::try_from(at).map_err(Status::internal)?);
+    let before = before.strip_suffix(b"\"resourceVersion\":\"").unwrap_or(before);
+    let after = after.strip_prefix(b"\",").unwrap_or(&after[1..]);
+    Ok([before, after].concat().into())
 }
 
 /// Decodes a stored object.

@@ -18,14 +18,14 @@ use std::time::Duration;
 use corten_api::names::{Names, Scope};
 use corten_api::quantity::Quantity;
 use corten_api::status::Status;
-use corten_kinds::{AnyKind, KINDS};
+use corten_kinds::AnyKind;
 use corten_store::{Entry, Snapshot};
 use serde_json::{Map, Value, json};
 
 use super::pod_resources::{Amounts, amounts};
 use super::{Attempt, all, is, is_pod, list};
-use crate::storage;
 use crate::storage::commit::{Charge, Charges, Fence};
+use crate::storage::{self, Storage};
 
 pub(crate) use recount::{recount_all, recount_if_needed};
 
@@ -73,7 +73,7 @@ pub(crate) fn conflict_error(charges: &Charges) -> Status {
 pub(super) fn init_status(write: &Attempt<'_>, quota: &mut Value) {
     if hard_limits_changed(write, quota) {
         let include_self = write.old.is_none();
-        compute_status(write.snapshot, write.namespace, quota, include_self);
+        compute_status(&write.admission.storage, write.snapshot, write.namespace, quota, include_self);
     }
 }
 
@@ -91,7 +91,13 @@ fn hard_limits_changed(write: &Attempt<'_>, quota: &Value) -> bool {
 
 /// Computes a quota's status from the stored objects. `include_self` also counts the quota itself, if it is not stored
 /// yet.
-fn compute_status(snapshot: &Snapshot, namespace: Option<&str>, quota: &mut Value, include_self: bool) {
+fn compute_status(
+    storage: &Storage,
+    snapshot: &Snapshot,
+    namespace: Option<&str>,
+    quota: &mut Value,
+    include_self: bool,
+) {
     let hard = quota["spec"]["hard"].as_object().cloned().unwrap_or_default();
     let mut used: BTreeMap<&String, Quantity> = hard.keys().map(|name| (name, Quantity::ZERO)).collect();
     let mut add_usage = |names: &Names, object: &Value| {
@@ -103,7 +109,7 @@ fn compute_status(snapshot: &Snapshot, namespace: Option<&str>, quota: &mut Valu
             }
         }
     };
-    for kind in KINDS.iter().filter(|kind| kind.scope() == Scope::Namespaced && !kind.is_view() && !kind.is_virtual()) {
+    for kind in storage.kinds().stored().filter(|kind| kind.scope() == Scope::Namespaced) {
         let names = kind.names();
         if hard.keys().any(|resource| usage::may_use(names, resource)) {
             all(snapshot, kind.storage(), namespace).iter().for_each(|object| add_usage(names, object));
@@ -122,7 +128,7 @@ fn compute_status(snapshot: &Snapshot, namespace: Option<&str>, quota: &mut Valu
 }
 
 fn kind() -> Option<&'static dyn AnyKind> {
-    KINDS.iter().copied().find(|kind| is_quota(kind.names()))
+    corten_kinds::builtin("", "ResourceQuota").map(|kind| &**kind)
 }
 
 fn is_quota(names: &Names) -> bool {

@@ -49,7 +49,7 @@ async fn try_recount(storage: &Storage, namespace: Option<&str>, name: &str) -> 
         let Some(entry) = snapshot.get(&key) else { return Ok(()) };
         let old = storage::decode(entry)?;
         let mut new = old.clone();
-        compute_status(&snapshot, namespace, &mut new, false);
+        compute_status(storage, &snapshot, namespace, &mut new, false);
         if new == old {
             return Ok(());
         }
@@ -57,7 +57,8 @@ async fn try_recount(storage: &Storage, namespace: Option<&str>, name: &str) -> 
         let fence = namespace.filter(|_| hard_changed).map(|namespace| Fence::read(&snapshot, namespace, true));
         let charges = &Charges { list: Vec::new(), fence };
         let before = Some((&old, entry.mod_revision));
-        let commit = Commit { kind, key: key.clone(), old: before, new: Some(&new), lease: 0, charges };
+        let commit =
+            Commit { kind, key: key.clone(), old: before, new: Some(&new), lease: 0, charges, definition: None };
         let committed = commit::commit(storage, commit).await?;
         if matches!(committed, CommitResult::Done(..)) && !hard_changed {
             return Ok(());

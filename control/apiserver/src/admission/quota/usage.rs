@@ -17,7 +17,7 @@ const DEVICES_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
 
 /// Returns whether objects of the kind count against quota. Events do not, since they expire on their own.
 pub(super) fn is_counted(names: &Names) -> bool {
-    names.kind != "Event"
+    !is(names, "", "Event") && !is(names, "events.k8s.io", "Event")
 }
 
 /// Whether objects of this kind may use the resource.

@@ -14,9 +14,9 @@ use serde_json::Value;
 
 use super::attributes::{Attributes, AuthzTarget, Resource, VOLUME_NODE_LABEL};
 use super::rules::Rule;
-use super::synced_index::SyncedIndex;
 use crate::identity::Identity;
 use crate::storage;
+use crate::storage::synced_index::SyncedIndex;
 
 pub(super) use pods::PodsByNode;
 pub(crate) use references::{MIRROR_ANNOTATION, References};

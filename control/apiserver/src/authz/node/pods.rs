@@ -9,7 +9,7 @@ use bytes::Bytes;
 use corten_store::{Entry, Revision};
 use serde::Deserialize;
 
-use super::super::synced_index::Index;
+use crate::storage::synced_index::Index;
 
 /// Store keys of pods, indexed by the node that they are bound to.
 ///

@@ -32,10 +32,10 @@ pub(super) async fn apply(
     target: &Target,
 ) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(http::header::ACCEPT))?;
-    let (config, mut warnings) = configuration(request, target.kind.names())?;
+    let (config, warnings) = configuration(request, target.kind.names())?;
+    request.warnings.extend(warnings);
     let (code, written) = write(pipeline, authorizer, request, target, &config).await?;
-    warnings.extend(written.warnings);
-    encode::object(pipeline.storage().clock(), request, format, target.kind, &written.object, code, &warnings)
+    encode::object(pipeline.storage().clock(), request, format, &*target.kind, &written.object, code)
 }
 
 /// Applies a Scale to the replicas of its parent object.
@@ -44,7 +44,7 @@ pub(crate) async fn apply_scale(
     authorizer: &Authorizer,
     request: &Request,
     target: &Target,
-    scale: &Names,
+    scale: &Names<'_>,
 ) -> Result<Bytes, Status> {
     let (given, _) = configuration(request, scale)?;
     check_identity(target, &given)?;
@@ -104,7 +104,7 @@ fn configuration(request: &Request, names: &Names) -> Result<(Value, Warnings), 
     }
     // Apply always rejects unknown fields; duplicate keys follow `fieldValidation`.
     let warnings = decode::field_warnings(&request.query, &findings, |why| {
-        Status::bad_request(format!("error strict decoding YAML: {why}"))
+        Status::bad_request(format!("error strict decoding YAML: error converting YAML to JSON: {why}"))
     })?;
     Ok((config, warnings))
 }
@@ -117,16 +117,15 @@ async fn write(
     target: &Target,
     config: &Value,
 ) -> Result<(StatusCode, Written), Status> {
-    let kind = target.kind;
+    let kind = &*target.kind;
     let write = Write::from_request(request, target, Tracking::Precomputed);
     let force = request.query.flag("force");
     let author = FieldManager::from_request(request, target).author(pipeline.storage().clock(), kind, Operation::Apply);
     let reset = managed_fields::reset_fields(kind, target.subresource);
     let run = |live: Option<&Value>, managers: Managers| -> Result<Applied, Status> {
-        managed_fields::with_type(kind, |typed| {
-            corten_api::apply::apply(typed, reset, managers, &author, live, config, force)
-                .map_err(|problem| apply_error(problem, target, config))
-        })
+        let typed = write.converter.typed().ok_or_else(Status::no_such_path)?;
+        corten_api::apply::apply(typed, reset, managers, &author, live, config, force)
+            .map_err(|problem| apply_error(problem, target, config))
     };
     let version = config["metadata"].get("resourceVersion").cloned();
     for _ in 0..ATTEMPTS {
@@ -161,7 +160,7 @@ async fn write(
 
 /// Validates the merged object, converts it to the storage version and sets its `managedFields`.
 fn finish(request: &Request, target: &Target, object: Value, managers: Managers) -> Result<Value, Status> {
-    let (object, _) = decode::conform(&request.query, target.kind.names(), object, StrictErrors::default())?;
+    let (object, _) = decode::conform_kind(&request.query, &*target.kind, object, StrictErrors::default())?;
     let mut object = target.kind.to_stored(object)?;
     managed_fields::put(&mut object, managers.encode());
     Ok(object)

@@ -14,10 +14,9 @@ use crate::write::{Pipeline, Write};
 
 pub(crate) async fn create(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
-    let (object, mut warnings) = decode::stored_object(request, target.kind)?;
+    let object = decode::stored_object(request, &*target.kind)?;
     let manager = FieldManager::from_request(request, target);
     let written = pipeline.create(&Write::from_request(request, target, Tracking::Update(&manager)), object).await?;
-    warnings.extend(written.warnings);
     let clock = pipeline.storage().clock();
-    encode::object(clock, request, format, target.kind, &written.object, StatusCode::CREATED, &warnings)
+    encode::object(clock, request, format, &*target.kind, &written.object, StatusCode::CREATED)
 }

@@ -2,6 +2,7 @@
 
 use corten_api::codec;
 use corten_api::field::FieldErrors;
+use corten_api::patch::merge_patch;
 use corten_api::schema::Schema;
 use corten_api::status::Status;
 use http::StatusCode;
@@ -15,8 +16,9 @@ use crate::http::negotiate;
 use crate::http::request::{Query, Request};
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
-use crate::http::warnings::{self, Warnings};
-use crate::write::{DeleteOptions, Pipeline};
+use crate::http::warnings::Warnings;
+use crate::write::managed_fields::Tracking;
+use crate::write::{DeleteOptions, Pipeline, Write};
 
 /// The option that deletes a corrupt object, and the extra verb that it requires, because finalizers and other
 /// constraints cannot be read.
@@ -59,7 +61,11 @@ pub(crate) fn parse_options(query: &Query, body: &Value) -> Result<DeleteOptions
     if !errs.is_empty() {
         return Err(Status::invalid(&options::DELETE, "", &errs));
     }
+    let mut as_given = body.clone();
+    let merged = json!({"propagationPolicy": propagation, "orphanDependents": orphan, "gracePeriodSeconds": grace});
+    merge_patch(&mut as_given, &merged);
     Ok(DeleteOptions {
+        as_given,
         // As upstream: a negative period means one second.
         grace: grace.map(|seconds| if seconds < 0 { 1 } else { seconds }),
         propagation: propagation
@@ -110,20 +116,11 @@ pub(crate) async fn delete(
     if options.unreadable {
         authz::authorize_verb(authorizer, &request.user, UNSAFE_DELETE_VERB, target)?;
     }
-    let mut warnings = orphan_warnings(target, &options);
-    let deleted = pipeline.delete(&request.user, target, &options).await?;
-    warnings.extend(deleted.warnings);
+    request.warnings.extend(orphan_warnings(target, &options));
+    let deleted = pipeline.delete(Write::from_request(request, target, Tracking::Untracked), &options).await?;
     if !deleted.removed || target.kind.returns_deleted_object() {
         let code = if !deleted.removed && options.deletes_dependents { StatusCode::ACCEPTED } else { StatusCode::OK };
-        return encode::object(
-            pipeline.storage().clock(),
-            request,
-            format,
-            target.kind,
-            &deleted.object,
-            code,
-            &warnings,
-        );
+        return encode::object(pipeline.storage().clock(), request, format, &*target.kind, &deleted.object, code);
     }
     let object: Value = serde_json::from_slice(&deleted.object).unwrap_or_default();
     let names = target.kind.names();
@@ -132,7 +129,7 @@ pub(crate) async fn delete(
         details["group"] = names.group.into();
     }
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details});
-    Ok(warnings::attach(response::value(StatusCode::OK, &status), &warnings))
+    Ok(response::value(StatusCode::OK, &status))
 }
 
 /// Deletes the selected objects, up to `limit`, and responds with their list.
@@ -152,19 +149,20 @@ pub(crate) async fn delete_collection(
         );
         return Err(Status::invalid(&options::DELETE, "", &errs));
     }
-    let page = read::page(pipeline.storage(), request, target).await?;
+    let page = read::page(pipeline.storage(), request, target, format).await?;
     for bytes in &page.items {
         let object: Value = serde_json::from_slice(bytes).map_err(Status::internal)?;
         let metadata = &object["metadata"];
         let (namespace, name) = (metadata["namespace"].as_str(), metadata["name"].as_str().unwrap_or_default());
-        match pipeline.delete(&request.user, &Target::object(target.kind, namespace, name), &options).await {
+        let item = Target::object(&target.kind, namespace, name);
+        match pipeline.delete(Write::from_request(request, &item, Tracking::Untracked), &options).await {
             Ok(_) => {}
             Err(status) if status.code == 404 => {}
             Err(status) => return Err(status),
         }
     }
-    let response = encode::list(pipeline.storage().clock(), request, format, target, &page.items, &page.metadata)?;
-    Ok(warnings::attach(response, &orphan_warnings(target, &options)))
+    request.warnings.extend(orphan_warnings(target, &options));
+    encode::list(pipeline.storage().clock(), request, format, target, &page.items, &page.metadata)
 }
 
 /// Returns the warning that dependents are orphaned because no propagation policy was set.

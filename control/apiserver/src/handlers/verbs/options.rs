@@ -10,7 +10,7 @@ use http::Method;
 use crate::http::request::{Query, Request};
 use crate::write::managed_fields;
 
-const fn options(kind: &'static str) -> Names {
+const fn options(kind: &'static str) -> Names<'static> {
     Names { group: "meta.k8s.io", version: "v1", kind, plural: "", singular: "", short: &[], categories: &[] }
 }
 

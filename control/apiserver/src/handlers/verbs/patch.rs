@@ -34,11 +34,11 @@ pub(crate) async fn patch(
     }
     let format = negotiate::accept(request.header(ACCEPT))?;
     let manager = FieldManager::from_request(request, target);
-    let patch = Patch::read(request)?;
+    let patch = Patch::read(request, &*target.kind)?;
     let write = Write::from_request(request, target, Tracking::Update(&manager));
-    let written = pipeline.update(&write, &|old| patch.apply(request, target.kind, old)).await?;
+    let written = pipeline.update(&write, &|old| patch.apply(request, &*target.kind, old)).await?;
     let clock = pipeline.storage().clock();
-    encode::object(clock, request, format, target.kind, &written.object, StatusCode::OK, &written.warnings)
+    encode::object(clock, request, format, &*target.kind, &written.object, StatusCode::OK)
 }
 
 /// A patch, by type.
@@ -49,23 +49,24 @@ pub(crate) enum Patch {
 }
 
 impl Patch {
-    pub(crate) fn read(request: &Request) -> Result<Self, Status> {
+    pub(crate) fn read(request: &Request, kind: &dyn AnyKind) -> Result<Self, Status> {
         let bad = |error: codec::DecodeError| Status::bad_request(format!("error decoding patch: {error}"));
         let parse = || codec::json(&request.body).map_err(bad);
-        let kind = request.header(CONTENT_TYPE).unwrap_or_default();
-        match kind.split(';').next().unwrap_or_default().trim() {
+        // Custom resources have no patch strategies.
+        let strategic = if kind.custom().is_some() { "" } else { "application/strategic-merge-patch+json, " };
+        match request.header(CONTENT_TYPE).unwrap_or_default().split(';').next().unwrap_or_default().trim() {
             "application/json-patch+json" => Ok(Self::Json(parse()?.0)),
             // The Python client sometimes sends a JSON patch with the merge patch content type.
             "application/merge-patch+json" => {
                 let (value, findings) = parse()?;
                 Ok(if value.is_array() { Self::Json(value) } else { Self::Merge(value, findings.flush_duplicates()) })
             }
-            "application/strategic-merge-patch+json" => {
+            "application/strategic-merge-patch+json" if kind.custom().is_none() => {
                 let (value, findings) = parse()?;
                 Ok(Self::Strategic(value, findings.flush_duplicates()))
             }
             other => Err(Status::unsupported_media_type(format!(
-                "the body of the request was in an unknown format - accepted media types include: application/json-patch+json, application/merge-patch+json, application/strategic-merge-patch+json, application/apply-patch+yaml (not {other:?})"
+                "the body of the request was in an unknown format - accepted media types include: application/json-patch+json, application/merge-patch+json, {strategic}application/apply-patch+yaml (not {other:?})"
             ))),
         }
     }
@@ -77,20 +78,22 @@ impl Patch {
         kind: &dyn AnyKind,
         old: &Value,
     ) -> Result<(Value, Warnings), Status> {
-        if !kind.is_view() {
-            return self.patched(request, kind.names(), old);
-        }
-        let (new, warnings) = self.patched(request, kind.names(), &kind.to_served(old.clone())?)?;
+        let (new, findings) = if kind.is_view() {
+            self.patched(kind.names(), &kind.to_served(old.clone())?)?
+        } else {
+            self.patched(kind.names(), old)?
+        };
+        let (new, warnings) = decode::conform_kind(&request.query, kind, new, findings)?;
         Ok((kind.to_stored(new)?, warnings))
     }
 
     /// Patches an object that is not of a served kind, such as a Scale.
     pub(crate) fn apply_to(&self, request: &Request, names: &Names, old: &Value) -> Result<Value, Status> {
-        self.patched(request, names, old).map(|(new, _)| new)
+        let (new, findings) = self.patched(names, old)?;
+        decode::conform(&request.query, names, new, findings).map(|(new, _)| new)
     }
 
-    fn patched(&self, request: &Request, names: &Names, old: &Value) -> Result<(Value, Warnings), Status> {
-        let root = Schema::shared().find(names.group, names.version, names.kind).ok_or_else(Status::no_such_path)?;
+    fn patched(&self, names: &Names, old: &Value) -> Result<(Value, StrictErrors), Status> {
         let mut new = old.clone();
         let findings = match self {
             Self::Json(patch) => {
@@ -112,11 +115,13 @@ impl Patch {
             }
             Self::Strategic(patch, findings) => {
                 meta::metadata(&mut new).shift_remove("resourceVersion");
+                let root =
+                    Schema::shared().find(names.group, names.version, names.kind).ok_or_else(Status::no_such_path)?;
                 strategic_merge_patch(Schema::shared(), root, &mut new, patch).map_err(|error| patch_error(&error))?;
                 findings.clone()
             }
         };
-        decode::conform(&request.query, names, new, findings)
+        Ok((new, findings))
     }
 }
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::options;
 use crate::encoding::encode;
-use crate::http::negotiate;
+use crate::http::negotiate::{self, Representation, ResponseFormat};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
@@ -25,11 +25,15 @@ pub(crate) async fn get(storage: &Storage, request: &Request, target: &Target) -
     if let Some(version @ 1..) = revision(request)? {
         wait_for_revision(storage, version).await?;
     }
-    let name = target.name.as_deref().unwrap_or_default();
-    let snapshot = storage.snapshot();
-    let key = storage::key(target.kind.storage(), target.namespace.as_deref(), name);
-    let entry = snapshot.get(&key).ok_or_else(|| Status::not_found(target.kind.names(), name))?;
-    encode::object(storage.clock(), request, format, target.kind, &entry.value, StatusCode::OK, &Vec::new())
+    let object =
+        if needs_conversion(format, None) { storage.read(target).await? } else { storage.get_bytes(target)? };
+    encode::object(storage.clock(), request, format, &*target.kind, &object, StatusCode::OK)
+}
+
+/// Whether custom objects must be converted. Metadata is the same in all versions, so garbage collection and namespace
+/// deletion can list objects while their conversion webhook is down.
+pub(super) fn needs_conversion(format: ResponseFormat, filter: Option<&Filter>) -> bool {
+    format.representation != Representation::Metadata || filter.is_some_and(Filter::is_deep)
 }
 
 /// The continue token of a chunked list.
@@ -52,7 +56,7 @@ pub(super) struct Page {
 
 pub(crate) async fn list(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::collection_format(request, target.kind.names())?;
-    let page = match page(storage, request, target).await {
+    let page = match page(storage, request, target, format).await {
         Ok(page) => page,
         Err(status) => {
             let from = request.query.get("continue").filter(|_| status.code == 410).map(parse_continue).transpose()?;
@@ -68,40 +72,58 @@ pub(crate) async fn list(storage: &Storage, request: &Request, target: &Target) 
 }
 
 /// Returns the objects that a request selects.
-pub(super) async fn page(storage: &Storage, request: &Request, target: &Target) -> Result<Page, Status> {
-    let filter = Filter::parse(target.kind, &request.query)?;
+pub(super) async fn page(
+    storage: &Storage,
+    request: &Request,
+    target: &Target,
+    format: ResponseFormat,
+) -> Result<Page, Status> {
+    let filter = Filter::parse(&target.kind, &request.query)?;
     let limit = usize::try_from(request.query.number("limit")?.unwrap_or(0).max(0)).unwrap_or(0);
     options::list(&request.query)?;
     let prefix = key_prefix(target, &filter);
     let from = request.query.get("continue").map(parse_continue).transpose()?;
     let snapshot = snapshot(storage, request, from.as_ref(), limit > 0).await?;
     let metadata = json!({"resourceVersion": snapshot.revision().to_string()});
+    let (kind, converts) = (&*target.kind, needs_conversion(format, Some(&filter)));
     // A single object needs no range scan.
     if let (Some(name), true) = (filter.name(), prefix.names_are_unique) {
         let key = [&*prefix.bytes, name.as_bytes()].concat();
-        let found = snapshot.get(&key).map(|entry| entry.value.clone()).filter(|value| filter.matches(value));
-        return Ok(Page { items: found.into_iter().collect(), metadata });
+        let mut items: Vec<Bytes> = snapshot.get(&key).map(|entry| entry.value.clone()).into_iter().collect();
+        if converts {
+            storage.to_request_version(kind, &mut items).await?;
+        }
+        items.retain(|item| filter.matches(item));
+        return Ok(Page { items, metadata });
     }
     let prefix = prefix.bytes;
     let known_left = from.as_ref().and_then(|from| from.left);
     let start = from.map_or_else(|| prefix.clone(), |from| Bytes::from([&*prefix, from.start.as_bytes()].concat()));
-    let (mut items, mut next, mut metadata) = (Vec::new(), None, metadata);
-    let mut rest = snapshot.range(start..).take_while(|(key, _)| key.starts_with(&prefix));
-    for (key, entry) in rest.by_ref() {
-        if !filter.matches(&entry.value) {
-            continue;
+    let range = |start: Bytes| snapshot.range(start..).take_while(|(key, _)| key.starts_with(&prefix));
+    let (mut items, mut next, mut metadata) = (Vec::new(), Some(start), metadata);
+    // The fields of a custom object can be selected only after its conversion, which can leave a page short.
+    let filters_late = kind.custom().is_some() && filter.is_deep();
+    while (limit == 0 || items.len() < limit)
+        && let Some(start) = next.take()
+    {
+        let mut batch = Vec::new();
+        for (key, entry) in range(start).filter(|(_, entry)| filters_late || filter.matches(&entry.value)) {
+            if limit > 0 && items.len() + batch.len() == limit {
+                next = Some(key.clone());
+                break;
+            }
+            batch.push(entry.value.clone());
         }
-        if limit > 0 && items.len() == limit {
-            next = Some(key.clone());
-            break;
+        if converts {
+            storage.to_request_version(kind, &mut batch).await?;
         }
-        items.push(entry.value.clone());
+        items.extend(batch.into_iter().filter(|item| !filters_late || filter.matches(item)));
     }
     if let Some(start) = next {
         // With a selector, the remaining count is unknown.
         let left = filter.is_empty().then(|| match known_left {
             Some(left) => left.saturating_sub(items.len()),
-            None => 1 + rest.count(),
+            None => range(start.clone()).count(),
         });
         if let Some(left) = left {
             metadata["remainingItemCount"] = left.into();

@@ -26,12 +26,12 @@ pub(crate) async fn update(
     target: &Target,
 ) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
-    let (mut object, mut warnings) = decode::stored_object(request, target.kind)?;
+    let mut object = decode::stored_object(request, &*target.kind)?;
     let replace = |old: &Value| {
         if target.subresource == Some(Subresource::Finalize) {
             return Ok((with_finalizers(old, &object), Vec::new()));
         }
-        check_version(target.kind, &object)?;
+        check_version(&*target.kind, &object)?;
         Ok((object.clone(), Vec::new()))
     };
     let manager = FieldManager::from_request(request, target);
@@ -45,8 +45,7 @@ pub(crate) async fn update(
         }
         Err(status) => return Err(status),
     };
-    warnings.extend(written.warnings);
-    encode::object(pipeline.storage().clock(), request, format, target.kind, &written.object, code, &warnings)
+    encode::object(pipeline.storage().clock(), request, format, &*target.kind, &written.object, code)
 }
 
 /// The `finalize` subresource changes `spec.finalizers` and nothing else.

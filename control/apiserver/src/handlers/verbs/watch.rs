@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use corten_store::{Event, Revision, RevisionError, Watch};
+use corten_kinds::KindRef;
+use corten_store::{Entry, Event, Revision, RevisionError, Watch};
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use http::{HeaderValue, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::options;
-use super::read::{key_prefix, revision, revision_error, wait_for_revision};
+use super::read::{key_prefix, needs_conversion, revision, revision_error, wait_for_revision};
 use super::watch_batching::{Activity, WatchBatching};
 use crate::encoding::watch_events::{EventCache, EventObject, EventWriter};
 use crate::http::negotiate::{self, Encoding};
@@ -23,6 +25,7 @@ use crate::http::response::{self, Response};
 use crate::http::route::Target;
 use crate::metrics::Metrics;
 use crate::storage::Storage;
+use crate::storage::conversion::is_current;
 use crate::storage::filter::Filter;
 
 /// Interval between bookmarks on an idle watch, as upstream.
@@ -66,7 +69,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
     if format.encoding == Encoding::Yaml {
         return Err(negotiate::not_streamable());
     }
-    let mut filter = Filter::parse(target.kind, &request.query)?;
+    let mut filter = Filter::parse(&target.kind, &request.query)?;
     if let Some(name) = &target.name {
         filter.restrict_to_name(name);
     }
@@ -87,7 +90,12 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
     // By default, a watch without a resourceVersion starts with initial events.
     let sends_initial_events = initial || !has_initial_option;
     let sent_events = watches.metrics.watch_events(target.kind.names());
+    let converted_kind =
+        target.kind.custom().filter(|_| needs_conversion(format, Some(&filter))).map(|_| Arc::clone(&target.kind));
     let mut stream = WatchStream {
+        converted_kind,
+        unconverted: Vec::new(),
+        retired: target.kind.custom().map(|kind| storage.kinds().retirement(kind)),
         events: EventWriter::new(
             &watches.cache,
             storage.clock(),
@@ -157,6 +165,12 @@ struct WatchStream {
     /// In-process clients are not batched: sending is cheap, and their latency affects others.
     in_process: bool,
     stopping: CancellationToken,
+    /// Ends the watch of a custom resource when its definition changes.
+    retired: Option<CancellationToken>,
+    /// The custom kind to which objects are converted.
+    converted_kind: Option<KindRef>,
+    /// Events that wait for conversion.
+    unconverted: Vec<Event>,
     /// Initial events that remain to be sent.
     initial: Option<InitialEvents>,
     /// `None` once the watch has ended.
@@ -186,17 +200,22 @@ impl WatchStream {
     /// Returns the next chunk; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            self.send_initial_events();
+            self.send_initial_events().await;
             self.drain_ready();
+            if let Err(status) = self.convert_events().await {
+                self.error(&status);
+            }
             if !self.events.is_empty() {
                 self.wait_for_more().await;
                 return self.events.take();
             }
             let watch = self.watch.as_mut()?;
+            let retired = OptionFuture::from(self.retired.as_ref().map(CancellationToken::cancelled));
             let wakeup = tokio::select! {
                 biased;
                 () = self.stopping.cancelled() => Wakeup::End(None),
                 events = watch.next() => events.map_or_else(|error| Wakeup::End(Some(error)), Wakeup::Events),
+                Some(()) = retired => Wakeup::End(None),
                 () = tokio::time::sleep_until(self.end) => Wakeup::End(None),
                 () = tokio::time::sleep_until(self.next_bookmark), if self.bookmarks => Wakeup::Bookmark,
             };
@@ -234,7 +253,7 @@ impl WatchStream {
 
     /// Buffers the events that are ready, up to one chunk.
     fn drain_ready(&mut self) {
-        while self.initial.is_none() && !self.events.is_full() {
+        while self.initial.is_none() && self.unconverted.is_empty() && !self.events.is_full() {
             if self.stopping.is_cancelled() || Instant::now() >= self.end {
                 return self.watch = None;
             }
@@ -248,17 +267,17 @@ impl WatchStream {
     }
 
     /// Buffers one chunk of initial events.
-    fn send_initial_events(&mut self) {
-        let result = self.initial.take().map(|state| self.write_initial_chunk(state));
-        match result {
-            Some(Ok(rest)) => self.initial = rest,
-            Some(Err(status)) => self.error(&status),
-            None => {}
+    async fn send_initial_events(&mut self) {
+        let Some(state) = self.initial.take() else { return };
+        match self.write_initial_chunk(state).boxed().await {
+            Ok(rest) => self.initial = rest,
+            Err(status) => self.error(&status),
         }
     }
 
     /// Buffers one chunk of initial events and returns the cursor if more remain.
-    fn write_initial_chunk(&mut self, mut state: InitialEvents) -> Result<Option<InitialEvents>, Status> {
+    async fn write_initial_chunk(&mut self, mut state: InitialEvents) -> Result<Option<InitialEvents>, Status> {
+        let filters_late = self.converted_kind.is_some() && self.filter.is_deep();
         while !self.events.is_full() {
             if let Some(object) = state.buffered.pop_front() {
                 self.events.object("ADDED", &object)?;
@@ -271,9 +290,14 @@ impl WatchStream {
                         state.next = Some(key.clone());
                         break;
                     }
-                    if self.filter.matches(&entry.value) {
+                    if filters_late || self.filter.matches(&entry.value) {
                         state.buffered.push_back(entry.value.clone());
                     }
+                }
+                drop(snapshot);
+                if let Some(kind) = &self.converted_kind {
+                    self.watches.storage.to_request_version(&**kind, state.buffered.make_contiguous()).await?;
+                    state.buffered.retain(|object| !filters_late || self.filter.matches(object));
                 }
             } else {
                 if state.sends_end_bookmark {
@@ -285,8 +309,31 @@ impl WatchStream {
         Ok(Some(state))
     }
 
+    /// Converts the objects of the waiting events, and buffers these.
+    async fn convert_events(&mut self) -> Result<(), Status> {
+        for mut event in std::mem::take(&mut self.unconverted) {
+            let Some(kind) = &self.converted_kind else { break };
+            for entry in self.used_entries(&mut event) {
+                self.watches.storage.entry_to_request_version(&**kind, entry).boxed().await?;
+            }
+            self.change(&event)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the entries of an event whose content is sent or selected by fields.
+    fn used_entries<'a>(&self, event: &'a mut Event) -> Vec<&'a mut Entry> {
+        let uses_previous = event.entry.is_none() || !self.filter.is_empty();
+        event.entry.iter_mut().chain(event.previous.iter_mut().filter(|_| uses_previous)).collect()
+    }
+
     fn changes(&mut self, events: &[Event]) {
-        for event in events {
+        for (index, event) in events.iter().enumerate() {
+            if let Some(kind) = &self.converted_kind
+                && event.entry.iter().chain(&event.previous).any(|entry| !is_current(&**kind, &entry.value))
+            {
+                return self.unconverted = events[index..].to_vec();
+            }
             if let Err(status) = self.change(event) {
                 return self.error(&status);
             }
@@ -294,7 +341,7 @@ impl WatchStream {
     }
 
     fn change(&mut self, event: &Event) -> Result<(), Status> {
-        let is_selected = |entry: &&corten_store::Entry| {
+        let is_selected = |entry: &&Entry| {
             self.filter.is_empty()
                 || self.filter.matches_attributes(&self.events.attributes(&event.key, entry), &entry.value)
         };

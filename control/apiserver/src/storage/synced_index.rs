@@ -8,7 +8,7 @@ use futures::FutureExt;
 use parking_lot::RwLock;
 
 /// An index over the objects under some key prefixes. Its state must not depend on the order of updates.
-pub(super) trait Index: Default {
+pub(crate) trait Index: Default {
     /// The key prefixes to index.
     const PREFIXES: &'static [&'static str];
 
@@ -17,7 +17,7 @@ pub(super) trait Index: Default {
 }
 
 /// An index kept in sync with the store.
-pub(super) struct SyncedIndex<I> {
+pub(crate) struct SyncedIndex<I> {
     store: Store,
     state: RwLock<State<I>>,
 }
@@ -69,12 +69,12 @@ impl<I: Index> State<I> {
 }
 
 impl<I: Index> SyncedIndex<I> {
-    pub(super) fn new(store: Store) -> Self {
+    pub(crate) fn new(store: Store) -> Self {
         Self { store, state: RwLock::default() }
     }
 
     /// Brings the index up to date and passes it to the closure.
-    pub(super) fn read<R>(&self, look: impl FnOnce(&I) -> R) -> R {
+    pub(crate) fn read<R>(&self, look: impl FnOnce(&I) -> R) -> R {
         let now = self.store.snapshot().revision();
         let state = self.state.read();
         if state.revision >= now {
