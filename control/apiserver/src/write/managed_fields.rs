@@ -2,14 +2,13 @@
 //!
 //! The merge rules are in `corten_api::apply`; this module supplies kinds, versions and timestamps.
 
-use corten_api::apply::{Author, Managers, Operation, ResetFields, Typed, Versions, update};
-use corten_api::schema::{Schema, TypeRef};
-use corten_api::status::Status;
+use corten_api::apply::{Author, Managers, Operation, ResetFields, update};
 use corten_base::Clock;
-use corten_kinds::{AnyKind, KINDS, Subresource};
+use corten_kinds::{AnyKind, Subresource};
 use http::header::USER_AGENT;
 use serde_json::Value;
 
+use super::versions::Converter;
 use crate::http::request::Request;
 use crate::http::route::{Target, subresource_name};
 use crate::meta;
@@ -84,45 +83,10 @@ fn default_manager(request: &Request) -> String {
     }
 }
 
-/// Converts between the served versions of one stored kind.
-pub(crate) struct ServedVersions<'a> {
-    schema: &'a Schema,
-    kind: &'a dyn AnyKind,
-}
-
-impl ServedVersions<'_> {
-    fn version(&self, api_version: &str) -> Option<&'static dyn AnyKind> {
-        let same = |other: &&dyn AnyKind| {
-            other.storage() == self.kind.storage()
-                && !other.is_virtual()
-                && other.names().version == api_version.rsplit('/').next().unwrap_or_default()
-                && other.names().api_version() == api_version
-        };
-        KINDS.iter().copied().find(same)
-    }
-}
-
-impl Versions for ServedVersions<'_> {
-    fn convert(&self, object: &Value, api_version: &str) -> Option<(Value, TypeRef)> {
-        let from = self.version(object.get("apiVersion")?.as_str()?)?;
-        let to = self.version(api_version)?;
-        let names = to.names();
-        let root = self.schema.find(names.group, names.version, names.kind)?;
-        let stored = from.to_stored(object.clone()).ok()?;
-        Some((to.to_served(stored).ok()?, root))
-    }
-}
-
-/// Runs `run` with the schema type of a kind in its served version.
-pub(crate) fn with_type<T>(kind: &dyn AnyKind, run: impl FnOnce(Typed<'_>) -> Result<T, Status>) -> Result<T, Status> {
-    let (names, schema) = (kind.names(), Schema::shared());
-    let root = schema.find(names.group, names.version, names.kind).ok_or_else(Status::no_such_path)?;
-    run(Typed { schema, root, versions: &ServedVersions { schema, kind } })
-}
-
 /// Returns the reset fields, which a write to this resource or subresource cannot own.
 pub(crate) fn reset_fields(kind: &dyn AnyKind, subresource: Option<Subresource>) -> ResetFields {
     match subresource {
+        Some(Subresource::Status) if kind.custom().is_some() => ResetFields::OnlyStatusOwned,
         Some(Subresource::Status) => ResetFields::AllButStatus,
         None if kind.subresources().contains(&Subresource::Status) => ResetFields::Status,
         _ => ResetFields::Nothing,
@@ -145,22 +109,22 @@ pub(crate) fn put(object: &mut Value, managers: Option<Value>) {
 /// defaulted object.
 pub(crate) fn for_create(
     clock: &Clock,
-    kind: &dyn AnyKind,
+    converter: &Converter<'_>,
     tracking: Tracking<'_>,
     given: Option<&Value>,
     object: &Value,
 ) -> Option<Value> {
     let Tracking::Update(writer) = tracking else { return given.cloned() };
     let managers = given.and_then(|given| Managers::parse(given).ok()).unwrap_or_default();
-    let author = writer.author(clock, kind, Operation::Update);
-    record(kind, managers, &author, None, object)
+    let author = writer.author(clock, converter.kind(), Operation::Update);
+    record(converter, managers, &author, None, object)
 }
 
 /// Returns the `managedFields` after an update, and whether they changed. `before` are those of the old object, and
 /// `given` those that the client sent; both objects have had theirs removed.
 pub(crate) fn for_update(
     clock: &Clock,
-    kind: &dyn AnyKind,
+    converter: &Converter<'_>,
     tracking: Tracking<'_>,
     before: Option<Value>,
     given: Option<Value>,
@@ -187,21 +151,26 @@ pub(crate) fn for_update(
         // An object without `managedFields` is not tracked until its first apply.
         None if before.is_none() || old == new => return (before, false),
         None => {
-            let author = writer.author(clock, kind, Operation::Update);
-            return (record(kind, Managers::from_stored(before), &author, Some(old), new), true);
+            let author = writer.author(clock, converter.kind(), Operation::Update);
+            return (record(converter, Managers::from_stored(before), &author, Some(old), new), true);
         }
     };
-    let author = writer.author(clock, kind, Operation::Update);
-    let after = record(kind, managers, &author, Some(old), new);
+    let author = writer.author(clock, converter.kind(), Operation::Update);
+    let after = record(converter, managers, &author, Some(old), new);
     let differ = !Managers::equal_ignoring_time(before.as_ref(), after.as_ref());
     (after, differ)
 }
 
 /// Computes field ownership after a write, in the author's API version.
-fn record(kind: &dyn AnyKind, managers: Managers, author: &Author, old: Option<&Value>, new: &Value) -> Option<Value> {
-    let (names, schema) = (kind.names(), Schema::shared());
-    let Some(root) = schema.find(names.group, names.version, names.kind) else { return managers.encode() };
-    let typed = Typed { schema, root, versions: &ServedVersions { schema, kind } };
+fn record(
+    converter: &Converter<'_>,
+    managers: Managers,
+    author: &Author,
+    old: Option<&Value>,
+    new: &Value,
+) -> Option<Value> {
+    let kind = converter.kind();
+    let Some(typed) = converter.typed() else { return managers.encode() };
     // A subresource write changes only its own fields, so nothing needs resetting.
     let reset = if author.subresource.is_empty() { reset_fields(kind, None) } else { ResetFields::Nothing };
     if !kind.is_view() {

@@ -8,7 +8,7 @@ use super::managed_fields::{self, Tracking};
 use super::{Intent, UpdateFn, Write, metadata};
 use crate::encoding::decode;
 use crate::http::route::Target;
-use crate::storage::{self, Storage};
+use crate::storage::{self, Storage, layout};
 
 /// The input of the later stages.
 pub(super) struct Prepared {
@@ -22,19 +22,23 @@ pub(super) struct Prepared {
 
 /// The object that a write replaces or deletes.
 pub(super) struct Stored {
+    /// A custom object is converted to the version of the request.
     pub(super) entry: Entry,
     /// An error only for a delete, which can be forced on a corrupt object.
     pub(super) object: Result<Value, Status>,
+    /// Whether a custom object is stored in another version or under another schema than it would be now. Then even an
+    /// update without changes writes it, which is how clients migrate it.
+    pub(super) is_outdated: bool,
 }
 
 /// The `managedFields` of the old and the new object.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Managers {
     pub(super) old: Option<Value>,
     pub(super) new: Option<Value>,
 }
 
-pub(super) fn prepare(
+pub(super) async fn prepare(
     storage: &Storage,
     write: &Write<'_>,
     intent: Intent<'_>,
@@ -42,10 +46,12 @@ pub(super) fn prepare(
 ) -> Result<Prepared, Status> {
     match intent {
         Intent::Create(object) => create(storage, write, object.clone()),
-        Intent::Update(compute) | Intent::Internal(compute) => update(storage, write.target, compute, warnings),
-        Intent::Delete(_) => {
-            let entry = read(storage, write.target)?;
-            let stored = Some(Stored { object: storage::decode(&entry), entry });
+        Intent::Update(compute) | Intent::Internal(compute) => update(storage, write, compute, warnings).await,
+        Intent::Delete(_) | Intent::InternalDelete(_) => {
+            let mut entry = read(storage, write.target)?;
+            let converted = storage.entry_to_request_version(&*write.target.kind, &mut entry).await;
+            let object = converted.and_then(|()| storage::decode(&entry));
+            let stored = Some(Stored { entry, object, is_outdated: false });
             Ok(Prepared { name: write.target.name().to_owned(), stored, object: None, managers: Managers::default() })
         }
     }
@@ -57,14 +63,17 @@ fn read(storage: &Storage, target: &Target) -> Result<Entry, Status> {
 }
 
 fn create(storage: &Storage, write: &Write<'_>, mut object: Value) -> Result<Prepared, Status> {
-    let kind = write.target.kind;
+    let kind = &*write.target.kind;
     let given = managed_fields::take(&mut object);
     decode::omit_empty(kind, &mut object);
     let object = metadata::for_create(storage, kind, write.target.namespace.as_deref(), object)?;
     // The client owns the defaults of its fields, but not what admission and the strategy add later.
     let new = match write.tracking {
         Tracking::Update(_) => {
-            managed_fields::for_create(storage.clock(), kind, write.tracking, given.as_ref(), &kind.defaulted(&object)?)
+            // Custom objects are defaulted when they are decoded.
+            let defaulted = kind.custom().is_none().then(|| kind.defaulted(&object)).transpose()?;
+            let defaulted = defaulted.as_ref().unwrap_or(&object);
+            managed_fields::for_create(storage.clock(), &write.converter, write.tracking, given.as_ref(), defaulted)
         }
         Tracking::Untracked | Tracking::Precomputed => given,
     };
@@ -72,14 +81,22 @@ fn create(storage: &Storage, write: &Write<'_>, mut object: Value) -> Result<Pre
     Ok(Prepared { name, stored: None, object: Some(object), managers: Managers { old: None, new } })
 }
 
-fn update(
+async fn update(
     storage: &Storage,
-    target: &Target,
+    write: &Write<'_>,
     compute: &UpdateFn<'_>,
     warnings: &corten_kinds::Warnings,
 ) -> Result<Prepared, Status> {
-    let entry = read(storage, target)?;
+    let (target, kind) = (write.target, &*write.target.kind);
+    let mut entry = read(storage, target)?;
+    let as_stored = entry.value.clone();
+    storage.entry_to_request_version(kind, &mut entry).await?;
+    let is_outdated = kind.custom().is_some_and(|kind| {
+        let version = layout::api_version(&as_stored).and_then(|version| version.rsplit('/').next());
+        version != Some(kind.storage_version()) || (kind.is_storage_version() && entry.value != as_stored)
+    });
     let mut old = storage::decode(&entry)?;
+    write.converter.prefetch(storage, || drop(compute(&old))).await?;
     let (mut new, decode_warnings) = compute(&old)?;
     warnings.extend(decode_warnings);
     let precondition = new["metadata"]["resourceVersion"].as_str().filter(|version| !["", "0"].contains(version));
@@ -89,8 +106,8 @@ fn update(
     metadata::for_update(target, &old, &mut new)?;
     let managers = Managers { old: managed_fields::take(&mut old), new: managed_fields::take(&mut new) };
     // Empty fields that an earlier release stored, or that the client omits, are not a change.
-    decode::settle_empty(target.kind, &mut old);
-    decode::settle_empty(target.kind, &mut new);
-    let stored = Some(Stored { entry, object: Ok(old) });
+    decode::settle_empty(kind, &mut old);
+    decode::settle_empty(kind, &mut new);
+    let stored = Some(Stored { entry, object: Ok(old), is_outdated });
     Ok(Prepared { name: target.name().to_owned(), stored, object: Some(new), managers })
 }
