@@ -37,7 +37,7 @@ fn error(code: &str, text: &str) -> String {
     format!("error parsing regexp: {code}: `{text}`")
 }
 
-fn translate(pattern: &str) -> Result<String, String> {
+pub(crate) fn translate(pattern: &str) -> Result<String, String> {
     let mut parser = Parser { rest: pattern, out: String::with_capacity(pattern.len() * 2) };
     // The largest product of repetition counts in each enclosing group, in the current group and in the last operand.
     let (mut enclosing, mut group, mut operand) = (Vec::new(), 1, None::<u32>);

@@ -1,0 +1,113 @@
+//! The cost of an expression: estimated from the schema when it is compiled, and counted while it runs.
+//!
+//! Spec: <https://kubernetes.io/docs/reference/using-api/cel/#resource-constraints>
+//! Invariant: an estimate equals that of Kubernetes, even where that is imprecise, because it decides which
+//! CustomResourceDefinitions are accepted.
+
+mod actual;
+mod calls;
+mod estimate;
+
+pub(crate) use actual::sort_cost;
+pub(crate) use estimate::estimate;
+
+pub(crate) const CREATE_LIST: u64 = 10;
+pub(crate) const CREATE_MAP: u64 = 30;
+pub(crate) const CREATE_OBJECT: u64 = 40;
+/// Allows two authorization checks in one expression.
+const AUTHORIZE: u64 = 350_000;
+
+/// The cost of reading one character.
+const PER_CHARACTER: f64 = 0.1;
+/// The assumed number of states for each character of a regular expression.
+const PER_PATTERN_CHARACTER: f64 = 0.25;
+/// The cost of comparing one pair of elements in `sort` or `distinct`.
+const PER_PAIR: f64 = 2.0;
+
+/// How the cost of an overload depends on its arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cost {
+    Unit,
+    /// `a ? b : c`
+    Conditional,
+    /// `dyn(a)`
+    Identity,
+    ListIndex,
+    MapIndex,
+    /// Reads the shorter argument.
+    Compare,
+    /// Like `Compare`, but constant for the types of libraries.
+    Equal,
+    Concatenate,
+    ConcatenateLists,
+    /// `a in list`
+    Membership,
+    /// Reads the second argument.
+    Affix,
+    Substring,
+    Matches,
+    Find,
+    /// Reads the first argument, and returns a value of the same size.
+    Scan,
+    /// Reads the first argument the given number of times.
+    Parse(u8),
+    Format,
+    Quote,
+    ToBytes,
+    ToString,
+    Replace,
+    Split,
+    Join,
+    /// Reads a string, or all elements of a list.
+    Traverse,
+    /// Compares each pair of elements of two lists the given number of times.
+    Sets(u8),
+    Slice,
+    Range,
+    Reverse,
+    Flatten,
+    Distinct,
+    Sort {
+        strings: bool,
+    },
+    /// `containsIP`, or `containsCIDR` if `range`. The argument is parsed first if `parse`.
+    Contains {
+        range: bool,
+        parse: bool,
+    },
+    Validate,
+    Selector,
+    Authorize,
+}
+
+/// Multiplies, rounds up and saturates.
+fn scale(size: u64, factor: f64) -> u64 {
+    (size as f64 * factor).ceil() as u64
+}
+
+fn read(characters: u64) -> u64 {
+    scale(characters, PER_CHARACTER)
+}
+
+fn search(text_size: u64, pattern_size: u64) -> u64 {
+    read(text_size.saturating_add(1)).saturating_mul(scale(pattern_size, PER_PATTERN_CHARACTER))
+}
+
+/// The cost of a call that returns a new list, given the cost of its elements.
+fn list_call(elements: u64) -> u64 {
+    elements.saturating_add(1 + CREATE_LIST)
+}
+
+fn pairs(size: u64, strings: bool) -> u64 {
+    list_call(scale(size.saturating_mul(size), if strings { PER_PAIR + PER_CHARACTER } else { PER_PAIR }))
+}
+
+fn contains_address(prefix_bytes: u64, range: bool, parsed_size: u64) -> u64 {
+    read(2 * prefix_bytes) + if range { read(prefix_bytes) + 1 } else { 0 } + read(parsed_size)
+}
+
+/// A selector has at most one requirement for every two characters.
+fn selector(size: u64) -> u64 {
+    let requirements = size.div_ceil(2).saturating_mul(CREATE_LIST + CREATE_OBJECT);
+    requirements.saturating_add(CREATE_LIST + read(size))
+}
