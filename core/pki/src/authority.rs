@@ -5,17 +5,21 @@ use std::path::Path;
 use corten_base::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256,
+    PKCS_ECDSA_P256_SHA256, PKCS_ED25519,
 };
-use rustls_pki_types::CertificateDer;
+use ring::hmac;
 use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
 use super::leaf::{CertSpec, set_validity};
 use super::{Credentials, PkiError, files};
 
 const LIFETIME_DAYS: u32 = 3650;
+const FRONT_PROXY_NAME: &str = "corten-front-proxy-ca";
+/// The PKCS #8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410).
+const ED25519_PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// The cluster CA.
+/// A certificate authority.
 pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// A copy of the issuer's key, for signing CSRs that rcgen cannot represent.
@@ -72,6 +76,27 @@ impl Authority {
         }
         let key_copy = KeyPair::from_pem(&key.serialize_pem()).map_err(issue)?;
         Ok(Self { issuer: Issuer::new(params, key), key: key_copy, certificate: certificate.into(), pem })
+    }
+
+    /// Derives the front-proxy CA from this one, so that every server that has the cluster's CA has it too.
+    ///
+    /// The key is Ed25519, whose signatures are deterministic: all servers compute the same certificate. Running
+    /// extension API servers trust that certificate, so the derivation must not change between releases.
+    pub(super) fn front_proxy(&self) -> Result<Self, PkiError> {
+        let issue = |source| PkiError::Issue { subject: FRONT_PROXY_NAME.to_owned(), source };
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, self.key.serialized_der());
+        let seed = hmac::sign(&secret, FRONT_PROXY_NAME.as_bytes());
+        let der = PrivatePkcs8KeyDer::from([&ED25519_PKCS8_PREFIX, seed.as_ref()].concat());
+        let key = || KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519).map_err(issue);
+        let (_, parent) = x509_parser::parse_x509_certificate(&self.certificate)
+            .map_err(|_| issue(rcgen::Error::CouldNotParseCertificate))?;
+        let mut params = params(FRONT_PROXY_NAME, Timestamp::UNIX_EPOCH);
+        params.not_before = parent.validity().not_before.to_datetime();
+        params.not_after = parent.validity().not_after.to_datetime();
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
+        let certificate = params.self_signed(&key()?).map_err(issue)?;
+        let pem = certificate.pem();
+        Ok(Self { issuer: Issuer::new(params, key()?), key: key()?, certificate: certificate.into(), pem })
     }
 
     /// The private key.

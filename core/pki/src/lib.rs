@@ -2,7 +2,8 @@
 //! expire.
 //!
 //! Directory layout (`<data-dir>/pki`, mode 0700, files 0600): `ca`, `apiserver`, `admin`, `apiserver-kubelet-client`
-//! and `kubelet`, each a `.crt` and a `.key`, and `sa.key`, which signs service-account tokens.
+//! and `kubelet`, each a `.crt` and a `.key`, and `sa.key`, which signs service-account tokens. The front-proxy CA has
+//! no files: it is derived from `ca.key`.
 //!
 //! Invariant: a key is written before its certificate, each by atomic rename, so a crash leaves either a complete pair
 //! or a key without a certificate, which the next start replaces. An existing but unreadable file is never replaced
@@ -32,6 +33,8 @@ pub use trust::{ClusterCa, unverified_tls};
 
 /// The group with unrestricted access.
 pub const ADMINISTRATORS: &str = "system:masters";
+/// The common name of the certificate that the API server presents to extension API servers.
+pub const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 /// The files that all servers of a cluster share. Each server issues its other certificates itself.
 pub const SHARED_FILES: [&str; 3] = ["ca.key", "ca.crt", "sa.key"];
 
@@ -121,6 +124,9 @@ pub struct Pki {
     kubelet: Leaf,
     /// Authenticates this machine's node to other nodes. Not saved.
     node_client: Leaf,
+    front_proxy_authority: Authority,
+    /// Authenticates the API server to extension API servers. Not saved.
+    front_proxy_client: Leaf,
     apiserver_addresses: Vec<IpAddr>,
     apiserver_names: Vec<String>,
 }
@@ -147,6 +153,8 @@ impl Pki {
     fn load(dir: Option<&Path>, options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
         let authority = Authority::load(dir, now)?;
         let leaf = |file: &str, spec: CertSpec| Leaf::load(dir, file, spec, &authority, now);
+        let front_proxy_authority = authority.front_proxy()?;
+        let front_proxy_spec = CertSpec::client(FRONT_PROXY_CLIENT, &[]);
         Ok(Self {
             service_account_key: authority::signing_key(dir)?,
             apiserver: leaf("apiserver", apiserver_spec(options))?,
@@ -157,6 +165,8 @@ impl Pki {
             )?,
             kubelet: leaf("kubelet", kubelet_spec(options))?,
             node_client: Leaf::load(None, "", node_client_spec(options), &authority, now)?,
+            front_proxy_client: Leaf::load(None, "", front_proxy_spec, &front_proxy_authority, now)?,
+            front_proxy_authority,
             apiserver_addresses: apiserver_spec(options).addresses,
             apiserver_names: apiserver_spec(options).names,
             authority,
@@ -167,6 +177,18 @@ impl Pki {
     #[must_use]
     pub fn ca_pem(&self) -> &str {
         self.authority.pem()
+    }
+
+    /// Returns the PEM certificate of the CA that extension API servers trust to name the requesting user.
+    #[must_use]
+    pub fn front_proxy_ca_pem(&self) -> &str {
+        self.front_proxy_authority.pem()
+    }
+
+    /// Returns the client certificate for connections to extension API servers. Follows [`Pki::renew`].
+    #[must_use]
+    pub fn front_proxy_client(&self) -> Arc<dyn rustls::client::ResolvesClientCert> {
+        self.front_proxy_client.live()
     }
 
     /// The private key that signs service-account tokens (ECDSA P-256, PKCS #8 in PEM).
@@ -256,7 +278,7 @@ impl Pki {
     /// Renews every certificate that is about to expire; new connections use the new certificates. Returns whether any
     /// was renewed.
     pub fn renew(&self, now: Timestamp) -> Result<bool, PkiError> {
-        let mut renewed = false;
+        let mut renewed = self.front_proxy_client.renew(&self.front_proxy_authority, now)?;
         for leaf in [&self.apiserver, &self.admin, &self.kubelet_client, &self.kubelet, &self.node_client] {
             renewed |= leaf.renew(&self.authority, now)?;
         }
