@@ -1,4 +1,4 @@
-//! APIService strategy. Only local APIServices are served; others are stored but not proxied.
+//! APIService strategy.
 //!
 //! Wording: staging/src/k8s.io/kube-aggregator/pkg/apis/apiregistration/validation of Kubernetes v1.36.
 
@@ -23,7 +23,7 @@ pub(crate) struct ApiServices;
 impl Kind for ApiServices {
     type Object = APIService;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "apiregistration.k8s.io",
         version: "v1",
         kind: "APIService",
@@ -36,7 +36,7 @@ impl Kind for ApiServices {
     const SCOPE: Scope = Scope::Cluster;
     const STORAGE: &'static str = "apiregistration.k8s.io/apiservices";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Service"), column("Available"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Service"), column("Available"), column("Age")];
     const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
 
     fn cells(service: &APIService, now: Timestamp) -> Vec<Value> {
@@ -64,15 +64,7 @@ impl Kind for ApiServices {
     fn prepare(new: &mut APIService, old: Option<&APIService>, cx: &WriteContext<'_>) -> Result<(), Status> {
         if old.is_none() {
             let local = new.spec.as_ref().is_none_or(|spec| spec.service.is_none());
-            let conditions = local.then(|| {
-                vec![APIServiceCondition {
-                    last_transition_time: Some(Time(Timestamp::from_second(cx.now.as_second()).unwrap_or(cx.now))),
-                    message: Some("Local APIServices are always available".to_owned()),
-                    reason: Some("Local".to_owned()),
-                    status: "True".to_owned(),
-                    type_: "Available".to_owned(),
-                }]
-            });
+            let conditions = local.then(|| vec![local_api_service_condition(cx.now)]);
             new.status = Some(APIServiceStatus { conditions });
         }
         Ok(())
@@ -125,13 +117,6 @@ impl Kind for ApiServices {
         }
     }
 
-    fn warnings(service: &APIService, old: Option<&APIService>) -> Vec<String> {
-        let is_remote = old.is_none() && service.spec.as_ref().is_some_and(|spec| spec.service.is_some());
-        let text =
-            "the APIService is stored, but API aggregation is not supported: requests are not proxied to its service";
-        is_remote.then(|| text.to_owned()).into_iter().collect()
-    }
-
     fn validate_status(new: &APIService, _old: &APIService, errs: &mut FieldErrors) {
         let known = ["False", "True", "Unknown"];
         for (index, condition) in new.status.iter().flat_map(|status| status.conditions.iter().flatten()).enumerate() {
@@ -139,5 +124,17 @@ impl Kind for ApiServices {
                 errs.not_supported(format!("status.conditions[{index}].status"), &condition.status, &known);
             }
         }
+    }
+}
+
+/// Returns the `Available` condition of an APIService that names no Service.
+#[must_use]
+pub fn local_api_service_condition(now: Timestamp) -> APIServiceCondition {
+    APIServiceCondition {
+        last_transition_time: Some(Time(Timestamp::from_second(now.as_second()).unwrap_or(now))),
+        message: Some("Local APIServices are always available".to_owned()),
+        reason: Some("Local".to_owned()),
+        status: "True".to_owned(),
+        type_: "Available".to_owned(),
     }
 }

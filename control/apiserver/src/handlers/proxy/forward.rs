@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST,
@@ -17,6 +17,7 @@ use rustls_pki_types::ServerName;
 
 use super::backend::Backend;
 use super::links::{HtmlRewriter, UrlRewriter};
+use crate::audit;
 use crate::http::request::{Incoming, Request};
 use crate::http::response::{self, Response};
 use crate::kubelet::{NodeDialer, NodeStream};
@@ -77,10 +78,7 @@ pub(super) async fn forward(
 fn relay_response(response: http::Response<hyper::body::Incoming>, rewriter: UrlRewriter) -> Response {
     let (mut parts, incoming) = response.into_parts();
     let headers = &mut parts.headers;
-    // This server frames the body again.
-    strip_hop_by_hop(headers, &[]);
-    // The backend's CORS policy must not apply to the API server.
-    CORS.iter().for_each(|name| drop(headers.remove(name)));
+    strip_response_headers(headers);
     let location = headers.get(LOCATION).and_then(|location| rewriter.rewrite(location.to_str().ok()?));
     if let Some(location) = location.and_then(|location| HeaderValue::from_str(&location).ok()) {
         headers.insert(LOCATION, location);
@@ -90,10 +88,7 @@ fn relay_response(response: http::Response<hyper::body::Incoming>, rewriter: Url
         headers.remove(CONTENT_ENCODING);
         headers.remove(CONTENT_LENGTH);
     }
-    // A read error ends the body: it cannot be reported once the headers are sent.
-    let chunks = BodyStream::new(incoming)
-        .take_while(|frame| std::future::ready(frame.is_ok()))
-        .filter_map(|frame| std::future::ready(frame.ok().and_then(|frame| frame.into_data().ok())));
+    let chunks = chunks(incoming);
     let body = match page {
         None => response::stream(chunks),
         Some(mut page) => {
@@ -105,6 +100,21 @@ fn relay_response(response: http::Response<hyper::body::Incoming>, rewriter: Url
         }
     };
     Response::from_parts(parts, body)
+}
+
+/// Removes the headers of a backend's response that must not reach the client.
+pub(super) fn strip_response_headers(headers: &mut HeaderMap) {
+    // This server frames the body again.
+    strip_hop_by_hop(headers, &[]);
+    // The backend's CORS policy must not apply to the API server.
+    CORS.iter().for_each(|name| drop(headers.remove(name)));
+}
+
+/// Returns the data of a response. A read error ends it, because it cannot be reported once the headers are sent.
+pub(super) fn chunks(incoming: hyper::body::Incoming) -> impl Stream<Item = Bytes> {
+    BodyStream::new(incoming)
+        .take_while(|frame| std::future::ready(frame.is_ok()))
+        .filter_map(|frame| std::future::ready(frame.ok().and_then(|frame| frame.into_data().ok())))
 }
 
 /// Splits a chunk into slices of at most `max_len` bytes. Each becomes its own frame, so decompression is subject to
@@ -154,7 +164,7 @@ async fn connect(dialer: &dyn NodeDialer, backend: &Backend) -> io::Result<(Box<
 }
 
 /// Builds the headers of the backend request.
-fn backend_headers(request: &Request, host: &str, prefix: &str, suffix: &str, upgrades: bool) -> HeaderMap {
+pub(super) fn backend_headers(request: &Request, host: &str, prefix: &str, suffix: &str, upgrades: bool) -> HeaderMap {
     let mut headers = request.headers.clone();
     let requested = requested_host(request);
     let hops: Vec<&str> = headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok()).collect();
@@ -200,12 +210,14 @@ fn strip_hop_by_hop(headers: &mut HeaderMap, keep: &[HeaderName]) {
 }
 
 /// Copies bytes in both directions after a protocol upgrade.
-fn splice_upgraded(
+pub(super) fn splice_upgraded(
     upgrade: hyper::upgrade::OnUpgrade,
     response: &mut http::Response<hyper::body::Incoming>,
 ) -> Response {
     let from_backend = hyper::upgrade::on(&mut *response);
+    let trace = audit::current();
     tokio::spawn(async move {
+        let _trace = trace;
         let (client, backend) = match tokio::try_join!(upgrade, from_backend) {
             Ok(both) => both,
             Err(error) => {

@@ -1,9 +1,10 @@
-//! The `proxy` subresource of pods, services and nodes.
+//! The `proxy` subresource of pods, services and nodes. `aggregated` forwards requests for remote APIServices.
 //!
 //! Behaviour: <https://kubernetes.io/docs/tasks/access-application-cluster/access-cluster-services/>
 //!
 //! Invariant: requests are never proxied to loopback or link-local addresses, and client credentials are not forwarded.
 
+pub(crate) mod aggregated;
 mod backend;
 mod forward;
 mod links;
@@ -24,7 +25,7 @@ pub(crate) async fn run(
     request: Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let (prefix, suffix) = split(request.uri.path(), prefix_segments(target));
+    let (prefix, suffix) = split_path(&request, target);
     // Routing used the decoded path, so an escaped slash would make the end of the prefix ambiguous.
     if prefix.to_ascii_lowercase().contains("%2f") {
         return Err(Status::no_such_path());
@@ -41,6 +42,11 @@ pub(crate) async fn run(
     let (prefix, suffix) = (prefix.to_owned(), if suffix.is_empty() { "/".to_owned() } else { suffix.to_owned() });
     let backend = backend::find(storage, target)?;
     forward::forward(dialer, request, &backend, &prefix, &suffix).await
+}
+
+/// Splits the raw path of a request into the part up to `/proxy` and the part for the backend.
+pub(super) fn split_path<'a>(request: &'a Request, target: &Target) -> (&'a str, &'a str) {
+    split(request.uri.path(), prefix_segments(target))
 }
 
 /// Returns the number of path segments up to `/proxy`: group and version, namespace, plural, name, and `proxy` itself.
