@@ -1,7 +1,6 @@
 //! PodSecurity: enforces the Pod Security Standards selected by namespace labels.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/security/pod-security-standards/>. The `audit` mode has no effect: there
-//! is no audit log yet.
+//! Spec: <https://kubernetes.io/docs/concepts/security/pod-security-standards/>.
 
 mod baseline;
 mod check;
@@ -15,6 +14,7 @@ use serde_json::Value;
 
 use self::check::{Check, Violation};
 use super::{Attempt, Plugin, is_pod};
+use crate::audit;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 /// Maximum number of existing pods checked when a namespace's enforce level becomes stricter.
@@ -61,7 +61,7 @@ impl Level {
     }
 }
 
-/// The level and version that a namespace sets for one mode: `enforce` or `warn`.
+/// The level and version that a namespace sets for one mode: `enforce`, `audit` or `warn`.
 struct LevelVersion {
     level: Level,
     /// The Kubernetes minor version. Checks introduced later do not apply.
@@ -86,6 +86,12 @@ impl LevelVersion {
         CHECKS.iter().filter(|check| self.includes(check)).filter_map(|check| (check.run)(pod)).collect()
     }
 
+    /// Describes the violations for the modes that admit the pod.
+    fn would_violate(&self, pod: &Value) -> Option<String> {
+        let violations = Some(self.violations(pod)).filter(|violations| !violations.is_empty())?;
+        Some(format!("would violate PodSecurity \"{}\": {}", self.display, format_violations(&violations)))
+    }
+
     fn includes(&self, check: &Check) -> bool {
         let replaced = self.level == Level::Restricted && check.replaced.is_some_and(|by| by <= self.minor);
         check.level <= self.level && check.since <= self.minor && !replaced
@@ -103,18 +109,21 @@ impl Plugin for PodSecurity {
         let Some(namespace) = write.find("namespaces", None, write.namespace.unwrap_or_default())? else {
             return Ok(());
         };
+        if audit::is_audited()
+            && let Some(text) = LevelVersion::from_namespace(&namespace, "audit").would_violate(pod)
+        {
+            audit::annotate("pod-security.kubernetes.io/audit-violations", &text);
+        }
         let enforced = LevelVersion::from_namespace(&namespace, "enforce");
         if is_pod(write.names()) {
+            audit::annotate("pod-security.kubernetes.io/enforce-policy", &enforced.display);
             let violations = enforced.violations(pod);
             if !violations.is_empty() {
                 let why = format!("violates PodSecurity \"{}\": {}", enforced.display, format_violations(&violations));
                 return Err(write.forbidden(object, &why));
             }
         }
-        let warned = LevelVersion::from_namespace(&namespace, "warn");
-        let violations = warned.violations(pod);
-        if !violations.is_empty() {
-            let text = format!("would violate PodSecurity \"{}\": {}", warned.display, format_violations(&violations));
+        if let Some(text) = LevelVersion::from_namespace(&namespace, "warn").would_violate(pod) {
             write.warnings.extend(vec![text]);
         }
         Ok(())
