@@ -24,7 +24,7 @@ use super::replicas::{
 use super::targets::{get, percent_encode, resource_of};
 
 const RESOURCES: &str = "/apis/metrics.k8s.io/v1beta1";
-const CUSTOM: &str = "/apis/custom.metrics.k8s.io/v1beta2";
+const CUSTOM: &str = "/apis/custom.metrics.k8s.io";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
 
 /// Reads the metrics of one scale target.
@@ -113,15 +113,16 @@ impl MetricsReader<'_> {
             source.target.average_value.as_ref().ok_or("invalid pods metric source: averageValue is not set")?;
         let name = &source.metric.name;
         let path = format!(
-            "{CUSTOM}/namespaces/{}/pods/*/{name}?labelSelector={}&metricLabelSelector={}",
+            "namespaces/{}/pods/*/{}?labelSelector={}&metricLabelSelector={}",
             self.namespace,
+            percent_encode(name),
             percent_encode(self.selector),
             percent_encode(&selector_string(source.metric.selector.as_ref()))
         );
         let unable = |error| {
             format!("unable to get metric {name}: unable to fetch metrics from custom metrics API: {}", chain(&error))
         };
-        let list = get(self.client, &path).await.map_err(unable)?;
+        let list = self.get_custom(&path).await.map_err(unable)?;
         let about = MetricSource { resource: "", container: None };
         let target = (Target::Average(millis(target)?), self.tolerance);
         let proposal = from_pod_metrics(self.current, self.pods, custom_samples(&list), about, target, self.now)?;
@@ -136,13 +137,17 @@ impl MetricsReader<'_> {
         let source = metric.object.as_ref().ok_or("invalid metric source: object is not set")?;
         let (described, name) = (&source.described_object, &source.metric.name);
         let version = described.api_version.as_deref().unwrap_or("v1");
-        let resource = resource_of(self.client, version, &described.kind).await?;
         let group = version.split_once('/').map_or(String::new(), |(group, _)| format!(".{group}"));
+        let object = if described.kind == "Namespace" && group.is_empty() {
+            // An autoscaler may read only the metrics of its own namespace, whichever it names.
+            "metrics".to_owned()
+        } else {
+            let resource = resource_of(self.client, version, &described.kind).await?;
+            format!("{resource}{group}/{}", percent_encode(&described.name))
+        };
         let selector = percent_encode(&selector_string(source.metric.selector.as_ref()));
-        let path = format!(
-            "{CUSTOM}/namespaces/{}/{resource}{group}/{}/{name}?metricLabelSelector={selector}",
-            self.namespace, described.name
-        );
+        let path =
+            format!("namespaces/{}/{object}/{}?metricLabelSelector={selector}", self.namespace, percent_encode(name));
         let unable = |error| {
             format!(
                 "unable to get metric {name}: {} on {}: unable to fetch metrics from custom metrics API: {}",
@@ -151,9 +156,9 @@ impl MetricsReader<'_> {
                 chain(&error)
             )
         };
-        let list = get(self.client, &path).await.map_err(unable)?;
-        let value = list["items"][0]["value"].as_str().and_then(|text| text.parse::<Quantity>().ok());
-        let value = value.ok_or_else(|| format!("no metrics returned from custom metrics API for {name}"))?.millis();
+        let list = self.get_custom(&path).await.map_err(unable)?;
+        let value = metric_value(&list["items"][0]);
+        let value = value.ok_or_else(|| format!("no metrics returned from custom metrics API for {name}"))?;
         let (proposal, current) = self.value_proposal(value, &source.target)?;
         let status = ObjectMetricStatus { metric: source.metric.clone(), described_object: described.clone(), current };
         let status = MetricStatus { type_: metric.type_.clone(), object: Some(status), ..MetricStatus::default() };
@@ -164,8 +169,8 @@ impl MetricsReader<'_> {
         let source = metric.external.as_ref().ok_or("invalid metric source: external is not set")?;
         let MetricIdentifier { name, selector } = &source.metric;
         let selector = selector_string(selector.as_ref());
-        let path =
-            format!("{EXTERNAL}/namespaces/{}/{name}?labelSelector={}", self.namespace, percent_encode(&selector));
+        let (metric_path, query) = (percent_encode(name), percent_encode(&selector));
+        let path = format!("{EXTERNAL}/namespaces/{}/{metric_path}?labelSelector={query}", self.namespace);
         let unable = |error| {
             format!(
                 "unable to get external metric {}/{name}/{selector}: unable to fetch metrics from external metrics API: {}",
@@ -174,12 +179,7 @@ impl MetricsReader<'_> {
             )
         };
         let list = get(self.client, &path).await.map_err(unable)?;
-        let values: Vec<i64> = list["items"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|item| Some(item["value"].as_str()?.parse::<Quantity>().ok()?.millis()))
-            .collect();
+        let values: Vec<i64> = list["items"].as_array().into_iter().flatten().filter_map(metric_value).collect();
         if values.is_empty() {
             return Err(format!("no metrics returned from external metrics API for {name}"));
         }
@@ -188,6 +188,15 @@ impl MetricsReader<'_> {
         let status = ExternalMetricStatus { metric: source.metric.clone(), current };
         let status = MetricStatus { type_: metric.type_.clone(), external: Some(status), ..MetricStatus::default() };
         Ok(Reading { replicas: proposal.replicas, name: format!("external metric {name}({selector})"), status })
+    }
+
+    /// Reads from the custom metrics API. Many adapters register only its older version.
+    async fn get_custom(&self, path: &str) -> Result<Value, kube::Error> {
+        let group = get(self.client, CUSTOM).await?;
+        let mut offered =
+            group["versions"].as_array().into_iter().flatten().filter_map(|entry| entry["version"].as_str());
+        let version = offered.find(|version| ["v1beta1", "v1beta2"].contains(version)).unwrap_or("v1beta2");
+        get(self.client, &format!("{CUSTOM}/{version}/{path}")).await
     }
 
     /// Computes the proposal for a single value, against a total or a per-pod average target.
@@ -250,11 +259,16 @@ fn resource_samples(list: &Value, about: MetricSource<'_>) -> Samples {
 fn custom_samples(list: &Value) -> Samples {
     let items = list["items"].as_array().into_iter().flatten();
     let read = |item: &Value| {
-        let value = item["value"].as_str()?.parse::<Quantity>().ok()?.millis();
-        let window = Duration::from_secs(item["windowSeconds"].as_u64().unwrap_or(60));
-        sample(item, &item["describedObject"]["name"], value, window)
+        let window = Duration::from_secs(item["windowSeconds"].as_u64().or(item["window"].as_u64()).unwrap_or(60));
+        sample(item, &item["describedObject"]["name"], metric_value(item)?, window)
     };
     items.filter_map(read).collect()
+}
+
+/// Returns the value of a custom or external metric in milli-units. A quantity may be a JSON number.
+fn metric_value(item: &Value) -> Option<i64> {
+    let text = item["value"].as_str().map_or_else(|| item["value"].to_string(), str::to_owned);
+    Some(text.parse::<Quantity>().ok()?.millis())
 }
 
 fn sample(item: &Value, name: &Value, value: i64, window: Duration) -> Option<(String, Sample)> {

@@ -70,7 +70,7 @@ pub(super) async fn get(client: &Client, path: &str) -> Result<Value, kube::Erro
     client.request(request).await
 }
 
-/// Percent-encodes a query value.
+/// Percent-encodes a query value or a path segment.
 pub(super) fn percent_encode(text: &str) -> String {
     let mut all = String::new();
     for byte in text.bytes() {
