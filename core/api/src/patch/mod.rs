@@ -41,6 +41,9 @@ const MAX_COPIED_BYTES: usize = 3 << 20;
 /// list.
 const MAX_SHIFTED_VALUES: usize = 20_000_000;
 
+/// Maximum nesting depth while a JSON patch is applied. Copies can double it, and much deeper values overflow the stack.
+const MAX_DEPTH: usize = 256;
+
 /// Applies a JSON patch atomically.
 pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
     let count = patch.as_array().map_or(0, Vec::len);
@@ -56,6 +59,11 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
     let mut work = 0;
     for operation in &operations.0 {
         work += shift_cost(&new, operation);
+        if resulting_depth(&new, operation, &mut work) > MAX_DEPTH {
+            return Err(PatchError::unprocessable(format!(
+                "the JSON patch nests values deeper than {MAX_DEPTH} levels"
+            )));
+        }
         if work > MAX_SHIFTED_VALUES {
             let message = format!("the JSON patch moves more than {MAX_SHIFTED_VALUES} values");
             return Err(PatchError { code: 413, message });
@@ -75,6 +83,30 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
     }
     *target = new;
     Ok(())
+}
+
+/// Returns the depth that the value of an operation reaches at its destination, or 0 if it gets no deeper. Adds the
+/// number of values that it inspects to `work`.
+fn resulting_depth(target: &Value, operation: &PatchOperation, work: &mut usize) -> usize {
+    fn depth(value: &Value, work: &mut usize) -> usize {
+        *work += 1;
+        match value {
+            Value::Array(list) => 1 + list.iter().map(|item| depth(item, work)).max().unwrap_or(0),
+            Value::Object(map) => 1 + map.values().map(|item| depth(item, work)).max().unwrap_or(0),
+            _ => 0,
+        }
+    }
+    let levels = |path: &str| path.matches('/').count();
+    let destination = levels(operation.path().as_str());
+    let deepened = |from: &str| target.pointer(from).filter(|_| levels(from) < destination);
+    let value = match operation {
+        PatchOperation::Add(add) => Some(&add.value),
+        PatchOperation::Replace(replace) => Some(&replace.value),
+        PatchOperation::Move(moved) => deepened(moved.from.as_str()),
+        PatchOperation::Copy(copied) => deepened(copied.from.as_str()),
+        PatchOperation::Remove(_) | PatchOperation::Test(_) => None,
+    };
+    value.map_or(0, |value| destination + depth(value, work))
 }
 
 /// Returns how many sibling values an operation may have to shift.
