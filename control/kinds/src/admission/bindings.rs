@@ -24,15 +24,14 @@ pub(crate) struct ValidatingBindings;
 impl Kind for ValidatingBindings {
     type Object = ValidatingAdmissionPolicyBinding;
 
-    const NAMES: Names = policies::names(
+    const NAMES: Names<'static> = policies::names(
         "ValidatingAdmissionPolicyBinding",
         "validatingadmissionpolicybindings",
         "validatingadmissionpolicybinding",
     );
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const ENFORCED: bool = false;
-    const COLUMNS: &'static [ColumnHead] = COLUMNS;
+    const COLUMNS: &'static [ColumnHead<'static>] = COLUMNS;
     const GENERATION: bool = true;
 
     fn cells(binding: &ValidatingAdmissionPolicyBinding, now: Timestamp) -> Vec<Value> {
@@ -64,15 +63,14 @@ pub(crate) struct MutatingBindings;
 impl Kind for MutatingBindings {
     type Object = MutatingAdmissionPolicyBinding;
 
-    const NAMES: Names = policies::names(
+    const NAMES: Names<'static> = policies::names(
         "MutatingAdmissionPolicyBinding",
         "mutatingadmissionpolicybindings",
         "mutatingadmissionpolicybinding",
     );
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const ENFORCED: bool = false;
-    const COLUMNS: &'static [ColumnHead] = COLUMNS;
+    const COLUMNS: &'static [ColumnHead<'static>] = COLUMNS;
     const GENERATION: bool = true;
 
     fn cells(binding: &MutatingAdmissionPolicyBinding, now: Timestamp) -> Vec<Value> {

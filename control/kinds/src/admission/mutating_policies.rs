@@ -6,6 +6,7 @@ use corten_api::names::{Names, Scope};
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
+use super::expressions::{ExpressionCompiler, ExpressionRole, InvalidExpressions};
 use super::policies::{self, param_cell};
 use super::rules::{self, one_of};
 use crate::ColumnHead;
@@ -17,12 +18,11 @@ pub(crate) struct MutatingPolicies;
 impl Kind for MutatingPolicies {
     type Object = MutatingAdmissionPolicy;
 
-    const NAMES: Names =
+    const NAMES: Names<'static> =
         policies::names("MutatingAdmissionPolicy", "mutatingadmissionpolicies", "mutatingadmissionpolicy");
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const ENFORCED: bool = false;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, number("Mutations"), column("ParamKind"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Mutations"), column("ParamKind"), column("Age")];
     const GENERATION: bool = true;
 
     fn cells(policy: &MutatingAdmissionPolicy, now: Timestamp) -> Vec<Value> {
@@ -41,7 +41,7 @@ impl Kind for MutatingPolicies {
         spec.match_constraints.iter_mut().for_each(rules::default_resources);
     }
 
-    fn validate(policy: &MutatingAdmissionPolicy, _old: Option<&MutatingAdmissionPolicy>, errs: &mut FieldErrors) {
+    fn validate(policy: &MutatingAdmissionPolicy, old: Option<&MutatingAdmissionPolicy>, errs: &mut FieldErrors) {
         let empty = MutatingAdmissionPolicySpec::default();
         let spec = policy.spec.as_ref().unwrap_or(&empty);
         match &spec.failure_policy {
@@ -50,6 +50,11 @@ impl Kind for MutatingPolicies {
         }
         policies::validate_param_kind(spec.param_kind.as_ref(), errs);
         policies::validate_constraints(spec.match_constraints.as_ref(), errs);
+        let rules = spec.match_constraints.iter().flat_map(|constraints| constraints.resource_rules.iter().flatten());
+        if rules.flat_map(|rule| rule.operations.iter().flatten()).any(|operation| operation == "DELETE") {
+            let path = "spec.matchConstraints.resourceRules.operations";
+            errs.not_supported(path, "DELETE", &["*", "CONNECT", "CREATE", "UPDATE"]);
+        }
         rules::validate_match_conditions(
             spec.match_conditions.as_deref().unwrap_or_default(),
             "spec.matchConditions",
@@ -67,7 +72,28 @@ impl Kind for MutatingPolicies {
             None | Some("") => errs.required("spec.reinvocationPolicy", ""),
             Some(given) => one_of(given, &["IfNeeded", "Never"], "spec.reinvocationPolicy", errs),
         }
+        InvalidExpressions::report(spec, old.and_then(|old| old.spec.as_ref()), invalid_expressions, errs);
     }
+}
+
+fn invalid_expressions(spec: &MutatingAdmissionPolicySpec) -> InvalidExpressions {
+    let (mut invalid, has_params) = (InvalidExpressions::default(), spec.param_kind.is_some());
+    let mut compiler = ExpressionCompiler::new(has_params).mutating();
+    invalid.check_conditions("spec", spec.match_conditions.as_deref(), has_params);
+    invalid.declare(&mut compiler, spec.variables.as_deref());
+    for (index, mutation) in spec.mutations.iter().flatten().enumerate() {
+        let apply = mutation.apply_configuration.as_ref().and_then(|apply| apply.expression.as_ref());
+        let patch = mutation.json_patch.as_ref().and_then(|patch| patch.expression.as_ref());
+        let (role, field, source) = match (mutation.patch_type.as_str(), apply, patch) {
+            ("ApplyConfiguration", Some(source), _) => {
+                (ExpressionRole::ApplyConfiguration, "applyConfiguration", source)
+            }
+            ("JSONPatch", _, Some(source)) => (ExpressionRole::JsonPatch, "jsonPatch", source),
+            _ => continue,
+        };
+        invalid.check(&compiler, role, format!("spec.mutations[{index}].{field}.expression"), source);
+    }
+    invalid
 }
 
 fn validate_mutation(mutation: &Mutation, path: &str, errs: &mut FieldErrors) {

@@ -9,7 +9,7 @@ use corten_api::names::Names;
 use super::rules;
 use crate::meta::rfc_1035_problems;
 
-pub(super) const fn names(kind: &'static str, plural: &'static str, singular: &'static str) -> Names {
+pub(super) const fn names(kind: &'static str, plural: &'static str, singular: &'static str) -> Names<'static> {
     let (group, categories) = ("admissionregistration.k8s.io", &["api-extensions"]);
     Names { group, version: "v1", kind, plural, singular, short: &[], categories }
 }

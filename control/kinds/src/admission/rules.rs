@@ -146,7 +146,7 @@ fn validate_rule_resources(resources: &[String], path: &str, errs: &mut FieldErr
     }
 }
 
-/// Validates match conditions. Their CEL expressions are not compiled yet.
+/// Validates match conditions, without compiling their expressions.
 pub(super) fn validate_match_conditions(conditions: &[MatchCondition], path: &str, errs: &mut FieldErrors) {
     if conditions.len() > MAX_MATCH_CONDITIONS {
         errs.push(path, Problem::TooMany(conditions.len(), MAX_MATCH_CONDITIONS));
@@ -182,7 +182,7 @@ pub(super) fn one_of(value: &str, supported: &[&str], path: &str, errs: &mut Fie
 }
 
 /// Validates a webhook's client configuration.
-pub(super) fn validate_client_config(config: &WebhookClientConfig, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_client_config(config: &WebhookClientConfig, path: &str, errs: &mut FieldErrors) {
     match (&config.url, &config.service) {
         (Some(url), None) => self::validate_url(url, &format!("{path}.url"), errs),
         (None, Some(service)) => self::validate_service(service, &format!("{path}.service"), errs),
@@ -191,7 +191,7 @@ pub(super) fn validate_client_config(config: &WebhookClientConfig, path: &str, e
 }
 
 fn validate_url(url: &str, path: &str, errs: &mut FieldErrors) {
-    const FORM: &str = "; desired format: https://host[:port]/path";
+    const FORM: &str = "; desired format: https://host[/path]";
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     if scheme != "https" {
         errs.invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORM}"));

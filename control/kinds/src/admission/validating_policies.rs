@@ -12,6 +12,7 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
+use super::expressions::{ExpressionCompiler, ExpressionRole, InvalidExpressions};
 use super::policies::{self, param_cell};
 use super::rules::{self, one_of};
 use crate::kind::Kind;
@@ -23,13 +24,12 @@ pub(crate) struct ValidatingPolicies;
 impl Kind for ValidatingPolicies {
     type Object = ValidatingAdmissionPolicy;
 
-    const NAMES: Names =
+    const NAMES: Names<'static> =
         policies::names("ValidatingAdmissionPolicy", "validatingadmissionpolicies", "validatingadmissionpolicy");
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const ENFORCED: bool = false;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead] = &[NAME, number("Validations"), column("ParamKind"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Validations"), column("ParamKind"), column("Age")];
     const GENERATION: bool = true;
 
     fn cells(policy: &ValidatingAdmissionPolicy, now: Timestamp) -> Vec<Value> {
@@ -68,7 +68,7 @@ impl Kind for ValidatingPolicies {
         Ok(())
     }
 
-    fn validate(policy: &ValidatingAdmissionPolicy, _old: Option<&ValidatingAdmissionPolicy>, errs: &mut FieldErrors) {
+    fn validate(policy: &ValidatingAdmissionPolicy, old: Option<&ValidatingAdmissionPolicy>, errs: &mut FieldErrors) {
         let empty = ValidatingAdmissionPolicySpec::default();
         let spec = policy.spec.as_ref().unwrap_or(&empty);
         match &spec.failure_policy {
@@ -95,7 +95,27 @@ impl Kind for ValidatingPolicies {
         }
         let name = policy.metadata.name.as_deref().unwrap_or_default();
         self::validate_audit_annotations(annotations, name, errs);
+        InvalidExpressions::report(spec, old.and_then(|old| old.spec.as_ref()), invalid_expressions, errs);
     }
+}
+
+fn invalid_expressions(spec: &ValidatingAdmissionPolicySpec) -> InvalidExpressions {
+    let (mut invalid, has_params) = (InvalidExpressions::default(), spec.param_kind.is_some());
+    let mut compiler = ExpressionCompiler::new(has_params);
+    invalid.check_conditions("spec", spec.match_conditions.as_deref(), has_params);
+    invalid.declare(&mut compiler, spec.variables.as_deref());
+    for (index, validation) in spec.validations.iter().flatten().enumerate() {
+        let path = |field: &str| format!("spec.validations[{index}].{field}");
+        invalid.check(&compiler, ExpressionRole::Predicate, path("expression"), &validation.expression);
+        if let Some(source) = &validation.message_expression {
+            invalid.check(&compiler, ExpressionRole::Message, path("messageExpression"), source);
+        }
+    }
+    for (index, annotation) in spec.audit_annotations.iter().flatten().enumerate() {
+        let path = format!("spec.auditAnnotations[{index}].valueExpression");
+        invalid.check(&compiler, ExpressionRole::AuditAnnotation, path, &annotation.value_expression);
+    }
+    invalid
 }
 
 fn validate_validation(validation: &Validation, path: &str, errs: &mut FieldErrors) {
@@ -113,10 +133,6 @@ fn validate_validation(validation: &Validation, path: &str, errs: &mut FieldErro
         } else if message.trim().contains('\n') {
             errs.invalid(path, message, "message must not contain line breaks");
         }
-    } else if validation.expression.contains('\n')
-        && validation.message_expression.as_ref().is_none_or(String::is_empty)
-    {
-        errs.required(format!("{path}.message"), "message must be specified if expression contains line breaks");
     }
     if let Some(reason) = validation.reason.as_deref().filter(|reason| !reason.is_empty()) {
         let known = ["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];

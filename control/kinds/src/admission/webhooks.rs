@@ -15,6 +15,7 @@ use corten_api::names::{Names, Scope};
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
+use super::expressions::InvalidExpressions;
 use super::rules::{self, one_of};
 use crate::ColumnHead;
 use crate::kind::Kind;
@@ -24,7 +25,7 @@ use crate::table::{NAME, age, column, number};
 
 const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-const fn names(kind: &'static str, plural: &'static str, singular: &'static str) -> Names {
+const fn names(kind: &'static str, plural: &'static str, singular: &'static str) -> Names<'static> {
     let (group, categories) = ("admissionregistration.k8s.io", &["api-extensions"]);
     Names { group, version: "v1", kind, plural, singular, short: &[], categories }
 }
@@ -34,12 +35,11 @@ pub(crate) struct ValidatingWebhooks;
 impl Kind for ValidatingWebhooks {
     type Object = ValidatingWebhookConfiguration;
 
-    const NAMES: Names =
+    const NAMES: Names<'static> =
         names("ValidatingWebhookConfiguration", "validatingwebhookconfigurations", "validatingwebhookconfiguration");
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const ENFORCED: bool = false;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, number("Webhooks"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Webhooks"), column("Age")];
     const GENERATION: bool = true;
 
     fn cells(config: &ValidatingWebhookConfiguration, now: Timestamp) -> Vec<Value> {
@@ -53,9 +53,13 @@ impl Kind for ValidatingWebhooks {
 
     fn validate(
         config: &ValidatingWebhookConfiguration,
-        _old: Option<&ValidatingWebhookConfiguration>,
+        old: Option<&ValidatingWebhookConfiguration>,
         errs: &mut FieldErrors,
     ) {
+        let find = |config: &ValidatingWebhookConfiguration| {
+            invalid_conditions(config.webhooks.iter().flatten().map(|webhook| webhook.match_conditions.as_deref()))
+        };
+        InvalidExpressions::report(config, old, find, errs);
         let mut names = HashSet::new();
         for (index, webhook) in config.webhooks.iter().flatten().enumerate() {
             let mut copy = webhook.clone();
@@ -69,12 +73,11 @@ pub(crate) struct MutatingWebhooks;
 impl Kind for MutatingWebhooks {
     type Object = MutatingWebhookConfiguration;
 
-    const NAMES: Names =
+    const NAMES: Names<'static> =
         names("MutatingWebhookConfiguration", "mutatingwebhookconfigurations", "mutatingwebhookconfiguration");
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const ENFORCED: bool = false;
-    const COLUMNS: &'static [ColumnHead] = &[NAME, number("Webhooks"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Webhooks"), column("Age")];
     const GENERATION: bool = true;
 
     fn cells(config: &MutatingWebhookConfiguration, now: Timestamp) -> Vec<Value> {
@@ -91,9 +94,13 @@ impl Kind for MutatingWebhooks {
 
     fn validate(
         config: &MutatingWebhookConfiguration,
-        _old: Option<&MutatingWebhookConfiguration>,
+        old: Option<&MutatingWebhookConfiguration>,
         errs: &mut FieldErrors,
     ) {
+        let find = |config: &MutatingWebhookConfiguration| {
+            invalid_conditions(config.webhooks.iter().flatten().map(|webhook| webhook.match_conditions.as_deref()))
+        };
+        InvalidExpressions::report(config, old, find, errs);
         let mut names = HashSet::new();
         for (index, webhook) in config.webhooks.iter().flatten().enumerate() {
             let path = format!("webhooks[{index}]");
@@ -104,6 +111,15 @@ impl Kind for MutatingWebhooks {
             }
         }
     }
+}
+
+/// Compiles the match conditions of each webhook.
+fn invalid_conditions<'a>(webhooks: impl Iterator<Item = Option<&'a [MatchCondition]>>) -> InvalidExpressions {
+    let mut invalid = InvalidExpressions::default();
+    for (index, conditions) in webhooks.enumerate() {
+        invalid.check_conditions(&format!("webhooks[{index}]"), conditions, false);
+    }
+    invalid
 }
 
 /// The fields that validating and mutating webhooks share.
