@@ -1,18 +1,18 @@
-//! The admission chain: runs the built-in plugins and the registered hooks, phase by phase.
+//! The admission chain: runs the built-in plugins and dynamic admission, phase by phase.
 
 use std::sync::Arc;
 
 use corten_api::status::Status;
+use corten_base::metrics::Exposition;
 use corten_kinds::Subresource;
 use corten_store::Snapshot;
-use parking_lot::RwLock;
 use serde_json::Value;
 
-use super::{
-    AdmissionHook, AdmissionOperation, AdmissionRequest, Attempt, PLUGINS, guards, namespace_lifecycle, quota,
-};
+use super::dynamic::{self, Dynamic};
+use super::{AdmissionOperation, AdmissionRequest, Attempt, PLUGINS, guards, namespace_lifecycle, quota};
 use crate::authn::jwt::Tokens;
 use crate::authz::Authorizer;
+use crate::outbound::Outbound;
 use crate::storage::Storage;
 use crate::storage::commit::Charges;
 
@@ -23,43 +23,60 @@ pub(crate) struct Admission {
     pub(super) tokens: Arc<Tokens>,
     /// The cluster CA certificate, for service account token Secrets.
     pub(super) ca_pem: String,
-    hooks: RwLock<Vec<Arc<dyn AdmissionHook>>>,
+    pub(super) dynamic: Dynamic,
 }
 
 impl Admission {
-    pub(crate) fn new(storage: Arc<Storage>, authorizer: Arc<Authorizer>, tokens: Arc<Tokens>, ca_pem: String) -> Self {
-        Self { storage, authorizer, tokens, ca_pem, hooks: RwLock::default() }
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        authorizer: Arc<Authorizer>,
+        tokens: Arc<Tokens>,
+        outbound: Arc<Outbound>,
+        ca_pem: String,
+    ) -> Self {
+        Self { storage, authorizer, tokens, ca_pem, dynamic: Dynamic::new(outbound) }
     }
 
-    pub(crate) fn add_hook(&self, hook: Arc<dyn AdmissionHook>) {
-        self.hooks.write().push(hook);
+    pub(crate) fn collect_metrics(&self, out: &mut Exposition) {
+        self.dynamic.collect_metrics(out);
     }
 
-    /// Runs all phases for a request that does not go through the write pipeline: a connection, or a POST to a
-    /// subresource.
-    pub(crate) async fn admit(
-        &self,
-        request: &AdmissionRequest<'_>,
-        mut object: Option<&mut Value>,
-    ) -> Result<(), Status> {
-        self.mutate(request, object.as_deref_mut()).await?;
-        self.authorize(request, object.as_deref())?;
-        self.validate(request, object.as_deref(), true).await
+    /// Runs all phases for a request that does not go through the write pipeline: the options of a connection, or a
+    /// POST to a subresource. Returns whether the object was mutated.
+    pub(crate) async fn admit(&self, request: &AdmissionRequest<'_>, object: &mut Value) -> Result<bool, Status> {
+        let mutated = self.mutate(request, Some(&mut *object)).await?.is_some();
+        self.authorize(request, Some(object))?;
+        self.validate(request, Some(object), true).await?;
+        Ok(mutated)
     }
 
-    /// The mutating phase.
+    /// The mutating phase. If a policy or webhook changes the object, returns the object without their changes.
     pub(crate) async fn mutate(
         &self,
         request: &AdmissionRequest<'_>,
         mut object: Option<&mut Value>,
-    ) -> Result<(), Status> {
+    ) -> Result<Option<Value>, Status> {
         if let Some(object) = object.as_deref_mut().filter(|_| request.writes_spec()) {
-            self.with_attempt(request, |attempt| run_mutating_plugins(attempt, object))?;
+            self.run_mutating_plugins(request, object)?;
         }
-        for hook in self.hooks() {
-            hook.mutate(request, object.as_deref_mut()).await?;
-        }
-        Ok(())
+        let mutated = dynamic::mutate(self, request, object.as_deref()).await?;
+        Ok(object.zip(mutated).map(|(object, mutated)| std::mem::replace(object, mutated)))
+    }
+
+    pub(super) fn run_mutating_plugins(
+        &self,
+        request: &AdmissionRequest<'_>,
+        object: &mut Value,
+    ) -> Result<(), Status> {
+        self.with_attempt(request, |attempt| {
+            namespace_lifecycle::check_create(attempt, object)?;
+            let names = attempt.names();
+            let mut plugins = PLUGINS.iter().filter(|plugin| plugin.mutates(names)).peekable();
+            if plugins.peek().is_some() {
+                *object = attempt.kind.defaulted(object)?;
+            }
+            plugins.try_for_each(|plugin| plugin.admit(attempt, object))
+        })
     }
 
     /// Checks whether this user may make this particular change.
@@ -67,7 +84,7 @@ impl Admission {
         self.with_attempt(request, |attempt| guards::check(attempt, object))
     }
 
-    /// The validating phase. Built-in plugins skip updates that change nothing (`changed` is false); hooks do not.
+    /// The validating phase. Only built-in plugins skip updates that change nothing (`changed` is false).
     pub(crate) async fn validate(
         &self,
         request: &AdmissionRequest<'_>,
@@ -82,10 +99,7 @@ impl Admission {
                 PLUGINS.iter().try_for_each(|plugin| plugin.validate(attempt, object))
             })?;
         }
-        for hook in self.hooks() {
-            hook.validate(request, object).await?;
-        }
-        Ok(())
+        dynamic::validate(self, request, object).await
     }
 
     /// Computes the quota charges of an admitted write at `snapshot`. `object` is `None` if the write removes it.
@@ -110,18 +124,4 @@ impl Admission {
     fn with_attempt<T>(&self, request: &AdmissionRequest<'_>, run: impl FnOnce(&Attempt<'_>) -> T) -> T {
         run(&Attempt { request, snapshot: &self.storage.snapshot(), admission: self })
     }
-
-    fn hooks(&self) -> Vec<Arc<dyn AdmissionHook>> {
-        self.hooks.read().clone()
-    }
-}
-
-fn run_mutating_plugins(attempt: &Attempt<'_>, object: &mut Value) -> Result<(), Status> {
-    namespace_lifecycle::check_create(attempt, object)?;
-    let names = attempt.names();
-    let mut plugins = PLUGINS.iter().filter(|plugin| plugin.mutates(names)).peekable();
-    if plugins.peek().is_some() {
-        *object = attempt.kind.defaulted(object)?;
-    }
-    plugins.try_for_each(|plugin| plugin.admit(attempt, object))
 }

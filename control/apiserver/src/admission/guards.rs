@@ -3,14 +3,20 @@
 use corten_api::status::Status;
 use serde_json::Value;
 
+use super::dynamic::param_access;
 use super::{AdmissionOperation, Attempt, certificate_signers, namespace_lifecycle, node_restriction};
 use crate::authz::escalation;
 
-/// A check. The object is the new or posted one; `None` for deletions and connections.
+/// A check. The object is the new or posted one; `None` for deletions.
 type Guard = fn(&Attempt<'_>, Option<&Value>) -> Result<(), Status>;
 
-static GUARDS: &[Guard] =
-    &[node_restriction::check, namespace_lifecycle::check_delete, rbac_escalation, signer_permission];
+static GUARDS: &[Guard] = &[
+    node_restriction::check,
+    namespace_lifecycle::check_delete,
+    rbac_escalation,
+    signer_permission,
+    param_access::check,
+];
 
 /// Runs all guards.
 pub(super) fn check(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Status> {

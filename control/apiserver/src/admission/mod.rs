@@ -1,12 +1,13 @@
 //! Admission control: mutation and validation of requests beyond the rules of their kind.
 //!
 //! [`Admission`] has three phases, which the write pipeline calls once per attempt and without holding a lock:
-//! `mutate` (built-in [`PLUGINS`], then hooks), `authorize` ([`guards`]: checks that depend on the user and the
-//! object), and `validate` (built-in plugins, then hooks). ResourceQuota is charged in the commit itself; see
-//! [`quota`].
+//! `mutate` (built-in [`PLUGINS`], then the policies and webhooks of [`dynamic`]), `authorize` ([`guards`]: checks that
+//! depend on the user and the object), and `validate` (in the order of `mutate`). ResourceQuota is charged in the
+//! commit itself; see [`quota`].
 
 mod certificate_signers;
 mod chain;
+mod dynamic;
 mod guards;
 mod ingress_class;
 mod legacy_tokens;
@@ -35,7 +36,8 @@ use serde_json::{Value, json};
 use crate::storage;
 
 pub(crate) use chain::Admission;
-pub use request::{AdmissionHook, AdmissionOperation, AdmissionRequest};
+pub(crate) use dynamic::type_checking;
+pub(crate) use request::{AdmissionOperation, AdmissionRequest, Origin};
 
 /// The built-in admission plugins, in execution order.
 static PLUGINS: &[&dyn Plugin] = &[
@@ -86,7 +88,7 @@ impl<'a> std::ops::Deref for Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    fn names(&self) -> &'static Names {
+    fn names(&self) -> &Names<'_> {
         self.kind.stored()
     }
 

@@ -1,16 +1,16 @@
-//! The admission request, and the hook interface for admission outside this crate.
+//! The admission request.
 
-use async_trait::async_trait;
-use corten_api::status::Status;
+use corten_api::patch::merge_patch;
 use corten_kinds::{AnyKind, Subresource, Warnings};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::http::request::Query;
 use crate::http::route::Target;
 use crate::identity::Identity;
 
 /// The operation of an admission request, as in `admission.k8s.io`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AdmissionOperation {
+pub(crate) enum AdmissionOperation {
     /// Creation of an object, or a POST to a subresource such as `binding`, `eviction` or `token`.
     Create,
     /// Update, patch or apply of an object or a subresource.
@@ -21,26 +21,58 @@ pub enum AdmissionOperation {
     Connect,
 }
 
+impl AdmissionOperation {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Create => "CREATE",
+            Self::Update => "UPDATE",
+            Self::Delete => "DELETE",
+            Self::Connect => "CONNECT",
+        }
+    }
+}
+
+/// Who made a request, and with which options.
+#[derive(Clone, Copy)]
+pub(crate) enum Origin<'a> {
+    /// The server itself, on its own or for a request that was admitted. Webhooks and policies do not apply.
+    Server,
+    /// A client, with these query parameters.
+    Client(&'a Query),
+    /// A client that binds a pod through the `bindings` resource.
+    LegacyBinding(&'a Query),
+    /// A client that deletes, with these `DeleteOptions`.
+    Deletion(&'a Value),
+}
+
 /// The attributes of a request under admission. The new object is passed separately.
-pub struct AdmissionRequest<'a> {
+#[derive(Clone, Copy)]
+pub(crate) struct AdmissionRequest<'a> {
     /// The requested operation.
-    pub operation: AdmissionOperation,
+    pub(crate) operation: AdmissionOperation,
     /// The authenticated user.
-    pub user: &'a Identity,
+    pub(crate) user: &'a Identity,
     /// The kind in the request path.
-    pub kind: &'static dyn AnyKind,
+    pub(crate) kind: &'a dyn AnyKind,
     /// The subresource in the request path.
-    pub subresource: Option<Subresource>,
+    pub(crate) subresource: Option<Subresource>,
     /// `None` for cluster-scoped kinds.
-    pub namespace: Option<&'a str>,
+    pub(crate) namespace: Option<&'a str>,
     /// The object's name; for `generateName`, the name generated for this attempt.
-    pub name: &'a str,
+    pub(crate) name: &'a str,
     /// The stored object, for updates and deletions, and for `eviction` and `token`, which refer to one.
-    pub old: Option<&'a Value>,
+    pub(crate) old: Option<&'a Value>,
+    /// Whether `name` was generated.
+    pub(crate) generates_name: bool,
+    /// The `managedFields` of the new object, if the pipeline keeps them apart from it.
+    pub(crate) managed_fields: Option<&'a Value>,
+    /// `old` as it is stored, with its `managedFields`; `None` for a POST to a subresource.
+    pub(crate) stored: Option<&'a [u8]>,
+    pub(crate) origin: Origin<'a>,
     /// Whether the result will be discarded.
-    pub dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Warnings for the response.
-    pub warnings: &'a Warnings,
+    pub(crate) warnings: &'a Warnings,
 }
 
 impl<'a> AdmissionRequest<'a> {
@@ -48,11 +80,49 @@ impl<'a> AdmissionRequest<'a> {
     pub(crate) fn new(
         operation: AdmissionOperation,
         user: &'a Identity,
+        origin: Origin<'a>,
         target: &'a Target,
         warnings: &'a Warnings,
     ) -> Self {
-        let (kind, subresource, namespace) = (target.kind, target.subresource, target.namespace.as_deref());
-        Self { operation, user, kind, subresource, namespace, name: target.name(), old: None, dry_run: false, warnings }
+        let (kind, subresource, namespace) = (&*target.kind, target.subresource, target.namespace.as_deref());
+        Self {
+            operation,
+            user,
+            kind,
+            subresource,
+            namespace,
+            name: target.name(),
+            old: None,
+            generates_name: false,
+            managed_fields: None,
+            stored: None,
+            origin,
+            dry_run: false,
+            warnings,
+        }
+    }
+
+    /// Returns the `options` of an AdmissionRequest. A patch has those of the create or update that it results in.
+    pub(super) fn options(&self) -> Value {
+        let kind = match self.operation {
+            AdmissionOperation::Create => "CreateOptions",
+            AdmissionOperation::Update => "UpdateOptions",
+            AdmissionOperation::Delete => "DeleteOptions",
+            AdmissionOperation::Connect => return Value::Null,
+        };
+        let mut options = json!({});
+        match self.origin {
+            Origin::Server => {}
+            Origin::Client(query) | Origin::LegacyBinding(query) => {
+                for field in ["fieldManager", "fieldValidation"] {
+                    merge_patch(&mut options, &json!({field: query.get(field)}));
+                }
+            }
+            Origin::Deletion(given) => options.clone_from(given),
+        }
+        let dry_run = self.dry_run.then_some(["All"]);
+        merge_patch(&mut options, &json!({"kind": kind, "apiVersion": "meta.k8s.io/v1", "dryRun": dry_run}));
+        options
     }
 
     /// Whether the request creates an object, as opposed to posting to a subresource.
@@ -65,16 +135,4 @@ impl<'a> AdmissionRequest<'a> {
         let updates_spec = matches!(self.subresource, None | Some(Subresource::Scale));
         self.creates_object() || (self.operation == AdmissionOperation::Update && updates_spec)
     }
-}
-
-/// An asynchronous admission step, such as a call to another server. Runs after the built-in plugins of each phase.
-///
-/// `object` is `None` for deletions and connections. A write is admitted again if it is retried after a conflict.
-#[async_trait]
-pub trait AdmissionHook: Send + Sync + 'static {
-    /// Changes the object, or rejects the request.
-    async fn mutate(&self, request: &AdmissionRequest<'_>, object: Option<&mut Value>) -> Result<(), Status>;
-
-    /// Accepts or rejects the request with its final object.
-    async fn validate(&self, request: &AdmissionRequest<'_>, object: Option<&Value>) -> Result<(), Status>;
 }

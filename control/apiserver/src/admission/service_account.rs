@@ -84,6 +84,10 @@ fn apply_service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Sta
             append(container, "volumeMounts", mount);
         }
     }
+    // On reinvocation, only the mounts of added containers are missing.
+    if list(spec, "volumes").iter().any(|existing| existing["name"] == volume) {
+        return Ok(());
+    }
     let source = json!({
         "name": volume,
         "projected": {"defaultMode": 0o644, "sources": [

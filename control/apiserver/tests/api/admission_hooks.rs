@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use async_trait::async_trait;
-use corten_api::status::Status;
-use corten_apiserver::{AdmissionHook, AdmissionRequest, Identity};
+use corten_apiserver::Identity;
 use http::{Method, Request};
 use http_body_util::Full;
 use parking_lot::Mutex;
@@ -13,13 +11,11 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use crate::common::Api;
+use crate::webhook_server::{self, CONFIG_MAPS, MERGE, PODS, WebhookServer, add, allow, config_map, pod, register};
 
-const PODS: &str = "/api/v1/namespaces/default/pods";
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const MERGE: &str = "application/merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
-/// Records validating calls, and acts on objects by their name.
+/// A pair of webhooks that records validating calls, and acts on objects by their name.
 #[derive(Default)]
 struct Hook {
     mutations: Mutex<usize>,
@@ -31,38 +27,30 @@ struct Hook {
     reject: AtomicBool,
 }
 
-#[async_trait]
-impl AdmissionHook for Hook {
-    async fn mutate(&self, request: &AdmissionRequest<'_>, object: Option<&mut Value>) -> Result<(), Status> {
+impl Hook {
+    fn mutate(&self, request: &Value) -> Value {
         *self.mutations.lock() += 1;
-        match (request.name, object) {
-            ("labelled", Some(object)) => object["metadata"]["labels"] = json!({"hook": "yes"}),
-            ("broken", Some(object)) => object["metadata"]["labels"] = json!({"not a key": ""}),
-            _ => {}
+        match request["name"].as_str() {
+            Some("labelled") => add("/metadata/labels", json!({"hook": "yes"})),
+            Some("broken") => add("/metadata/labels", json!({"not a key": ""})),
+            _ => allow(),
         }
-        Ok(())
     }
 
-    async fn validate(&self, request: &AdmissionRequest<'_>, object: Option<&Value>) -> Result<(), Status> {
-        let AdmissionRequest { operation, subresource, name, old, dry_run, .. } = request;
-        let subresource = subresource.map(|subresource| format!("/{subresource:?}")).unwrap_or_default();
-        let flags = [(old.is_some(), " old"), (object.is_some(), " new"), (*dry_run, " dry-run")];
-        let flags: String = flags.iter().filter(|(set, _)| *set).map(|(_, flag)| *flag).collect();
-        self.validations.lock().push(format!("{operation:?} {name}{subresource}{flags}"));
+    async fn validate(&self, request: &Value) -> Value {
+        let text = |field: &str| request[field].as_str().unwrap_or_default();
+        let subresource = request["subResource"].as_str().map(|name| format!("/{name}")).unwrap_or_default();
+        let flags = [("oldObject", " old"), ("object", " new"), ("dryRun", " dry-run")];
+        let is_set = |field: &str| request[field].is_object() || request[field] == true;
+        let flags: String = flags.iter().filter(|(field, _)| is_set(field)).map(|(_, flag)| *flag).collect();
+        self.validations.lock().push(format!("{} {}{subresource}{flags}", text("operation"), text("name")));
         if self.pause.swap(false, Ordering::SeqCst) {
             self.paused.notify_one();
             self.resume.notified().await;
         }
-        request.warnings.extend(vec!["checked".to_owned()]);
-        if self.reject.load(Ordering::SeqCst) {
-            Err(Status::forbidden(request.kind.names(), name, "rejected"))
-        } else {
-            Ok(())
-        }
+        json!({"allowed": !self.reject.load(Ordering::SeqCst), "status": {"code": 403}, "warnings": ["checked"]})
     }
-}
 
-impl Hook {
     /// Returns the validating calls since the last call, after checking that each followed one mutating call.
     fn calls(&self) -> Vec<String> {
         let validations = std::mem::take(&mut *self.validations.lock());
@@ -82,20 +70,18 @@ impl Hook {
     }
 }
 
-async fn api() -> (Api, Arc<Hook>) {
-    let (api, hook) = (Api::new().await, Arc::new(Hook::default()));
-    let account = json!({"metadata": {"name": "default"}});
-    assert_eq!(api.post("/api/v1/namespaces/default/serviceaccounts", &account).await.0, 201);
-    api.server.add_admission_hook(hook.clone());
-    (api, hook)
-}
-
-fn pod(name: &str) -> Value {
-    json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "app", "image": "app"}]}})
-}
-
-fn config_map(name: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}})
+async fn api() -> (Api, Arc<Hook>, WebhookServer) {
+    let (api, hook) = (webhook_server::api().await, Arc::new(Hook::default()));
+    let shared = Arc::clone(&hook);
+    let server = WebhookServer::start_async(&api, move |path, request| {
+        let hook = Arc::clone(&shared);
+        async move { if path == "mutating" { hook.mutate(&request) } else { hook.validate(&request).await } }
+    })
+    .await;
+    for phase in ["mutating", "validating"] {
+        register(&api, phase, &[server.webhook(phase, &["*/*"], json!({}))]).await;
+    }
+    (api, hook, server)
 }
 
 async fn limit_config_maps(api: &Api, limit: u32) {
@@ -105,7 +91,7 @@ async fn limit_config_maps(api: &Api, limit: u32) {
 
 #[tokio::test]
 async fn every_operation_and_subresource_is_admitted_once() {
-    let (api, hook) = api().await;
+    let (api, hook, _server) = api().await;
     let web = format!("{PODS}/web");
     let patch = async |path: &str, body: Value| api.send(Method::PATCH, path, MERGE, body.to_string()).await.0;
     assert_eq!(api.post(&format!("{PODS}?dryRun=All"), &pod("web")).await.0, 201);
@@ -119,21 +105,21 @@ async fn every_operation_and_subresource_is_admitted_once() {
     assert_eq!(
         hook.calls(),
         [
-            "Create web new dry-run",
-            "Create web new",
-            "Update web old new",
-            "Update web old new",
-            "Update web/Status old new",
-            "Connect web/Exec",
-            "Create web/Binding new",
-            "Delete web old",
+            "CREATE web new dry-run",
+            "CREATE web new",
+            "UPDATE web old new",
+            "UPDATE web old new",
+            "UPDATE web/status old new",
+            "CONNECT web/exec new",
+            "CREATE web/binding new",
+            "DELETE web old",
         ]
     );
 }
 
 #[tokio::test]
 async fn a_rejection_stops_deletions_status_writes_and_connections() {
-    let (api, hook) = api().await;
+    let (api, hook, _server) = api().await;
     let (web, created) = (format!("{PODS}/web"), api.post(PODS, &pod("web")).await.1);
     hook.reject.store(true, Ordering::SeqCst);
     let status = json!({"status": {"message": "starting"}}).to_string();
@@ -149,14 +135,14 @@ async fn a_rejection_stops_deletions_status_writes_and_connections() {
 
 #[tokio::test]
 async fn a_mutation_is_validated_and_stored() {
-    let (api, _) = api().await;
+    let (api, _, _server) = api().await;
     assert_eq!(api.post(CONFIG_MAPS, &config_map("labelled")).await.1["metadata"]["labels"], json!({"hook": "yes"}));
     assert_eq!(api.post(CONFIG_MAPS, &config_map("broken")).await.0, 422);
 }
 
 #[tokio::test]
 async fn apply_returns_the_warnings_of_admission() {
-    let (api, _) = api().await;
+    let (api, _, _server) = api().await;
     for code in [201, 200] {
         let request = Request::patch(format!("{CONFIG_MAPS}/a?fieldManager=test")).header("content-type", APPLY);
         let request = request.body(Full::from(config_map("a").to_string())).expect("a request");
@@ -168,18 +154,18 @@ async fn apply_returns_the_warnings_of_admission() {
 
 #[tokio::test]
 async fn slow_admission_blocks_no_write_under_the_same_quota() {
-    let (api, hook) = api().await;
+    let (api, hook, _server) = api().await;
     limit_config_maps(&api, 1).await;
     hook.calls();
     let (slow, fast) = (config_map("slow"), config_map("fast"));
     let (slow, fast) = hook.interleave(api.post(CONFIG_MAPS, &slow), api.post(CONFIG_MAPS, &fast)).await;
     assert_eq!((slow.0, fast.0), (403, 201), "quota is charged at commit: {}", slow.1);
-    assert_eq!(hook.calls(), ["Create slow new", "Create fast new"]);
+    assert_eq!(hook.calls(), ["CREATE slow new", "CREATE fast new"]);
 }
 
 #[tokio::test]
 async fn writes_that_queue_for_a_quota_are_admitted_once() {
-    let (api, hook) = api().await;
+    let (api, hook, _server) = api().await;
     limit_config_maps(&api, 30).await;
     hook.calls();
     let create = async |index: usize| api.post(CONFIG_MAPS, &config_map(&format!("map-{index}"))).await.0;
@@ -190,19 +176,19 @@ async fn writes_that_queue_for_a_quota_are_admitted_once() {
 
 #[tokio::test]
 async fn a_conflict_during_admission_starts_a_new_attempt() {
-    let (api, hook) = api().await;
+    let (api, hook, _server) = api().await;
     assert_eq!(api.post(CONFIG_MAPS, &config_map("a")).await.0, 201);
     hook.calls();
     let path = format!("{CONFIG_MAPS}/a");
     let set = |key: &str| api.send(Method::PATCH, &path, MERGE, json!({"data": {key: ""}}).to_string());
     let (slow, _) = hook.interleave(set("slow"), set("fast")).await;
-    assert_eq!(slow.1["data"], json!({"fast": "", "slow": ""}));
+    assert_eq!(slow.1["data"], json!({"start": "yes", "fast": "", "slow": ""}));
     assert_eq!(hook.calls().len(), 3);
 }
 
 #[tokio::test]
 async fn nothing_is_created_in_a_namespace_that_was_deleted_during_admission() {
-    let (api, hook) = api().await;
+    let (api, hook, _server) = api().await;
     assert_eq!(api.post("/api/v1/namespaces", &json!({"metadata": {"name": "team"}})).await.0, 201);
     let object = config_map("late");
     let create = api.post("/api/v1/namespaces/team/configmaps", &object);

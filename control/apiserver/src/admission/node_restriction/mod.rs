@@ -49,7 +49,7 @@ pub(super) fn check(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Stat
 struct NodeRequest<'a> {
     write: &'a Attempt<'a>,
     node: &'a str,
-    /// The new or posted object; null for deletions and connections.
+    /// The new or posted object; null for deletions.
     new: &'a Value,
 }
 
