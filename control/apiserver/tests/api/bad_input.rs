@@ -86,7 +86,13 @@ fn cases() -> Vec<Case> {
         post("null", MAPS, YAML, "null".to_owned(), unrecognized),
         post("deep nesting", MAPS, JSON, "[".repeat(1 << 20), unrecognized),
         post("deep YAML", MAPS, YAML, "[".repeat(1 << 16), unrecognized),
-        post("two documents", MAPS, YAML, format!("{}\n---\n{}", config_map("x"), config_map("y")), unrecognized),
+        post(
+            "two documents",
+            &format!("{MAPS}?fieldValidation=Strict"),
+            YAML,
+            format!("{}\n---\n{}", config_map("x"), config_map("y")),
+            "400 BadRequest | ConfigMap in version \"v1\" cannot be handled as a ConfigMap: strict decoding error: yaml: unmarshal errors:\n  line 3: only the first YAML document is read",
+        ),
         post("a NUL in JSON", MAPS, JSON, "{\"kind\": \"Config\0Map\"}".to_owned(), unrecognized),
         post(
             "a huge body",
@@ -512,7 +518,10 @@ async fn duplicate_fields_warn_unless_validation_is_strict() {
     let api = Api::new().await;
     let json = r#"{"metadata": {"name": "a"}, "data": {"k": "v", "k": "w"}}"#;
     let yaml = "metadata: {name: b}\ndata:\n  k: v\n  k: w\n";
-    for (content_type, body) in [(JSON, json), (YAML, yaml)] {
+    for (content_type, body, expected) in [
+        (JSON, json, r#"299 - "duplicate field \"data.k\"""#),
+        (YAML, yaml, r#"299 - "line 4: key \"k\" already set in map""#),
+    ] {
         let send = async |validation: &str| {
             let request = Request::post(format!("{MAPS}{validation}")).header(header::CONTENT_TYPE, content_type);
             api.raw(Identity::admin(), request.body(Full::new(body.into())).expect("a request")).await
@@ -521,7 +530,7 @@ async fn duplicate_fields_warn_unless_validation_is_strict() {
         let response = send("").await;
         assert_eq!(response.status(), 201, "{content_type}");
         let warning = response.headers().get(header::WARNING).map(|value| value.to_str().expect("text").to_owned());
-        assert_eq!(warning.as_deref(), Some("299 - \"duplicate field \\\"data.k\\\"\""), "{content_type}");
+        assert_eq!(warning.as_deref(), Some(expected), "{content_type}");
         let created: Value =
             serde_json::from_slice(&response.into_body().collect().await.expect("a body").to_bytes()).expect("JSON");
         assert_eq!(created["data"]["k"], "w", "the last value wins");

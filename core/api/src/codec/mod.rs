@@ -2,10 +2,12 @@
 
 mod conform;
 mod parse;
+mod yaml;
 
 pub use conform::conform;
 pub(crate) use conform::conform_partial;
-pub use parse::{json, yaml};
+pub use parse::json;
+pub use yaml::yaml;
 
 /// Maximum number of strict decoding errors, as upstream; bounds the size of the response.
 const MAX_STRICT_ERRORS: usize = 100;
@@ -13,6 +15,8 @@ const MAX_STRICT_ERRORS: usize = 100;
 /// Strict decoding errors: unknown fields and duplicate keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StrictErrors {
+    /// Findings of the YAML reader, which name a line instead of a path.
+    yaml: Vec<String>,
     /// Messages in upstream's wording, in input order.
     messages: Vec<String>,
     /// Duplicate keys not yet in `messages`: the schema decides which of them are reported.
@@ -33,23 +37,39 @@ impl StrictErrors {
     /// Whether there are no errors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.duplicates.is_empty()
+        self.yaml.is_empty() && self.messages.is_empty() && self.duplicates.is_empty()
     }
 
     /// Returns one message per error, in upstream's wording: `unknown field "spec.replicaz"`.
     #[must_use]
     pub fn messages(&self) -> Vec<String> {
-        self.clone().flush_duplicates().messages
+        let Self { yaml, messages, .. } = self.clone().flush_duplicates();
+        [yaml, messages].concat()
     }
 
-    /// Reports all pending duplicate keys, ahead of any errors that the schema check adds. Upstream does this for YAML
-    /// and patches.
+    /// Returns all errors as one message, in upstream's wording.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let Self { yaml, mut messages, .. } = self.clone().flush_duplicates();
+        if !yaml.is_empty() {
+            messages.insert(0, format!("yaml: unmarshal errors:\n  {}", yaml.join("\n  ")));
+        }
+        messages.join(", ")
+    }
+
+    /// Reports all pending duplicate keys, ahead of any errors that the schema check adds. Upstream does this for
+    /// patches.
     #[must_use]
     pub fn flush_duplicates(mut self) -> Self {
         for duplicate in std::mem::take(&mut self.duplicates) {
             self.add("duplicate", &duplicate.object, &duplicate.key);
         }
         self
+    }
+
+    /// Reports an unknown field by its path.
+    pub fn add_unknown(&mut self, path: &str) {
+        self.add("unknown", "", path);
     }
 
     fn add(&mut self, what: &str, object: &str, key: &str) {
@@ -66,7 +86,7 @@ impl StrictErrors {
     /// Returns the error message of a strict decode: `strict decoding error: unknown field "spec.replicaz"`.
     #[must_use]
     pub fn strict_message(&self) -> String {
-        format!("strict decoding error: {}", self.messages().join(", "))
+        format!("strict decoding error: {}", self.summary())
     }
 }
 

@@ -1,11 +1,10 @@
-//! JSON and YAML parsing with duplicate key detection.
+//! JSON parsing with duplicate key detection.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
-use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::{DecodeError, DuplicateKey, MAX_STRICT_ERRORS, StrictErrors};
 
@@ -19,23 +18,6 @@ pub fn json(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
         .and_then(|value| deserializer.end().map(|()| value))
         .map_err(|error| DecodeError(format!("json parse error: {error}")))?;
     Ok((value, state.errors.into_inner()))
-}
-
-/// Parses one YAML document. Keys are strings; duplicate keys are handled as in JSON. Aliases and nesting are bounded.
-pub fn yaml(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
-    let state = State::default();
-    // Pass all entries to the visitor, which reports duplicates.
-    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::PassThrough };
-    let value = serde_saphyr::with_deserializer_from_slice_with_options(bytes, options, |deserializer| {
-        Node(&state).deserialize(deserializer)
-    })
-    .map_err(|error| DecodeError(format!("yaml parse error: {}", one_line(&error.to_string()))))?;
-    Ok((value, state.errors.into_inner().flush_duplicates()))
-}
-
-/// Returns the first line of a parser error, which has the message and position; the rest is a source snippet.
-fn one_line(text: &str) -> &str {
-    text.lines().next().unwrap_or_default()
 }
 
 #[derive(Default)]
@@ -115,14 +97,6 @@ impl<'de> Visitor<'de> for Node<'_> {
         Ok(Value::Null)
     }
 
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        self.deserialize(deserializer)
-    }
-
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
         loop {
@@ -180,19 +154,6 @@ mod tests {
     }
 
     #[test]
-    fn yaml_reads_as_json_does() {
-        let (value, _) = yaml(b"a: 1\nb: [x, true, null]\nc:\n  d: '2'\n").expect("parses");
-        assert_eq!(value, json!({"a": 1, "b": ["x", true, null], "c": {"d": "2"}}));
-        let (value, findings) = yaml(b"a: 1\nb:\n- c: 1\n  c: 2\na: 3\n").expect("parses");
-        assert_eq!(value, json!({"a": 3, "b": [{"c": 2}]}));
-        assert_eq!(findings.messages(), [r#"duplicate field "b[0].c""#, r#"duplicate field "a""#]);
-        let (value, findings) = yaml(b"a: &a {b: 1, c: 2}\nd:\n  <<: *a\n  b: 3\n").expect("parses");
-        assert_eq!(value["d"]["b"], 3, "explicit keys override merged keys");
-        assert!(findings.is_empty() && value["d"]["c"] == 2, "{value}");
-        assert!(yaml(b"a: [1\n").is_err());
-    }
-
-    #[test]
     fn json_errors_include_the_position() {
         let error = json(b"{\"a\": }").expect_err("no JSON").to_string();
         assert!(error.starts_with("json parse error: ") && error.contains("line 1 column 7"), "{error}");
@@ -203,7 +164,7 @@ mod tests {
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = json(&bytes);
-            let _ = yaml(&bytes);
+            let _ = crate::codec::yaml(&bytes);
         }
     }
 }
