@@ -46,7 +46,8 @@ pub fn profiles(text: &[u8]) -> Result<Vec<Profile>, DecodeError> {
         }
     }
     fields.retain(|field, _| !IGNORED_FIELDS.contains(&field.as_str()));
-    let file: File = serde_json::from_value(fields.into()).map_err(|error| DecodeError(error.to_string()))?;
+    let file: File =
+        serde_path_to_error::deserialize(Value::from(fields)).map_err(|error| DecodeError(error.to_string()))?;
     let mut errs = FieldErrors::default();
     let profiles = file.into_profiles(&mut errs);
     let messages: Vec<String> = errs.0.iter().map(ToString::to_string).collect();
@@ -229,7 +230,7 @@ impl Arguments {
 }
 
 fn affinity(given: &Value) -> Result<AddedAffinity, String> {
-    let read = NodeAffinity::deserialize(given).map_err(|error| error.to_string())?;
+    let read = serde_path_to_error::deserialize::<_, NodeAffinity>(given).map_err(|error| error.to_string())?;
     // Deserialization ignores unknown fields, and a misspelled one would match all nodes.
     let parsed = serde_json::to_value(&read).map_err(|error| error.to_string())?;
     if parsed == *given {

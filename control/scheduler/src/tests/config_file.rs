@@ -67,6 +67,8 @@ fn invalid_and_unsupported_settings_are_rejected() {
         ("extenders: []".to_owned(), "unknown field `extenders`"),
         ("percentageOfNodesToScore: 101".to_owned(), "Invalid value: 101: must be from 0 to 100"),
         ("profiles: [{}, {}]".to_owned(), r#"profiles[1].schedulerName: Duplicate value: "default-scheduler""#),
+        ("percentageOfNodesToScore: '50'".to_owned(), "percentageOfNodesToScore: invalid type: string \"50\""),
+        (plugins("score: {enabled: [{name: a, weight: x}]}"), "profiles[0].plugins.score.enabled[0].weight: invalid"),
         (plugins("filter: {}"), "unknown field `filter`"),
         (plugins("score: {enabled: [{name: '*'}]}"), r#"plugins.score.enabled[0].name: Unsupported value: "*""#),
         (
