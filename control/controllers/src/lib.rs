@@ -13,6 +13,7 @@ mod controller_ref;
 mod cron_job;
 mod daemon_set;
 mod deployment;
+mod discovery;
 mod disruption;
 mod endpoint_slice_mirroring;
 mod endpoint_slices;

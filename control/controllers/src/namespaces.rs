@@ -12,14 +12,21 @@ use corten_api::api::core::v1::{Namespace, NamespaceCondition, Pod};
 use corten_api::meta::Time;
 use corten_base::Timestamp;
 use corten_client::{Api, Client, Informer, Key, Next, Writes};
+use futures::future::join_all;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error, ignore_not_found};
+use crate::discovery::{self, Resource};
 
 /// Requeue delay while a namespace has remaining content, such as objects with finalizers.
 const REQUEUE_DELAY: Duration = Duration::from_secs(2);
+/// Bounds for the delay after a failure, which otherwise equals the time since the deletion began.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// As upstream. A worker can be held up by a webhook or an aggregated API server.
+const WORKERS: usize = 10;
 const FINALIZER: &str = "kubernetes";
 /// Objects per resource that are inspected for finalizers; the others are only counted.
 const LIST_LIMIT: usize = 20;
@@ -39,6 +46,15 @@ struct DeletionResult {
     remaining: Vec<RemainingResource>,
     /// Resources that could not be deleted, with their errors.
     failures: Vec<String>,
+    /// API versions whose resources are unknown, with their errors.
+    undiscovered: Vec<String>,
+}
+
+/// The objects of one resource in a namespace.
+struct Collection {
+    path: String,
+    /// Whether the resource supports `deletecollection`.
+    has_bulk_delete: bool,
 }
 
 pub(crate) async fn run(cx: Context) {
@@ -63,7 +79,7 @@ pub(crate) async fn run(cx: Context) {
         }
     });
     namespaces.synced().await;
-    cx.run_workers(2, move |cx, key| sync(cx, namespaces.clone(), key)).await;
+    cx.run_workers(WORKERS, move |cx, key| sync(cx, namespaces.clone(), key)).await;
 }
 
 async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<Next, Error> {
@@ -73,15 +89,22 @@ async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<
     if namespace.metadata.deletion_timestamp.is_none() || !has_finalizer {
         return Ok(Next::Wait);
     }
-    let result = delete_content(&cx.client, &namespaced_paths(&cx.client, &key.name).await?).await;
+    let (collections, undiscovered) = discover(&cx.client, &key.name).await?;
+    let result = DeletionResult { undiscovered, ..delete_content(&cx.client, &collections).await };
     if !result.is_empty() {
         update_conditions(&cx, &namespaces, &namespace, &result).await?;
-        // Failures need outside intervention, so return an error to get exponential backoff.
-        return if result.failures.is_empty() {
-            Ok(Next::RequeueAfter(REQUEUE_DELAY))
-        } else {
-            Err(result.failures.join(", ").into())
-        };
+        if result.failures.is_empty() && result.undiscovered.is_empty() {
+            return Ok(Next::RequeueAfter(REQUEUE_DELAY));
+        }
+        let age =
+            namespace.metadata.deletion_timestamp.as_ref().map(|since| cx.config.clock.now().duration_since(since.0));
+        let age = age.and_then(|age| Duration::try_from(age).ok()).unwrap_or_default();
+        return Ok(Next::RequeueAfter(age.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)));
+    }
+    // Another finalizer may keep the namespace, so clear the conditions that reported a problem.
+    let conditions = namespace.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    if conditions.count() > 0 && update_conditions(&cx, &namespaces, &namespace, &result).await? {
+        return Ok(Next::RequeueAfter(Duration::ZERO));
     }
     let remaining = namespace
         .spec
@@ -100,34 +123,66 @@ async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<
 
 impl DeletionResult {
     fn is_empty(&self) -> bool {
-        self.remaining.is_empty() && self.failures.is_empty()
+        self.remaining.is_empty() && self.failures.is_empty() && self.undiscovered.is_empty()
     }
 }
 
-/// Deletes the collections at these paths and returns what remains. Other resources are left alone while pods remain. A
-/// resource that cannot be deleted does not block the others.
-async fn delete_content(client: &Client, paths: &[String]) -> DeletionResult {
-    let (pods, others): (Vec<&String>, Vec<&String>) = paths.iter().partition(|path| path.ends_with("/pods"));
-    for paths in [pods, others] {
+/// Deletes the collections and returns what remains. Other resources are left alone while pods remain. A resource that
+/// cannot be deleted does not block the others.
+async fn delete_content(client: &Client, collections: &[Collection]) -> DeletionResult {
+    let (pods, others): (Vec<_>, Vec<_>) =
+        collections.iter().partition(|collection| resource_name(&collection.path) == "pods");
+    for collections in [pods, others] {
         let mut result = DeletionResult::default();
-        for path in paths {
-            let deleted = request(client, http::Method::DELETE, path, Vec::new()).await;
-            let listed = request(client, http::Method::GET, &format!("{path}?limit={LIST_LIMIT}"), Vec::new()).await;
-            let failure = match listed.map(|list| remaining_in(path, &list)) {
-                Ok(None) => None,
-                Ok(Some(remaining)) => {
-                    result.remaining.push(remaining);
-                    deleted.err()
-                }
-                Err(error) => Some(error),
-            };
-            result.failures.extend(failure.map(|error| format!("{}: {error}", resource_name(path))));
+        for collection in collections {
+            if let Err(error) = collection.clear(client, &mut result.remaining).await {
+                result.failures.push(format!("{}: {error}", resource_name(&collection.path)));
+            }
         }
         if !result.is_empty() {
             return result;
         }
     }
     DeletionResult::default()
+}
+
+impl Collection {
+    /// Deletes all objects, and adds those that still exist to `remaining`.
+    async fn clear(&self, client: &Client, remaining: &mut Vec<RemainingResource>) -> Result<(), Error> {
+        if self.remaining(client).await?.is_none() {
+            return Ok(());
+        }
+        let deleted = self.delete(client).await;
+        let Some(left) = self.remaining(client).await? else { return Ok(()) };
+        remaining.push(left);
+        deleted
+    }
+
+    async fn remaining(&self, client: &Client) -> Result<Option<RemainingResource>, Error> {
+        Ok(remaining_in(&self.path, &self.list(client, &format!("limit={LIST_LIMIT}")).await?))
+    }
+
+    /// Returns null if the resource is no longer served.
+    async fn list(&self, client: &Client, query: &str) -> Result<Value, Error> {
+        let list = request(client, http::Method::GET, &format!("{}?{query}", self.path), Vec::new()).await;
+        Ok(ignore_not_found(list)?.unwrap_or_default())
+    }
+
+    async fn delete(&self, client: &Client) -> Result<(), Error> {
+        let delete = async |path: String| {
+            ignore_not_found(request(client, http::Method::DELETE, &path, Vec::new()).await).map(drop)
+        };
+        if self.has_bulk_delete {
+            return Ok(delete(self.path.clone()).await?);
+        }
+        let list = self.list(client, "").await?;
+        let mut result = Ok(());
+        for item in list["items"].as_array().map_or(&[][..], Vec::as_slice) {
+            let Some(name) = item["metadata"]["name"].as_str() else { continue };
+            result = result.and(delete(format!("{}/{name}", self.path)).await);
+        }
+        Ok(result?)
+    }
 }
 
 /// Returns the resource name for a path, such as `deployments.apps`.
@@ -151,7 +206,14 @@ fn remaining_in(path: &str, list: &Value) -> Option<RemainingResource> {
 
 /// Returns the namespace's conditions for this result, or `None` if they are up to date.
 fn conditions(namespace: &Namespace, result: &DeletionResult, now: Timestamp) -> Option<Vec<NamespaceCondition>> {
-    let DeletionResult { remaining: left, failures } = result;
+    let DeletionResult { remaining: left, failures, undiscovered } = result;
+    let discovery = if undiscovered.is_empty() {
+        ("False", "ResourcesDiscovered", "all resources discovered".to_owned())
+    } else {
+        let (count, errors) = (undiscovered.len(), undiscovered.join(", "));
+        let cause = format!("unable to retrieve the complete list of server APIs: {errors}");
+        ("True", "DiscoveryFailed", format!("Discovery failed for some groups, {count} failing: {cause}"))
+    };
     let failed = if failures.is_empty() {
         ("False", "ContentDeleted", "all remaining content is being deleted".to_owned())
     } else {
@@ -171,9 +233,8 @@ fn conditions(namespace: &Namespace, result: &DeletionResult, now: Timestamp) ->
         let finalizers: Vec<&str> = finalizers.into_iter().collect();
         ("True", "SomeFinalizersRemain", format!("remaining finalizers: {}", finalizers.join(", ")))
     };
-    // Discovery has succeeded at this point; earlier failures are logged and retried.
     let desired = [
-        ("NamespaceDeletionDiscoveryFailure", ("False", "ResourcesDiscovered", "all resources discovered".to_owned())),
+        ("NamespaceDeletionDiscoveryFailure", discovery),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
             ("False", "ParsedGroupVersions", "all group versions parsed".to_owned()),
@@ -202,14 +263,14 @@ fn conditions(namespace: &Namespace, result: &DeletionResult, now: Timestamp) ->
     (after != before).then_some(after)
 }
 
-/// Reports what blocks the deletion in the namespace's conditions.
+/// Reports what blocks the deletion in the namespace's conditions. Returns whether they changed.
 async fn update_conditions(
     cx: &Context,
     namespaces: &Informer<Namespace>,
     namespace: &Namespace,
     result: &DeletionResult,
-) -> Result<(), Error> {
-    let Some(conditions) = conditions(namespace, result, cx.config.clock.now()) else { return Ok(()) };
+) -> Result<bool, Error> {
+    let Some(conditions) = conditions(namespace, result, cx.config.clock.now()) else { return Ok(false) };
     let metadata = json!({"uid": namespace.uid(), "resourceVersion": namespace.resource_version()});
     let patch = Patch::Merge(json!({"metadata": metadata, "status": {"conditions": conditions}}));
     let api: Api<Namespace> = Api::all(cx.client.clone());
@@ -217,41 +278,35 @@ async fn update_conditions(
     let mut writes = Writes::default();
     ignore_not_found(patched)?.iter().for_each(|namespace| writes.record(namespaces, namespace));
     writes.wait_for_caches().await;
-    Ok(())
+    Ok(true)
 }
 
-/// Returns the collection paths of all deletable namespaced resources, from API discovery.
-async fn namespaced_paths(client: &Client, namespace: &str) -> Result<Vec<String>, Error> {
-    let mut roots = vec!["/api/v1".to_owned()];
-    let groups = request(client, http::Method::GET, "/apis", Vec::new()).await?;
-    for version in
-        groups["groups"].as_array().into_iter().flatten().filter_map(|g| g["preferredVersion"]["groupVersion"].as_str())
-    {
-        roots.push(format!("/apis/{version}"));
+/// Returns the collections of all deletable namespaced resources, and the discovery failures.
+async fn discover(client: &Client, namespace: &str) -> Result<(Vec<Collection>, Vec<String>), Error> {
+    let groups = discovery::groups(client).await?;
+    let (mut resources, mut failures) = (Vec::new(), Vec::new());
+    for discovered in join_all(groups.iter().map(|group| group.resources(client))).await {
+        resources.extend(discovered.resources);
+        failures.extend(discovered.failures);
     }
-    let (mut paths, mut seen) = (Vec::new(), HashSet::new());
-    for root in roots {
-        let list = request(client, http::Method::GET, &root, Vec::new()).await?;
-        for resource in list["resources"].as_array().into_iter().flatten() {
-            let deletable = resource["verbs"].as_array().into_iter().flatten().any(|verb| verb == "deletecollection");
-            // Skip other views of the same objects, identified by their storage version hash.
-            let stored = resource["storageVersionHash"].as_str().unwrap_or_default().to_owned();
-            let is_new = stored.is_empty() || seen.insert(stored);
-            if resource["namespaced"] == true && deletable && is_new {
-                paths.push(format!("{root}/namespaces/{namespace}/{}", resource["name"].as_str().unwrap_or_default()));
-            }
-        }
-    }
+    resources.retain(|resource| resource.namespaced && resource.supports("list") && resource.supports("delete"));
+    // Skip other views of the same objects.
+    let mut seen = HashSet::new();
+    resources.retain(|resource| resource.storage_hash.clone().is_none_or(|hash| seen.insert(hash)));
     // Delete events last, because deleting the other objects creates more of them.
-    paths.sort_by_key(|path| path.ends_with("/events"));
-    Ok(paths)
+    resources.sort_by_key(Resource::is_event);
+    let collection = |resource: &Resource| {
+        let (root, plural) = (discovery::root_path(&resource.names.api_version), &resource.names.plural);
+        let path = format!("{root}/namespaces/{namespace}/{plural}");
+        Collection { path, has_bulk_delete: resource.supports("deletecollection") }
+    };
+    Ok((resources.iter().map(collection).collect(), failures))
 }
 
-async fn request(client: &Client, method: http::Method, path: &str, body: Vec<u8>) -> Result<Value, Error> {
+async fn request(client: &Client, method: http::Method, path: &str, body: Vec<u8>) -> kube::Result<Value> {
     let request =
         http::Request::builder().method(method).uri(path).header("content-type", "application/json").body(body);
-    let request = request.map_err(kube::Error::HttpError)?;
-    Ok(client.request::<Value>(request).await?)
+    client.request(request.map_err(kube::Error::HttpError)?).await
 }
 
 #[cfg(test)]
@@ -265,7 +320,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns a mock server that has only ConfigMaps and refuses to delete them, and its log of delete requests.
+    /// Returns a mock server with one object of each resource, and its log of delete requests. It refuses to delete
+    /// ConfigMaps.
     fn server() -> (Client, Arc<Mutex<Vec<String>>>) {
         let deletions = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&deletions);
@@ -274,11 +330,10 @@ mod tests {
             let (is_deletion, is_protected) = (request.method() == http::Method::DELETE, path.ends_with("/configmaps"));
             let (code, body) = match (is_deletion, is_protected) {
                 (true, true) => (403, json!({"status": "Failure", "message": "not these", "code": 403})),
-                (false, true) => (200, json!({"items": [{}]})),
-                (_, false) => (200, json!({"items": []})),
+                _ => (200, json!({"items": [{"metadata": {"name": "a"}}]})),
             };
             if is_deletion {
-                log.lock().push(resource_name(&path));
+                log.lock().push(path);
             }
             let mut response = http::Response::new(Body::from(body.to_string().into_bytes()));
             *response.status_mut() = http::StatusCode::from_u16(code).expect("a code");
@@ -290,9 +345,11 @@ mod tests {
     #[tokio::test]
     async fn deletion_failure_is_reported_and_does_not_block_other_resources() {
         let (client, deletions) = server();
-        let paths = ["/api/v1/namespaces/n/configmaps", "/apis/apps/v1/namespaces/n/deployments"].map(str::to_owned);
-        let result = delete_content(&client, &paths).await;
-        assert_eq!(*deletions.lock(), ["configmaps", "deployments.apps"]);
+        let (maps, custom) = ("/api/v1/namespaces/n/configmaps", "/apis/example.com/v1/namespaces/n/pods");
+        let collections = [(maps, true), (custom, false)]
+            .map(|(path, has_bulk_delete)| Collection { path: path.to_owned(), has_bulk_delete });
+        let result = delete_content(&client, &collections).await;
+        assert_eq!(*deletions.lock(), [maps, &format!("{custom}/a")]);
         let reported = conditions(&Namespace::default(), &result, Timestamp::UNIX_EPOCH).expect("changed conditions");
         let failure = reported
             .iter()
@@ -315,7 +372,7 @@ mod tests {
             remaining_in("/apis/apps/v1/namespaces/n/replicasets", &json!({"items": [{}]})).expect("one is left");
 
         let [pods, sets] =
-            [pods, sets].map(|resource| DeletionResult { remaining: vec![resource], failures: Vec::new() });
+            [pods, sets].map(|resource| DeletionResult { remaining: vec![resource], ..DeletionResult::default() });
         let mut namespace = Namespace::default();
         let mut lines = String::new();
         for (result, second) in [(&pods, 1), (&pods, 2), (&sets, 3)] {
