@@ -269,7 +269,7 @@ fn scale_proportionally(rollout: &Rollout<'_>, mut sets: Vec<&ReplicaSet>, ops: 
         sets.sort_by_key(|set| (std::cmp::Reverse(spec_replicas(set)), created(set)));
     }
     let mut remaining = change;
-    let sizes: Vec<i32> = sets
+    let mut sizes: Vec<i32> = sets
         .iter()
         .map(|set| {
             let share = proportional_change(rollout, set, allowed);
@@ -279,9 +279,26 @@ fn scale_proportionally(rollout: &Rollout<'_>, mut sets: Vec<&ReplicaSet>, ops: 
             spec_replicas(set).saturating_add(share)
         })
         .collect();
-    for (index, (set, size)) in sets.iter().zip(sizes).enumerate() {
-        let extra = if index == 0 { remaining } else { 0 };
-        resize(rollout, set, size.saturating_add(extra).max(0), ops);
+    for (index, size) in sizes.iter_mut().enumerate() {
+        *size = size.saturating_add(if index == 0 { remaining } else { 0 }).max(0);
+    }
+    keep_available_pods(rollout, &sets, &mut sizes);
+    sets.iter().zip(sizes).for_each(|(set, size)| resize(rollout, set, size, ops));
+}
+
+/// Adjusts proportional `sizes` to remove unavailable pods instead of available ones that `maxUnavailable` requires.
+/// Upstream ignores availability here.
+fn keep_available_pods(rollout: &Rollout<'_>, sets: &[&ReplicaSet], sizes: &mut [i32]) {
+    let available: Vec<i32> = sets.iter().map(|set| available(set).min(spec_replicas(set))).collect();
+    let kept = sizes.iter().zip(&available).map(|(size, available)| *size.min(available)).fold(0, i32::saturating_add);
+    let mut missing = (rollout.replicas - rollout.unavailable).saturating_sub(kept).max(0);
+    for to in 0..sizes.len() {
+        for from in 0..sizes.len() {
+            let moved = missing.min(available[to] - sizes[to]).min(sizes[from] - available[from]).max(0);
+            sizes[to] += moved;
+            sizes[from] -= moved;
+            missing -= moved;
+        }
     }
 }
 

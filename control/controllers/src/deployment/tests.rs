@@ -203,6 +203,17 @@ fn scaling_during_a_rollout_is_proportional() {
 }
 
 #[test]
+fn scaling_down_during_a_rollout_keeps_the_minimum_available() {
+    // From 4 replicas to 3. The proportional sizes would be 2 and 2.
+    let scaled = |new_available| {
+        let sets = vec![set("v1", 1, 3, 3, 3, 4), set("v2", 2, 2, 2, new_available, 4)];
+        show(deployment(3, "v2", rolling(json!("25%"), json!("25%"))), sets)
+    };
+    assert!(scaled(0).contains("web-v1 to 3; web-v2 to 1"), "{}", scaled(0));
+    assert!(scaled(1).contains("web-v1 to 2; web-v2 to 2"), "{}", scaled(1));
+}
+
+#[test]
 fn pause_and_resume_are_reported_without_hiding_a_timeout() {
     let reason_after = |paused: bool, before: &str| {
         let mut subject = progressing(deployment(1, "v1", rolling(json!(1), json!(0))), before, 1);
