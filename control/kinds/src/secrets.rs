@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::ColumnHead;
 use crate::config_maps::{MAX_DATA_BYTES, validate_key};
+use crate::key_pair;
 use crate::kind::Kind;
 use crate::table::{NAME, age, column};
 
@@ -19,7 +20,7 @@ pub(crate) struct Secrets;
 impl Kind for Secrets {
     type Object = Secret;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "Secret",
@@ -28,7 +29,7 @@ impl Kind for Secrets {
         short: &[],
         categories: &[],
     };
-    const COLUMNS: &'static [ColumnHead] = &[NAME, column("Type"), column("Data"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Type"), column("Data"), column("Age")];
     const FIELDS: &'static [&'static str] = &["type"];
 
     fn cells(secret: &Secret, now: Timestamp) -> Vec<Value> {
@@ -45,6 +46,14 @@ impl Kind for Secrets {
         if secret.type_.as_deref().is_none_or(str::is_empty) {
             secret.type_ = Some("Opaque".to_owned());
         }
+    }
+
+    fn warnings(secret: &Secret, _old: Option<&Secret>) -> Vec<String> {
+        if secret.type_.as_deref() != Some("kubernetes.io/tls") {
+            return Vec::new();
+        }
+        let data = |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |bytes| &bytes.0);
+        key_pair::check(data("tls.crt"), data("tls.key")).err().into_iter().collect()
     }
 
     fn validate(secret: &Secret, old: Option<&Secret>, errs: &mut FieldErrors) {

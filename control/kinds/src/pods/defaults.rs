@@ -32,6 +32,8 @@ pub(super) fn pod_spec(spec: &mut PodSpec) {
 /// Applies all pod defaults, including those that templates do not get.
 pub(super) fn pod(spec: &mut PodSpec) {
     pod_spec(spec);
+    spec.termination_grace_period_seconds =
+        spec.termination_grace_period_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds });
     spec.enable_service_links.get_or_insert(true);
     let host_network = spec.host_network == Some(true);
     for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {

@@ -1,0 +1,105 @@
+//! Details of requests and responses. The expected values are the responses of kube-apiserver 1.34.
+
+use bytes::Bytes;
+use corten_apiserver::Identity;
+use http::{Method, Request, header};
+use http_body_util::Full;
+use rcgen::{CertificateParams, KeyPair};
+use serde_json::json;
+
+use crate::common::Api;
+
+const DEFAULT: &str = "/api/v1/namespaces/default";
+
+#[tokio::test]
+async fn yaml_bodies_are_read_as_yaml_1_1() {
+    let api = Api::new().await;
+    let body = "apiVersion: v1\nkind: PodTemplate\nmetadata: {name: t}\ntemplate:\n  spec:\n    hostIPC: yes\n    \
+        terminationGracePeriodSeconds: 30.0\n    volumes: [{name: a, downwardAPI: {defaultMode: 0644}}]\n    \
+        containers:\n    - name: c\n      image: i\n      args:\n      - 12e34567\n      - |\n        x";
+    for (method, path, content_type, end, last) in [
+        (Method::POST, "?dryRun=All", "application/yaml", "", "x"),
+        (Method::PATCH, "/t?fieldManager=a&fieldValidation=Strict", "application/apply-patch+yaml", "\n---\n", "x\n"),
+    ] {
+        let path = format!("{DEFAULT}/podtemplates{path}");
+        let (code, created) = api.send(method, &path, content_type, format!("{body}{end}")).await;
+        assert_eq!(code, 201, "{created}");
+        let spec = &created["template"]["spec"];
+        assert_eq!((&spec["hostIPC"], &spec["terminationGracePeriodSeconds"]), (&json!(true), &json!(30)));
+        assert_eq!(spec["volumes"][0]["downwardAPI"]["defaultMode"], 420);
+        assert_eq!(spec["containers"][0]["args"], json!(["12e34567", last]));
+    }
+}
+
+#[tokio::test]
+async fn dry_run_create_has_no_resource_version() {
+    let api = Api::new().await;
+    let (code, created) =
+        api.post(&format!("{DEFAULT}/configmaps?dryRun=All"), &json!({"metadata": {"name": "a"}})).await;
+    assert_eq!((code, &created["metadata"]["name"]), (201, &json!("a")));
+    assert_eq!(created["metadata"].get("resourceVersion"), None);
+}
+
+#[tokio::test]
+async fn invalid_timeout_is_rejected_unless_the_request_is_long_running() {
+    let api = Api::new().await;
+    for (timeout, why) in [
+        ("x", r#"invalid duration "x""#),
+        ("5", r#"missing unit in duration "5""#),
+        ("1d", r#"unknown unit "d" in duration "1d""#),
+    ] {
+        for path in [&format!("{DEFAULT}/configmaps"), "/version"] {
+            let (code, status) = api.get(&format!("{path}?timeout={timeout}")).await;
+            let expected = format!("invalid timeout specified in the request URL - time: {why}");
+            assert_eq!((code, &status["message"]), (400, &json!(expected)));
+        }
+    }
+    for timeout in ["", "0", "-1s", "1h2m", "32s"] {
+        assert_eq!(api.get(&format!("{DEFAULT}/configmaps?timeout={timeout}")).await.0, 200, "{timeout}");
+    }
+    assert_eq!(api.get(&format!("{DEFAULT}/pods/none/log?timeout=x")).await.0, 404);
+}
+
+#[tokio::test]
+async fn negative_grace_period_becomes_one_second_in_pods_only() {
+    let api = Api::new().await;
+    api.post(&format!("{DEFAULT}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await;
+    let spec = json!({"containers": [{"name": "c", "image": "i"}], "terminationGracePeriodSeconds": -1});
+    let (_, pod) = api.post(&format!("{DEFAULT}/pods"), &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+    assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], 1, "{pod}");
+    let template = json!({"metadata": {"name": "a"}, "template": {"spec": spec}});
+    let (_, template) = api.post(&format!("{DEFAULT}/podtemplates"), &template).await;
+    assert_eq!(template["template"]["spec"]["terminationGracePeriodSeconds"], -1, "{template}");
+}
+
+#[tokio::test]
+async fn tls_secret_with_an_invalid_key_pair_gets_a_warning() {
+    let api = Api::new().await;
+    let pair = KeyPair::generate().expect("a key");
+    let certificate = &*CertificateParams::default().self_signed(&pair).expect("a certificate").pem();
+    let other = |algorithm| KeyPair::generate_for(algorithm).expect("a key").serialize_pem();
+    let block = |label: &str| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
+    let key = &*pair.serialize_pem();
+    for (certificate, key, expected) in [
+        (certificate, key, None),
+        (certificate, &(block("EC PARAMETERS") + key), None),
+        ("oops", "oops", Some("tls: failed to find any PEM data in certificate input")),
+        (key, certificate, Some("PEM inputs may have been switched")),
+        (&(block("FOO") + &block("BAR")), key, Some("of the following types: [FOO BAR]")),
+        (certificate, "", Some("tls: failed to find any PEM data in key input")),
+        (certificate, certificate, Some("tls: found a certificate rather than a key")),
+        (&block("CERTIFICATE"), key, Some("x509: malformed certificate")),
+        (certificate, &block("PRIVATE KEY"), Some("tls: failed to parse private key")),
+        (certificate, &other(&rcgen::PKCS_ED25519), Some("tls: private key type does not match public key type")),
+        (certificate, &other(&rcgen::PKCS_ECDSA_P256_SHA256), Some("tls: private key does not match public key")),
+    ] {
+        let data = json!({"tls.crt": certificate, "tls.key": key});
+        let secret = json!({"metadata": {"name": "a"}, "type": "kubernetes.io/tls", "stringData": data});
+        let request = Request::post(format!("{DEFAULT}/secrets?dryRun=All"));
+        let request = request.body(Full::new(Bytes::from(secret.to_string()))).expect("a request");
+        let response = api.raw(Identity::admin(), request).await;
+        let warning = response.headers().get(header::WARNING).map(|value| value.to_str().expect("text"));
+        assert_eq!((response.status().as_u16(), warning.is_some()), (201, expected.is_some()), "{warning:?}");
+        assert!(warning.unwrap_or_default().contains(expected.unwrap_or_default()), "{warning:?}, not {expected:?}");
+    }
+}
