@@ -15,6 +15,8 @@ use crate::{Range, in_range};
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Label that assigns a Service to another service proxy.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+/// Label that excludes a Service from proxying, even if it has a cluster IP.
+const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Node label for the topology zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// Node label that excludes it from load balancers.
@@ -79,7 +81,7 @@ pub(crate) struct Service {
     pub(crate) health_port: Option<u16>,
     /// `publishNotReadyAddresses`: DNS records include endpoints that are not ready.
     pub(crate) publish_not_ready: bool,
-    /// Handled by another service proxy.
+    /// Labelled as headless, or as handled by another service proxy.
     pub(crate) foreign: bool,
 }
 
@@ -382,7 +384,11 @@ impl Service {
             external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
             health_port: spec.health_check_node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0),
             publish_not_ready: spec.publish_not_ready_addresses == Some(true),
-            foreign: service.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(PROXY_NAME)),
+            foreign: service
+                .metadata
+                .labels
+                .as_ref()
+                .is_some_and(|labels| labels.contains_key(PROXY_NAME) || labels.contains_key(HEADLESS)),
         }
     }
 

@@ -166,10 +166,17 @@ fn without_app_armor(pod: &Pod, node: &NodeInfo) -> Option<Rejection> {
     Some(Rejection { reason: "AppArmor".to_owned(), message })
 }
 
+/// Rejects a pod for another operating system.
+fn unsupported_os(pod: &Pod) -> Option<Rejection> {
+    pod.spec.as_ref()?.os.as_ref().filter(|os| os.name != "linux")?;
+    let message = "Failed to admit pod as the OS field doesn't match node OS".to_owned();
+    Some(Rejection { reason: "PodOSNotSupported".to_owned(), message })
+}
+
 /// Runs admission for a pod that has not started here. `others` are the admitted, non-terminal pods.
 pub(crate) fn rejection(pod: &Pod, others: &[Arc<Pod>], node: &NodeInfo, state: &NodeState) -> Option<Rejection> {
     let rejection = under_pressure(pod, state.pressure).or_else(|| without_app_armor(pod, node));
-    let rejection = rejection.or_else(|| sysctls::rejection(pod, &node.unsafe_sysctls));
+    let rejection = rejection.or_else(|| sysctls::rejection(pod, &node.unsafe_sysctls)).or_else(|| unsupported_os(pod));
     if rejection.is_some() {
         return rejection;
     }
@@ -230,6 +237,15 @@ mod tests {
         };
         assert_eq!(refused("Localhost", false).as_deref(), Some("AppArmor"));
         assert_eq!((refused("Localhost", true), refused("RuntimeDefault", false)), (None, None));
+    }
+
+    #[test]
+    fn pod_for_another_operating_system_is_rejected() {
+        for (os, expected) in [("windows", Some("PodOSNotSupported")), ("linux", None)] {
+            let pod = crate::testing::pod(json!({"metadata": {}, "spec": {"os": {"name": os}, "containers": []}}));
+            let rejected = rejection(&pod, &[], &crate::testing::node(), &NodeState::default());
+            assert_eq!(rejected.map(|rejected| rejected.reason).as_deref(), expected);
+        }
     }
 
     #[test]

@@ -394,9 +394,7 @@ fn conditions(
     } else if before.iter().any(|condition| condition.type_ == ALL_RESTARTING) {
         all.push(PodCondition { reason: None, ..make(ALL_RESTARTING, Err(("", None))) });
     }
-    // Whatever bound the pod to this node may not have set PodScheduled.
-    if !before.iter().any(|condition| condition.type_ == "PodScheduled" && condition.status == "True") {
-        all.push(make("PodScheduled", Ok(())));
-    }
+    // The node owns this condition once the pod is bound, and keeps its `observedGeneration` current.
+    all.push(make("PodScheduled", Ok(())));
     all
 }

@@ -462,6 +462,17 @@ fn describe(pod: &Pod, observed: &Observed) -> String {
 }
 
 #[test]
+fn scheduled_condition_follows_the_generation() {
+    let mut pod = one();
+    pod.metadata.generation = Some(7);
+    let scheduled = serde_json::json!({"conditions": [{"type": "PodScheduled", "status": "True"}]});
+    pod.status = serde_json::from_value(scheduled).ok();
+    let status = status(&pod, &Observed::default(), None, [192, 0, 2, 1].into(), RUNTIME, at(120));
+    let scheduled = status.conditions.into_iter().flatten().find(|condition| condition.type_ == "PodScheduled");
+    assert_eq!(scheduled.and_then(|condition| condition.observed_generation), Some(7));
+}
+
+#[test]
 fn status_reports_phase_container_states_and_conditions() {
     expect![[r#"
         Pending

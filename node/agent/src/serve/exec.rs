@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 
 use crate::lookup::{ContainerView, PodView};
 use crate::ports::{ExecSpec, PortError, Session};
-use crate::serve::streams::{self, ExitReport, StreamOptions};
+use crate::serve::streams::{self, SessionKind, StreamOptions};
 use crate::serve::upgrade::{self, Protocol};
 use crate::serve::{HttpResponse, Node, Query, spdy, text, websocket};
 
@@ -33,7 +33,7 @@ pub(crate) fn exec(
     }
     let spec = ExecSpec { args, tty: options.tty, stdin: options.stdin, live: true };
     let (runtime, uid) = (Arc::clone(node.lookup.runtime()), pod.uid.clone());
-    connect(container, (options, ExitReport::ExitCode), request, async move |id| runtime.exec(&uid, &id, spec).await)
+    connect(container, (options, SessionKind::Exec), request, async move |id| runtime.exec(&uid, &id, spec).await)
 }
 
 /// Attaches to the streams of a container's main process.
@@ -47,7 +47,9 @@ pub(crate) fn attach(
     options.tty = container.tty;
     options.stdin &= container.stdin;
     let (runtime, uid) = (Arc::clone(node.lookup.runtime()), pod.uid.clone());
-    connect(container, (options, ExitReport::Success), request, async move |id| {
+    let closes_stdin = container.stdin_once && !container.tty;
+    let kind = if options.stdin && !closes_stdin { SessionKind::AttachUntilEof } else { SessionKind::Attach };
+    connect(container, (options, kind), request, async move |id| {
         let mut session = runtime.attach(&uid, &id).await?;
         if !options.stdin {
             session.stdin = None;
@@ -71,7 +73,7 @@ fn stream_options(query: &Query) -> StreamOptions {
 /// Accepts the upgrade, then starts the session and connects it to the client.
 fn connect<F>(
     container: &ContainerView,
-    (options, exit_report): (StreamOptions, ExitReport),
+    (options, kind): (StreamOptions, SessionKind),
     mut request: Request<Incoming>,
     start: impl FnOnce(String) -> F + Send + 'static,
 ) -> HttpResponse
@@ -102,7 +104,7 @@ where
         };
         if let Some((remote, protocol)) = remote {
             let (session, ()) = tokio::join!(start(id), tokio::time::sleep(delay));
-            streams::run(session, remote, exit_report).await;
+            streams::run(session, remote, kind).await;
             // The protocol task flushes queued output and closes the connection.
             let _ = protocol.await;
         }

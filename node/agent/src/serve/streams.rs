@@ -19,6 +19,8 @@ const CHUNK: usize = 32 * 1024;
 /// After a command exits, its output is considered complete once idle for this long, even if another process holds the
 /// pipe open.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time between the end of input and a detach, so that the client gets the response to its last input.
+const DETACH_DELAY: Duration = Duration::from_millis(500);
 
 /// The streams of a remote command. The numbers are WebSocket's channel bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,21 +57,23 @@ pub(crate) struct Remote {
     pub(crate) output: mpsc::Sender<(Channel, Bytes)>,
 }
 
-/// Status reported to the client at the end of a session.
+/// Determines when a session ends and which status the client gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExitReport {
-    /// Report the command's exit code.
-    ExitCode,
-    /// Always report success: an attached container's exit code is in the pod status.
-    Success,
+pub(crate) enum SessionKind {
+    /// Reports the command's exit code.
+    Exec,
+    /// Always reports success: an attached container's exit code is in the pod status.
+    Attach,
+    /// Like `Attach`, for a container whose stdin stays open: the end of the client's input detaches, as in containerd.
+    AttachUntilEof,
 }
 
 /// Connects a session to the client until the command exits, then sends its status. A failure to start is sent as the
 /// status.
-pub(crate) async fn run(session: Result<Session, PortError>, mut remote: Remote, exit_report: ExitReport) {
+pub(crate) async fn run(session: Result<Session, PortError>, mut remote: Remote, kind: SessionKind) {
     let status = match session {
-        Ok(session) => match pump(session, &mut remote).await {
-            Some(code) if code == 0 || exit_report == ExitReport::Success => {
+        Ok(session) => match pump(session, &mut remote, kind).await {
+            Some(code) if code == 0 || kind != SessionKind::Exec => {
                 json!({"metadata": {}, "status": "Success"})
             }
             Some(code) => nonzero_exit_status(code),
@@ -80,8 +84,9 @@ pub(crate) async fn run(session: Result<Session, PortError>, mut remote: Remote,
     let _ = remote.output.send((Channel::Error, Bytes::from(status.to_string()))).await;
 }
 
-/// Copies streams until the process has exited and its output is drained. Returns the exit code.
-async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
+/// Copies streams until the process has exited and its output is drained. Returns the exit code, or 0 after a
+/// detach.
+async fn pump(session: Session, remote: &mut Remote, kind: SessionKind) -> Option<i32> {
     let Session { stdin, stdout, stderr, resize, exit } = session;
     let exited = CancellationToken::new();
     let outputs = [(Channel::Stdout, stdout), (Channel::Stderr, stderr)].map(|(channel, fd)| {
@@ -108,6 +113,14 @@ async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
                 }
             }
             // Dropping the pipe sends EOF to the process.
+            drop(file);
+            if kind == SessionKind::AttachUntilEof {
+                tokio::time::sleep(DETACH_DELAY).await;
+                // The output of a container that has exited is drained completely.
+                if !exited.is_cancelled() {
+                    return;
+                }
+            }
         }
         std::future::pending::<()>().await;
     };
@@ -136,7 +149,7 @@ async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
     };
     tokio::select! {
         code = work => code,
-        () = input => None,
+        () = input => Some(0),
         () = sizes => None,
         () = disconnected => None,
     }
@@ -206,7 +219,7 @@ mod tests {
         rustix::io::write(&writer, b"hello").expect("written");
         drop(writer);
         exit.send(3).expect("a receiver");
-        run(Ok(session), Remote { stdin, resize: sizes, output }, ExitReport::ExitCode).await;
+        run(Ok(session), Remote { stdin, resize: sizes, output }, SessionKind::Exec).await;
         assert_eq!(seen.recv().await, Some((Channel::Stdout, Bytes::from_static(b"hello"))));
         let (channel, status) = seen.recv().await.expect("a status");
         assert_eq!(channel, Channel::Error);
@@ -225,7 +238,7 @@ mod tests {
         let ((_stdin, stdin), (_size, sizes)) = (mpsc::channel(1), mpsc::channel(1));
         assert_eq!(rustix::io::write(&writer, &vec![b'x'; WRITTEN]), Ok(WRITTEN));
         exit.send(0).expect("a receiver");
-        let running = tokio::spawn(run(Ok(session), Remote { stdin, resize: sizes, output }, ExitReport::ExitCode));
+        let running = tokio::spawn(run(Ok(session), Remote { stdin, resize: sizes, output }, SessionKind::Exec));
         let mut read = 0;
         loop {
             tokio::time::sleep(10 * DRAIN_IDLE_TIMEOUT).await;
@@ -249,10 +262,27 @@ mod tests {
         let (output, mut seen) = mpsc::channel(8);
         let ((_stdin, stdin), (_size, sizes)) = (mpsc::channel(1), mpsc::channel(1));
         exit.send(3).expect("a receiver");
-        run(Ok(session), Remote { stdin, resize: sizes, output }, ExitReport::Success).await;
+        run(Ok(session), Remote { stdin, resize: sizes, output }, SessionKind::Attach).await;
         let (_, status) = seen.recv().await.expect("a status");
         let status: Value = serde_json::from_slice(&status).expect("JSON");
         assert_eq!(status["status"], "Success");
+    }
+
+    #[tokio::test]
+    async fn end_of_input_detaches_from_a_container_that_keeps_stdin_open() {
+        let (reader, writer) = pipe();
+        let _container_side = writer.try_clone().expect("a descriptor");
+        let ((_exit, exited), (resize, _sizes)) = (oneshot::channel(), mpsc::channel(1));
+        let session = Session { stdin: Some(writer), stdout: Some(reader), stderr: None, resize, exit: exited };
+        let (output, mut seen) = mpsc::channel(8);
+        let ((stdin, input), (_size, sizes)) = (mpsc::channel(1), mpsc::channel(1));
+        stdin.send(Bytes::from_static(b"x")).await.expect("sent");
+        drop(stdin);
+        let running = run(Ok(session), Remote { stdin: input, resize: sizes, output }, SessionKind::AttachUntilEof);
+        tokio::time::timeout(Duration::from_secs(10), running).await.expect("detached");
+        assert_eq!(seen.recv().await, Some((Channel::Stdout, Bytes::from_static(b"x"))));
+        let (_, status) = seen.recv().await.expect("a status");
+        assert_eq!(serde_json::from_slice::<Value>(&status).expect("JSON")["status"], "Success");
     }
 
     #[tokio::test]
@@ -264,8 +294,7 @@ mod tests {
         let (output, _seen) = mpsc::channel(8);
         let (stdin, input) = mpsc::channel(1);
         let (_size, sizes) = mpsc::channel(1);
-        let running =
-            tokio::spawn(run(Ok(session), Remote { stdin: input, resize: sizes, output }, ExitReport::ExitCode));
+        let running = tokio::spawn(run(Ok(session), Remote { stdin: input, resize: sizes, output }, SessionKind::Exec));
         stdin.send(Bytes::from_static(b"ab")).await.expect("sent");
         drop(stdin);
         let mut file = AsyncFile::new(reader).expect("a pipe");

@@ -503,7 +503,9 @@ fn mount_memory_volume(dir: &Path, memory: &MemoryMedium, group: Option<u32>) ->
     if tree::is_mount(dir) {
         return Ok(());
     }
-    let mut options = String::from(if group.is_some() { "mode=2777" } else { "mode=0777" });
+    // The kubelet keeps the default mode of a tmpfs, which has the sticky bit.
+    let mode = if memory.page_size.is_some() { 0o777 } else { 0o1777 };
+    let mut options = format!("mode={:o}", if group.is_some() { mode | 0o2000 } else { mode });
     if let Some(group) = group {
         options += &format!(",gid={group}");
     }
@@ -518,5 +520,5 @@ fn mount_memory_volume(dir: &Path, memory: &MemoryMedium, group: Option<u32>) ->
     mount(kind, dir, kind, MountFlags::NOSUID | MountFlags::NODEV, &*options)
         .map_err(|error| VolumeError::io("mount a memory-backed volume on", dir)(error.into()))?;
     // hugetlbfs ignores these mode bits in mount options.
-    ownership::init_dir(dir, 0o777, false, group).map_err(VolumeError::io("set the permissions of", dir))
+    ownership::init_dir(dir, mode, false, group).map_err(VolumeError::io("set the permissions of", dir))
 }

@@ -309,7 +309,9 @@ async fn memory_and_sub_paths_are_mounted_and_unmounted() {
     );
     let memory = pod_volumes.dir.join("volumes/kubernetes.io~empty-dir/memory");
     assert_eq!(rustix::fs::statfs(&memory).expect("a file system").f_blocks, 256);
-    assert!(memory.join("deep/er").is_dir());
+    for dir in ["", "deep", "deep/er"] {
+        assert_eq!(fs::metadata(memory.join(dir)).expect("a directory").mode() & 0o7777, 0o1777, "{dir}");
+    }
     // Restart the container, then the agent.
     mounts(&pod_volumes, &pod);
     drop(pod_volumes);

@@ -305,8 +305,10 @@ fn some_services_have_no_rules() {
         check(&[service(spec), ready.clone()], expect![[""]]);
     }
     let mut foreign = service(json!({ "clusterIP": "10.43.0.5", "ports": port(80) }));
-    foreign["metadata"]["labels"] = json!({ "service.kubernetes.io/service-proxy-name": "x" });
-    check(&[foreign, ready], expect![[""]]);
+    for label in ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"] {
+        foreign["metadata"]["labels"] = json!({ label: "x" });
+        check(&[foreign.clone(), ready.clone()], expect![[""]]);
+    }
 }
 
 /// Returns the tables of one Service with these endpoints.
