@@ -304,7 +304,10 @@ async fn invalid_apply_requests_are_rejected() {
     let (code, status) =
         api.send(Method::PATCH, &format!("{path}?fieldManager=a&fieldValidation=Strict"), APPLY, duplicate_key).await;
     assert_eq!(code, 400, "{status}");
-    assert!(status["message"].as_str().is_some_and(|text| text.contains(r#"line 4: key "a" already set in map"#)), "{status}");
+    assert!(
+        status["message"].as_str().is_some_and(|text| text.contains(r#"line 4: key "a" already set in map"#)),
+        "{status}"
+    );
 }
 
 #[tokio::test]
