@@ -144,7 +144,8 @@ impl<'a> Parser<'a> {
         Some(bounds)
     }
 
-    /// Translates what follows `(`. Returns whether it opens a group, rather than only setting flags.
+    /// Translates what follows `(`. Returns whether it opens a group, rather than only setting flags. No group
+    /// captures: a search would need memory for each group in each state.
     fn group(&mut self, start: &'a str) -> Result<bool, String> {
         if self.eat("?P<") || self.eat("?<") {
             let name = self.until(">").ok_or_else(|| error("invalid named capture", start))?;
@@ -163,7 +164,7 @@ impl<'a> Parser<'a> {
                 }
             }
         }
-        self.out.push('(');
+        self.out.push_str("(?:");
         Ok(true)
     }
 

@@ -1,6 +1,6 @@
 //! Estimates the worst-case cost of a checked tree, from the sizes that the schema allows.
 
-use super::{CREATE_LIST, CREATE_MAP, CREATE_OBJECT, calls, pairs};
+use super::{CREATE_LIST, CREATE_MAP, CREATE_OBJECT, MacroCost, calls, pairs};
 use crate::check::{Call, Element, Macro, MacroKind, Node, Op, Selection};
 use crate::schema::{self, MAP_KEY, Shape, unescape};
 use crate::syntax::Literal;
@@ -209,11 +209,11 @@ impl<'s> Estimator<'s> {
     }
 }
 
-/// The constants are the costs of the accumulator operations that cel-go expands each macro to.
 fn macro_estimate<'s>(inner: &Macro, range: &Estimate<'s>, filter: u64, body: &Estimate<'s>) -> Estimate<'s> {
     let count = range.size();
-    let (fixed, each) = inner.kind.overhead();
-    let iterations = count.max.saturating_mul(sum([each, filter, body.cost]));
+    let MacroCost { accumulator, once, per_element } = MacroCost::of(inner.kind);
+    let fixed = accumulator + once;
+    let iterations = count.max.saturating_mul(sum([per_element, filter, body.cost]));
     let cost = sum([range.cost, fixed, iterations]);
     let (cost, size, entries) = match inner.kind {
         MacroKind::All | MacroKind::Exists | MacroKind::ExistsOne => (cost, None, None),
@@ -227,23 +227,6 @@ fn macro_estimate<'s>(inner: &Macro, range: &Estimate<'s>, filter: u64, body: &E
         MacroKind::OptMap | MacroKind::OptFlatMap => (sum([range.cost, range.cost, fixed, body.cost]), None, None),
     };
     Estimate { cost, size, entries, origin: Origin::Computed }
-}
-
-impl MacroKind {
-    /// Returns the cost that the macro adds once, and the cost that it adds for each element.
-    pub(crate) fn overhead(self) -> (u64, u64) {
-        match self {
-            Self::All => (1, 3),
-            Self::Exists => (1, 4),
-            Self::ExistsOne => (2, 2),
-            Self::TransformList => (CREATE_LIST + 1, CREATE_LIST + 2),
-            Self::TransformMap => (CREATE_MAP + 1, 3),
-            Self::TransformMapEntry => (CREATE_MAP + 1, 2),
-            Self::SortBy => (2 * CREATE_LIST + 3, CREATE_LIST + 2),
-            Self::OptMap => (CREATE_LIST + 3, 0),
-            Self::OptFlatMap => (CREATE_LIST + 2, 0),
-        }
-    }
 }
 
 pub(super) fn sum(costs: impl IntoIterator<Item = u64>) -> u64 {

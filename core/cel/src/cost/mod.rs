@@ -11,6 +11,8 @@ mod estimate;
 pub(crate) use actual::sort_cost;
 pub(crate) use estimate::estimate;
 
+use crate::check::MacroKind;
+
 pub(crate) const CREATE_LIST: u64 = 10;
 pub(crate) const CREATE_MAP: u64 = 30;
 pub(crate) const CREATE_OBJECT: u64 = 40;
@@ -78,6 +80,31 @@ pub(crate) enum Cost {
     Validate,
     Selector,
     Authorize,
+}
+
+/// The cost of the operations that cel-go expands a macro to.
+pub(crate) struct MacroCost {
+    /// Creating the empty result. Only estimates count it, since it is a constant.
+    accumulator: u64,
+    pub(crate) once: u64,
+    pub(crate) per_element: u64,
+}
+
+impl MacroCost {
+    pub(crate) fn of(kind: MacroKind) -> Self {
+        let (accumulator, once, per_element) = match kind {
+            MacroKind::All => (0, 1, 3),
+            MacroKind::Exists => (0, 1, 4),
+            MacroKind::ExistsOne => (0, 2, 2),
+            MacroKind::TransformList => (CREATE_LIST, 1, CREATE_LIST + 2),
+            MacroKind::TransformMap => (CREATE_MAP, 1, 3),
+            MacroKind::TransformMapEntry => (CREATE_MAP, 1, 2),
+            MacroKind::SortBy => (2 * CREATE_LIST, 3, CREATE_LIST + 2),
+            MacroKind::OptMap => (CREATE_LIST, 3, 0),
+            MacroKind::OptFlatMap => (CREATE_LIST, 2, 0),
+        };
+        Self { accumulator, once, per_element }
+    }
 }
 
 /// Multiplies, rounds up and saturates.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::interpreter::Interpreter;
 use super::{Fault, Key, List, Map, Outcome, Value};
 use crate::check::{Macro, MacroKind};
-use crate::cost::sort_cost;
+use crate::cost::{MacroCost, sort_cost};
 use crate::library;
 
 /// Processes the element that the macro's variables are bound to, given its index or key. `true` ends the loop.
@@ -14,7 +14,7 @@ type Visit<'v, 'b, 'a> = dyn FnMut(&mut Interpreter<'b, 'a>, &Value<'a>) -> Resu
 impl<'b, 'a> Interpreter<'b, 'a> {
     pub(super) fn binding_macro(&mut self, inner: &'a Macro) -> Outcome<'a> {
         let range = self.eval(&inner.range)?;
-        self.meter.charge(inner.kind.overhead().0)?;
+        self.meter.charge(MacroCost::of(inner.kind).once)?;
         let outer_count = self.locals.len();
         let outcome = match inner.kind {
             MacroKind::All | MacroKind::Exists => self.quantify(inner, &range),
@@ -36,8 +36,8 @@ impl<'b, 'a> Interpreter<'b, 'a> {
 
     fn exists_one(&mut self, inner: &'a Macro, range: &Value<'a>) -> Outcome<'a> {
         let mut count = 0;
-        self.for_each(inner, range, &mut |this, _| {
-            count += usize::from(this.condition(&inner.body)?);
+        self.for_each(inner, range, &mut |_, _| {
+            count += 1;
             Ok(false)
         })?;
         Ok(Value::Bool(count == 1))
@@ -117,11 +117,12 @@ impl<'b, 'a> Interpreter<'b, 'a> {
         Ok(false)
     }
 
-    /// Binds the variables to an element, and returns whether it passes the filter.
+    /// Binds the variables to an element, and returns whether it passes the filter, or the test of `exists_one`.
     fn enter(&mut self, inner: &'a Macro, range: &Value<'a>, index: usize, key: &Value<'a>) -> Result<bool, Fault> {
         self.bind(inner, range, index, key)?;
-        let passes = inner.filter.as_ref().map_or(Ok(true), |filter| self.condition(filter))?;
-        self.meter.charge(if passes { inner.kind.overhead().1 } else { 1 })?;
+        let filter = if inner.kind == MacroKind::ExistsOne { Some(&inner.body) } else { inner.filter.as_ref() };
+        let passes = filter.map_or(Ok(true), |filter| self.condition(filter))?;
+        self.meter.charge(if passes { MacroCost::of(inner.kind).per_element } else { 1 })?;
         Ok(passes)
     }
 

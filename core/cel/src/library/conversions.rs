@@ -61,11 +61,16 @@ pub(super) static FUNCTIONS: &[Function] =
                 _ => Err(Fault::NoOverload),
             }
         }),
-        function("duration", &[global(&[Duration], Duration), global(&[Str], Duration)], |args, _| match &args[0] {
-            Value::Duration(_) => Ok(args[0].clone()),
-            Value::String(text) => parsed(duration::parse(text).map(Value::Duration), DURATION_NAME),
-            _ => Err(Fault::NoOverload),
-        }),
+        // As in cel-go, `duration(int)` is declared but fails.
+        function(
+            "duration",
+            &[global(&[Duration], Duration), global(&[Int], Duration), global(&[Str], Duration)],
+            |args, _| match &args[0] {
+                Value::Duration(_) => Ok(args[0].clone()),
+                Value::String(text) => parsed(duration::parse(text).map(Value::Duration), DURATION_NAME),
+                _ => Err(Fault::NoOverload),
+            },
+        ),
         function(
             "timestamp",
             &[global(&[Timestamp], Timestamp), global(&[Int], Timestamp), global(&[Str], Timestamp)],

@@ -37,17 +37,17 @@ pub(super) static FUNCTIONS: &[Function] = &[
     },
 ];
 
-/// Bounds the memory of parsing, where one Unicode class takes several kilobytes.
-const MAX_SOURCE_BYTES: usize = 32 << 10;
 /// The regex crate compiles recursively.
 const MAX_NESTING: u32 = 64;
-/// The limit on the expanded size of a pattern, in literal bytes and ranges of characters.
-const MAX_STATES: usize = 100_000;
-const MAX_COMPILED_BYTES: usize = 16 << 20;
+const MAX_COMPILED_BYTES: usize = 64 << 20;
 /// The limit on the cache that each thread keeps for a pattern.
 const MAX_CACHE_BYTES: usize = 256 << 10;
-/// The steps of compiling: for any pattern, and for each state or byte of source.
-const COMPILE_STEPS: (usize, usize) = (2_000, 50);
+/// The steps of compiling any pattern.
+const BASE_STEPS: usize = 2_000;
+/// The steps of compiling one byte of a pattern, or one range of characters after repetitions are expanded.
+const ELEMENT_STEPS: usize = 40;
+/// The steps of a class of many characters. Ignoring case takes a pass over all of them.
+const WIDE_CLASS_STEPS: usize = 100_000;
 /// In the worst case, a search visits each state for each byte. Usually it reads each byte once.
 const STATES_PER_PASS: usize = 32;
 
@@ -55,61 +55,57 @@ const STATES_PER_PASS: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Pattern {
     translated: String,
-    states: usize,
-    compiled: OnceLock<Option<Regex>>,
+    /// With its number of states, or `None` if it exceeds a limit.
+    compiled: OnceLock<Option<(Regex, usize)>>,
 }
 
 impl Pattern {
     pub(crate) fn parse(source: &str) -> Result<Self, String> {
-        let invalid = |problem: &str| format!("error parsing regexp: {problem}: `{source}`");
-        if source.len() > MAX_SOURCE_BYTES {
-            return Err(invalid("expression too large"));
-        }
-        let translated = go_regex::translate(source)?;
-        let parsed = regex_syntax::ParserBuilder::new().nest_limit(MAX_NESTING).build().parse(&translated);
-        let hir = parsed.map_err(|error| match error {
-            regex_syntax::Error::Parse(error) => invalid(&error.kind().to_string()),
-            regex_syntax::Error::Translate(error) => invalid(&error.kind().to_string()),
-            _ => invalid("invalid syntax"),
-        })?;
-        match states(&hir) {
-            states @ ..=MAX_STATES => Ok(Self { translated, states, compiled: OnceLock::new() }),
-            _ => Err(invalid("expression too large")),
-        }
+        Ok(Self { translated: go_regex::translate(source)?, compiled: OnceLock::new() })
     }
 
-    /// Parses a pattern that was computed at run time, and counts the steps of compiling it.
+    /// Parses a pattern that was computed at run time.
     pub(crate) fn parse_metered(source: &str, meter: &mut Meter) -> Result<Self, Fault> {
-        meter.step(COMPILE_STEPS.0 + COMPILE_STEPS.1 * source.len())?;
-        let pattern = Self::parse(source)?;
-        meter.step(COMPILE_STEPS.1 * pattern.states)?;
-        Ok(pattern)
+        meter.step(ELEMENT_STEPS * source.len())?;
+        Ok(Self::parse(source)?)
     }
 
     /// Returns the compiled pattern, and counts the steps of searching `text`.
     pub(crate) fn regex(&self, text: &str, meter: &mut Meter) -> Result<&Regex, Fault> {
-        meter.scan(text.len().saturating_mul(1 + self.states / STATES_PER_PASS))?;
-        if self.compiled.get().is_none() {
-            meter.step(COMPILE_STEPS.1 * self.states)?;
-        }
-        let compiled = self.compiled.get_or_init(|| {
-            let mut builder = RegexBuilder::new(&self.translated);
-            builder.size_limit(MAX_COMPILED_BYTES).dfa_size_limit(MAX_CACHE_BYTES).build().ok()
-        });
-        compiled.as_ref().ok_or_else(|| "error parsing regexp: expression too large".into())
+        let compiled = match self.compiled.get() {
+            Some(compiled) => compiled,
+            None => self.compile(meter).map(|compiled| self.compiled.get_or_init(|| compiled))?,
+        };
+        let (regex, states) = compiled.as_ref().ok_or("error parsing regexp: expression too large")?;
+        meter.scan(text.len().saturating_mul(1 + states / STATES_PER_PASS))?;
+        Ok(regex)
+    }
+
+    fn compile(&self, meter: &mut Meter) -> Result<Option<(Regex, usize)>, Fault> {
+        let pattern = &self.translated;
+        let wide_ranges = pattern.split(r"-\x{").skip(1).filter(|end| end.find('}') > Some(3)).count();
+        let wide_classes = wide_ranges + pattern.matches(r"\p{").count();
+        meter.step(BASE_STEPS + ELEMENT_STEPS * pattern.len() + WIDE_CLASS_STEPS * wide_classes)?;
+        let Ok(hir) = regex_syntax::ParserBuilder::new().nest_limit(MAX_NESTING).build().parse(pattern) else {
+            return Ok(None);
+        };
+        meter.step(ELEMENT_STEPS.saturating_mul(expanded_size(&hir, true)))?;
+        let built = RegexBuilder::new(pattern).size_limit(MAX_COMPILED_BYTES).dfa_size_limit(MAX_CACHE_BYTES).build();
+        Ok(built.ok().map(|regex| (regex, expanded_size(&hir, false))))
     }
 }
 
-fn states(hir: &Hir) -> usize {
+/// Counts the elements of a pattern after expanding repetitions. A class counts once, or once for each of its ranges.
+fn expanded_size(hir: &Hir, count_ranges: bool) -> usize {
+    let size = |part: &Hir| expanded_size(part, count_ranges);
     match hir.kind() {
-        HirKind::Empty | HirKind::Look(_) => 1,
+        HirKind::Class(Class::Unicode(class)) if count_ranges => 1 + class.ranges().len(),
+        HirKind::Empty | HirKind::Look(_) | HirKind::Class(_) => 1,
         HirKind::Literal(literal) => literal.0.len(),
-        HirKind::Class(Class::Unicode(class)) => 1 + class.ranges().len(),
-        HirKind::Class(Class::Bytes(class)) => 1 + class.ranges().len(),
-        HirKind::Capture(capture) => states(&capture.sub),
+        HirKind::Capture(capture) => size(&capture.sub),
         HirKind::Repetition(repetition) => {
-            states(&repetition.sub).saturating_mul(repetition.max.unwrap_or(repetition.min).max(1) as usize)
+            size(&repetition.sub).saturating_mul(repetition.max.unwrap_or(repetition.min).max(1) as usize)
         }
-        HirKind::Concat(parts) | HirKind::Alternation(parts) => parts.iter().map(states).fold(0, usize::saturating_add),
+        HirKind::Concat(parts) | HirKind::Alternation(parts) => parts.iter().map(size).fold(0, usize::saturating_add),
     }
 }

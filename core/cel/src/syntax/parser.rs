@@ -189,7 +189,8 @@ impl<'s> Parser<'s> {
     fn list(&mut self) -> Parsed<'s> {
         let offset = self.advance();
         let mut elements = Vec::new();
-        while !self.at("]") {
+        let only_comma = self.accept(",");
+        while !only_comma && !self.at("]") {
             let optional = self.accept("?");
             elements.push(Element { value: *self.expression()?, optional });
             if !self.accept(",") {
@@ -204,7 +205,8 @@ impl<'s> Parser<'s> {
     fn entries(&mut self, initializer: Option<String>) -> Parsed<'s> {
         let offset = self.advance();
         let mut entries = Vec::new();
-        while !self.at("}") {
+        let only_comma = self.accept(",");
+        while !only_comma && !self.at("}") {
             let optional = self.accept("?");
             let key = if initializer.is_some() { self.field() } else { self.expression() }?;
             self.expect(":")?;
