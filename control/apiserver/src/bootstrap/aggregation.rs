@@ -1,8 +1,5 @@
 //! Objects of the aggregation layer: a local APIService for each served group version, and the ConfigMap from which
 //! extension API servers learn how to authenticate requests.
-//!
-//! The built-in resource metrics have no APIService. Helm refuses to replace an object that it does not own, so one
-//! would keep the metrics-server chart from installing its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,11 +16,9 @@ use super::system_objects::new_object;
 use crate::aggregator::{API_SERVICES, EXTRA_PREFIX, GROUP_HEADER, UID_HEADER, USER_HEADER};
 use crate::discovery::{group_priority, version_priority};
 use crate::storage::kinds::Kinds;
+use crate::storage::placeholder::MANAGED_LABEL;
 use crate::storage::{self, Storage};
 
-/// Marks the APIServices that the API server registers: `onstart` for built-in groups, `true` for custom ones.
-const MANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
-const UNREGISTERED_GROUPS: [&str; 2] = ["apiregistration.k8s.io", "metrics.k8s.io"];
 const CONFIG_MAP: &str = "extension-apiserver-authentication";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -75,13 +70,8 @@ impl Plan<'_> {
             if object["spec"]["service"].is_object() {
                 continue;
             }
-            let label = object["metadata"]["labels"][MANAGED_LABEL].as_str();
-            // During an upgrade, another server may serve built-in groups that this one does not know.
-            let is_obsolete = match label {
-                Some("true") => !is_served,
-                Some("onstart") => UNREGISTERED_GROUPS.iter().any(|group| object["spec"]["group"] == *group),
-                _ => false,
-            };
+            // Built-in groups stay: during an upgrade, another server may serve some that this one does not know.
+            let is_obsolete = object["metadata"]["labels"][MANAGED_LABEL] == "true" && !is_served;
             let mut conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
             if is_obsolete && object["metadata"]["finalizers"].is_null() {
                 self.txn.compare.push(Compare::ModRevision(key.clone(), entry.mod_revision));
@@ -162,7 +152,7 @@ fn config_map_key() -> Bytes {
 /// Returns the APIServices of the served group versions, by name.
 fn desired_api_services(kinds: &Kinds) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
-    for kind in kinds.all().filter(|kind| !UNREGISTERED_GROUPS.contains(&kind.names().group)) {
+    for kind in kinds.all().filter(|kind| kind.names().group != "apiregistration.k8s.io") {
         let (group, version) = (kind.names().group, kind.names().version);
         let is_custom = kind.custom().is_some();
         all.entry(format!("{version}.{group}")).or_insert_with_key(|name: &String| {

@@ -29,6 +29,7 @@ pub(crate) fn version_priority(group: &str, version: &str, is_custom: bool) -> i
     match (group, version) {
         ("", _) => 1,
         ("autoscaling", "v2") => 30,
+        ("metrics.k8s.io", _) => 100,
         _ if is_custom => 100,
         _ => 15,
     }

@@ -11,8 +11,8 @@ use corten_kinds::KindRef;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::http::request::Query;
-use crate::storage::layout;
+use crate::http::request::{Query, Request};
+use crate::storage::{layout, placeholder};
 
 /// The selectors of a request.
 pub(crate) struct Filter {
@@ -21,6 +21,7 @@ pub(crate) struct Filter {
     fields: Fields,
     /// Whether the field selector uses more than name and namespace.
     deep: bool,
+    hides_placeholder: bool,
 }
 
 /// The metadata fields that selectors read.
@@ -115,7 +116,11 @@ impl Filter {
             return Err(Status::bad_request(kind.unknown_field(name)));
         }
         let deep = fields.terms.iter().any(|(name, ..)| !is_shallow(name));
-        Ok(Self { kind: kind.clone(), labels, fields, deep })
+        Ok(Self { kind: kind.clone(), labels, fields, deep, hides_placeholder: false })
+    }
+
+    pub(crate) fn from_request(kind: &KindRef, request: &Request) -> Result<Self, Status> {
+        Ok(Self { hides_placeholder: placeholder::is_hidden(&**kind, request), ..Self::parse(kind, &request.query)? })
     }
 
     /// Limits the filter to one name, as a watch on one object does.
@@ -124,7 +129,7 @@ impl Filter {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.labels.is_empty() && self.fields.is_empty()
+        self.labels.is_empty() && self.fields.is_empty() && !self.hides_placeholder
     }
 
     /// Whether the filter reads more than metadata.
@@ -147,7 +152,7 @@ impl Filter {
         if self.is_empty() {
             return true;
         }
-        let Some(meta) = Meta::parse(object) else { return false };
+        let Some(meta) = Meta::parse(object).filter(|_| !self.hides(object)) else { return false };
         let label = |key: &str| meta.labels.as_ref().and_then(|labels| labels.get(key)).map(|text| &*text.0);
         if !self.labels.matches_by(label) {
             return false;
@@ -164,7 +169,7 @@ impl Filter {
 
     /// Like [`Self::matches`], with cached attributes.
     pub(crate) fn matches_attributes(&self, attributes: &ObjectAttributes, object: &[u8]) -> bool {
-        let Some(meta) = &attributes.meta else { return false };
+        let Some(meta) = attributes.meta.as_ref().filter(|_| !self.hides(object)) else { return false };
         if !self.labels.matches_by(|key| meta.label(key)) {
             return false;
         }
@@ -173,6 +178,10 @@ impl Filter {
             return self.fields.matches(of_meta);
         }
         self.deep_match(attributes.fields.get_or_init(|| self.fields_of(object)), of_meta)
+    }
+
+    fn hides(&self, object: &[u8]) -> bool {
+        self.hides_placeholder && placeholder::is_stored_placeholder(object)
     }
 
     fn fields_of(&self, object: &[u8]) -> Vec<String> {

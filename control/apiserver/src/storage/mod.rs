@@ -6,6 +6,7 @@ pub(crate) mod conversion;
 pub(crate) mod filter;
 pub(crate) mod kinds;
 pub(crate) mod layout;
+pub(crate) mod placeholder;
 pub(crate) mod synced_index;
 
 use std::sync::Arc;

@@ -258,14 +258,37 @@ async fn a_metrics_server_replaces_the_built_in_metrics_until_it_is_removed() {
     api.delete(&format!("{API_SERVICES}/{name}")).await;
     wait_for(&api, nodes, |_, list| list["kind"] == "NodeMetricsList").await;
     assert_eq!(discovered(&api, "metrics.k8s.io").await[0]["resources"][0]["resource"], "nodes");
+}
 
-    // Earlier releases registered the built-in metrics.
-    let old = json!({
-        "metadata": {"name": name, "labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"}},
-        "spec": {"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100},
+#[tokio::test]
+async fn the_built_in_metrics_api_service_gives_way_to_an_installer() {
+    let (api, path) = (Api::new().await, format!("{API_SERVICES}/v1beta1.metrics.k8s.io"));
+    let as_helm = async |path: &str| {
+        let request = http::Request::get(path).header("user-agent", "Helm/4.0.0").body(Default::default());
+        let response = api.raw(corten_apiserver::Identity::admin(), request.expect("a request")).await;
+        let (code, body) = (response.status().as_u16(), http_body_util::BodyExt::collect(response.into_body()).await);
+        (code, String::from_utf8_lossy(&body.expect("a body").to_bytes()).contains("\"group\":\"metrics.k8s.io\""))
+    };
+    let own = json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1beta1.metrics.k8s.io"},
+        "spec": {"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 200, "versionPriority": 5,
+            "service": {"namespace": "kube-system", "name": "metrics-server"}},
     });
-    create(&api, API_SERVICES, &old).await;
-    wait_for(&api, &format!("{API_SERVICES}/{name}"), |code, _| code == 404).await;
+    for applies in [false, true] {
+        wait_for(&api, &path, |_, object| object["status"]["conditions"][0]["reason"] == "Local").await;
+        assert_eq!((as_helm(&path).await, as_helm(API_SERVICES).await), ((404, false), (200, false)));
+        let (_, installed) = match applies {
+            true => crate::custom_resources::apply(&api, &path, "helm", &own).await,
+            false => api.post(API_SERVICES, &own).await,
+        };
+        assert_eq!(
+            (&installed["spec"]["versionPriority"], &installed["metadata"]["labels"]),
+            (&json!(5), &Value::Null)
+        );
+        assert_eq!((as_helm(&path).await, as_helm(API_SERVICES).await), ((200, true), (200, true)));
+        assert_eq!(api.post(API_SERVICES, &own).await.0, 409);
+        api.delete(&path).await;
+    }
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ use crate::http::response::Response;
 use crate::http::route::Target;
 use crate::http::warnings::Warnings;
 use crate::meta;
+use crate::storage::placeholder::is_placeholder;
 use crate::write::managed_fields::{self, FieldManager, Tracking};
 use crate::write::{Pipeline, Write, Written, check_identity};
 
@@ -132,7 +133,8 @@ async fn write(
         let change = |old: &Value| {
             let mut live = if kind.is_view() { kind.to_served(old.clone())? } else { old.clone() };
             let managers = managed_fields::take(&mut live);
-            let Applied { mut object, managers } = run(Some(&live), Managers::from_stored(managers))?;
+            let Applied { mut object, managers } =
+                run(Some(&live).filter(|live| !is_placeholder(live)), Managers::from_stored(managers))?;
             let metadata = meta::metadata(&mut object);
             match &version {
                 Some(version) => drop(metadata.insert("resourceVersion".to_owned(), version.clone())),

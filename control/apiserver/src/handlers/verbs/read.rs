@@ -18,7 +18,7 @@ use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
 use crate::storage::filter::Filter;
-use crate::storage::{self, Storage};
+use crate::storage::{self, Storage, placeholder};
 
 pub(crate) async fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
@@ -27,6 +27,9 @@ pub(crate) async fn get(storage: &Storage, request: &Request, target: &Target) -
     }
     let object =
         if needs_conversion(format, None) { storage.read(target).await? } else { storage.get_bytes(target)? };
+    if placeholder::is_hidden(&*target.kind, request) && placeholder::is_stored_placeholder(&object) {
+        return Err(Status::not_found(target.kind.names(), target.name()));
+    }
     encode::object(storage.clock(), request, format, &*target.kind, &object, StatusCode::OK)
 }
 
@@ -78,7 +81,7 @@ pub(super) async fn page(
     target: &Target,
     format: ResponseFormat,
 ) -> Result<Page, Status> {
-    let filter = Filter::parse(&target.kind, &request.query)?;
+    let filter = Filter::from_request(&target.kind, request)?;
     let limit = usize::try_from(request.query.number("limit")?.unwrap_or(0).max(0)).unwrap_or(0);
     options::list(&request.query)?;
     let prefix = key_prefix(target, &filter);

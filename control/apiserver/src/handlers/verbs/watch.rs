@@ -69,7 +69,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
     if format.encoding == Encoding::Yaml {
         return Err(negotiate::not_streamable());
     }
-    let mut filter = Filter::parse(&target.kind, &request.query)?;
+    let mut filter = Filter::from_request(&target.kind, request)?;
     if let Some(name) = &target.name {
         filter.restrict_to_name(name);
     }

@@ -79,7 +79,7 @@ impl Storage {
         let (registered, resource) = kinds.current(kind).ok_or_else(Status::no_such_path)?;
         if is_new && registered.summary.is_terminating() {
             let why = "create not allowed while custom resource definition is terminating";
-            return Err(Status::forbidden(kind.names(), "", why));
+            return Err(Status::forbidden(kind.names(), object["metadata"]["name"].as_str().unwrap_or_default(), why));
         }
         let definition = (registered.key.clone(), registered.revision);
         if kind.is_storage_version() && resource.definition.serial() == kind.definition().serial() {

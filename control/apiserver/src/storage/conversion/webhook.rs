@@ -96,7 +96,7 @@ fn accept(original: &Value, mut converted: Value, api_version: &str) -> Result<V
         match &converted["metadata"][field] {
             Value::Null => drop(metadata.shift_remove(field)),
             Value::Object(map) if map.values().all(Value::is_string) => {
-                drop(metadata.insert(field.to_owned(), map.clone().into()))
+                drop(metadata.insert(field.to_owned(), map.clone().into()));
             }
             _ => return Err(format!("metadata.{field} must be a map of strings")),
         }
