@@ -82,8 +82,8 @@ use serde_json::Value;
 use kind::Erased;
 use view::Viewed;
 
-pub use api_services::local_api_service_condition;
 pub use admission::{ExpressionCompiler, ExpressionRole};
+pub use api_services::local_api_service_condition;
 pub use custom::{CLEANUP_FINALIZER, CustomDefinition, CustomKind, DefinitionSummary, definition_status};
 pub use meta::validate_labels_and_annotations;
 pub use priority_classes::SYSTEM_CLASSES;

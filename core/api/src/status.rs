@@ -135,12 +135,9 @@ impl Status {
             .map(|err| json!({"reason": err.problem.reason(), "message": err.problem.to_string(), "field": err.field}))
             .collect();
         let mut status = Self::failure(422, "Invalid", format!("{kind} \"{name}\" is invalid: {text}"));
-        status.details = Some(json!({"name": name, "group": names.group, "kind": names.kind, "causes": causes}));
-        if names.group.is_empty()
-            && let Some(details) = status.details.as_mut().and_then(Value::as_object_mut)
-        {
-            details.shift_remove("group");
-        }
+        let identity = [("name", name), ("group", names.group), ("kind", names.kind)];
+        let identity = identity.into_iter().filter(|(_, text)| !text.is_empty()).map(|(key, text)| (key, text.into()));
+        status.details = Some(identity.chain([("causes", Value::from(causes))]).collect());
         status
     }
 

@@ -21,6 +21,11 @@ use crate::write::{Pipeline, Write};
 /// Deletions in flight, so that they share disk syncs.
 const CONCURRENCY: usize = 16;
 
+/// Status, reason and message of the `Terminating` condition.
+type Condition = (&'static str, &'static str, &'static str);
+const IN_PROGRESS: Condition = ("True", "InstanceDeletionInProgress", "CustomResource deletion is in progress");
+const COMPLETED: Condition = ("False", "InstanceDeletionCompleted", "removed all instances");
+
 /// Whether a definition waits for this finalizer.
 pub(super) fn is_pending(registered: &Registered) -> bool {
     let finalizers = registered.summary["metadata"]["finalizers"].as_array();
@@ -77,8 +82,14 @@ async fn finalize(pipeline: &Pipeline, name: &str, has_deleted_all: &mut bool) -
             *has_deleted_all = true;
         }
         let snapshot = pipeline.storage().snapshot();
-        if snapshot.prefix(&prefix).next().is_some() {
-            return Ok(Progress::Waiting(prefix, snapshot.revision()));
+        let (revision, is_empty) = (snapshot.revision(), snapshot.prefix(&prefix).next().is_none());
+        drop(snapshot);
+        if !is_empty {
+            let mut conditions = registered.summary["status"]["conditions"].as_array().into_iter().flatten();
+            if !conditions.any(|condition| condition["reason"] == IN_PROGRESS.1) {
+                update(pipeline, registered, |definition| set_terminating(definition, IN_PROGRESS)).await?;
+            }
+            return Ok(Progress::Waiting(prefix, revision));
         }
     }
     match update(pipeline, registered, release).await {
@@ -108,10 +119,13 @@ fn release(definition: &mut Value) {
     if let Some(finalizers) = definition["metadata"]["finalizers"].as_array_mut() {
         finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER);
     }
+    set_terminating(definition, COMPLETED);
+}
+
+fn set_terminating(definition: &mut Value, (status, reason, message): Condition) {
     let mut conditions = definition["status"]["conditions"].as_array_mut().into_iter().flatten();
     if let Some(condition) = conditions.find(|condition| condition["type"] == "Terminating") {
-        condition["status"] = "False".into();
-        condition["reason"] = "InstanceDeletionCompleted".into();
-        condition["message"] = "removed all instances".into();
+        (condition["status"], condition["reason"], condition["message"]) =
+            (status.into(), reason.into(), message.into());
     }
 }

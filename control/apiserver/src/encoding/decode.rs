@@ -1,6 +1,7 @@
 //! Decoding of request bodies, and validation against the schema of their kind.
 
 use corten_api::codec::{self, StrictErrors};
+use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::protobuf::{self, Protobuf};
 use corten_api::schema::Schema;
@@ -62,20 +63,24 @@ fn summary(body: &[u8]) -> String {
 
 /// Decodes the object in a body and validates it against the schema of its kind.
 pub(crate) fn object(request: &Request, names: &Names) -> Result<(Value, Warnings), Status> {
-    let (value, findings) = parse_object(request, names)?;
+    let (mut value, findings) = parse_object(request, names)?;
+    default_type(&mut value, names);
     conform(&request.query, names, value, findings)
 }
 
 fn parse_object(request: &Request, names: &Names) -> Result<(Value, StrictErrors), Status> {
-    let (mut value, findings) = parse(request, (&names.api_version(), names.kind)).map_err(|mut status| {
+    parse(request, (&names.api_version(), names.kind)).map_err(|mut status| {
         if status.code == 400 {
             let kind = names.kind;
             status.message =
                 format!("the object provided is unrecognized (must be of type {kind}): {}", status.message);
         }
         status
-    })?;
-    // Default `apiVersion` and `kind` from the request path.
+    })
+}
+
+/// Defaults `apiVersion` and `kind` from the request path.
+fn default_type(value: &mut Value, names: &Names) {
     if let Some(map) = value.as_object_mut() {
         for (field, default) in [("apiVersion", names.api_version()), ("kind", names.kind.to_owned())] {
             if map.get(field).is_none_or(|given| given.is_null() || given.as_str() == Some("")) {
@@ -83,7 +88,6 @@ fn parse_object(request: &Request, names: &Names) -> Result<(Value, StrictErrors
             }
         }
     }
-    Ok((value, findings))
 }
 
 /// Decodes the object in a body to the form that the pipeline has for `kind`, and records the warnings.
@@ -94,7 +98,10 @@ pub(crate) fn stored_object(request: &Request, kind: &dyn AnyKind) -> Result<Val
             "the body of the request was in an unknown format - accepted media types include: application/json, application/yaml",
         ));
     }
-    let (value, findings) = parse_object(request, kind.names())?;
+    let (mut value, findings) = parse_object(request, kind.names())?;
+    if kind.custom().is_none() {
+        default_type(&mut value, kind.names());
+    }
     let (value, warnings) = conform_kind(&request.query, kind, value, findings)?;
     request.warnings.extend(warnings);
     kind.to_stored(value)
@@ -135,12 +142,19 @@ fn conform_to(
     }
     match (value["apiVersion"].as_str(), value["kind"].as_str()) {
         (_, None | Some("")) => return Err(unrecognized("Object 'Kind' is missing")),
-        (None | Some(""), _) => return Err(unrecognized("Object 'apiVersion' is missing")),
-        (Some(found), _) if custom.is_some() && found != version => {
+        (found, _) if custom.is_some() && found != Some(&version) => {
+            let found = found.unwrap_or_default();
             return Err(Status::bad_request(format!(
                 "the API version in the data ({found}) does not match the expected API version ({version})"
             )));
         }
+        (_, Some(found)) if custom.is_some() && found != kind => {
+            let mut errs = FieldErrors::default();
+            errs.invalid("kind", found, format!("must be {kind}"));
+            let name = value["metadata"]["name"].as_str().unwrap_or_default();
+            return Err(Status::invalid(&Names { kind: found, ..*names }, name, &errs));
+        }
+        (None | Some(""), _) => return Err(unrecognized("Object 'apiVersion' is missing")),
         (Some(found_version), Some(found)) if found_version != version || found != kind => {
             let short = found_version.rsplit('/').next().unwrap_or_default();
             return Err(Status::bad_request(format!(

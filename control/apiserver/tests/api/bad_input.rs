@@ -423,9 +423,9 @@ fn cases() -> Vec<Case> {
             "the whole object replaced",
             JSON_PATCH,
             "[{\"op\":\"replace\",\"path\":\"\",\"value\":5}]",
-            "400 BadRequest | ",
+            "422 Invalid | ",
         ),
-        patch("the kind changed", MERGE, "{\"kind\":\"Pod\"}", "400 BadRequest | "),
+        patch("the kind changed", MERGE, "{\"kind\":\"Pod\"}", "422 Invalid | "),
         patch("an unknown patch directive", STRATEGIC, "{\"data\":{\"$patch\":\"explode\"}}", "400 BadRequest | "),
         patch("a version that is old", MERGE, "{\"metadata\":{\"resourceVersion\":\"1\"}}", "409 Conflict | "),
         // Deletions.

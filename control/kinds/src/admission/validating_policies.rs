@@ -135,7 +135,7 @@ fn validate_validation(validation: &Validation, path: &str, errs: &mut FieldErro
         }
     }
     if let Some(reason) = validation.reason.as_deref().filter(|reason| !reason.is_empty()) {
-        let known = ["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];
+        let known = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
         one_of(reason, &known, &format!("{path}.reason"), errs);
     }
 }

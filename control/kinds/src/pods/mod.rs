@@ -36,7 +36,7 @@ pub(crate) struct Pods;
 impl Kind for Pods {
     type Object = Pod;
 
-    const NAMES: Names = Names {
+    const NAMES: Names<'static> = Names {
         group: "",
         version: "v1",
         kind: "Pod",
@@ -59,7 +59,7 @@ impl Kind for Pods {
     ];
     const PROXY_TARGET: Option<ProxyTarget> = Some(ProxyTarget::Pod);
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead] = columns::COLUMNS;
+    const COLUMNS: &'static [ColumnHead<'static>] = columns::COLUMNS;
     const GENERATION: bool = true;
     const FIELDS: &'static [&'static str] = &[
         "spec.nodeName",

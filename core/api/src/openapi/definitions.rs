@@ -317,6 +317,9 @@ fn special(name: &str, form: SpecVersion) -> Option<Value> {
             json!({"type": "string", "format": "date-time", "description": "A timestamp in RFC 3339 format."})
         }
         ("FieldsV1" | "RawExtension", _) => json!({"type": "object", "description": "Any object."}),
+        ("JSON" | "JSONSchemaPropsOrArray" | "JSONSchemaPropsOrBool" | "JSONSchemaPropsOrStringArray", _) => {
+            json!({"description": "A JSON value that has more than one possible type."})
+        }
         _ => return None,
     })
 }

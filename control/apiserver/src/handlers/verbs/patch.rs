@@ -1,6 +1,7 @@
 //! The `patch` verb with JSON, merge and strategic merge patches.
 
 use corten_api::codec::{self, StrictErrors};
+use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::patch::{PatchError, json_patch, merge_patch, strategic_merge_patch};
 use corten_api::schema::Schema;
@@ -83,14 +84,14 @@ impl Patch {
         } else {
             self.patched(kind.names(), old)?
         };
-        let (new, warnings) = decode::conform_kind(&request.query, kind, new, findings)?;
+        let (new, warnings) = decode::conform_kind(&request.query, kind, new, findings).map_err(undecodable)?;
         Ok((kind.to_stored(new)?, warnings))
     }
 
     /// Patches an object that is not of a served kind, such as a Scale.
     pub(crate) fn apply_to(&self, request: &Request, names: &Names, old: &Value) -> Result<Value, Status> {
         let (new, findings) = self.patched(names, old)?;
-        decode::conform(&request.query, names, new, findings).map(|(new, _)| new)
+        decode::conform(&request.query, names, new, findings).map(|(new, _)| new).map_err(undecodable)
     }
 
     fn patched(&self, names: &Names, old: &Value) -> Result<(Value, StrictErrors), Status> {
@@ -123,6 +124,20 @@ impl Patch {
         };
         Ok((new, findings))
     }
+}
+
+/// Reports a patched object that cannot be decoded as an invalid patch. Unlike upstream, omits the object.
+fn undecodable(status: Status) -> Status {
+    if status.code != 400 {
+        return status;
+    }
+    let mut errs = FieldErrors::default();
+    errs.invalid_omit_value("patch", status.message);
+    Status::invalid(
+        &Names { group: "", version: "", kind: "", plural: "", singular: "", short: &[], categories: &[] },
+        "",
+        &errs,
+    )
 }
 
 fn patch_error(error: &PatchError) -> Status {

@@ -31,6 +31,7 @@ pub(crate) async fn update(
         if target.subresource == Some(Subresource::Finalize) {
             return Ok((with_finalizers(old, &object), Vec::new()));
         }
+        check_identity(target, &object)?;
         check_version(&*target.kind, &object)?;
         Ok((object.clone(), Vec::new()))
     };

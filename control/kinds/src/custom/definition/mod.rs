@@ -98,7 +98,7 @@ impl AnyKind for Definitions {
             canonical::spec(&mut spec).map_err(malformed)?;
         }
         canonical::status(&mut status).map_err(malformed)?;
-        if !writes_status || status["storedVersions"].is_null() {
+        if !writes_status || list(&status["storedVersions"]).is_empty() {
             add_stored_version(&spec, &mut status);
         }
 
@@ -135,6 +135,13 @@ impl AnyKind for Definitions {
         let finalizers = &mut object["metadata"]["finalizers"];
         if !list(finalizers).iter().any(|name| name == CLEANUP_FINALIZER) {
             *finalizers = list(finalizers).iter().cloned().chain([CLEANUP_FINALIZER.into()]).collect();
+        }
+        // As upstream, the deletion of a definition has no grace period and is not a new generation.
+        if let Some(metadata) = object["metadata"].as_object_mut() {
+            metadata.shift_remove("deletionGracePeriodSeconds");
+            if let Some(generation) = metadata.get("generation").and_then(Value::as_i64) {
+                metadata.insert("generation".to_owned(), (generation - 1).into());
+            }
         }
         let now = object["metadata"]["deletionTimestamp"].clone();
         let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
