@@ -28,6 +28,7 @@ pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -
         peer_port: settings.datastore.peer_port,
         etcd_listen: settings.datastore.etcd_listen,
         backup: settings.backup.clone(),
+        audit: settings.audit.clone(),
         read_files: Arc::new(move |receiver| match receiver {
             FilesFor::Snapshot => cluster_files::collect(&shared),
             FilesFor::Server => cluster_files::collect_for_server(&shared),

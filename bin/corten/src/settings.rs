@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use anyhow::Context;
 use corten_agent::settings::NodeSettings;
+use corten_apiserver::AuditConfig;
 use corten_join::ServerUrl;
 use corten_network::{Overlay, VXLAN_PORT};
 use corten_pki::Pki;
@@ -148,6 +149,9 @@ pub(crate) struct Settings {
     /// Scheduled snapshots. Not saved.
     #[serde(skip)]
     pub(crate) backup: BackupConfig,
+    /// The audit log. Not saved.
+    #[serde(skip)]
+    pub(crate) audit: Option<AuditConfig>,
 }
 
 /// An external CRI runtime, such as containerd.
@@ -443,6 +447,7 @@ impl Settings {
             inherited: Values::default(),
             datastore: Datastore::default(),
             backup: BackupConfig::default(),
+            audit: None,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use corten_apiserver::{Identity, Server};
+use corten_apiserver::{AuditConfig, Identity, Server};
 use corten_base::{Clock, Random, Tasks, blocking};
 use corten_client::Informers;
 use corten_controllers::{CertificateOrder, Signer};
@@ -64,6 +64,8 @@ pub struct ControlPlaneConfig {
     pub etcd_listen: Option<SocketAddr>,
     /// Scheduled snapshots.
     pub backup: BackupConfig,
+    /// The audit log, if there is one.
+    pub audit: Option<AuditConfig>,
     /// Reads the keys and options that belong to the cluster and not to this server.
     pub read_files: Arc<dyn Fn(FilesFor) -> anyhow::Result<ClusterFiles> + Send + Sync>,
     /// Directory of keys and certificates.
@@ -124,6 +126,11 @@ impl ControlPlane {
             let members = Members::start(&config, &store, &pki).await?;
             let server =
                 Server::new(server_config(&config, &store, &pki)?).await.context("cannot start the API server")?;
+            if let Some(audit) = &config.audit {
+                let path = audit.file.as_ref().map_or_else(|| "-".into(), |file| file.path.clone());
+                let started = server.start_audit_log(audit.clone());
+                started.with_context(|| format!("cannot open --audit-log-path {}", path.display()))?;
+            }
             datastore::record_cluster_id(&config, &store);
             (config.save_credentials)(&pki)?;
             members.serve(&server);
@@ -174,6 +181,7 @@ impl ControlPlane {
     /// Closes the store. The tasks must have stopped.
     pub async fn close(self) {
         self.server.leave().await;
+        self.server.flush_audit_log().await;
         self.store.close().await;
     }
 

@@ -12,34 +12,41 @@
 // Shared types.
 mod identity;
 mod meta;
+mod offload;
 mod version;
 
 // HTTP building blocks and kubelet connections.
 mod http;
 mod kubelet;
 
+mod audit;
+mod outbound;
+
 mod storage;
 
 // On top of storage.
+mod aggregator;
 mod authn;
 mod authz;
 mod encoding;
 mod metrics;
 
 // On top of authentication and authorization.
+mod flow_control;
+
 mod admission;
 mod discovery;
-mod flow_control;
 
 mod write;
 
 mod bootstrap;
+mod definitions;
 
 mod handlers;
 
 mod server;
 
-pub use admission::{AdmissionHook, AdmissionOperation, AdmissionRequest};
+pub use audit::{AuditConfig, AuditFile, AuditPolicy, AuditPolicyError};
 pub use handlers::documents::RouteRequest;
 pub use identity::Identity;
 pub use kubelet::{NodeDialer, NodeStream};

@@ -1,7 +1,19 @@
 //! Helpers for `metadata` in untyped objects.
 
-use corten_base::Timestamp;
+use corten_base::{Random, Timestamp};
 use serde_json::{Map, Value, json};
+
+/// The metadata fields that an update takes from the stored object.
+pub(crate) const SERVER_OWNED: [&str; 8] = [
+    "namespace",
+    "uid",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "generation",
+    "generateName",
+    "resourceVersion",
+];
 
 /// Returns the metadata of an object, creating it if it is missing.
 pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
@@ -21,4 +33,10 @@ pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
 /// Formats a timestamp for metadata, truncated to seconds.
 pub(crate) fn time(at: Timestamp) -> Value {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string().into()
+}
+
+/// Returns a name for `generateName`. It has at most 63 characters, five of which are random.
+pub(crate) fn generate_name(prefix: &str, random: &Random) -> String {
+    let stem: String = prefix.chars().take(58).collect();
+    format!("{stem}{}", random.suffix(5))
 }

@@ -5,15 +5,15 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use super::{DATASTORE_OPTIONS, Options, SNAPSHOT_OPTIONS, Values, file};
+use super::{AUDIT_OPTIONS, DATASTORE_OPTIONS, Options, SNAPSHOT_OPTIONS, Values, file};
 use crate::cluster_config::Membership;
 use crate::settings::{DATA_DIR, Settings};
 use crate::{address, cluster_files};
 
 /// Returns the flags that apply to later starts too, because omitting one would move the cluster, cut off its clients
-/// or end its backups.
+/// or end its backups or its audit log.
 pub(super) fn saved() -> impl Iterator<Item = &'static str> {
-    SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS)
+    SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS)
 }
 
 const SAVED: [&str; 20] = [

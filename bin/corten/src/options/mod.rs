@@ -3,6 +3,7 @@
 //! [`Options`] is the only declaration: the command line, the configuration file and the saved flags are all parsed by
 //! it.
 
+mod audit;
 pub(crate) mod datastore;
 pub(crate) mod file;
 mod layers;
@@ -28,6 +29,7 @@ use crate::settings::{
     CGROUP_ROOT, DATA_DIR, ExternalRuntime, KUBECONFIG, NODE_CIDR_MASK_SIZE, RUN_DIR, Settings, ShutdownGrace,
 };
 use crate::{address, formats, logging, network_namespace};
+use audit::{AUDIT_OPTIONS, AuditArguments};
 use datastore::{DATASTORE_OPTIONS, Datastore};
 pub(crate) use layers::Configuration;
 use node::NodeArguments;
@@ -36,7 +38,7 @@ pub(crate) use values::Values;
 
 /// Returns the options of the control plane, and those that apply to the whole cluster.
 pub(crate) fn server_options() -> impl Iterator<Item = &'static str> {
-    SERVER_OPTIONS.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS)
+    SERVER_OPTIONS.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS)
 }
 
 const SERVER_OPTIONS: [&str; 11] = [
@@ -169,6 +171,8 @@ pub(crate) struct Options {
     #[command(flatten)]
     snapshots: SnapshotArguments,
     #[command(flatten)]
+    audit: AuditArguments,
+    #[command(flatten)]
     node: NodeArguments,
 }
 
@@ -198,6 +202,7 @@ impl Configuration {
             node_name: self.node_name(),
             datastore: options.datastore.clone(),
             backup: options.snapshots.settings(&options.data_dir)?,
+            audit: options.audit.settings()?,
             inherited: self.inherited.clone(),
             node_ip: options.node_ip.map_or_else(detect, Ok)?,
             tls_sans: options.tls_san.clone(),

@@ -59,11 +59,12 @@ pub(super) fn declarations() -> Vec<Arg> {
 
 /// Resolves the value against `base` if the option takes a path.
 pub(super) fn resolve(option: &Arg, value: &str, base: &Path) -> std::io::Result<String> {
-    let is_path = option
-        .get_value_names()
-        .unwrap_or_default()
-        .iter()
-        .any(|name| name == "FILE" || name == "DIR" || (name == "LOCATION" && !value.contains("://")));
+    let is_path = option.get_value_names().unwrap_or_default().iter().any(|name| match name.as_str() {
+        "FILE" | "DIR" => true,
+        "LOCATION" => !value.contains("://"),
+        "OUTPUT" => value != "-",
+        _ => false,
+    });
     if !is_path || value.is_empty() {
         return Ok(value.to_owned());
     }

@@ -1,5 +1,6 @@
 //! Bootstrap objects, created in every cluster at startup.
 
+pub(crate) mod aggregation;
 pub(crate) mod endpoints;
 mod rbac;
 pub(crate) mod system_objects;
@@ -8,7 +9,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use corten_api::status::Status;
-use corten_kinds::{AnyKind, KINDS, SYSTEM_CLASSES};
+use corten_kinds::{KINDS, SYSTEM_CLASSES};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -133,9 +134,8 @@ async fn ensure(
     object: Value,
     overwrite: bool,
 ) -> Result<(), Status> {
-    let kind: &'static dyn AnyKind = KINDS
+    let kind = KINDS
         .iter()
-        .copied()
         .find(|candidate| candidate.names().kind == kind)
         .ok_or_else(|| Status::internal(format!("{kind} is not served")))?;
     let target = Target::object(kind, namespace, name);

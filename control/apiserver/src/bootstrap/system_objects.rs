@@ -1,10 +1,8 @@
-//! Objects that describe the API server itself: an APIService for each group version, upstream's default FlowSchemas
-//! and PriorityLevelConfigurations, and the default ServiceCIDR.
+//! Objects that describe the API server itself: upstream's default FlowSchemas and PriorityLevelConfigurations, and the
+//! default ServiceCIDR.
 //!
 //! Missing objects are created. Existing ones are left unchanged, except for auto-updated
 //! FlowSchemas and PriorityLevelConfigurations.
-
-use std::collections::BTreeSet;
 
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, KINDS, Operation, Warnings, WriteContext};
@@ -13,7 +11,6 @@ use serde_json::{Value, json};
 
 use super::Addresses;
 use crate::authn::legacy_token_usage;
-use crate::discovery::group_priority;
 use crate::encoding::decode;
 use crate::flow_control::defaults;
 use crate::meta;
@@ -41,7 +38,7 @@ pub(crate) async fn ensure(storage: &Storage, addresses: &Addresses) -> Result<(
 fn plan(storage: &Storage, addresses: &Addresses, snapshot: &Snapshot) -> Result<Txn, Status> {
     let mut txn = Txn::default();
     for (object, status) in objects(storage, addresses) {
-        let named = |kind: &&&dyn AnyKind| {
+        let named = |kind: &&corten_kinds::KindRef| {
             object["kind"] == kind.names().kind && object["apiVersion"] == kind.names().api_version()
         };
         let Some(kind) = KINDS.iter().find(named) else { continue };
@@ -49,10 +46,10 @@ fn plan(storage: &Storage, addresses: &Addresses, snapshot: &Snapshot) -> Result
         let name = metadata["name"].as_str().unwrap_or_default();
         let key = storage::key(kind.storage(), metadata["namespace"].as_str(), name);
         let (object, revision) = match snapshot.get(&key) {
-            None => (Some(new_object(storage, snapshot, *kind, object, status)?), 0),
+            None => (Some(new_object(storage, snapshot, &**kind, object, status)?), 0),
             Some(_) if !defaults::is_auto_updated(&object) => continue,
             Some(entry) => {
-                (updated_object(storage, snapshot, *kind, &object, &storage::decode(entry)?)?, entry.mod_revision)
+                (updated_object(storage, snapshot, &**kind, &object, &storage::decode(entry)?)?, entry.mod_revision)
             }
         };
         let Some(object) = object else { continue };
@@ -90,7 +87,7 @@ fn updated_object(
 }
 
 /// Builds the object to store: applies its kind's defaulting and validation, and sets its initial status condition.
-fn new_object(
+pub(super) fn new_object(
     storage: &Storage,
     snapshot: &Snapshot,
     kind: &dyn AnyKind,
@@ -113,8 +110,7 @@ fn new_object(
 
 /// Returns the objects, each with its initial status condition or null.
 fn objects(storage: &Storage, addresses: &Addresses) -> Vec<(Value, Value)> {
-    let mut all: Vec<(Value, Value)> = api_services().into_iter().map(|service| (service, Value::Null)).collect();
-    all.extend(defaults::levels().into_iter().map(|level| (level, Value::Null)));
+    let mut all: Vec<(Value, Value)> = defaults::levels().into_iter().map(|level| (level, Value::Null)).collect();
     all.extend(defaults::schemas().into_iter().map(|schema| {
         let found = defaults::not_dangling_condition(&schema);
         (schema, found)
@@ -141,32 +137,4 @@ pub(crate) fn service_range(addresses: &Addresses) -> Value {
         "metadata": {"name": "kubernetes", "finalizers": ["networking.k8s.io/service-cidr-finalizer"]},
         "spec": {"cidrs": ranges},
     })
-}
-
-fn api_services() -> Vec<Value> {
-    let served = KINDS.iter().map(|kind| (kind.names().group, kind.names().version));
-    let versions: BTreeSet<(&str, &str)> = served.filter(|(group, _)| *group != "apiregistration.k8s.io").collect();
-    let service = |(group, version): &(&str, &str)| {
-        let version_priority = match (*group, *version) {
-            ("", _) => 1,
-            ("autoscaling", "v2") => 30,
-            ("metrics.k8s.io", _) => 100,
-            _ => 15,
-        };
-        let mut spec = json!({
-            "version": version, "groupPriorityMinimum": group_priority(group), "versionPriority": version_priority,
-        });
-        if !group.is_empty() {
-            spec["group"] = (*group).into();
-        }
-        json!({
-            "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
-            "metadata": {
-                "name": format!("{version}.{group}"),
-                "labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"},
-            },
-            "spec": spec,
-        })
-    };
-    versions.iter().map(service).collect()
 }

@@ -1,5 +1,6 @@
 //! API discovery: groups, versions and resources, OpenAPI and OpenID documents.
 
+mod groups;
 pub(crate) mod openapi;
 pub(crate) mod openid;
 
@@ -7,16 +8,21 @@ use std::net::SocketAddr;
 
 use corten_api::names::Scope;
 use corten_api::status::Status;
-use corten_kinds::{AnyKind, KINDS, ProxyTarget, Subresource};
+use corten_kinds::{AnyKind, ProxyTarget, Subresource};
 use http::header::{ACCEPT, ETAG, IF_NONE_MATCH, VARY};
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::aggregator::ApiService;
 use crate::http::negotiate::{self, Representation, ResponseFormat};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::subresource_name;
+use crate::storage::kinds::Kinds;
+
+pub(crate) use groups::version_priority;
+use groups::{Group, Version, groups};
 
 /// Discovery priority of each group, as upstream. Higher values are listed first.
 const GROUP_PRIORITIES: &[(&str, i32)] = &[
@@ -33,8 +39,8 @@ const GROUP_PRIORITIES: &[(&str, i32)] = &[
     ("policy", 17_100),
     ("rbac.authorization.k8s.io", 17_000),
     ("storage.k8s.io", 16_800),
-    ("apiextensions.k8s.io", 16_700),
     ("admissionregistration.k8s.io", 16_700),
+    ("apiextensions.k8s.io", 16_700),
     ("scheduling.k8s.io", 16_600),
     ("coordination.k8s.io", 16_500),
     ("node.k8s.io", 16_300),
@@ -43,8 +49,8 @@ const GROUP_PRIORITIES: &[(&str, i32)] = &[
     ("resource.k8s.io", 15_900),
     ("metrics.k8s.io", 100),
 ];
-/// Priority of groups that are not listed above.
-const DEFAULT_GROUP_PRIORITY: i32 = 15_000;
+/// Priority of the groups of custom resources.
+const DEFAULT_GROUP_PRIORITY: i32 = 1_000;
 
 /// Returns the discovery priority of a group.
 pub(crate) fn group_priority(group: &str) -> i32 {
@@ -52,34 +58,42 @@ pub(crate) fn group_priority(group: &str) -> i32 {
 }
 
 /// Serves `/api`, `/apis` and their groups and versions. `address` is where clients reach this server.
-pub(crate) fn serve(address: SocketAddr, request: &Request, parts: &[&str]) -> Result<Response, Status> {
-    let aggregated_version = |format: ResponseFormat| match format.representation {
+pub(crate) fn serve(
+    kinds: &Kinds,
+    services: &[ApiService],
+    address: SocketAddr,
+    request: &Request,
+    parts: &[&str],
+) -> Result<Response, Status> {
+    let discovery_version = |format: ResponseFormat| match format.representation {
         Representation::Discovery(version) => Some(version),
         _ => None,
     };
+    let (core, named): (Vec<_>, Vec<_>) = groups(kinds, services).into_iter().partition(|group| group.name.is_empty());
     match parts {
-        ["api"] => document(request, |format| match aggregated_version(format) {
-            Some(version) => (aggregated(version, true), true),
-            None => (legacy_versions(address), false),
+        ["api"] => document(request, |format| match discovery_version(format) {
+            Some(version) => (aggregated(kinds, version, &core), true),
+            None => (legacy_versions(&core, address), false),
         }),
-        ["apis"] => document(request, |format| match aggregated_version(format) {
-            Some(version) => (aggregated(version, false), true),
+        ["apis"] => document(request, |format| match discovery_version(format) {
+            Some(version) => (aggregated(kinds, version, &named), true),
             None => {
-                let groups: Vec<Value> = groups().into_iter().map(group).collect();
+                let groups: Vec<Value> = named.iter().map(group).collect();
                 (json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}), false)
             }
         }),
-        ["apis", name] if groups().contains(name) => document(request, |_| {
-            let mut group = group(name);
+        ["apis", name] => {
+            let mut group =
+                named.iter().find(|group| group.name == *name).map(group).ok_or_else(Status::no_such_path)?;
             group["kind"] = "APIGroup".into();
             group["apiVersion"] = "v1".into();
-            (group, false)
-        }),
-        ["api", version] if served_kinds("", version).next().is_some() => {
-            document(request, |_| (resources("", version), false))
+            document(request, |_| (group, false))
         }
-        ["apis", group, version] if served_kinds(group, version).next().is_some() => {
-            document(request, |_| (resources(group, version), false))
+        ["api", version] if served_kinds(kinds, "", version).next().is_some() => {
+            document(request, |_| (resources(kinds, "", version), false))
+        }
+        ["apis", group, version] if served_kinds(kinds, group, version).next().is_some() => {
+            document(request, |_| (resources(kinds, group, version), false))
         }
         _ => Err(Status::no_such_path()),
     }
@@ -109,57 +123,42 @@ fn document(request: &Request, make: impl FnOnce(ResponseFormat) -> (Value, bool
     Ok(response)
 }
 
-/// Groups other than the core one, the preferred first.
-fn groups() -> Vec<&'static str> {
-    let mut groups: Vec<&str> = group_versions().into_iter().map(|(group, _)| group).collect();
-    groups.retain(|group| !group.is_empty());
-    groups.dedup();
-    groups
-}
-
-/// Returns the group versions by group priority, and within a group in the order of `KINDS`.
-pub(crate) fn group_versions() -> Vec<(&'static str, &'static str)> {
-    let mut all = Vec::new();
-    for kind in KINDS {
-        let pair = (kind.names().group, kind.names().version);
-        if !all.contains(&pair) {
-            all.push(pair);
-        }
-    }
-    all.sort_by_key(|(group, _)| std::cmp::Reverse(group_priority(group)));
-    all
+/// Returns the group versions by group priority, and within a group from the preferred version.
+fn group_versions<'a>(kinds: &'a Kinds, services: &'a [ApiService]) -> Vec<(&'a str, &'a str)> {
+    let pairs = |Group { name, versions }: Group<'a>| versions.into_iter().map(move |version| (name, version.name));
+    groups(kinds, services).into_iter().flat_map(pairs).collect()
 }
 
 /// Returns the kinds of a group version, sorted by resource name.
-fn served_kinds(group: &str, version: &str) -> impl Iterator<Item = &'static dyn AnyKind> {
+fn served_kinds<'a>(kinds: &'a Kinds, group: &str, version: &str) -> impl Iterator<Item = &'a dyn AnyKind> + use<'a> {
     let in_group_version = |kind: &&dyn AnyKind| kind.names().group == group && kind.names().version == version;
-    let mut kinds: Vec<&'static dyn AnyKind> = KINDS.iter().copied().filter(in_group_version).collect();
+    let mut kinds: Vec<&dyn AnyKind> = kinds.all().map(|kind| &**kind).filter(in_group_version).collect();
     kinds.sort_by_key(|kind| kind.names().plural);
     kinds.into_iter()
 }
 
-/// Returns the subresources of a kind, sorted by name.
+/// Returns the subresources of a kind, in upstream's order.
 fn subresources(kind: &dyn AnyKind) -> Vec<Subresource> {
     let mut all = kind.subresources().to_vec();
-    all.sort_by_key(|subresource| subresource_name(*subresource));
+    if kind.custom().is_none() {
+        all.sort_by_key(|subresource| subresource_name(*subresource));
+    }
     all
 }
 
-fn versions_of(group: &str) -> Vec<&'static str> {
-    group_versions().into_iter().filter(|(name, _)| *name == group).map(|(_, version)| version).collect()
-}
-
-fn group(name: &str) -> Value {
-    let version = |version: &str| json!({"groupVersion": format!("{name}/{version}"), "version": version});
-    let versions: Vec<Value> = versions_of(name).into_iter().map(version).collect();
+fn group(Group { name, versions }: &Group<'_>) -> Value {
+    let entry =
+        |version: &Version<'_>| json!({"groupVersion": format!("{name}/{}", version.name), "version": version.name});
+    let versions: Vec<Value> = versions.iter().map(entry).collect();
     json!({"name": name, "versions": versions, "preferredVersion": versions.first()})
 }
 
-fn legacy_versions(address: SocketAddr) -> Value {
+fn legacy_versions(core: &[Group<'_>], address: SocketAddr) -> Value {
+    let versions: Vec<&str> = core.iter().flat_map(|group| &group.versions).map(|version| version.name).collect();
     let address = format!("{}:{}", address.ip(), address.port());
     json!({
         "kind": "APIVersions",
-        "versions": versions_of(""),
+        "versions": versions,
         "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}],
     })
 }
@@ -168,7 +167,7 @@ fn legacy_versions(address: SocketAddr) -> Value {
 pub(crate) fn subresource_gvk_and_verbs(
     kind: &dyn AnyKind,
     subresource: Subresource,
-) -> ((&'static str, &'static str, &'static str), &'static [&'static str]) {
+) -> ((&str, &str, &str), &'static [&'static str]) {
     let names = kind.names();
     let parent = (names.group, names.version, names.kind);
     match subresource {
@@ -196,9 +195,9 @@ pub(crate) fn subresource_gvk_and_verbs(
     }
 }
 
-fn resources(group: &str, version: &str) -> Value {
+fn resources(kinds: &Kinds, group: &str, version: &str) -> Value {
     let mut list = Vec::new();
-    for kind in served_kinds(group, version) {
+    for kind in served_kinds(kinds, group, version) {
         let names = kind.names();
         let namespaced = kind.scope() == Scope::Namespaced;
         let mut resource = json!({
@@ -241,32 +240,37 @@ fn resources(group: &str, version: &str) -> Value {
 fn storage_version_hash(kind: &dyn AnyKind) -> String {
     use base64::Engine;
     let stored = kind.stored();
-    let text = format!("{}/{}/{}", stored.group, stored.version, stored.kind);
+    let version = kind.custom().map_or(stored.version, |kind| kind.storage_version());
+    let text = format!("{}/{version}/{}", stored.group, stored.kind);
     base64::engine::general_purpose::STANDARD.encode(&Sha256::digest(text)[..8])
 }
 
-/// Returns the aggregated discovery document of `/api` (`core`) or `/apis`.
-fn aggregated(version: &str, core: bool) -> Value {
-    let groups = if core { vec![""] } else { groups() };
-    let items: Vec<Value> = groups
-        .into_iter()
-        .map(|group| {
-            let versions: Vec<Value> = versions_of(group)
-                .into_iter()
-                .map(|version| {
-                    let resources: Vec<Value> = served_kinds(group, version).map(aggregated_resource).collect();
-                    json!({"version": version, "resources": resources, "freshness": "Current"})
-                })
-                .collect();
-            let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
-            json!({"metadata": metadata, "versions": versions})
-        })
-        .collect();
+/// Returns the aggregated discovery document of `/api` or `/apis`.
+fn aggregated(kinds: &Kinds, version: &str, groups: &[Group<'_>]) -> Value {
+    let item = |Group { name, versions }: &Group<'_>| {
+        let versions: Vec<Value> = versions.iter().map(|version| aggregated_version(kinds, name, version)).collect();
+        let metadata = if name.is_empty() { json!({}) } else { json!({"name": name}) };
+        json!({"metadata": metadata, "versions": versions})
+    };
+    let items: Vec<Value> = groups.iter().map(item).collect();
     let version = format!("apidiscovery.k8s.io/{version}");
     json!({"kind": "APIGroupDiscoveryList", "apiVersion": version, "metadata": {}, "items": items})
 }
 
-fn aggregated_resource(kind: &'static dyn AnyKind) -> Value {
+fn aggregated_version(kinds: &Kinds, group: &str, version: &Version<'_>) -> Value {
+    let (resources, is_current): (Vec<Value>, bool) = match version.remote.map(|remote| remote.observed()) {
+        Some(observed) => (observed.resources.to_vec(), observed.is_current),
+        None => (served_kinds(kinds, group, version.name).map(aggregated_resource).collect(), true),
+    };
+    let mut entry = json!({"version": version.name});
+    if !resources.is_empty() {
+        entry["resources"] = resources.into();
+    }
+    entry["freshness"] = if is_current { "Current" } else { "Stale" }.into();
+    entry
+}
+
+fn aggregated_resource(kind: &dyn AnyKind) -> Value {
     let names = kind.names();
     let subresources: Vec<Value> = subresources(kind)
         .into_iter()
@@ -297,7 +301,7 @@ fn aggregated_resource(kind: &'static dyn AnyKind) -> Value {
 }
 
 /// Serves `/`: every non-resource path, with `other_paths` that are served elsewhere.
-pub(crate) fn paths(other_paths: Vec<String>) -> Response {
+pub(crate) fn paths(kinds: &Kinds, services: &[ApiService], other_paths: Vec<String>) -> Response {
     let mut paths: Vec<String> = [
         "/.well-known/openid-configuration",
         "/api",
@@ -312,8 +316,9 @@ pub(crate) fn paths(other_paths: Vec<String>) -> Response {
     .map(str::to_owned)
     .into();
     paths.extend(other_paths);
-    paths.extend(groups().into_iter().map(|group| format!("/apis/{group}")));
-    for (group, version) in group_versions() {
+    let named = groups(kinds, services).into_iter().filter(|group| !group.name.is_empty());
+    paths.extend(named.map(|group| format!("/apis/{}", group.name)));
+    for (group, version) in group_versions(kinds, services) {
         let path = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
         paths.push(format!("/openapi/v3/{path}"));
         paths.push(format!("/{path}"));

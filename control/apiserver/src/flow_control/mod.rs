@@ -11,6 +11,7 @@
 pub(crate) mod defaults;
 mod level;
 pub(crate) mod metrics;
+pub(crate) mod parking;
 mod rules;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 
 use crate::authz::{Attributes, AuthzTarget};
 use crate::http::response::Response;
+use crate::http::route::is_stream;
 use crate::identity::Identity;
 use crate::storage;
 
@@ -39,9 +41,6 @@ pub(crate) const SCHEMAS: &str = "flowschemas";
 pub(crate) const LEVELS: &str = "prioritylevelconfigurations";
 /// Total concurrency limit of all levels: upstream's 400 read-only plus 200 mutating requests.
 const TOTAL_SEATS: i64 = 600;
-/// Long-running subresources: streams and proxies.
-const LONG_RUNNING: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
-
 const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const PRIORITY_LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
@@ -151,7 +150,7 @@ impl Flow {
 
 /// Streams are exempt because they would hold a seat for hours. A watch holds one only until it starts.
 fn is_long_running(attributes: &Attributes<'_>) -> bool {
-    matches!(&attributes.target, AuthzTarget::Resource(resource) if LONG_RUNNING.contains(&resource.subresource))
+    matches!(&attributes.target, AuthzTarget::Resource(resource) if is_stream(resource.subresource))
 }
 
 impl Flows {

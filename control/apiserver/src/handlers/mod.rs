@@ -3,13 +3,13 @@
 pub(crate) mod components;
 pub(crate) mod documents;
 pub(crate) mod health;
-mod proxy;
+pub(crate) mod proxy;
 mod subresources;
 mod verbs;
 mod virtual_kinds;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use corten_api::names::Scope;
 use corten_api::status::Status;
@@ -17,14 +17,16 @@ use corten_base::metrics::Exposition;
 use corten_kinds::Subresource;
 use http::{HeaderValue, Method, StatusCode};
 
+use crate::aggregator::Aggregator;
+use crate::audit::AuditLog;
 use crate::authn::Authenticator;
 use crate::authz::Authorizer;
 use crate::discovery::{self, openapi, openid};
 use crate::flow_control::Flows;
+use crate::flow_control::parking::Parking;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
-use crate::http::warnings;
 use crate::kubelet::NodeDialer;
 use crate::metrics::Metrics;
 use crate::version;
@@ -39,16 +41,19 @@ const METRICS_CONTENT_TYPE: HeaderValue = HeaderValue::from_static(corten_base::
 
 /// The dependencies of all handlers. Only routers see this; each handler receives the parts that it uses.
 pub(crate) struct Handlers {
-    pub(crate) pipeline: Pipeline,
+    pub(crate) pipeline: Arc<Pipeline>,
     pub(crate) authenticator: Authenticator,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) watches: Arc<Watches>,
     pub(crate) dialer: Arc<dyn NodeDialer>,
+    pub(crate) aggregator: Aggregator,
+    pub(crate) audit: OnceLock<AuditLog>,
     pub(crate) health: Health,
     pub(crate) documents: Documents,
     pub(crate) openapi: openapi::Cache,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) flows: Flows,
+    pub(crate) parking: Parking,
     /// Where clients reach this server.
     pub(crate) address: SocketAddr,
 }
@@ -61,16 +66,10 @@ impl Handlers {
         target: Target,
         verb: &'static str,
     ) -> Result<Response, Status> {
-        // A subresource has its own kind, so the parent's deprecation does not apply.
-        let deprecation = target.kind.deprecation().filter(|_| target.subresource.is_none());
-        let response = self.route_resource(request, target, verb).await?;
-        Ok(match deprecation {
-            Some(warning) => warnings::attach(response, &vec![warning.to_owned()]),
-            None => response,
-        })
-    }
-
-    async fn route_resource(&self, request: Request, target: Target, verb: &'static str) -> Result<Response, Status> {
+        // A subresource has its own kind, so the deprecation of a built-in parent does not apply.
+        let deprecation =
+            target.kind.deprecation().filter(|_| target.subresource.is_none() || target.kind.custom().is_some());
+        request.warnings.extend(deprecation.into_iter().map(str::to_owned).collect());
         let all_namespaces = target.kind.scope() == Scope::Namespaced && target.namespace.is_none();
         if all_namespaces && !["list", "watch"].contains(&verb) {
             return Err(Status::method_not_allowed());
@@ -88,7 +87,7 @@ impl Handlers {
         if target.subresource.is_some() {
             return subresources::route(self, request, &target, verb).await;
         }
-        let (pipeline, authorizer) = (&self.pipeline, &*self.authorizer);
+        let (pipeline, authorizer) = (&*self.pipeline, &*self.authorizer);
         match verb {
             "get" => read::get(pipeline.storage(), &request, &target).await,
             "list" => read::list(pipeline.storage(), &request, &target).await,
@@ -116,19 +115,23 @@ impl Handlers {
         }
         let metrics =
             |out: Exposition| response::new(StatusCode::OK, METRICS_CONTENT_TYPE, response::full(out.finish()));
+        let kinds = || self.pipeline.storage().kinds();
+        let services = self.aggregator.services();
         match parts.as_slice() {
-            [] => Ok(discovery::paths(health::paths())),
+            [] => Ok(discovery::paths(&kinds(), &services, health::paths())),
             ["healthz" | "livez" | "readyz", ..] => health::serve(&self.health, request, &parts).await,
             ["metrics"] => {
                 let mut out = Exposition::default();
                 crate::metrics::collect::collect(&mut out, &self.metrics, self.pipeline.storage());
                 crate::flow_control::metrics::collect(&mut out, &self.flows);
+                self.audit.get().inspect(|log| log.collect(&mut out));
+                self.pipeline.admission().collect_metrics(&mut out);
                 Ok(metrics(out))
             }
             ["metrics", "slis"] => Ok(metrics(health::sli_metrics(&self.health).await)),
             ["version"] => Ok(response::plain(&version::version())),
-            ["openapi", rest @ ..] => openapi::serve(&self.openapi, request, rest).await,
-            _ => discovery::serve(self.address, request, &parts),
+            ["openapi", rest @ ..] => openapi::serve(&self.openapi, kinds(), &services, request, rest).await,
+            _ => discovery::serve(&kinds(), &services, self.address, request, &parts),
         }
     }
 }

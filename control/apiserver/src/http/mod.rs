@@ -5,4 +5,5 @@ pub(crate) mod negotiate;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod route;
+pub(crate) mod timeout;
 pub(crate) mod warnings;

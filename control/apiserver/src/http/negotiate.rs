@@ -89,6 +89,24 @@ pub(crate) fn accept(header: Option<&str>) -> Result<ResponseFormat, Status> {
     best(header, parse_media_range)
 }
 
+/// Removes from the Accept header the media ranges that ask for a whole object in protobuf, which custom resources do
+/// not have.
+pub(crate) fn exclude_protobuf_objects(headers: &mut HeaderMap) {
+    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let Some(accept) = accept.filter(|accept| accept.contains(protobuf::MEDIA_TYPE)) else { return };
+    let is_excluded = |range: &str| {
+        parse_media_range(range).is_some_and(|format| {
+            (format.encoding, format.representation) == (Encoding::Protobuf, Representation::Object)
+        })
+    };
+    // An unsupported range takes its place, because an empty header accepts everything.
+    let ranges: Vec<&str> =
+        accept.split(',').map(|range| if is_excluded(range) { "none/none" } else { range }).collect();
+    if let Ok(value) = ranges.join(",").parse() {
+        headers.insert(header::ACCEPT, value);
+    }
+}
+
 /// Whether a list or watch of this resource is for its network view. Authorization and encoding must agree on this.
 pub(crate) fn is_network_view(group: &str, resource: &str, query: &Query) -> bool {
     group.is_empty() && ["pods", "nodes"].contains(&resource) && query.get("view") == Some("network")

@@ -88,6 +88,8 @@ pub(crate) struct PeerAddress(pub(crate) IpAddr);
 
 /// A parsed request. Its body is read after authorization.
 pub(crate) struct Request {
+    /// Warnings for the response, whether it is a success or an error.
+    pub(crate) warnings: std::sync::Arc<corten_kinds::Warnings>,
     pub(crate) method: Method,
     /// Decoded path.
     pub(crate) path: String,

@@ -2,7 +2,7 @@
 
 use corten_api::names::Scope;
 use corten_api::status::Status;
-use corten_kinds::{AnyKind, KINDS, Subresource};
+use corten_kinds::{KindRef, Subresource};
 
 /// A parsed request path.
 #[derive(Clone)]
@@ -23,7 +23,7 @@ impl Route {
 /// The collection, object or subresource that a request addresses.
 #[derive(Clone)]
 pub(crate) struct Target {
-    pub(crate) kind: &'static dyn AnyKind,
+    pub(crate) kind: KindRef,
     /// `None` for cluster-scoped kinds and for all namespaces.
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
@@ -34,15 +34,25 @@ pub(crate) struct Target {
 
 impl Target {
     /// The target of one object, without a subresource.
-    pub(crate) fn object(kind: &'static dyn AnyKind, namespace: Option<&str>, name: &str) -> Self {
+    pub(crate) fn object(kind: &KindRef, namespace: Option<&str>, name: &str) -> Self {
         let (namespace, name) = (namespace.map(str::to_owned), Some(name.to_owned()));
-        Self { kind, namespace, name, subresource: None, watch: false }
+        Self { kind: kind.clone(), namespace, name, subresource: None, watch: false }
     }
 
     /// The object's name; empty for a collection.
     pub(crate) fn name(&self) -> &str {
         self.name.as_deref().unwrap_or_default()
     }
+}
+
+/// Whether a subresource is a stream or a proxy.
+pub(crate) fn is_stream(subresource: &str) -> bool {
+    ["attach", "exec", "log", "portforward", "proxy"].contains(&subresource)
+}
+
+/// Whether the response to a request may last indefinitely.
+pub(crate) fn is_long_running(verb: &str, subresource: &str) -> bool {
+    verb == "watch" || is_stream(subresource)
 }
 
 /// Name of a subresource in paths.
@@ -65,8 +75,8 @@ pub(crate) fn subresource_name(subresource: Subresource) -> &'static str {
     }
 }
 
-/// Parses a path; returns 404 for a resource that is not served.
-pub(crate) fn route(path: &str) -> Result<Route, Status> {
+/// Parses a path; returns 404 for a resource that is not served. `lookup` takes group, version and plural.
+pub(crate) fn route(path: &str, lookup: impl Fn(&str, &str, &str) -> Option<KindRef>) -> Result<Route, Status> {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let (group, version, mut rest) = match parts.as_slice() {
         ["api", version, rest @ ..] if !rest.is_empty() => ("", *version, rest),
@@ -77,12 +87,7 @@ pub(crate) fn route(path: &str) -> Result<Route, Status> {
     if watch {
         rest = &rest[1..];
     }
-    let find = |plural: &str| {
-        KINDS.iter().copied().find(|kind| {
-            let names = kind.names();
-            names.group == group && names.version == version && names.plural == plural
-        })
-    };
+    let find = |plural: &str| lookup(group, version, plural);
     let (namespace, rest) = match rest {
         ["namespaces", namespace, plural, rest @ ..] if find(plural).is_some() => {
             (Some(*namespace), [&[*plural], rest].concat())
@@ -127,7 +132,12 @@ mod tests {
     use super::*;
 
     fn show(path: &str) -> String {
-        match route(path) {
+        let lookup = |group: &str, version: &str, plural: &str| {
+            let names = |kind: &KindRef| kind.names().to_string();
+            let wanted = format!("{group}/{version}/{plural}");
+            corten_kinds::KINDS.iter().find(|kind| names(kind) == wanted.trim_start_matches('/')).cloned()
+        };
+        match route(path, lookup) {
             Err(status) => format!("{}", status.code),
             Ok(Route::Other) => "other".to_owned(),
             Ok(Route::Resource(target)) => format!(

@@ -4,20 +4,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use corten_api::status::Status;
-use corten_kinds::KINDS;
 use corten_store::{Revision, Store};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{Server, shared_store};
+use super::{Server, policy_status, shared_store};
 use crate::authn::legacy_token_usage;
 use crate::bootstrap::{self, Addresses, system_objects};
 use crate::http::route::Target;
 use crate::identity::Identity;
 use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{Pipeline, Write};
-use crate::{flow_control, storage};
+use crate::{definitions, flow_control, storage};
 
 /// Loads the flow control configuration and starts the tasks.
 pub(super) fn spawn(
@@ -32,6 +31,9 @@ pub(super) fn spawn(
     tokio::spawn(record_token_uses(weak.clone(), token_uses));
     let shared = shared_store::run(weak.clone(), store.clone(), addresses.server.ip());
     tokio::spawn(stopping.clone().run_until_cancelled_owned(shared));
+    let definitions = definitions::run(Arc::downgrade(&server.handlers.pipeline), Arc::clone(&server.handlers.metrics));
+    tokio::spawn(stopping.clone().run_until_cancelled_owned(definitions));
+    tokio::spawn(stopping.clone().run_until_cancelled_owned(policy_status::run(weak.clone(), store.clone())));
     tokio::spawn(reconcile_flow_control(weak, store, addresses, snapshot.revision(), stopping));
 }
 
@@ -90,7 +92,7 @@ async fn record_token_uses(server: Weak<Server>, mut uses: mpsc::Receiver<legacy
 }
 
 async fn label_secret(pipeline: &Pipeline, namespace: &str, name: &str) -> Result<(), Status> {
-    let Some(kind) = KINDS.iter().copied().find(|kind| kind.names().kind == "Secret") else { return Ok(()) };
+    let Some(kind) = corten_kinds::builtin("", "Secret") else { return Ok(()) };
     let (target, manager, admin) =
         (Target::object(kind, Some(namespace), name), FieldManager::server(), Identity::admin());
     let today = legacy_token_usage::day(pipeline.storage().clock().now());

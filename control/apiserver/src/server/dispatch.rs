@@ -8,35 +8,47 @@ use bytes::Bytes;
 use corten_api::status::Status;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use http::header::CONTENT_TYPE;
 use http_body_util::BodyExt;
 
 use super::Server;
+use super::auditing::annotate_authorization;
+use crate::aggregator::ApiService;
+use crate::audit;
 use crate::authz::impersonate::impersonate;
-use crate::authz::{self, Attributes};
+use crate::authz::{self, Attributes, AuthzTarget};
 use crate::encoding::transcode::transcode;
 use crate::flow_control::{Flow, Permit};
-use crate::handlers;
-use crate::http::negotiate::OutputFormat;
+use crate::handlers::{self, proxy};
+use crate::http::negotiate::{self, OutputFormat};
 use crate::http::request::{PeerAddress, Query, Request, decode_path, drain_body, read_with_timeout};
 use crate::http::response::{self, Response};
-use crate::http::route::{Route, route};
+use crate::http::route::{Route, is_long_running, route};
+use crate::http::{timeout, warnings};
 use crate::identity::Identity;
 use crate::metrics::Labels;
+use crate::storage::kinds::find_builtin;
 
 impl Server {
     /// Handles a request whose authentication gave `user`.
-    pub(super) async fn handle<B>(&self, user: Result<Identity, Status>, request: http::Request<B>) -> Response
+    pub(super) async fn handle<B>(&self, user: Result<Identity, Status>, mut request: http::Request<B>) -> Response
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let query = Query::parse(request.uri().query());
-        let format = OutputFormat::from_request(request.headers(), &query);
+        let audited = self.begin_audit(&user, &mut request);
         let response = match user {
-            Ok(user) => self.dispatch(parse(user, query, request)).await,
-            Err(status) => response::status(&status),
+            Ok(user) => self.dispatch(parse(user, query, request)),
+            Err(status) => {
+                let format = OutputFormat::from_request(request.headers(), &query);
+                transcode(format, response::status(&status)).boxed()
+            }
         };
-        transcode(format, response).await
+        match audited {
+            Some(audited) => audited.run(response).await,
+            None => response.await,
+        }
     }
 
     // Boxed and not generic, so that the handlers are compiled once for all body types.
@@ -46,14 +58,29 @@ impl Server {
             // A panic must fail one request, not the connection with all its streams.
             AssertUnwindSafe(self.instrumented(request)).catch_unwind().await.unwrap_or_else(|_| {
                 tracing::error!(path, "request handler panicked");
+                audit::current().inspect(|trace| trace.record_panic());
                 response::status(&Status::internal("this request caused a panic"))
             })
         }
         .boxed()
     }
 
-    async fn instrumented(&self, request: Request) -> Response {
-        let route = route(&request.path);
+    async fn instrumented(&self, mut request: Request) -> Response {
+        let storage = self.handlers.pipeline.storage();
+        let remote = self.handlers.aggregator.route(&request.path);
+        let route = match remote {
+            Some(_) => Ok(Route::Other),
+            None => route(&request.path, |group, version, plural| {
+                find_builtin(group, version, plural)
+                    .cloned()
+                    .or_else(|| storage.kinds().find(group, version, plural).cloned())
+            }),
+        };
+        if matches!(&route, Ok(Route::Resource(target)) if target.kind.custom().is_some()) {
+            negotiate::exclude_protobuf_objects(&mut request.headers);
+        }
+        let format = OutputFormat::from_request(&request.headers, &request.query);
+        let warnings = Arc::clone(&request.warnings);
         let verb = match &route {
             Ok(Route::Resource(target)) => handlers::verb(&request, target),
             _ => Ok(""),
@@ -63,12 +90,16 @@ impl Server {
             _ => Labels::for_path(&request),
         });
         let mut flow = None;
-        let result = self.filter_and_handle(request, route, verb, &mut flow).await;
-        let mut response = result.unwrap_or_else(|status| response::status(&status));
+        let result = match &remote {
+            Some(service) => self.filter_and_forward(request, service, &mut flow).boxed().await,
+            None => self.filter_and_handle(request, route, verb, &mut flow).await,
+        };
+        let response = result.unwrap_or_else(|status| response::status(&status));
+        let mut response = warnings::attach(response, &warnings.take());
         if let Some(flow) = flow {
             flow.add_headers(&mut response);
         }
-        timer.finish(response)
+        transcode(format, timer.finish(response)).await
     }
 
     async fn filter_and_handle(
@@ -85,13 +116,37 @@ impl Server {
                 Ok(_) => request.body = read_with_timeout(incoming).await?,
                 Err(_) => drain_body(incoming).await,
             }
+            if let Some(trace) = audit::current() {
+                trace.record_request(request.header(CONTENT_TYPE).unwrap_or_default(), &request.body);
+            }
         }
-        let _seat = accepted?;
+        let seat = accepted?;
         // Routing errors are reported after authorization, so that they reveal nothing about what is served.
         match route? {
-            Route::Resource(target) => self.handlers.resource(request, target, verb?).await,
+            Route::Resource(target) => {
+                self.handlers.parking.hold(seat, self.handlers.resource(request, target, verb?)).await
+            }
             Route::Other => self.handlers.non_resource(&request).await,
         }
+    }
+
+    /// Handles a request for a remote APIService. It gives up its seat first, so that a slow backend cannot exhaust a
+    /// priority level; each APIService has a limit of its own.
+    async fn filter_and_forward(
+        &self,
+        mut request: Request,
+        service: &ApiService,
+        flow: &mut Option<Arc<Flow>>,
+    ) -> Result<Response, Status> {
+        if let Err(status) = self.run_filters(&mut request, flow).await.map(drop) {
+            if let Some(incoming) = request.take_incoming() {
+                drain_body(incoming).await;
+            }
+            return Err(status);
+        }
+        let Attributes { verb, target } = Attributes::from_request(&request.method, &request.path, &request.query);
+        let is_long = matches!(target, AuthzTarget::Resource(resource) if is_long_running(&verb, resource.subresource));
+        proxy::aggregated::forward(service, request, is_long).await
     }
 
     /// Impersonation, flow control and authorization. They need only the request head, so the body of a rejected
@@ -99,7 +154,12 @@ impl Server {
     async fn run_filters(&self, request: &mut Request, flow: &mut Option<Arc<Flow>>) -> Result<Option<Permit>, Status> {
         let authorizer = &self.handlers.authorizer;
         let attributes = Attributes::from_request(&request.method, &request.path, &request.query);
+        if !matches!(&attributes.target, AuthzTarget::Resource(target) if is_long_running(&attributes.verb, target.subresource))
+        {
+            timeout::validate(&request.query)?;
+        }
         if let Some(impersonated) = impersonate(authorizer, &request.user, &mut request.headers, &attributes)? {
+            audit::current().inspect(|trace| trace.record_impersonation(&impersonated));
             request.user = impersonated;
         }
         *flow = self.handlers.flows.classify(&request.user, &attributes);
@@ -107,7 +167,9 @@ impl Server {
             Some(flow) => Some(flow.acquire(&request.user, &attributes).await?),
             None => None,
         };
-        authz::authorize_request(authorizer, &request.user, &attributes)?;
+        let authorized = authz::authorize_request(authorizer, &request.user, &attributes);
+        annotate_authorization(authorizer, &request.user, &attributes, authorized.is_ok());
+        authorized?;
         Ok(seat)
     }
 }
@@ -130,5 +192,6 @@ where
         user,
         peer: parts.extensions.get::<PeerAddress>().map(|peer| peer.0),
         upgrade,
+        warnings: Arc::default(),
     }
 }

@@ -17,6 +17,7 @@ use http::{HeaderMap, HeaderValue};
 use http_body_util::BodyExt;
 
 use super::Server;
+use crate::audit;
 use crate::authz::impersonate::impersonate;
 use crate::authz::{Attributes, Authorizer, AuthzTarget, Resource};
 use crate::http::request::Incoming;
@@ -81,13 +82,18 @@ impl Server {
             let verb = head.method.as_str().to_lowercase().into();
             let attributes = Attributes { verb, target: AuthzTarget::Path(head.uri.path()) };
             match impersonate(&authorizer, &user, &mut head.headers, &attributes) {
-                Ok(impersonated) => caller = Some(Caller { user: impersonated.unwrap_or(user), authorizer }),
+                Ok(None) => caller = Some(Caller { user, authorizer }),
+                Ok(Some(user)) => {
+                    audit::current().inspect(|trace| trace.record_impersonation(&user));
+                    caller = Some(Caller { user, authorizer });
+                }
                 Err(status) => return response::status(&status),
             }
         }
         let request = http::Request::from_parts(head, body.map_err(Into::into).boxed_unsync());
         AssertUnwindSafe(extension.handle(caller, request)).catch_unwind().await.unwrap_or_else(|_| {
             tracing::error!("extension panicked");
+            audit::current().inspect(|trace| trace.record_panic());
             response::status(&Status::internal("this request caused a panic"))
         })
     }

@@ -75,10 +75,15 @@ impl Server {
                 if user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED)) {
                     visit.mark_authenticated();
                 }
-                if let Some(extension) = extension {
-                    return Ok(server.extend(&*extension, user, request).await);
-                }
                 request.extensions_mut().insert(PeerAddress(visit.address()));
+                if let Some(extension) = extension {
+                    let audited = server.begin_audit(&user, &mut request);
+                    let response = server.extend(&*extension, user, request).boxed();
+                    return Ok(match audited {
+                        Some(audited) => audited.run(response).await,
+                        None => response.await,
+                    });
+                }
                 let use_gzip = accepts_gzip(request.headers());
                 let response = server.handle(user, request).await;
                 Ok::<_, Infallible>(if use_gzip { compressed(response) } else { response })

@@ -1,15 +1,17 @@
 //! The server: builds the stages from a [`Config`], and connects them to the transports.
 
+mod auditing;
 mod background;
 mod dispatch;
 mod extension;
 mod listener;
+mod policy_status;
 mod service;
 mod shared_store;
 mod static_pods;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use corten_api::status::Status;
 use corten_base::{Clock, Random};
@@ -22,13 +24,15 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Admission, AdmissionHook};
+use crate::admission::Admission;
+use crate::aggregator::Aggregator;
 use crate::authn::jwt::Tokens;
 use crate::authn::{Authenticator, legacy_token_usage};
 use crate::authz::Authorizer;
 use crate::bootstrap;
 use crate::discovery::openapi;
 use crate::flow_control::Flows;
+use crate::flow_control::parking::Parking;
 use crate::handlers::documents::{Documents, RouteRequest};
 use crate::handlers::health::Health;
 use crate::handlers::{Handlers, Watches};
@@ -36,6 +40,7 @@ use crate::http::response::Response;
 use crate::identity::Identity;
 use crate::kubelet::NodeDialer;
 use crate::metrics::Metrics;
+use crate::outbound::Outbound;
 use crate::storage::Storage;
 use crate::write::Pipeline;
 pub use extension::{Caller, Extension};
@@ -101,6 +106,7 @@ impl Server {
                 dns: config.dns_address,
             };
             let (used_tokens, token_uses) = mpsc::channel(MAX_PENDING_TOKEN_USES);
+            let pki = Arc::clone(&config.pki);
             let server = Arc::new(Self::assemble(config, used_tokens)?);
             let Handlers { pipeline, health, .. } = &server.handlers;
             match bootstrap::run(pipeline, &addresses, &health.post_start_hooks).await {
@@ -108,8 +114,14 @@ impl Server {
                     tracing::warn!(error = status.message, "cannot write the bootstrap objects yet; retrying");
                     background::retry_bootstrap(&server, addresses);
                 }
-                result => result.map_err(StartError::Bootstrap)?,
+                result => {
+                    result.map_err(StartError::Bootstrap)?;
+                    // The task below repeats this if it fails.
+                    let _ = bootstrap::aggregation::reconcile(pipeline.storage(), &pki).await;
+                }
             }
+            let storage = Arc::clone(&server.handlers.authenticator.storage);
+            server.handlers.aggregator.spawn(bootstrap::aggregation::run(storage, pki));
             background::spawn(&server, addresses, token_uses);
             Ok(server)
         }
@@ -123,13 +135,27 @@ impl Server {
         let Config { store, clock, random, pki, dialer, .. } = config;
         let stopping = CancellationToken::new();
         let tokens = Arc::new(Tokens::new(pki.service_account_key(), random.clone())?);
-        let storage = Arc::new(Storage::new(store.clone(), clock, random, config.second_service_range.is_some()));
+        let outbound = Arc::new(Outbound::new(store.clone(), Arc::clone(&dialer)));
+        let dual_stack = config.second_service_range.is_some();
+        let storage = Arc::new(Storage::new(store.clone(), clock, random, dual_stack, Arc::clone(&outbound)));
         let authorizer = Arc::new(Authorizer::new(store.clone()));
-        let admission =
-            Admission::new(Arc::clone(&storage), Arc::clone(&authorizer), Arc::clone(&tokens), pki.ca_pem().to_owned());
+        let admission = Admission::new(
+            Arc::clone(&storage),
+            Arc::clone(&authorizer),
+            Arc::clone(&tokens),
+            Arc::clone(&outbound),
+            pki.ca_pem().to_owned(),
+        );
         let metrics = Arc::<Metrics>::default();
         let handlers = Handlers {
-            pipeline: Pipeline::new(Arc::clone(&storage), admission),
+            aggregator: Aggregator::start(
+                Arc::clone(&storage),
+                Arc::clone(&outbound),
+                pki.front_proxy_client(),
+                &stopping,
+            ),
+            audit: OnceLock::new(),
+            pipeline: Arc::new(Pipeline::new(Arc::clone(&storage), admission)),
             watches: Arc::new(Watches::new(Arc::clone(&storage), Arc::clone(&metrics), stopping.clone())),
             authenticator: Authenticator { storage, tokens, verifier: pki.client_verifier()?, used_legacy_tokens },
             authorizer,
@@ -139,6 +165,7 @@ impl Server {
             openapi: openapi::Cache::default(),
             metrics,
             flows: Flows::default(),
+            parking: Parking::default(),
             address: SocketAddr::new(config.node_address, config.port),
         };
         Ok(Self { handlers, extensions: RwLock::default(), stopping })
@@ -153,11 +180,6 @@ impl Server {
     /// Ends watches and other long-running requests.
     pub fn stop(&self) {
         self.stopping.cancel();
-    }
-
-    /// Appends a hook to the admission chain.
-    pub fn add_admission_hook(&self, hook: Arc<dyn AdmissionHook>) {
-        self.handlers.pipeline.admission().add_hook(hook);
     }
 
     /// Registers a control plane component, such as `scheduler`, for `componentstatuses`. `check` runs on every such

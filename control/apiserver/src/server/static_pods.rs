@@ -46,7 +46,7 @@ fn read(manifest: &[u8], now: Timestamp) -> Result<(Pod, Vec<String>), Status> {
     let kind = kind.ok_or_else(Status::no_such_path)?;
     let lenient = Query::parse(Some("fieldValidation=Warn"));
     let (mut object, mut all_warnings) = decode::conform(&lenient, kind.names(), value, findings)?;
-    decode::omit_empty(*kind, &mut object);
+    decode::omit_empty(&**kind, &mut object);
     meta::metadata(&mut object).entry("namespace").or_insert_with(|| "default".into());
     let warnings = Warnings::default();
     let cx = WriteContext { now, claims: &NoClaims, user: None, warnings: &warnings };

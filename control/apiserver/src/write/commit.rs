@@ -17,7 +17,7 @@ pub(super) enum Change {
     /// Nothing: the object is already as requested.
     None,
     Put(Value),
-    /// Removes the object. For an update that clears the last finalizer, holds the object that a dry run returns.
+    /// Removes the object. For an update that clears the last finalizer, holds the object of the response.
     Remove(Option<Value>),
     /// Removes an object that cannot be decoded.
     RemoveUnreadable,
@@ -41,6 +41,14 @@ impl Pipeline {
             _ => {}
         }
         let revision = entry.map_or(0, |entry| entry.mod_revision);
+        let storable = match (request.kind.custom(), &change) {
+            (Some(kind), Change::Put(object)) => {
+                Some(self.storage.to_storage_version(kind, object, entry.is_none()).await?)
+            }
+            _ => None,
+        };
+        let (converted, definition) = storable.map(|storable| (storable.converted, storable.definition)).unzip();
+        let converted = converted.flatten();
         let (mut quota_lock, mut quota_conflicts) = (None, 0);
         loop {
             let snapshot = self.storage.snapshot();
@@ -58,23 +66,33 @@ impl Pipeline {
                 quota_lock = Some(self.quota_locks.lock(request.namespace.unwrap_or_default()).await);
                 continue;
             }
-            let new = change.new_object().map(|object| &*object);
+            let new = converted.as_ref().or(change.new_object().map(|object| &*object));
             let lease = match request.kind.time_to_live() {
                 Some(ttl) if new.is_some() && !matches!(intent, Intent::Delete(_)) => self.storage.lease(ttl).await?,
                 _ => 0,
             };
             let old = request.old.map(|old| (old, revision));
-            let transaction = Commit { kind: request.kind, key: key.clone(), old, new, lease, charges: &charges };
+            let (kind, definition) = (request.kind, definition.clone());
+            let transaction = Commit { kind, key: key.clone(), old, new, lease, charges: &charges, definition };
             match commit::commit(&self.storage, transaction).await? {
-                CommitResult::Done(Some(written), _) => {
+                CommitResult::Done(Some(mut written), _) => {
                     quota::recount_if_needed(&self.storage, request.namespace, request.name, &charges).await;
+                    drop(quota_lock);
+                    self.storage.entry_to_request_version(kind, &mut written).await?;
                     return Ok(Outcome::Done { object: written.value, removed: false });
                 }
                 CommitResult::Done(None, revision) => {
                     let entry = entry.ok_or_else(|| Status::internal("a created object has no entry"))?;
-                    return Ok(Outcome::Done { object: storage::restamped(entry, revision), removed: true });
+                    let object = match &mut change {
+                        Change::Remove(Some(object)) => storage::encode_at_revision(object, revision)?,
+                        _ => storage::restamped(entry, revision),
+                    };
+                    return Ok(Outcome::Done { object, removed: true });
                 }
                 CommitResult::ObjectConflict => return conflict(request, intent),
+                CommitResult::DefinitionConflict => {
+                    return Ok(Outcome::Conflict(Status::modified(kind.names(), request.name)));
+                }
                 CommitResult::AlreadyAllocated(claim) => {
                     let status = already_allocated(request.kind, request.name, &claim);
                     // Another attempt at a create allocates another address or port.
@@ -117,12 +135,10 @@ impl Change {
 pub(super) fn conflict(request: &AdmissionRequest<'_>, intent: Intent<'_>) -> Result<Outcome, Status> {
     let (names, name) = (request.kind.names(), request.name);
     match intent {
-        Intent::Create(object) if object["metadata"]["name"].as_str().is_none_or(str::is_empty) => {
-            Ok(Outcome::Conflict(Status::no_unique_name(names, name)))
-        }
+        Intent::Create(_) if intent.generates_name() => Ok(Outcome::Conflict(Status::no_unique_name(names, name))),
         Intent::Create(_) => Err(Status::already_exists(names, name)),
         // The next attempt rejects a resourceVersion precondition, but not a version that a patch merely carried along.
-        Intent::Update(_) | Intent::Internal(_) | Intent::Delete(_) => {
+        Intent::Update(_) | Intent::Internal(_) | Intent::Delete(_) | Intent::InternalDelete(_) => {
             Ok(Outcome::Conflict(Status::modified(names, name)))
         }
     }
@@ -134,11 +150,7 @@ fn dry_run(change: &Change, entry: Option<&Entry>) -> Result<Outcome, Status> {
         (Change::Put(object) | Change::Remove(Some(object)), Some(entry)) => {
             storage::encode_at_revision(object, entry.mod_revision)?
         }
-        (Change::Put(object), None) => {
-            let (bytes, _) = storage::encode(object)?;
-            storage::check_size(object, bytes.len())?;
-            bytes
-        }
+        (Change::Put(object), None) => storage::encode_unversioned(object)?,
         (_, entry) => entry.map(|entry| entry.value.clone()).unwrap_or_default(),
     };
     Ok(Outcome::Done { object, removed: !matches!(change, Change::Put(_)) })

@@ -25,6 +25,8 @@ pub(crate) struct DeleteOptions {
     pub(crate) unreadable: bool,
     /// Whether the client set `orphanDependents=false`, which makes a pending deletion return 202.
     pub(crate) deletes_dependents: bool,
+    /// The `DeleteOptions` object, for webhooks and policies.
+    pub(crate) as_given: Value,
 }
 
 /// Checks the UID and resourceVersion preconditions.
@@ -104,13 +106,10 @@ pub(super) fn mark_for_deletion(
     } else {
         metadata.insert("finalizers".to_owned(), finalizers.into());
     }
-    if is_removable(kind, &new) {
-        return None;
-    }
     if !was_marked {
         kind.mark_deleted(&mut new);
     }
-    Some(new)
+    (!is_removable(kind, &new)).then_some(new)
 }
 
 /// Returns the `deletionTimestamp` for a shortened grace period.

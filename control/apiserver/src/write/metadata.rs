@@ -34,9 +34,7 @@ pub(super) fn for_create(
     }
     let generate = metadata.get("generateName").and_then(Value::as_str).unwrap_or_default().to_owned();
     if metadata.get("name").and_then(Value::as_str).is_none_or(str::is_empty) && !generate.is_empty() {
-        // Names have at most 63 bytes, five of which are random.
-        let stem: String = generate.chars().take(58).collect();
-        metadata.insert("name".to_owned(), format!("{stem}{}", storage.random().suffix(5)).into());
+        metadata.insert("name".to_owned(), meta::generate_name(&generate, storage.random()).into());
     }
     metadata.insert("uid".to_owned(), storage.new_uid().into());
     metadata.insert("creationTimestamp".to_owned(), meta::time(storage.clock().now()));
@@ -48,7 +46,7 @@ pub(super) fn for_create(
 
 /// Copies server-owned metadata to the new object, and rejects a change of its identity.
 pub(super) fn for_update(target: &Target, old: &Value, new: &mut Value) -> Result<(), Status> {
-    let kind = target.kind;
+    let kind = &*target.kind;
     let names = kind.names();
     let name = target.name.as_deref().unwrap_or_default();
     new["apiVersion"] = kind.stored().api_version().into();
@@ -66,16 +64,7 @@ pub(super) fn for_update(target: &Target, old: &Value, new: &mut Value) -> Resul
         );
         return Err(Status::conflict(names, name, &why));
     }
-    for field in [
-        "namespace",
-        "uid",
-        "creationTimestamp",
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-        "generation",
-        "generateName",
-        "resourceVersion",
-    ] {
+    for field in meta::SERVER_OWNED {
         match before.get(field) {
             Some(value) => drop(metadata.insert(field.to_owned(), value.clone())),
             None => drop(metadata.shift_remove(field)),
@@ -83,6 +72,14 @@ pub(super) fn for_update(target: &Target, old: &Value, new: &mut Value) -> Resul
     }
     metadata.shift_remove("selfLink");
     Ok(())
+}
+
+/// Returns the name of an object that a webhook or policy changed. They can choose it unless the request path has one.
+pub(super) fn mutated_name(target: &Target, object: &Value) -> Result<String, Status> {
+    if target.name.is_some() {
+        check_identity(target, object)?;
+    }
+    Ok(object["metadata"]["name"].as_str().unwrap_or_default().to_owned())
 }
 
 /// Rejects an object whose name or namespace differs from the request path.

@@ -21,6 +21,7 @@ mod deletion;
 pub(crate) mod managed_fields;
 mod metadata;
 mod prepare;
+mod versions;
 
 use std::sync::Arc;
 
@@ -32,12 +33,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::Value;
 
-use crate::admission::{Admission, AdmissionOperation, AdmissionRequest};
+use crate::admission::{Admission, AdmissionOperation, AdmissionRequest, Origin};
 use crate::encoding::decode;
 use crate::http::request::Request;
 use crate::http::route::Target;
 use crate::http::warnings::Warnings;
 use crate::identity::Identity;
+use crate::offload::Offload;
 use crate::storage::claims::SnapshotAllocator;
 use crate::storage::{self, Storage};
 
@@ -46,6 +48,7 @@ pub(crate) use deletion::DeleteOptions;
 use managed_fields::Tracking;
 pub(crate) use metadata::check_identity;
 use prepare::{Prepared, Stored};
+use versions::Converter;
 
 /// How many times a write is attempted before its conflict is returned to the client.
 const MAX_ATTEMPTS: u32 = 16;
@@ -59,17 +62,34 @@ pub(crate) struct Write<'a> {
     /// The object or subresource; a collection for a create.
     target: &'a Target,
     tracking: Tracking<'a>,
+    origin: Origin<'a>,
     dry_run: bool,
+    /// Receives the warnings of the last attempt, also if it fails.
+    warnings: Option<&'a corten_kinds::Warnings>,
+    pub(crate) converter: Converter<'a>,
 }
 
 impl<'a> Write<'a> {
     pub(crate) fn new(user: &'a Identity, target: &'a Target, tracking: Tracking<'a>) -> Self {
-        Self { user, target, tracking, dry_run: false }
+        Self {
+            user,
+            target,
+            tracking,
+            origin: Origin::Server,
+            dry_run: false,
+            warnings: None,
+            converter: Converter::new(&*target.kind),
+        }
     }
 
-    /// A write with the user and the `dryRun` parameter of a request.
+    /// A write with the user, the warnings and the `dryRun` parameter of a request.
     pub(crate) fn from_request(request: &'a Request, target: &'a Target, tracking: Tracking<'a>) -> Self {
-        Self::new(&request.user, target, tracking).dry_run(request.is_dry_run())
+        Self {
+            origin: Origin::Client(&request.query),
+            warnings: Some(&request.warnings),
+            ..Self::new(&request.user, target, tracking)
+        }
+        .dry_run(request.is_dry_run())
     }
 
     pub(crate) fn dry_run(self, dry_run: bool) -> Self {
@@ -83,7 +103,6 @@ pub(crate) struct Written {
     pub(crate) object: Bytes,
     /// Whether the object no longer exists.
     pub(crate) removed: bool,
-    pub(crate) warnings: Warnings,
 }
 
 /// The operation and payload of a write.
@@ -94,6 +113,8 @@ enum Intent<'a> {
     /// The effect of a request that was already admitted. Skips admission and the kind's strategy.
     Internal(&'a UpdateFn<'a>),
     Delete(&'a DeleteOptions),
+    /// A deletion that skips admission.
+    InternalDelete(&'a DeleteOptions),
 }
 
 /// The result of one attempt.
@@ -112,11 +133,13 @@ pub(crate) struct Pipeline {
     admission: Admission,
     /// Serializes, per namespace, the commits that charge a quota.
     quota_locks: KeyedMutex,
+    /// For the strategy stage of custom resources and their definitions, whose cost users decide.
+    offload: Offload,
 }
 
 impl Pipeline {
     pub(crate) fn new(storage: Arc<Storage>, admission: Admission) -> Self {
-        Self { storage, admission, quota_locks: KeyedMutex::default() }
+        Self { storage, admission, quota_locks: KeyedMutex::default(), offload: Offload::default() }
     }
 
     pub(crate) fn storage(&self) -> &Storage {
@@ -143,14 +166,13 @@ impl Pipeline {
     }
 
     /// Removes an object, or marks it for deletion if it has finalizers or a grace period.
-    pub(crate) async fn delete(
-        &self,
-        user: &Identity,
-        target: &Target,
-        options: &DeleteOptions,
-    ) -> Result<Written, Status> {
-        let write = Write::new(user, target, Tracking::Untracked).dry_run(options.dry_run);
-        self.run(&write, Intent::Delete(options)).await
+    pub(crate) async fn delete(&self, write: Write<'_>, options: &DeleteOptions) -> Result<Written, Status> {
+        self.run(&write.dry_run(options.dry_run), Intent::Delete(options)).await
+    }
+
+    /// Deletes an object whose definition is being deleted. That deletion was admitted, so this one is not.
+    pub(crate) async fn delete_internal(&self, write: &Write<'_>) -> Result<Written, Status> {
+        self.run(write, Intent::InternalDelete(&DeleteOptions::default())).await
     }
 
     // Boxed so that the handlers' futures stay small.
@@ -160,13 +182,15 @@ impl Pipeline {
             loop {
                 attempts += 1;
                 let warnings = corten_kinds::Warnings::default();
-                match self.attempt(write, intent, &warnings).await? {
-                    Outcome::Done { object, removed } => {
-                        return Ok(Written { object, removed, warnings: warnings.take() });
-                    }
-                    Outcome::Conflict(status) if attempts == MAX_ATTEMPTS => return Err(status),
-                    Outcome::Conflict(_) => {}
+                let result = match self.attempt(write, intent, &warnings).await {
+                    Ok(Outcome::Done { object, removed }) => Ok(Written { object, removed }),
+                    Ok(Outcome::Conflict(_)) if attempts < MAX_ATTEMPTS => continue,
+                    Ok(Outcome::Conflict(status)) | Err(status) => Err(status),
+                };
+                if let Some(for_response) = write.warnings {
+                    for_response.extend(warnings.take());
                 }
+                return result;
             }
         }
         .boxed()
@@ -178,30 +202,53 @@ impl Pipeline {
         intent: Intent<'_>,
         warnings: &corten_kinds::Warnings,
     ) -> Result<Outcome, Status> {
-        let Prepared { name, stored, mut object, managers } = prepare::prepare(&self.storage, write, intent, warnings)?;
+        let Prepared { name, stored, mut object, managers } =
+            prepare::prepare(&self.storage, write, intent, warnings).await?;
+        let origin = match (write.origin, intent) {
+            (Origin::Client(_), Intent::Delete(options)) => Origin::Deletion(&options.as_given),
+            (origin, _) => origin,
+        };
         let request = AdmissionRequest {
             name: &name,
+            generates_name: intent.generates_name(),
+            stored: stored.as_ref().map(|stored| &*stored.entry.value),
             old: stored.as_ref().and_then(|stored| stored.object.as_ref().ok()),
             dry_run: write.dry_run,
-            ..AdmissionRequest::new(intent.operation(), write.user, write.target, warnings)
+            ..AdmissionRequest::new(intent.operation(), write.user, origin, write.target, warnings)
         };
-        let admission = (!matches!(intent, Intent::Internal(_))).then_some(&self.admission);
+        let admission = (!matches!(intent, Intent::Internal(_) | Intent::InternalDelete(_))).then_some(&self.admission);
 
+        let mut unmutated = None;
         if let Some(admission) = admission {
-            admission.mutate(&request, object.as_mut()).await?;
+            let managed_fields = managers.new.as_ref().or(managers.old.as_ref());
+            unmutated = admission.mutate(&AdmissionRequest { managed_fields, ..request }, object.as_mut()).await?;
+        }
+        let mutated = object.as_ref().filter(|_| unmutated.is_some());
+        let mutated_name = mutated.map(|object| metadata::mutated_name(write.target, object)).transpose()?;
+        let request = AdmissionRequest { name: mutated_name.as_deref().unwrap_or(&name), ..request };
+        if let Some(admission) = admission {
             object = object.map(|object| self.apply_strategy(&request, object)).transpose()?;
             admission.authorize(&request, object.as_ref())?;
         }
         if let Some(conflict) = self.check_name_is_free(&request, intent)? {
             return Ok(conflict);
         }
-        let (managers, changed) = self.track_fields(write, managers, request.old, object.as_ref());
+        let requested = unmutated.and_then(|unmutated| self.without_mutations(&request, unmutated, object.as_ref()));
+        let tracked = requested.as_ref().or(object.as_ref());
+        let track_fields = |managers| self.track_fields(write, managers, request.old, tracked);
+        write.converter.prefetch(&self.storage, || drop(track_fields(managers.clone()))).await?;
+        let (managers, changed) = track_fields(managers);
+        let changed = changed || requested.is_some() || stored.as_ref().is_some_and(|stored| stored.is_outdated);
         if let Some(admission) = admission {
-            admission.validate(&request, object.as_ref(), changed).await?;
+            admission
+                .validate(&AdmissionRequest { managed_fields: managers.as_ref(), ..request }, object.as_ref(), changed)
+                .await?;
         }
 
         let change = match (intent, &stored, object) {
-            (Intent::Delete(options), Some(stored), _) => self.resolve_deletion(&request, options, stored)?,
+            (Intent::Delete(options) | Intent::InternalDelete(options), Some(stored), _) => {
+                self.resolve_deletion(&request, options, stored)?
+            }
             (_, _, Some(mut object)) if changed => {
                 managed_fields::put(&mut object, managers);
                 if deletion::is_removable(request.kind, &object) {
@@ -231,9 +278,24 @@ impl Pipeline {
             user: Some(request.user.requester()),
             warnings: request.warnings,
         };
-        let mut object = request.kind.process(object, operation, &context)?;
+        let process = || request.kind.process(object, operation, &context);
+        let has_user_schema = request.kind.custom().is_some() || request.kind.names().group == "apiextensions.k8s.io";
+        let mut object = if has_user_schema { self.offload.run(process) } else { process() }?;
         decode::settle_empty(request.kind, &mut object);
         Ok(object)
+    }
+
+    /// Returns what an update would have stored without webhooks and policies, whose changes no manager owns. `None` if
+    /// the update changes nothing, or is only valid with their changes.
+    fn without_mutations(
+        &self,
+        request: &AdmissionRequest<'_>,
+        unmutated: Value,
+        new: Option<&Value>,
+    ) -> Option<Value> {
+        request.old.filter(|old| Some(*old) != new)?;
+        self.apply_strategy(&AdmissionRequest { warnings: &corten_kinds::Warnings::default(), ..*request }, unmutated)
+            .ok()
     }
 
     /// Reports a create whose name is taken, ahead of what validating admission or quota would report about it.
@@ -256,9 +318,9 @@ impl Pipeline {
         new: Option<&Value>,
     ) -> (Option<Value>, bool) {
         let (Some(old), Some(new)) = (old, new) else { return (managers.new, true) };
-        let (clock, kind) = (self.storage.clock(), write.target.kind);
+        let (clock, converter) = (self.storage.clock(), &write.converter);
         let (managers, changed) =
-            managed_fields::for_update(clock, kind, write.tracking, managers.old, managers.new, (old, new));
+            managed_fields::for_update(clock, converter, write.tracking, managers.old, managers.new, (old, new));
         // Both objects carry the stored resourceVersion, so equal means unchanged.
         (managers, changed || old != new)
     }
@@ -285,11 +347,15 @@ impl Pipeline {
 }
 
 impl Intent<'_> {
+    fn generates_name(self) -> bool {
+        matches!(self, Self::Create(object) if object["metadata"]["name"].as_str().is_none_or(str::is_empty))
+    }
+
     fn operation(self) -> AdmissionOperation {
         match self {
             Self::Create(_) => AdmissionOperation::Create,
             Self::Update(_) | Self::Internal(_) => AdmissionOperation::Update,
-            Self::Delete(_) => AdmissionOperation::Delete,
+            Self::Delete(_) | Self::InternalDelete(_) => AdmissionOperation::Delete,
         }
     }
 }

@@ -2,22 +2,32 @@
 
 mod admission;
 mod admission_hooks;
+mod aggregation;
 mod apply;
+mod audit;
 mod bad_input;
 mod basics;
 mod bootstrap_objects;
 mod common;
+mod conversion;
+mod custom_resources;
+mod custom_schemas;
 mod encoding_benchmarks;
 mod encodings;
 mod evictions;
+mod extension_server;
 mod flow_control;
 #[cfg(test)]
 mod lagging_replica;
 mod nodes;
 mod non_resource_endpoints;
 mod permissions;
+mod policies;
 mod proxies;
 mod reference;
 mod request_options;
 mod special_kinds;
+mod upstream_parity;
+mod webhook_server;
+mod webhooks;
 mod workloads;

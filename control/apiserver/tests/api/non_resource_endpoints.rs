@@ -133,8 +133,8 @@ async fn request_metrics_are_labeled_by_verb_code_and_scope() {
     assert_eq!(line(total, &[resource, "verb=\"GET\"", "code=\"404\""]), "1");
     assert_eq!(line("apiserver_longrunning_requests{", &[resource, "verb=\"WATCH\""]), "1");
     assert_eq!(line("apiserver_watch_events_total{", &[resource]), "1");
-    // Includes the ConfigMap that records when legacy token tracking started.
-    assert_eq!(line("apiserver_storage_objects{", &[resource]), "2");
+    // Includes the two ConfigMaps that the server creates in kube-system.
+    assert_eq!(line("apiserver_storage_objects{", &[resource]), "3");
     assert_eq!(line("apiserver_request_duration_seconds_count{", &[resource, "verb=\"GET\""]), "2");
     assert_ne!(line("process_resident_memory_bytes", &[]), "none");
     drop(open);

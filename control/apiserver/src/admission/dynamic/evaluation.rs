@@ -1,8 +1,5 @@
 //! CEL evaluation: the variables of an admission request, the authorizer and match conditions.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-
 use corten_api::selector::Fields;
 use corten_cel::{
     AccessCheck, AccessTarget, Bindings, Budget, Decision, EvalError, MATCH_CONDITIONS_COST_BUDGET, Output, Program,
@@ -11,12 +8,11 @@ use corten_cel::{
 use corten_kinds::{ExpressionCompiler, ExpressionRole};
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::time::Instant;
 
 use super::subject::{Subject, View};
 use crate::authz::{Attributes, AuthzTarget, NODE_FIELD, Resource};
 use crate::identity::Identity;
+use crate::offload::Offload;
 
 /// A match condition or a variable, as stored.
 #[derive(Default, Deserialize)]
@@ -117,28 +113,6 @@ impl Conditions {
                 _ => Err(format!("[{}]", errors.join(", "))),
             }
         })
-    }
-}
-
-/// Keeps expensive expressions from stalling other tasks: once they were slow, they run outside the runtime's workers.
-#[derive(Default)]
-pub(super) struct Offload {
-    was_slow: AtomicBool,
-}
-
-impl Offload {
-    const SLOW: Duration = Duration::from_millis(10);
-
-    pub(super) fn run<T>(&self, evaluate: impl FnOnce() -> T) -> T {
-        if self.was_slow.load(Ordering::Relaxed) && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-            return tokio::task::block_in_place(evaluate);
-        }
-        let started = Instant::now();
-        let result = evaluate();
-        if started.elapsed() > Self::SLOW {
-            self.was_slow.store(true, Ordering::Relaxed);
-        }
-        result
     }
 }
 

@@ -9,9 +9,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::configuration::Named;
-use super::evaluation::{self, Conditions, Expression, NamedExpression, Offload};
+use super::evaluation::{self, Conditions, Expression, NamedExpression};
 use super::matching::{Criteria, Selector};
 use super::subject::{Subject, View};
+use crate::offload::Offload;
 use crate::storage::{self, Storage};
 
 /// A ValidatingAdmissionPolicy or MutatingAdmissionPolicy.

@@ -9,7 +9,7 @@ use crate::admission::topology_labels;
 use crate::http::request::Request;
 use crate::http::response::Response;
 use crate::http::route::Target;
-use crate::http::warnings::{self, Warnings};
+use crate::http::warnings::Warnings;
 use crate::meta;
 use crate::write::managed_fields::Tracking;
 use crate::write::{Pipeline, Write};
@@ -24,7 +24,7 @@ pub(crate) async fn bind(
     mut binding: Value,
 ) -> Result<Response, Status> {
     let storage = pipeline.storage();
-    let warnings = admit_create(pipeline.admission(), request, target, None, &mut binding).await?;
+    admit_create(pipeline.admission(), request, target, None, &mut binding).await?;
     let name = target.name.as_deref().unwrap_or_default();
     let names = target.kind.names();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -96,5 +96,5 @@ pub(crate) async fn bind(
     };
     let write = Write::from_request(request, target, Tracking::Untracked);
     pipeline.update_internal(&write, &change).await?;
-    Ok(warnings::attach(success(), &warnings))
+    Ok(success())
 }

@@ -8,7 +8,7 @@
 use corten_api::names::Names;
 use corten_api::selector::Labels;
 use corten_api::status::Status;
-use corten_kinds::{AnyKind, KINDS};
+use corten_kinds::KindRef;
 use serde_json::{Value, json};
 
 use super::{admit_create, success};
@@ -17,7 +17,7 @@ use crate::handlers::verbs::delete::parse_options;
 use crate::http::request::{Query, Request};
 use crate::http::response::Response;
 use crate::http::route::Target;
-use crate::http::warnings::{self, Warnings};
+use crate::http::warnings::Warnings;
 use crate::identity::Identity;
 use crate::meta;
 use crate::storage::{self, Storage};
@@ -61,7 +61,7 @@ pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Targe
     for _ in 0..ATTEMPTS {
         let pod: Value = storage.get(target)?;
         let mut eviction = eviction.clone();
-        let warnings = admit_create(pipeline.admission(), request, target, Some(&pod), &mut eviction).await?;
+        admit_create(pipeline.admission(), request, target, Some(&pod), &mut eviction).await?;
         let requested = options(request, &eviction)?;
         let basis = eviction_basis(storage, target, &pod)?;
         let mut options = requested.clone();
@@ -75,7 +75,7 @@ pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Targe
             _ => {}
         }
         match (delete(pipeline, user, target, &pod, options).await, basis) {
-            (Ok(()), _) => return Ok(warnings::attach(success(), &warnings)),
+            (Ok(()), _) => return Ok(success()),
             // The client did not set this precondition, so it does not see the conflict.
             (Err(status), EvictionBasis::Pending) if status.code == 409 && requested.version.is_none() => {}
             (Err(status), EvictionBasis::Unhealthy(budget)) if status.code == 409 && requested.version.is_none() => {
@@ -120,7 +120,8 @@ async fn delete(
         let version = set_disruption_target(pipeline, user, target, options.version.as_deref()).await?;
         options.version = options.version.and(version);
     }
-    pipeline.delete(user, &Target { subresource: None, ..target.clone() }, &options).await?;
+    let pod = Target { subresource: None, ..target.clone() };
+    pipeline.delete(Write::new(user, &pod, Tracking::Untracked), &options).await?;
     Ok(())
 }
 
@@ -154,8 +155,8 @@ fn allows_unhealthy_eviction(budget: &Value) -> bool {
         || (number("currentHealthy") >= number("desiredHealthy") && number("desiredHealthy") > 0)
 }
 
-fn budget_kind() -> Result<&'static dyn AnyKind, Status> {
-    let kind = KINDS.iter().copied().find(|kind| kind.names().kind == "PodDisruptionBudget");
+fn budget_kind() -> Result<&'static KindRef, Status> {
+    let kind = corten_kinds::builtin("policy", "PodDisruptionBudget");
     kind.ok_or_else(|| Status::internal("disruption budgets are not served"))
 }
 
@@ -186,7 +187,7 @@ async fn decrement_budget(
     dry_run: bool,
 ) -> Result<(), Status> {
     let name = budget["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    let budget = Target { kind: budget_kind()?, name: Some(name), subresource: None, ..target.clone() };
+    let budget = Target { kind: budget_kind()?.clone(), name: Some(name), subresource: None, ..target.clone() };
     let now = meta::time(pipeline.storage().clock().now());
     let change = |old: &Value| {
         let mut new = decremented(old, pod, &now)?;

@@ -1,6 +1,7 @@
 //! Subresources, and the router that picks their handler.
 
 pub(super) mod binding;
+mod connect_options;
 mod eviction;
 mod scale;
 mod streams;
@@ -15,31 +16,30 @@ use serde_json::{Value, json};
 
 use super::verbs::{patch, update};
 use super::{Handlers, proxy};
-use crate::admission::{Admission, AdmissionOperation, AdmissionRequest};
+use crate::admission::{Admission, AdmissionOperation, AdmissionRequest, Origin};
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
-use crate::http::warnings::{self, Warnings};
 use crate::storage::Storage;
 
 pub(super) async fn route(
     handlers: &Handlers,
-    request: Request,
+    mut request: Request,
     target: &Target,
     verb: &str,
 ) -> Result<Response, Status> {
     let Some(subresource) = target.subresource else { return Err(Status::no_such_path()) };
-    let (pipeline, authorizer, dialer) = (&handlers.pipeline, &*handlers.authorizer, &*handlers.dialer);
+    let (pipeline, authorizer, dialer) = (&*handlers.pipeline, &*handlers.authorizer, &*handlers.dialer);
     let storage = pipeline.storage();
     match (subresource, verb) {
-        (_, "get") if is_whole_object(subresource) => get(storage, &request, target),
+        (_, "get") if is_whole_object(subresource) => get(storage, &request, target).await,
         (_, "update") if is_whole_object(subresource) || subresource == Subresource::Finalize => {
             update::update(pipeline, authorizer, &request, target).await
         }
         (_, "patch") if is_whole_object(subresource) => patch::patch(pipeline, authorizer, &request, target).await,
-        (Subresource::Scale, "get") => scale::get(storage, &request, target),
+        (Subresource::Scale, "get") => scale::get(storage, &request, target).await,
         (Subresource::Scale, "update" | "patch") => scale::write(pipeline, authorizer, &request, target).await,
         (Subresource::Binding, "create") => {
             let (body, _) = decode::object(&request, &binding::BINDING)?;
@@ -51,12 +51,12 @@ pub(super) async fn route(
         }
         (Subresource::Log, "get") => streams::logs(storage, dialer, request, target).await,
         (Subresource::Exec | Subresource::Attach | Subresource::PortForward, "get" | "create") => {
-            let warnings = admit_connect(pipeline.admission(), &request, target).await?;
-            Ok(warnings::attach(streams::stream(storage, dialer, request, target, subresource).await?, &warnings))
+            admit_connect(pipeline.admission(), &mut request, target).await?;
+            streams::stream(storage, dialer, request, target, subresource).await
         }
         (Subresource::Proxy, _) => {
-            let warnings = admit_connect(pipeline.admission(), &request, target).await?;
-            Ok(warnings::attach(proxy::run(storage, dialer, request, target).await?, &warnings))
+            admit_connect(pipeline.admission(), &mut request, target).await?;
+            proxy::run(storage, dialer, request, target).await
         }
         _ => Err(Status::method_not_allowed()),
     }
@@ -75,25 +75,19 @@ fn is_whole_object(subresource: Subresource) -> bool {
     )
 }
 
-fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
+async fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
-    encode::object(
-        storage.clock(),
-        request,
-        format,
-        target.kind,
-        &storage.get_bytes(target)?,
-        StatusCode::OK,
-        &Vec::new(),
-    )
+    encode::object(storage.clock(), request, format, &*target.kind, &storage.read(target).await?, StatusCode::OK)
 }
 
-async fn admit_connect(admission: &Admission, request: &Request, target: &Target) -> Result<Warnings, Status> {
-    let warnings = corten_kinds::Warnings::default();
-    admission
-        .admit(&AdmissionRequest::new(AdmissionOperation::Connect, &request.user, target, &warnings), None)
-        .await?;
-    Ok(warnings.take())
+/// Admits a connection, whose options admission can change.
+async fn admit_connect(admission: &Admission, request: &mut Request, target: &Target) -> Result<(), Status> {
+    let (mut options, origin) = (connect_options::from_request(request, target), Origin::Client(&request.query));
+    let connect = AdmissionRequest::new(AdmissionOperation::Connect, &request.user, origin, target, &request.warnings);
+    if admission.admit(&connect, &mut options).await? {
+        connect_options::apply(&options, request, target)?;
+    }
+    Ok(())
 }
 
 /// Admits a POST of `body` to a subresource of `parent`.
@@ -103,15 +97,15 @@ async fn admit_create(
     target: &Target,
     parent: Option<&Value>,
     body: &mut Value,
-) -> Result<Warnings, Status> {
-    let warnings = corten_kinds::Warnings::default();
+) -> Result<(), Status> {
+    let is_legacy = request.path.trim_end_matches('/').ends_with("/bindings");
+    let origin = if is_legacy { Origin::LegacyBinding(&request.query) } else { Origin::Client(&request.query) };
     let admission_request = AdmissionRequest {
         old: parent,
         dry_run: request.is_dry_run(),
-        ..AdmissionRequest::new(AdmissionOperation::Create, &request.user, target, &warnings)
+        ..AdmissionRequest::new(AdmissionOperation::Create, &request.user, origin, target, &request.warnings)
     };
-    admission.admit(&admission_request, Some(body)).await?;
-    Ok(warnings.take())
+    admission.admit(&admission_request, body).await.map(drop)
 }
 
 /// The response to a successful binding or eviction.
@@ -121,6 +115,6 @@ fn success() -> Response {
 }
 
 /// The names of a kind that exists only as the body of a subresource.
-const fn names(group: &'static str, version: &'static str, kind: &'static str) -> Names {
+const fn names(group: &'static str, version: &'static str, kind: &'static str) -> Names<'static> {
     Names { group, version, kind, plural: "", singular: "", short: &[], categories: &[] }
 }

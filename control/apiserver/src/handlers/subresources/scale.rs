@@ -30,9 +30,15 @@ fn scale(kind: &dyn AnyKind, bytes: &[u8]) -> Result<Value, Status> {
     kind.scale(&object).ok_or_else(Status::no_such_path)
 }
 
-pub(super) fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
+pub(super) async fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
-    scale_response(storage.clock(), request, format, target.kind, &storage.get_bytes(target)?)
+    let bytes = storage.read(target).await?;
+    if let Some(kind) = target.kind.custom()
+        && let Some(path) = kind.missing_replicas(&serde_json::from_slice(&bytes).map_err(Status::internal)?)
+    {
+        return Err(Status::internal(format!("the spec replicas field {path:?} does not exist")));
+    }
+    scale_response(storage.clock(), request, format, &*target.kind, &bytes)
 }
 
 /// Responds with the Scale of a stored object, in the negotiated format.
@@ -44,7 +50,7 @@ fn scale_response(
     bytes: &[u8],
 ) -> Result<Response, Status> {
     let scale = scale(kind, bytes)?.to_string().into();
-    encode::object(clock, request, format, &corten_kinds::SCALE, &scale, StatusCode::OK, &Warnings::new())
+    encode::object(clock, request, format, &corten_kinds::SCALE, &scale, StatusCode::OK)
 }
 
 /// Handles update, patch and apply.
@@ -55,14 +61,14 @@ pub(super) async fn write(
     target: &Target,
 ) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
-    let kind = target.kind;
+    let kind = &*target.kind;
     if request.is_apply() {
         let bytes = apply_scale(pipeline, authorizer, request, target, &SCALE).await?;
         return scale_response(pipeline.storage().clock(), request, format, kind, &bytes);
     }
     let writer = FieldManager::from_request(request, target);
     let given = if request.method == http::Method::PUT { Some(decode::object(request, &SCALE)?.0) } else { None };
-    let patch = if given.is_none() { Some(Patch::read(request)?) } else { None };
+    let patch = if given.is_none() { Some(Patch::read(request, kind)?) } else { None };
     let change = |old: &Value| {
         let current = kind.scale(old).ok_or_else(Status::no_such_path)?;
         let desired = match (&given, &patch) {

@@ -13,6 +13,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 
+use crate::audit;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
@@ -106,7 +107,9 @@ async fn connect(dialer: &dyn NodeDialer, request: Request, node: &Node, path: &
         return Err(kubelet_error(parts.status, &bytes));
     }
     let from_node = hyper::upgrade::on(&mut response);
+    let trace = audit::current();
     tokio::spawn(async move {
+        let _trace = trace;
         let (client, node) = match tokio::try_join!(upgrade, from_node) {
             Ok(both) => both,
             Err(error) => {

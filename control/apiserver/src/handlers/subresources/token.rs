@@ -15,7 +15,6 @@ use crate::encoding::decode;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
-use crate::http::warnings;
 use crate::meta;
 use crate::storage::{self, Storage};
 use crate::write::Pipeline;
@@ -55,12 +54,16 @@ pub(super) async fn create(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let (mut body, mut warnings) = decode::object(request, &TOKEN_REQUEST)?;
+    let (mut body, warnings) = decode::object(request, &TOKEN_REQUEST)?;
+    request.warnings.extend(warnings);
+    if body["spec"]["expirationSeconds"].is_null() {
+        body["spec"]["expirationSeconds"] = DEFAULT_SECONDS.into();
+    }
     let account = pipeline.storage().get(target)?;
-    warnings.extend(admit_create(pipeline.admission(), request, target, Some(&account), &mut body).await?);
+    admit_create(pipeline.admission(), request, target, Some(&account), &mut body).await?;
     let namespace = target.namespace.as_deref().unwrap_or_default();
     let issued = issue(pipeline.storage(), tokens, namespace, target.name(), &account, body, request.is_dry_run())?;
-    Ok(warnings::attach(response::value(StatusCode::CREATED, &issued), &warnings))
+    Ok(response::value(StatusCode::CREATED, &issued))
 }
 
 /// Issues a token for the account `name` in `namespace`, and returns `token_request` with defaults and status. A dry

@@ -58,7 +58,8 @@ fn review(
     let (names, namespace) = (target.kind.names(), target.namespace.as_deref());
     let reviewed = reviews::review(authenticator, authorizer, &request.user, names, namespace, object)?;
     let bytes = reviewed.to_string().into();
-    encode::object(authenticator.storage.clock(), request, format, target.kind, &bytes, StatusCode::CREATED, &warnings)
+    request.warnings.extend(warnings);
+    encode::object(authenticator.storage.clock(), request, format, &*target.kind, &bytes, StatusCode::CREATED)
 }
 
 /// The legacy `bindings` resource, where the Binding names the pod.
@@ -74,9 +75,9 @@ async fn bind(pipeline: &Pipeline, request: &Request, target: &Target) -> Result
             "the namespace of the provided object does not match the namespace sent on the request",
         ));
     }
-    let bound = KINDS.iter().copied().find(|kind| kind.subresources().contains(&Subresource::Binding));
+    let bound = KINDS.iter().find(|kind| kind.subresources().contains(&Subresource::Binding));
     let pod = Target {
-        kind: bound.ok_or_else(Status::no_such_path)?,
+        kind: bound.ok_or_else(Status::no_such_path)?.clone(),
         name: Some(name.to_owned()),
         subresource: Some(Subresource::Binding),
         ..target.clone()
@@ -95,7 +96,7 @@ async fn component(
     let checked = components.check(storage.store()).await.into_iter().find(|checked| checked.name == name);
     let checked = checked.ok_or_else(|| Status::not_found(target.kind.names(), name))?;
     let bytes = component_status(&checked).to_string().into();
-    encode::object(storage.clock(), request, format, target.kind, &bytes, StatusCode::OK, &Vec::new())
+    encode::object(storage.clock(), request, format, &*target.kind, &bytes, StatusCode::OK)
 }
 
 async fn all_components(
@@ -105,7 +106,7 @@ async fn all_components(
     target: &Target,
 ) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
-    let filter = Filter::parse(target.kind, &request.query)?;
+    let filter = Filter::parse(&target.kind, &request.query)?;
     let checked = components.check(storage.store()).await;
     let all = checked.iter().map(|checked| Bytes::from(component_status(checked).to_string()));
     let items: Vec<Bytes> = all.filter(|item| filter.matches(item)).collect();

@@ -37,7 +37,7 @@ const MAX_BYTES: usize = 16 << 20;
 static NODE_METRICS: Names = named("nodemetrics");
 static POD_METRICS: Names = named("podmetrics");
 
-const fn named(plural: &'static str) -> Names {
+const fn named(plural: &'static str) -> Names<'static> {
     Names { group: GROUP, version: "v1beta1", kind: "", plural, singular: "", short: &[], categories: &[] }
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn serve(
     }
     let names = if of_nodes { &NODE_METRICS } else { &POD_METRICS };
     let item = items.first().ok_or_else(|| Status::not_found(names, target.name.as_deref().unwrap_or_default()))?;
-    encode::object(storage.clock(), request, format, target.kind, item, StatusCode::OK, &Vec::new())
+    encode::object(storage.clock(), request, format, &*target.kind, item, StatusCode::OK)
 }
 
 /// Returns the stored nodes or pods that the request selects.
@@ -95,7 +95,7 @@ fn select_objects(storage: &Storage, request: &Request, target: &Target, resourc
         let found = snapshot.get(&storage::key(resource, namespace, name));
         return Ok(found.map(|entry| entry.value.clone()).into_iter().collect());
     }
-    let filter = Filter::parse(target.kind, &request.query)?;
+    let filter = Filter::parse(&target.kind, &request.query)?;
     let prefix = storage::prefix(resource, namespace);
     let all = snapshot.prefix(&prefix).map(|(_, entry)| &entry.value);
     Ok(all.filter(|object| filter.matches(object)).cloned().collect())
