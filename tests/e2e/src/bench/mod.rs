@@ -2,6 +2,7 @@
 
 mod api;
 mod docker;
+mod extensions;
 mod figures;
 mod first_light;
 mod load;
@@ -18,6 +19,7 @@ mod workloads;
 
 pub use api::api;
 pub use docker::docker;
+pub use extensions::{ExtensionsArgs, extensions};
 pub use first_light::first_light;
 pub use load::Protocol;
 pub use network::network;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use corten_e2e::bench::{self, LifecycleArgs, Protocol, StoreArgs};
+use corten_e2e::bench::{self, ExtensionsArgs, LifecycleArgs, Protocol, StoreArgs};
 
 /// Benchmarks of Corten.
 #[derive(Parser)]
@@ -88,6 +88,8 @@ enum Benchmark {
     },
     /// Three members beside etcd: puts, failover and idle CPU; one server beside another build
     Store(StoreArgs),
+    /// Custom resources, CRDs and unused admission, beside kube-apiserver
+    Extensions(ExtensionsArgs),
     /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
     Lives(LifecycleArgs),
@@ -104,6 +106,7 @@ fn main() -> ExitCode {
         Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),
         Benchmark::Docker { runs } => bench::docker(runs),
         Benchmark::Store(args) => bench::store(&args),
+        Benchmark::Extensions(args) => bench::extensions(&args),
         Benchmark::Lives(lives) => bench::lifecycles(&lives).map(|()| String::new()),
     };
     match table {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use corten_testkit::Sandbox;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode};
@@ -46,6 +47,16 @@ impl Api {
             Ok(Response { status: parts.status, body })
         };
         tokio::time::timeout(self.timeout, exchange).await.with_context(|| format!("{path} timed out"))?
+    }
+
+    /// Sends any request, and returns the response with its headers.
+    pub async fn exchange(&self, request: Request<Vec<u8>>) -> Result<http::Response<Bytes>> {
+        let uri = request.uri().clone();
+        let exchange = async {
+            let (parts, body) = self.client.send(request.map(Body::from)).await?.into_parts();
+            Ok(http::Response::from_parts(parts, body.collect().await?.to_bytes()))
+        };
+        tokio::time::timeout(self.timeout, exchange).await.with_context(|| format!("{uri} timed out"))?
     }
 
     /// Sends a request that must succeed, and returns the response's body.

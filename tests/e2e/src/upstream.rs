@@ -1,0 +1,75 @@
+//! The real kube-apiserver on etcd, without controllers or nodes.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use corten_base::Clock;
+use corten_pki::{Pki, PkiOptions};
+use corten_testkit::{Background, Sandbox, eventually};
+
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A running kube-apiserver. The sandbox's kubeconfig and URL lead to it.
+pub struct Upstream {
+    /// The kube-apiserver process.
+    pub apiserver: Background,
+    /// The etcd process.
+    pub etcd: Background,
+    /// The sandbox of both. It is dropped after them.
+    pub sandbox: Sandbox,
+}
+
+impl Upstream {
+    /// Starts both programs in a new sandbox, and waits until the API is ready.
+    pub fn start() -> Result<Self> {
+        let program = Sandbox::tool("CORTEN_KUBE_APISERVER").context("kube-apiserver is missing")?;
+        let etcd = Sandbox::tool("CORTEN_ETCD").context("etcd is missing")?.join("etcd");
+        let sandbox = Sandbox::new().context("kube-apiserver cannot run here")?;
+        let file = |name: &str| sandbox.dir().join(name);
+        let etcd = sandbox.inside([etcd]).args(["--data-dir"]).args([file("etcd")]);
+        let etcd = sandbox.in_background(&etcd, &file("etcd.log"))?;
+
+        let pki = test_pki()?;
+        let serving = pki.issue_server("kube-apiserver", &[], &[sandbox.address().parse()?], Clock::system().now())?;
+        fs::write(sandbox.kubeconfig(), pki.admin_kubeconfig(&sandbox.url()))?;
+        let mut command = sandbox.inside([program]).env("NO_PROXY", "*").args([
+            "--etcd-servers=http://127.0.0.1:2379",
+            &format!("--advertise-address={}", sandbox.address()),
+            "--authorization-mode=Node,RBAC",
+            "--service-account-issuer=https://kubernetes.default.svc",
+            "--service-cluster-ip-range=10.43.0.0/16",
+            // No controller creates the default ServiceAccounts.
+            "--disable-admission-plugins=ServiceAccount",
+            // The default in 1.36.
+            "--feature-gates=MutatingAdmissionPolicy=true",
+            "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
+        ]);
+        for (option, content) in [
+            ("client-ca-file", pki.ca_pem()),
+            ("tls-cert-file", &serving.certificate),
+            ("tls-private-key-file", &serving.key),
+            ("service-account-key-file", &serving.certificate),
+            ("service-account-signing-key-file", &serving.key),
+        ] {
+            fs::write(file(option), content)?;
+            command = command.args([format!("--{option}={}", file(option).display())]);
+        }
+        let apiserver = sandbox.in_background(&command, &file("apiserver.log"))?;
+        let log = || fs::read_to_string(file("apiserver.log")).unwrap_or_default();
+        let is_running = eventually("kube-apiserver is ready", START_TIMEOUT, || {
+            std::thread::sleep(Duration::from_millis(500));
+            Ok(apiserver.is_running()? && sandbox.kubectl(["get", "--raw=/readyz"]).run()? == "ok")
+        });
+        ensure!(is_running.with_context(log)?, "kube-apiserver exited:\n{}", log());
+        Ok(Self { apiserver, etcd, sandbox })
+    }
+}
+
+/// Returns a new CA, whose API server certificate is valid for 127.0.0.1.
+pub fn test_pki() -> Result<Pki> {
+    let service_address = Ipv4Addr::LOCALHOST.into();
+    let options = PkiOptions { node_name: "test".into(), addresses: vec![], service_address, names: vec![] };
+    Ok(Pki::ephemeral(&options, Clock::system().now())?)
+}
