@@ -45,22 +45,10 @@ pub(crate) fn build() -> Result<PathBuf> {
     if directory.exists() {
         fs::remove_dir_all(&directory)?;
     }
-    let options = configure(&work.join("apt"), SUITE)?;
-    let options: Vec<&str> = options.iter().flat_map(|option| ["-o", option]).collect();
-    run(Command::new("apt-get").args(&options).args(["-qq", "update"]))?;
     for (name, package, command) in IMAGES {
         step(format!("make the base image {name}"));
-        let download = ["install", "-qqy", "--download-only", "--no-install-recommends", package];
-        run(Command::new("apt-get").args(&options).args(download).args(COMMON_PACKAGES))?;
         let root = work.join(package);
-        for entry in fs::read_dir(work.join("apt/cache/archives"))? {
-            let file = entry?.path();
-            if file.extension().is_some_and(|extension| extension == "deb") {
-                run(Command::new("dpkg-deb").arg("-x").arg(&file).arg(&root))?;
-                fs::remove_file(file)?;
-            }
-        }
-        run(Command::new("sh").args(["-euc", SETUP, "sh"]).arg(&root))?;
+        unpack_packages(&work.join("apt"), package, &root)?;
         write_archive(&root, name, command, &images.join(package))?;
     }
     fs::remove_dir_all(work)?;
@@ -68,7 +56,28 @@ pub(crate) fn build() -> Result<PathBuf> {
     Ok(images)
 }
 
-fn write_archive(root: &Path, name: &str, command: &[&str], archive: &Path) -> Result<()> {
+/// Fills the root directory of an image with a package and its dependencies. `apt` holds apt's state.
+pub(crate) fn unpack_packages(apt: &Path, package: &str, root: &Path) -> Result<()> {
+    let is_new = !apt.exists();
+    let options = configure(apt, SUITE)?;
+    let options: Vec<&str> = options.iter().flat_map(|option| ["-o", option]).collect();
+    if is_new {
+        run(Command::new("apt-get").args(&options).args(["-qq", "update"]))?;
+    }
+    let download = ["install", "-qqy", "--download-only", "--no-install-recommends", package];
+    run(Command::new("apt-get").args(&options).args(download).args(COMMON_PACKAGES))?;
+    for entry in fs::read_dir(apt.join("cache/archives"))? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|extension| extension == "deb") {
+            run(Command::new("dpkg-deb").arg("-x").arg(&file).arg(root))?;
+            fs::remove_file(file)?;
+        }
+    }
+    run(Command::new("sh").args(["-euc", SETUP, "sh"]).arg(root))
+}
+
+/// Writes an image with one layer as an unpacked docker archive.
+pub(crate) fn write_archive(root: &Path, name: &str, command: &[&str], archive: &Path) -> Result<()> {
     fs::create_dir_all(archive)?;
     let layer = archive.join("layer.tar");
     run(Command::new("tar").args(["--owner=0", "--group=0", "-cf"]).arg(&layer).arg("-C").arg(root).arg("."))?;

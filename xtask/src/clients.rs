@@ -1,4 +1,4 @@
-//! Fetches real clients from Debian, PyPI and npm without installing them into the system.
+//! Fetches real clients from Debian, conda-forge, PyPI and npm without installing them into the system.
 //!
 //! A private apt configuration (lists, cache and state under target/clients/apt) selects one Debian suite, independent
 //! of the machine's. `apt-get download` and `dpkg-deb -x` unpack a package under target/clients/NAME. The mirror comes
@@ -8,11 +8,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-use crate::docker;
 use crate::requirements::{BUILDS, DOCKER, E2E, NETWORK, Tests};
 use crate::run::{find, is_on_path, run, step, target};
+use crate::{docker, extensions};
 
 /// Python packages that the tests import.
 const PYTHON_PACKAGES: &[&str] = &["kubernetes==37.0.2", "schemathesis==4.32.5"];
@@ -98,6 +98,24 @@ pub(crate) const CLIENTS: &[Client] = &[
         tests: &[(NETWORK, "firewalls::")],
         fetch: firewalls,
     },
+    Client {
+        variable: "CORTEN_HELM",
+        description: "Helm",
+        tests: &[(E2E, "extensions::helm::")],
+        fetch: || conda("kubernetes-helm=4.2.0", "helm"),
+    },
+    Client {
+        variable: "CORTEN_KOPF_IMAGE",
+        description: "Python and kopf",
+        tests: &[(E2E, "extensions::helm::"), (E2E, "extensions::kopf::")],
+        fetch: extensions::kopf_image,
+    },
+    Client {
+        variable: "CORTEN_TRAEFIK",
+        description: "Traefik",
+        tests: &[(E2E, "extensions::traefik::")],
+        fetch: || conda("traefik=3.7.1", "traefik"),
+    },
 ];
 
 /// The kubectl that tests use: the one on the PATH, else Debian's.
@@ -141,6 +159,19 @@ pub(crate) fn virtual_environment(name: &str, requirements: &[&str]) -> Result<P
     run(Command::new(&program).args(["-m", "pip", "install", "-q"]).args(requirements))?;
     fs::write(&stamp, packages)?;
     Ok(program)
+}
+
+/// Installs a conda-forge package, given as `NAME` or `NAME=VERSION`, and returns one of its programs.
+pub(crate) fn conda(package: &str, program: &str) -> Result<PathBuf> {
+    let dir = target().join("clients").join(package.replace('=', "-"));
+    let path = dir.join("bin").join(program);
+    if !path.exists() {
+        ensure!(is_on_path("micromamba"), "micromamba is not on the PATH");
+        step(format!("download {package}"));
+        let create = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
+        run(Command::new("micromamba").args(create).arg(&dir).arg(package))?;
+    }
+    Ok(path)
 }
 
 /// Returns a directory with containerd and its helpers in `bin`, and its CNI plugins in `cni`.

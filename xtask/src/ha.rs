@@ -2,14 +2,13 @@
 //! that they need.
 
 use std::path::PathBuf;
-use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use crate::clients::{self, Client, debian};
 use crate::docker::replace_link;
 use crate::requirements::{self, HA, Unmet};
-use crate::run::{Cargo, is_on_path, run, step, target};
+use crate::run::{Cargo, step, target};
 use crate::{setup, testbox};
 
 /// The reference for external etcd and for the etcd API. Some of its tests need no root.
@@ -62,13 +61,5 @@ pub(crate) fn etcd() -> Result<PathBuf> {
 
 /// Returns SeaweedFS from conda-forge, since Debian has no package of it.
 fn seaweedfs() -> Result<PathBuf> {
-    let dir = target().join("clients/seaweedfs");
-    let program = dir.join("bin/weed");
-    if !program.exists() {
-        ensure!(is_on_path("micromamba"), "micromamba is not on the PATH");
-        step("download seaweedfs");
-        let create = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
-        run(Command::new("micromamba").args(create).arg(&dir).arg("seaweedfs"))?;
-    }
-    Ok(program)
+    clients::conda("seaweedfs", "weed")
 }

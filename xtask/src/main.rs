@@ -4,6 +4,7 @@ mod base_images;
 mod clients;
 mod dist;
 mod docker;
+mod extensions;
 mod fuzz;
 mod ha;
 mod lint;
@@ -36,10 +37,12 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
   ha [FILTER]     test several servers, external etcd, the etcd API, backup and repair
+  differential [--show] [FILTER]
+                  send the requests of tests/e2e/differential to kube-apiserver and to Corten, and compare the responses
   upgrade [FILTER]
                   build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
-  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network, docker, store) with a
-                  release build and print its medians; `bench store --baseline PATH` compares with another build
+  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network, docker, store,
+                  extensions) with a release build and print its medians; the last two take `--baseline PATH`, another build
   chaos [--seconds N] [--seed S] [--stale-reads]
                   inject faults into three servers under load, and check that requests are linearizable and watches
                   complete; with --stale-reads, bypass the read barrier and expect a violation
@@ -65,6 +68,7 @@ fn main() -> Result<()> {
         ["vm", filters @ ..] => vm::test(filters),
         ["docker", filters @ ..] => docker::test(filters),
         ["ha", filters @ ..] => ha::test(filters),
+        ["differential", words @ ..] => extensions::differential(words),
         ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
         ["chaos", words @ ..] => end_to_end("chaos", words),
@@ -96,6 +100,9 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     }
     if let ("bench", Some(&"store")) = (program, words.first()) {
         command.env(ha::ETCD.variable, ha::etcd()?);
+    }
+    if let ("bench", Some(&"extensions")) = (program, words.first()) {
+        command.envs(extensions::upstream()?);
     }
     if program == "demo" {
         command.env(base_images::VARIABLE, base_images::build()?);

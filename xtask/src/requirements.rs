@@ -55,6 +55,8 @@ const REFERENCE_TESTS: &[Test] = &[
     ("corten-api", "mutated_objects_do_not_panic"),
     ("corten-apiserver", "default_policy_covers_upstream_policy"),
     ("corten-apiserver", "everything_in_the_reference_is_served_and_equal_or_listed"),
+    ("corten-apiserver", "public_samples_get_upstream_responses"),
+    ("corten-cel", "cel_conformance_cases_have_the_documented_score"),
     ("corten-compose", "the_key_table_matches_the_compose_schema"),
     ("corten-e2e", "public_compose_files_convert_or_name_the_unsupported_key"),
     ("corten-kinds", "defaulting_preserves_set_fields"),

@@ -7,6 +7,7 @@ mod common;
 mod connection_flood;
 mod container_runtime;
 mod csi;
+mod extensions;
 mod hollow_nodes;
 mod host;
 mod images;

@@ -1,6 +1,7 @@
 //! Clusters with several servers.
 
 mod bad_input;
+mod custom_resources;
 mod failover;
 mod growth;
 mod membership;

@@ -1,0 +1,4 @@
+apiVersion: example.com/v1
+kind: Profile
+metadata: {name: default}
+maxSize: {{ .Values.maxSize }}
