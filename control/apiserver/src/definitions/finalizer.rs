@@ -10,7 +10,7 @@ use corten_kinds::{CLEANUP_FINALIZER, KindRef};
 use corten_store::Revision;
 use serde_json::Value;
 
-use super::{RETRY_DELAY, update};
+use super::{RETRY_DELAY, write};
 use crate::http::route::Target;
 use crate::identity::Identity;
 use crate::storage::kinds::Registered;
@@ -85,14 +85,15 @@ async fn finalize(pipeline: &Pipeline, name: &str, has_deleted_all: &mut bool) -
         let (revision, is_empty) = (snapshot.revision(), snapshot.prefix(&prefix).next().is_none());
         drop(snapshot);
         if !is_empty {
-            let mut conditions = registered.summary["status"]["conditions"].as_array().into_iter().flatten();
-            if !conditions.any(|condition| condition["reason"] == IN_PROGRESS.1) {
-                update(pipeline, registered, |definition| set_terminating(definition, IN_PROGRESS)).await?;
+            let mut status = registered.summary["status"].clone();
+            set_terminating(&mut status, IN_PROGRESS);
+            if status != registered.summary["status"] {
+                write::set_status(pipeline, registered, &status).await?;
             }
             return Ok(Progress::Waiting(prefix, revision));
         }
     }
-    match update(pipeline, registered, release).await {
+    match write::update(pipeline, registered, release).await {
         Err(status) if status.code != 404 => Err(status),
         _ => Ok(Progress::Done),
     }
@@ -119,13 +120,13 @@ fn release(definition: &mut Value) {
     if let Some(finalizers) = definition["metadata"]["finalizers"].as_array_mut() {
         finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER);
     }
-    set_terminating(definition, COMPLETED);
+    set_terminating(&mut definition["status"], COMPLETED);
 }
 
-fn set_terminating(definition: &mut Value, (status, reason, message): Condition) {
-    let mut conditions = definition["status"]["conditions"].as_array_mut().into_iter().flatten();
+fn set_terminating(status: &mut Value, (value, reason, message): Condition) {
+    let mut conditions = status["conditions"].as_array_mut().into_iter().flatten();
     if let Some(condition) = conditions.find(|condition| condition["type"] == "Terminating") {
         (condition["status"], condition["reason"], condition["message"]) =
-            (status.into(), reason.into(), message.into());
+            (value.into(), reason.into(), message.into());
     }
 }

@@ -4,24 +4,22 @@
 //! write is conditional on the revision that it was computed from, and definitions are handled in revision order.
 
 mod finalizer;
+mod write;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use corten_api::status::Status;
-use corten_kinds::{Subresource, definition_status};
+use corten_kinds::definition_status;
 use corten_store::Revision;
 use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::http::route::Target;
-use crate::identity::Identity;
 use crate::metrics::Metrics;
 use crate::storage;
 use crate::storage::kinds::{DEFINITIONS_PREFIX, Kinds, Registered};
-use crate::write::managed_fields::{FieldManager, Tracking};
-use crate::write::{Pipeline, Write};
+use crate::write::Pipeline;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -39,7 +37,7 @@ pub(crate) async fn run(weak: Weak<Pipeline>, metrics: Arc<Metrics>) {
         for registered in kinds.definitions().filter(|registered| finalizer::is_pending(registered)) {
             let uid = registered.summary["metadata"]["uid"].to_string();
             let start =
-                || AbortOnDropHandle::new(tokio::spawn(finalizer::run(weak.clone(), name(registered).to_owned())));
+                || AbortOnDropHandle::new(tokio::spawn(finalizer::run(weak.clone(), registered.name().to_owned())));
             let running = previous.remove(&uid).filter(|task| !task.is_finished());
             finalizers.insert(uid, running.unwrap_or_else(start));
         }
@@ -86,7 +84,7 @@ async fn update_statuses(pipeline: &Pipeline, kinds: &Kinds, settled: &mut Settl
                 continue;
             }
             is_settled = false;
-            match update(pipeline, member, |definition| definition["status"] = status.clone()).await {
+            match write::set_status(pipeline, member, &status).await {
                 Err(status) if ![404, 409].contains(&status.code) => result = Err(status),
                 _ => break,
             }
@@ -96,27 +94,4 @@ async fn update_statuses(pipeline: &Pipeline, kinds: &Kinds, settled: &mut Settl
         }
     }
     result
-}
-
-fn name(registered: &Registered) -> &str {
-    registered.summary["metadata"]["name"].as_str().unwrap_or_default()
-}
-
-/// Changes a definition, if it is still at the registered revision.
-async fn update(
-    pipeline: &Pipeline,
-    registered: &Registered,
-    change: impl Fn(&mut Value) + Sync,
-) -> Result<(), Status> {
-    let kind =
-        corten_kinds::builtin("apiextensions.k8s.io", "CustomResourceDefinition").ok_or_else(Status::no_such_path)?;
-    let target = Target { subresource: Some(Subresource::Status), ..Target::object(kind, None, name(registered)) };
-    let (admin, manager) = (Identity::admin(), FieldManager { subresource: "status", ..FieldManager::server() });
-    let compute = |old: &Value| {
-        let mut new = old.clone();
-        new["metadata"]["resourceVersion"] = registered.revision.to_string().into();
-        change(&mut new);
-        Ok((new, Vec::new()))
-    };
-    pipeline.update_internal(&Write::new(&admin, &target, Tracking::Update(&manager)), &compute).await.map(drop)
 }

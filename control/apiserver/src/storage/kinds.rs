@@ -31,6 +31,12 @@ pub(crate) struct Registered {
     pub(crate) resource: Option<Arc<Resource>>,
 }
 
+impl Registered {
+    pub(crate) fn name(&self) -> &str {
+        self.summary["metadata"]["name"].as_str().unwrap_or_default()
+    }
+}
+
 /// The kinds of one spec of a definition.
 pub(crate) struct Resource {
     pub(crate) definition: Arc<CustomDefinition>,
