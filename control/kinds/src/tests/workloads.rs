@@ -630,7 +630,6 @@ fn workload_tables_match_kubectl() {
 fn autoscaler_v1_conversion_round_trips() {
     let v1 = crate::KINDS
         .iter()
-        .copied()
         .find(|kind| kind.names().kind == "HorizontalPodAutoscaler" && kind.names().version == "v1")
         .expect("version 1");
     let metrics = json!([

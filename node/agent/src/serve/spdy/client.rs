@@ -209,7 +209,7 @@ mod tests {
 
     use super::*;
     use crate::serve::spdy::remote;
-    use crate::serve::streams::{ExitReport, StreamOptions, run};
+    use crate::serve::streams::{SessionKind, StreamOptions, run};
 
     /// Returns a client session connected to this crate's SPDY server, which serves `command`.
     async fn session_over_spdy(command: Session, stdin: bool, tty: bool) -> Session {
@@ -217,7 +217,7 @@ mod tests {
         tokio::spawn(async move {
             let options = StreamOptions { stdin, stdout: true, stderr: !tty, tty };
             let (remote, protocol) = remote(far, options).await.expect("opened");
-            run(Ok(command), remote, ExitReport::ExitCode).await;
+            run(Ok(command), remote, SessionKind::Exec).await;
             let _ = protocol.await;
         });
         remote_session(near, stdin, tty).expect("a session")
