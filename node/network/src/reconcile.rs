@@ -32,6 +32,8 @@ pub(crate) struct State {
     attached: Mutex<HashMap<String, (Ipv4Addr, links::Namespace)>>,
     /// The Services of the current [`run`].
     pub(crate) services: Arc<RwLock<ServiceCache>>,
+    /// Held during a write of the service rules, which continues on its thread when [`run`] is cancelled.
+    pub(crate) rule_sync: Arc<tokio::sync::Mutex<()>>,
     pub(crate) host_ports: Mutex<HostPorts>,
     /// Write-locked during a repair, which must not mistake a partly configured link for a damaged one.
     pub(crate) host: RwLock<host::Desired>,
@@ -56,6 +58,7 @@ impl State {
             addresses,
             attached,
             services: Arc::default(),
+            rule_sync: Arc::default(),
             host_ports,
             host,
             changed,
@@ -117,6 +120,8 @@ impl State {
 
 /// Runs all loops. Returns only if one cannot subscribe to the kernel's notifications.
 pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result<()> {
+    // A write of the previous run would otherwise see the emptied cache, and remove the rules of all Services.
+    drop(state.rule_sync.lock().await);
     let cache = Arc::clone(&state.services);
     *cache.write() = ServiceCache::default();
     let table = ServiceProxy::new(&state.config)?;

@@ -74,7 +74,11 @@ async fn reconcile_service_rules(
             next_poll = Instant::now() + POLL_INTERVAL;
         }
         let (shared, shared_cache) = (Arc::clone(state), Arc::clone(cache));
-        let sync = move || (sync_rules(&shared, &mut table, &shared_cache, refresh_listeners), table);
+        let guard = Arc::clone(&state.rule_sync).lock_owned().await;
+        let sync = move || {
+            let _guard = guard;
+            (sync_rules(&shared, &mut table, &shared_cache, refresh_listeners), table)
+        };
         let (planned, result);
         ((planned, result), table) = blocking(sync).await?;
         changed.extend(planned);
