@@ -68,7 +68,10 @@ async fn negative_grace_period_becomes_one_second_in_pods_only() {
     let (_, pod) = api.post(&format!("{DEFAULT}/pods"), &json!({"metadata": {"name": "a"}, "spec": spec})).await;
     assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], 1, "{pod}");
     let template = json!({"metadata": {"name": "a"}, "template": {"spec": spec}});
-    let (_, template) = api.post(&format!("{DEFAULT}/podtemplates"), &template).await;
+    let admin = corten_apiserver::Identity::admin();
+    let (_, template, warnings) =
+        crate::webhook_server::post_as(&api, admin, &format!("{DEFAULT}/podtemplates"), &template).await;
+    assert!(warnings.concat().contains("terminationGracePeriodSeconds: must be >= 0"), "{warnings:?}");
     assert_eq!(template["template"]["spec"]["terminationGracePeriodSeconds"], -1, "{template}");
 }
 

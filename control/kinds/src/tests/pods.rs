@@ -230,7 +230,6 @@ fn likely_mistakes_produce_warnings() {
     let mut pod = pod_with_container(json!({"env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}],
         "resources": {"limits": {"memory": "100m"}}}));
     pod["spec"]["nodeSelector"] = json!({"beta.kubernetes.io/os": "linux"});
-    pod["spec"]["terminationGracePeriodSeconds"] = json!(-1);
     pod["metadata"]["name"] = json!("a.b");
     pod["metadata"]["annotations"] = json!({"scheduler.alpha.kubernetes.io/critical-pod": ""});
     let term = json!({"matchExpressions": [{"key": "beta.kubernetes.io/arch", "operator": "Exists"}]});
@@ -254,7 +253,6 @@ fn likely_mistakes_produce_warnings() {
         spec.containers[0].ports[1]: duplicate port definition with spec.containers[0].ports[0]
         spec.containers[0].ports[2]: overlapping port definition with spec.containers[0].ports[0]
         spec.containers[0].ports[2]: overlapping port definition with spec.containers[0].ports[1]
-        spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1
         spec.affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm.labelSelector: a null labelSelector results in matching no pod"#]]
     .assert_eq(&warnings.take().join("\n"));
     let mut changed = pod.clone();

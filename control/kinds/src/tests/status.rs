@@ -65,6 +65,11 @@ fn objects() -> Vec<(&'static str, Value)> {
         ),
         ("ResourceClaim", json!({})),
         (
+            "CustomResourceDefinition",
+            json!({"group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": [
+                {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}),
+        ),
+        (
             "ValidatingAdmissionPolicy",
             json!({"matchConstraints": {"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"],
                 "operations": ["CREATE"], "resources": ["pods"]}]}, "validations": [{"expression": "true"}]}),
@@ -79,7 +84,11 @@ fn only_nodes_keep_status_on_create() {
         assert!(objects.iter().any(|(name, _)| *name == kind.names().kind), "{} is not in the table", kind.names());
     }
     for (name, spec) in objects {
-        let object_name = if name == "APIService" { "v1.example.com" } else { "a" };
+        let object_name = match name {
+            "APIService" => "v1.example.com",
+            "CustomResourceDefinition" => "things.example.com",
+            _ => "a",
+        };
         let mut new = json!({"metadata": {"name": object_name, "uid": "u-1"}, "spec": spec});
         if kind(name).scope() == corten_api::names::Scope::Namespaced {
             new["metadata"]["namespace"] = "default".into();

@@ -341,7 +341,13 @@ async fn a_member_moves_to_a_new_address_and_rotates_its_key() {
     servers[2].listener = TcpListener::bind("127.0.0.1:0").unwrap();
     servers[2].start().await;
     write(servers[2].store(), put("moved", "")).await;
-    assert_eq!(servers[0].store().members().await[2].peer.address, servers[2].address());
+    // The new address is committed in the background, and the first server need not be the leader.
+    let is_recorded = async {
+        while servers[0].store().members().await[2].peer.address != servers[2].address() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, is_recorded).await.expect("the new address is recorded");
     servers[2].store().rotate_key().await.unwrap();
     servers[2].crash().await;
     servers[2].start().await;

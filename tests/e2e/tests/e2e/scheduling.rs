@@ -80,7 +80,8 @@ fn documented_scheduler_profiles_work() -> Result<()> {
     let example = blocks.find_map(|block| block.strip_prefix("yaml\n# scheduler.yaml")).unwrap_or_default();
     std::fs::write(&file, example.replace("MostAllocated", "Fullest"))?;
     let output = up().output()?.all();
-    ensure!(output.contains("scheduler.yaml: unknown variant `Fullest`"), "{output}");
+    let expected = "scheduler.yaml: profiles[1].pluginConfig[0].args.scoringStrategy.type: unknown variant `Fullest`";
+    ensure!(output.contains(expected), "{output}");
     std::fs::write(&file, example)?;
     up().run()?;
 
