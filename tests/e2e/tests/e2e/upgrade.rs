@@ -83,6 +83,8 @@ fn objects(sandbox: &Sandbox) -> Result<Vec<Value>> {
     let items = list["items"].as_array().context("no items")?;
     Ok(items
         .iter()
+        // The upgrade adds this ConfigMap.
+        .filter(|item| item["metadata"]["name"] != "extension-apiserver-authentication")
         .map(|item| [&item["metadata"]["uid"], &item["spec"], &item["data"]].map(Value::clone).into())
         .collect())
 }
