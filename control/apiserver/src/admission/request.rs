@@ -32,7 +32,7 @@ impl AdmissionOperation {
     }
 }
 
-/// Who made a request, and with which options.
+/// The origin and options of a request.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin<'a> {
     /// The server itself, on its own or for a request that was admitted. Webhooks and policies do not apply.

@@ -28,7 +28,7 @@ use sink::Sink;
 /// The header with the ID that all events of a request share.
 pub(crate) const AUDIT_ID: &str = "audit-id";
 
-/// What is audited, and where the events go.
+/// The audit policy and the destination of its events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditConfig {
     /// Selects requests and their level of detail.

@@ -25,7 +25,7 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// Marks an event from which something was left out for its size.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 
-/// What the client sent besides the [`RequestInfo`].
+/// The client's request data besides the [`RequestInfo`].
 pub(crate) struct Client {
     pub(crate) audit_id: String,
     pub(crate) uri: String,

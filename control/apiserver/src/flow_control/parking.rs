@@ -18,7 +18,7 @@ tokio::task_local! {
     static CURRENT: RefCell<Holding>;
 }
 
-/// What the current request holds until it ends.
+/// The seat or budget that the current request holds until it ends.
 enum Holding {
     Seat { _permit: Option<Permit>, budget: Arc<Semaphore> },
     Parked { _charge: OwnedSemaphorePermit },

@@ -59,7 +59,7 @@ fn check_reference(write: &Attempt<'_>, spec: &Value, errs: &mut FieldErrors) ->
     Ok(())
 }
 
-/// What cannot be resolved requires the permission on everything that it could become.
+/// A reference that cannot be resolved requires the permission on everything that it could become.
 fn may_read(write: &Attempt<'_>, verb: &str, param_kind: Option<&ParamKind>, (namespace, name): (&str, &str)) -> bool {
     let kind = param_kind.and_then(|param_kind| param_kind.resolve(&write.admission.storage));
     let resource = Resource {

@@ -50,14 +50,14 @@ pub(super) struct View {
     pub(super) attributes: Value,
 }
 
-/// What happens to fields that a mutation adds and the schema does not have.
+/// The handling of unknown fields that a mutation adds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UnknownFields {
     Prune,
     Reject,
 }
 
-/// What the object under admission is.
+/// The type of the object under admission.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     /// An object of the request's kind.

@@ -20,7 +20,7 @@ self_cell!(
     }
 );
 
-/// What a built-in kind declares in constants.
+/// The declarations that a built-in kind has as constants.
 pub(super) struct Declared<'a> {
     pub(super) names: Names<'a>,
     pub(super) columns: Vec<ColumnHead<'a>>,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::node::{ListType, Node};
 use super::{MAX_ERRORS, Path, shown};
 
-/// What identifies an item: its key fields, or in a set the item itself.
+/// The identity of an item: its key fields, or in a set the item itself.
 type Identity<'a> = Vec<Option<&'a Value>>;
 
 fn identity<'a>(list: &Node, item: &'a Value) -> Identity<'a> {

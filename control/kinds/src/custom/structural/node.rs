@@ -28,7 +28,7 @@ pub(super) struct Node {
     pub(super) required: Box<[Arc<str>]>,
     pub(super) additional: Option<Arc<Node>>,
     pub(super) items: Option<Arc<Node>>,
-    /// What few nodes have.
+    /// Keywords that few nodes have.
     pub(super) extra: Option<Box<Extra>>,
 }
 
