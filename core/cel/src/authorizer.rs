@@ -13,11 +13,11 @@ pub struct AccessCheck<'a> {
     pub service_account: Option<(&'a str, &'a str)>,
     /// The API verb, or the lowercase HTTP method for a path.
     pub verb: &'a str,
-    /// What is accessed.
+    /// The accessed path or resource.
     pub target: &'a AccessTarget,
 }
 
-/// What an [`AccessCheck`] is about.
+/// The target of an [`AccessCheck`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessTarget {
     /// A non-resource URL path.

@@ -36,7 +36,7 @@ pub struct ServedResource<'a> {
     pub custom: Option<CustomResource<'a>>,
 }
 
-/// What OpenAPI publishes about a version of a custom resource.
+/// The published schema of one version of a custom resource.
 #[derive(Clone, Debug)]
 pub struct CustomResource<'a> {
     /// Its `openAPIV3Schema`.

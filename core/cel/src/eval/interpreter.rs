@@ -38,7 +38,7 @@ pub(super) struct Interpreter<'b, 'a> {
     /// The variables of the enclosing macros, from the outermost.
     pub(super) locals: Vec<Value<'a>>,
     depth: u16,
-    /// What the lazy variables have left of the budget, or `None` if they exceeded it.
+    /// The budget that remains after the lazy variables, or `None` if they exceeded it.
     budget: Option<u64>,
     /// The most recent regular expression that was not a literal.
     last_pattern: Option<(String, Pattern)>,

@@ -19,7 +19,7 @@ fn on_small_stack(test: impl FnOnce() + Send + 'static) {
     std::thread::Builder::new().stack_size(1536 << 10).spawn(test).expect("a thread").join().expect("no panic");
 }
 
-/// What comes before and after the inner expression, at each level of nesting.
+/// The prefix and suffix of the inner expression, at each level of nesting.
 const NESTINGS: &[(&str, &str)] = &[
     ("(", ")"),
     ("size([", "])"),

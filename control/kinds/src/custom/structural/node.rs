@@ -51,7 +51,7 @@ pub(super) enum ListType {
     Map,
 }
 
-/// What a node or its descendants have, so that a pass can skip subtrees.
+/// The features of a node and its descendants, so that a pass can skip subtrees.
 #[derive(Clone, Copy)]
 pub(super) struct Contains {
     pub(super) defaults: bool,

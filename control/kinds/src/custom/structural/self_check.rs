@@ -119,7 +119,7 @@ struct RuleCheck<'a> {
     expensive: Vec<(u64, String)>,
 }
 
-/// What a node inherits from its ancestors.
+/// The context that a node inherits from its ancestors.
 #[derive(Clone, Copy)]
 struct Context<'a> {
     ty: Option<&'a SchemaType>,
