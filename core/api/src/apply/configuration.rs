@@ -7,7 +7,7 @@ use super::conflict::{Conflict, conflicts_with};
 use super::extract::field_set;
 use super::managers::{Author, Entry, Managers, Operation};
 use super::merge::merge;
-use super::remove::remove;
+use super::remove::{Emptied, remove};
 use super::shape::Node;
 use super::update::{diff, diff_in_version, update};
 use super::validate::validate;
@@ -194,7 +194,7 @@ fn prune(
     let node = Node::root(typed.schema, root);
     let empty = || Value::Object(Map::new());
     let last_set = last.set().with_structs(node);
-    let mut pruned = remove(node, &merged_in_last_version, &last_set).unwrap_or_else(empty);
+    let mut pruned = remove(node, &merged_in_last_version, &last_set, Emptied::Null).unwrap_or_else(empty);
     let mut versions: Vec<(&str, FieldSet)> = vec![(&author.api_version, applied_set.clone())];
     for entry in &others.entries {
         match versions.iter_mut().find(|(version, _)| *version == entry.api_version) {
@@ -219,7 +219,7 @@ fn prune(
         let node = Node::root(typed.schema, root);
         let all = field_set(node, &whole).with_structs(node);
         let retained = field_set(node, &part).with_structs(node).union(&managed.with_structs(node));
-        let back = remove(node, &whole, &all.difference(&retained)).unwrap_or_else(empty);
+        let back = remove(node, &whole, &all.difference(&retained), Emptied::Null).unwrap_or_else(empty);
         pruned = if version == last.api_version {
             back
         } else {
@@ -230,8 +230,10 @@ fn prune(
     let node = Node::root(typed.schema, root);
     let all = field_set(node, &merged_in_last_version).with_structs(node);
     let retained = field_set(node, &pruned).with_structs(node);
-    let pruned =
-        remove(node, &merged_in_last_version, &all.difference(&retained).intersection(&last_set)).unwrap_or_else(empty);
+    // Upstream leaves a null. A built-in kind decodes it as absent, and a custom resource then fails validation.
+    let emptied = if typed.schema.is_custom() { Emptied::Empty } else { Emptied::Omitted };
+    let unowned = all.difference(&retained).intersection(&last_set);
+    let pruned = remove(node, &merged_in_last_version, &unowned, emptied).unwrap_or_else(empty);
     if last.api_version == author.api_version {
         return pruned;
     }

@@ -5,8 +5,18 @@ use serde_json::{Map, Value};
 use super::FieldSet;
 use super::shape::{Node, Shape};
 
+/// The result for a field that is not removed itself, but loses all its content.
+#[derive(Clone, Copy)]
+pub(super) enum Emptied {
+    /// Null, which keeps the field in the value's field set.
+    Null,
+    /// An empty map or list.
+    Empty,
+    Omitted,
+}
+
 /// Returns the value without the fields in `set`, or `None` if nothing remains.
-pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet) -> Option<Value> {
+pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet, emptied: Emptied) -> Option<Value> {
     let shape = node.shape(Some(value));
     match (shape, value) {
         (Shape::Set | Shape::Keyed(..), Value::Array(items)) => {
@@ -18,7 +28,7 @@ pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet) -> Option<Va
                         return None;
                     }
                     match (shape, set.child(&element)) {
-                        (Shape::Keyed(_, inner), Some(below)) => remove(inner, item, below),
+                        (Shape::Keyed(_, inner), Some(below)) => remove(inner, item, below, emptied),
                         _ => Some(item.clone()),
                     }
                 })
@@ -38,7 +48,12 @@ pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet) -> Option<Va
                     _ => None,
                 };
                 let rest = match (inner, set.child(&element)) {
-                    (Some(inner), Some(below)) => remove(inner, value, below),
+                    (Some(inner), Some(below)) => remove(inner, value, below, emptied).or_else(|| match emptied {
+                        Emptied::Null => Some(Value::Null),
+                        Emptied::Empty if value.is_array() => Some(Value::Array(Vec::new())),
+                        Emptied::Empty => Some(Value::Object(Map::new())),
+                        Emptied::Omitted => None,
+                    }),
                     _ => Some(value.clone()),
                 };
                 if let Some(rest) = rest {

@@ -736,7 +736,7 @@ proptest! {
         let set = extract::field_set(node, &config);
         let _ = merge::merge(node, Some(&live), &config);
         let _ = compare::compare(node, Some(&live), Some(&config));
-        let _ = remove::remove(node, &live, &set);
+        let _ = remove::remove(node, &live, &set, remove::Emptied::Null);
     }
 }
 
