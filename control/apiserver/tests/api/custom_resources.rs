@@ -189,6 +189,37 @@ async fn apply_merges_by_the_list_types_of_the_schema() {
 }
 
 #[tokio::test]
+async fn apply_keeps_an_empty_map_that_is_still_owned() {
+    let api = Api::new().await;
+    let policy = json!({"type": "object", "properties": {
+        "order": {"type": "string", "default": "asc"}, "range": {"type": "string"}}});
+    let labels = json!({"type": "object", "additionalProperties": {"type": "string"}});
+    define(&api, definition(&[version("v1", true, json!({"policy": policy, "labels": labels}))])).await;
+    let path = format!("{GEARS}/a");
+    for (manager, spec, expected, generation) in [
+        ("one", json!({"policy": {}}), json!({"policy": {"order": "asc"}}), 1),
+        ("one", json!({"policy": {}}), json!({"policy": {"order": "asc"}}), 1),
+        ("one", json!({"labels": {"a": "b"}}), json!({"labels": {"a": "b"}}), 2),
+        ("two", json!({"labels": {}}), json!({"labels": {"a": "b"}}), 2),
+        ("one", json!({}), json!({"labels": {}}), 3),
+        ("two", json!({}), json!({}), 4),
+    ] {
+        let (_, applied) = apply(&api, &path, manager, &gear("a", spec.clone())).await;
+        let actual = (&applied["spec"], &applied["metadata"]["generation"]);
+        assert_eq!(actual, (&expected, &json!(generation)), "{manager} applied {spec}");
+    }
+}
+
+#[tokio::test]
+async fn merge_patch_drops_null_fields_inside_lists() {
+    let api = with_gears().await;
+    create(&api, GEARS, gear("a", json!({"color": "red"}))).await;
+    let changes = json!({"spec": {"color": null, "open": {"list": [null, {"a": null, "b": {"c": null}}]}}});
+    let (_, patched) = patch(&api, &format!("{GEARS}/a"), changes).await;
+    assert_eq!(patched["spec"], json!({"open": {"list": [null, {"b": {}}]}}));
+}
+
+#[tokio::test]
 async fn tables_and_field_selectors_use_the_declared_paths() {
     let api = with_gears().await;
     for (name, color) in [("a", "red"), ("b", "blue"), ("c", "blue"), ("d", "red"), ("e", "red")] {

@@ -163,6 +163,21 @@ fn describe(target: &Value, operation: &PatchOperation, kind: &PatchErrorKind) -
     }
 }
 
+/// Removes the null fields of the objects inside a merge patch's lists. RFC 7386 keeps them, but Kubernetes does not.
+pub fn remove_nulls_in_lists(patch: &mut Value) {
+    fn walk(value: &mut Value, is_in_list: bool) {
+        match value {
+            Value::Array(items) => items.iter_mut().for_each(|item| walk(item, true)),
+            Value::Object(map) => map.retain(|_, field| {
+                walk(field, is_in_list);
+                !(is_in_list && field.is_null())
+            }),
+            _ => {}
+        }
+    }
+    walk(patch, false);
+}
+
 /// Applies a merge patch.
 pub fn merge_patch(target: &mut Value, patch: &Value) {
     let Value::Object(changes) = patch else {

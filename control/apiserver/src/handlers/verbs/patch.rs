@@ -3,7 +3,7 @@
 use corten_api::codec::{self, StrictErrors};
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
-use corten_api::patch::{PatchError, json_patch, merge_patch, strategic_merge_patch};
+use corten_api::patch::{PatchError, json_patch, merge_patch, remove_nulls_in_lists, strategic_merge_patch};
 use corten_api::schema::Schema;
 use corten_api::status::Status;
 use corten_kinds::AnyKind;
@@ -59,8 +59,12 @@ impl Patch {
             "application/json-patch+json" => Ok(Self::Json(parse()?.0)),
             // The Python client sometimes sends a JSON patch with the merge patch content type.
             "application/merge-patch+json" => {
-                let (value, findings) = parse()?;
-                Ok(if value.is_array() { Self::Json(value) } else { Self::Merge(value, findings.flush_duplicates()) })
+                let (mut value, findings) = parse()?;
+                if value.is_array() {
+                    return Ok(Self::Json(value));
+                }
+                remove_nulls_in_lists(&mut value);
+                Ok(Self::Merge(value, findings.flush_duplicates()))
             }
             "application/strategic-merge-patch+json" if kind.custom().is_none() => {
                 let (value, findings) = parse()?;
