@@ -59,6 +59,10 @@ impl Pipeline {
             let charges = self.admission.charge_quota(request, &snapshot, change.new_object())?;
             drop(snapshot);
             if request.dry_run {
+                // The storage version may prune or default other fields than the requested one.
+                if let (Some(object), Some(converted)) = (change.new_object(), converted) {
+                    *object = self.storage.convert(converted, request.kind).await?;
+                }
                 return dry_run(&change, entry);
             }
             // Writes that charge the same quota would all conflict but one, so they queue up and charge again.

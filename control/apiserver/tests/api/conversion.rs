@@ -169,3 +169,16 @@ async fn a_faulty_webhook_fails_only_what_needs_it() {
     api.delete(DEFINITION).await;
     eventually(async || api.get(DEFINITION).await.0 == 404).await;
 }
+
+#[tokio::test]
+async fn dry_run_shows_what_the_storage_version_prunes_and_defaults() {
+    let api = Api::new().await;
+    let stored = version("v1", true, json!({"color": {"type": "string", "default": "red"}}));
+    let other = version("v2", false, json!({"color": {"type": "string"}, "teeth": {"type": "integer"}}));
+    define(&api, definition(&[stored, other])).await;
+    for query in ["?dryRun=All", ""] {
+        let (code, created) = api.post(&format!("{GEARS_V2}{query}"), &gear_v2("a", json!({"teeth": 1}))).await;
+        let actual = (code, &created["apiVersion"], &created["spec"]);
+        assert_eq!(actual, (201, &json!("example.com/v2"), &json!({"color": "red"})), "{query}");
+    }
+}
