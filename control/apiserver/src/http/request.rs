@@ -30,10 +30,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads a body within the read timeout.
 pub(crate) async fn read_with_timeout(body: Incoming) -> Result<Bytes, Status> {
-    tokio::time::timeout(READ_TIMEOUT, read_body(body)).await.unwrap_or_else(|_| {
-        let message = "Timeout: request did not complete within requested timeout - the request body is incomplete";
-        Err(Status::failure(504, "Timeout", message))
-    })
+    tokio::time::timeout(READ_TIMEOUT, read_body(body))
+        .await
+        .unwrap_or_else(|_| Err(super::timeout::exceeded("the request body is incomplete")))
 }
 
 /// Drains a limited amount of a rejected request's body.

@@ -90,9 +90,16 @@ impl Server {
             _ => Labels::for_path(&request),
         });
         let mut flow = None;
-        let result = match &remote {
-            Some(service) => self.filter_and_forward(request, service, &mut flow).boxed().await,
-            None => self.filter_and_handle(request, route, verb, &mut flow).await,
+        let limit = timeout::requested(&request.query)
+            .filter(|_| !lasts_indefinitely(&Attributes::from_request(&request.method, &request.path, &request.query)));
+        let result = match (&remote, limit) {
+            (Some(service), _) => self.filter_and_forward(request, service, &mut flow).boxed().await,
+            (None, None) => self.filter_and_handle(request, route, verb, &mut flow).await,
+            (None, Some(limit)) => {
+                let handler = self.filter_and_handle(request, route, verb, &mut flow).boxed();
+                let result = tokio::time::timeout(limit, handler).await;
+                result.unwrap_or_else(|_| Err(timeout::exceeded("context deadline exceeded")))
+            }
         };
         let response = result.unwrap_or_else(|status| response::status(&status));
         let mut response = warnings::attach(response, &warnings.take());
@@ -144,8 +151,7 @@ impl Server {
             }
             return Err(status);
         }
-        let Attributes { verb, target } = Attributes::from_request(&request.method, &request.path, &request.query);
-        let is_long = matches!(target, AuthzTarget::Resource(resource) if is_long_running(&verb, resource.subresource));
+        let is_long = lasts_indefinitely(&Attributes::from_request(&request.method, &request.path, &request.query));
         proxy::aggregated::forward(service, request, is_long).await
     }
 
@@ -154,8 +160,7 @@ impl Server {
     async fn run_filters(&self, request: &mut Request, flow: &mut Option<Arc<Flow>>) -> Result<Option<Permit>, Status> {
         let authorizer = &self.handlers.authorizer;
         let attributes = Attributes::from_request(&request.method, &request.path, &request.query);
-        if !matches!(&attributes.target, AuthzTarget::Resource(target) if is_long_running(&attributes.verb, target.subresource))
-        {
+        if !lasts_indefinitely(&attributes) {
             timeout::validate(&request.query)?;
         }
         if let Some(impersonated) = impersonate(authorizer, &request.user, &mut request.headers, &attributes)? {
@@ -172,6 +177,10 @@ impl Server {
         authorized?;
         Ok(seat)
     }
+}
+
+fn lasts_indefinitely(Attributes { verb, target }: &Attributes<'_>) -> bool {
+    matches!(target, AuthzTarget::Resource(resource) if is_long_running(verb, resource.subresource))
 }
 
 fn parse<B>(user: Identity, query: Query, mut request: http::Request<B>) -> Request

@@ -367,6 +367,16 @@ async fn an_equivalent_version_is_converted_both_ways() {
 }
 
 #[tokio::test]
+async fn the_timeout_of_a_request_ends_its_wait_for_a_webhook() {
+    let api = api().await;
+    let server = WebhookServer::start_async(&api, async |_: String, _| std::future::pending().await).await;
+    register(&api, "validating", &[server.webhook("hang", &["configmaps"], json!({"timeoutSeconds": 30}))]).await;
+    let response = api.post(&format!("{CONFIG_MAPS}?timeout=200ms"), &config_map("late")).await;
+    assert_fails(response, 504, "request did not complete within requested timeout");
+    assert_eq!(api.get(&format!("{CONFIG_MAPS}/late")).await.0, 404);
+}
+
+#[tokio::test]
 async fn failed_calls_follow_the_failure_policy_and_name_the_webhook() {
     let api = api().await;
     let server = WebhookServer::start_async(&api, async |path: String, _| match path.as_str() {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use corten_api::duration;
 use corten_api::status::Status;
 use futures::{FutureExt, StreamExt};
 use http::StatusCode;
@@ -15,6 +14,7 @@ use super::forward::{backend_headers, chunks, splice_upgraded, strip_response_he
 use crate::aggregator::{ApiService, set_user};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
+use crate::http::timeout;
 use crate::outbound;
 
 /// Timeout of a request that is not long-running, as upstream. A client may ask for a shorter one.
@@ -36,8 +36,7 @@ pub(crate) async fn forward(
     *outgoing.uri_mut() = request.uri.clone();
     *outgoing.headers_mut() = backend_headers(&request, "", request.uri.path(), "", upgrade.is_some());
     set_user(outgoing.headers_mut(), &request.user)?;
-    let requested = request.query.get("timeout").and_then(duration::parse).filter(|timeout| !timeout.is_zero());
-    let timeout = requested.unwrap_or(REQUEST_TIMEOUT).min(REQUEST_TIMEOUT);
+    let timeout = timeout::requested(&request.query).unwrap_or(REQUEST_TIMEOUT).min(REQUEST_TIMEOUT);
     let deadline = Instant::now() + timeout;
     let mut response = match tokio::time::timeout_at(deadline, remote.send(outgoing).boxed()).await {
         Ok(Ok(response)) => response,
