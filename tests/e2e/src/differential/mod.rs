@@ -45,8 +45,8 @@ pub fn run(options: &Options) -> Result<()> {
     let (mut total, mut failed) = (0, 0);
     for (name, cases) in &topics {
         let (expected, actual) = thread::scope(|scope| {
-            let expected = scope.spawn(|| session::run(&upstream.sandbox, &pki, cases));
-            let actual = session::run(&corten, &pki, cases);
+            let expected = scope.spawn(|| session::run(&upstream.sandbox, &pki, "v1beta1", cases));
+            let actual = session::run(&corten, &pki, "v1", cases);
             (expected.join(), actual)
         });
         let (expected, actual) = (expected.map_err(|_| anyhow!("the client of kube-apiserver panicked"))??, actual?);

@@ -25,17 +25,20 @@ struct Session {
     webhook: Webhook,
     /// The webhook's CA certificate in base64.
     ca_bundle: String,
+    /// The API version in which the server has MutatingAdmissionPolicy.
+    policy_version: &'static str,
     /// The metadata of the last response that had a resource version.
     metadata: Value,
 }
 
 /// Returns the normalized response to each request.
-pub(super) fn run(server: &Sandbox, pki: &Pki, cases: &[Case]) -> Result<Vec<Value>> {
+pub(super) fn run(server: &Sandbox, pki: &Pki, policy_version: &'static str, cases: &[Case]) -> Result<Vec<Value>> {
     block_on(server, async || {
         let mut session = Session {
             api: Api::new(server, REQUEST_TIMEOUT).await?,
             webhook: Webhook::start(pki).await?,
             ca_bundle: BASE64_STANDARD.encode(pki.ca_pem()),
+            policy_version,
             metadata: Value::Null,
         };
         let mut responses = Vec::new();
@@ -83,7 +86,8 @@ impl Session {
 
     /// Replaces the variables whose values depend on the server.
     fn substitute(&self, text: &str) -> String {
-        ["resourceVersion", "uid", "continue"].iter().fold(text.replace("$caBundle", &self.ca_bundle), |text, field| {
+        let text = text.replace("$caBundle", &self.ca_bundle).replace("$policyVersion", self.policy_version);
+        ["resourceVersion", "uid", "continue"].iter().fold(text, |text, field| {
             text.replace(&format!("${field}"), self.metadata[field].as_str().unwrap_or_default())
         })
     }
