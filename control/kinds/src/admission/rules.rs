@@ -221,7 +221,7 @@ fn validate_service(service: &ServiceReference, path: &str, errs: &mut FieldErro
     if service.namespace.is_empty() {
         errs.required(format!("{path}.namespace"), "service namespace is required");
     }
-    if let Some(target) = &service.path {
+    if let Some(target) = service.path.as_ref().filter(|target| !target.is_empty()) {
         let path = format!("{path}.path");
         if !target.starts_with('/') {
             errs.invalid(&path, target, "must start with a '/'");

@@ -91,7 +91,7 @@ fn ingress_classes_ip_addresses_and_service_cidrs_are_validated() {
 #[test]
 fn webhooks_and_admission_policies_are_validated() {
     let hook = json!({"name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
-        "clientConfig": {"service": {"name": "s", "namespace": "n"}},
+        "clientConfig": {"service": {"name": "s", "namespace": "n", "path": ""}},
         "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]});
     let created = create("MutatingWebhookConfiguration", json!({"metadata": {"name": "a"}, "webhooks": [hook]}));
     let webhook = &created["webhooks"][0];
