@@ -71,7 +71,8 @@ impl Kind for StorageClasses {
             }
         }
         validate_parameters(class.parameters.as_ref(), errs);
-        text::one_of(class.reclaim_policy.as_deref(), &["Delete", "Retain"], "reclaimPolicy", errs);
+        let policy = class.reclaim_policy.as_deref().filter(|policy| !policy.is_empty());
+        text::one_of(policy, &["Delete", "Retain"], "reclaimPolicy", errs);
         let modes = ["Immediate", "WaitForFirstConsumer"];
         text::one_of(class.volume_binding_mode.as_deref(), &modes, "volumeBindingMode", errs);
         validate_topologies(class.allowed_topologies.as_deref().unwrap_or_default(), "allowedTopologies", errs);

@@ -245,11 +245,8 @@ fn validate_projection(part: &VolumeProjection, path: &str, files: &mut HashSet<
         ("clusterTrustBundle", part.cluster_trust_bundle.is_some()),
         ("podCertificate", part.pod_certificate.is_some()),
     ];
-    let mut given = given.into_iter().filter(|(_, is)| *is);
-    if given.next().is_none() {
-        errs.required(path, "must specify one of: secret, configMap, downwardAPI, serviceAccountToken, clusterTrustBundle, podCertificate");
-    }
-    for (extra, _) in given {
+    // A source may be empty.
+    for (extra, _) in given.into_iter().filter(|(_, is)| *is).skip(1) {
         errs.forbidden(format!("{path}.{extra}"), "may not specify more than 1 volume type");
     }
     let mut check_unique = |file: &str, errs: &mut FieldErrors| {

@@ -92,7 +92,6 @@ fn invalid_pod_specs_are_rejected() {
         spec.volumes[0].nfs: Forbidden: may not specify more than 1 volume type
         spec.volumes[1].hostPath.path: Invalid value: "/a/..": must not contain '..'
         spec.volumes[1].hostPath.type: Unsupported value: "X": supported values: "", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"
-        spec.volumes[2].projected.sources[0]: Required value: must specify one of: secret, configMap, downwardAPI, serviceAccountToken, clusterTrustBundle, podCertificate
         spec.volumes[2].projected.sources[1].serviceAccountToken.expirationSeconds: Invalid value: 1: may not specify a duration less than 10 minutes
         spec.volumes[3].ephemeral.volumeClaimTemplate: Required value
         spec.volumes[4].fc.targetWWNs: Required value: must specify either targetWWNs or wwids, but not both

@@ -379,6 +379,8 @@ fn storage_classes_are_validated() {
             allowedTopologies[0].matchLabelExpressions[0].key: Invalid value: "": name part must be non-empty
             allowedTopologies[0].matchLabelExpressions[0].key: Invalid value: "": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')"#]],
     );
+    let unset = json!({"metadata": {"name": "s"}, "provisioner": "example.com/p", "reclaimPolicy": ""});
+    assert_eq!(create("StorageClass", unset)["reclaimPolicy"], "");
     let change = |object: &mut Value| {
         object["provisioner"] = "example.com/other".into();
         object["parameters"] = json!({"a": "b"});

@@ -237,8 +237,10 @@ async fn projected(
             payload::token(&projection.path, &token.text, mode, Owner::from_pod(context.pod))?
         } else if projection.cluster_trust_bundle.is_some() {
             return Err("clusterTrustBundle sources are not supported yet".to_owned());
+        } else if projection.pod_certificate.is_some() {
+            return Err("podCertificate sources are not supported yet".to_owned());
         } else {
-            return Err(format!("source {index} has an unsupported type"));
+            continue;
         };
         all.extend(files);
     }

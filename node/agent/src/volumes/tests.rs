@@ -163,6 +163,7 @@ async fn tokens_are_renewed() {
     bench.api.put("configmaps", "demo", "kube-root-ca.crt", json!({"data": {"ca.crt": "PEM"}}));
     bench.api.set_token_seconds(2);
     let volumes = json!([{"name": "api", "projected": {"sources": [
+        {},
         {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}}]}}]);
