@@ -1,4 +1,4 @@
-//! Warnings for overlapping file paths in a volume.
+//! Warnings for overlapping file paths and empty sources in a volume.
 //!
 //! Wording and order: pkg/api/pod/warnings.go of Kubernetes v1.36.
 
@@ -22,6 +22,10 @@ pub(super) fn warnings(volume: &Volume, texts: &mut Vec<String>) {
     } else if let Some(downward) = &volume.downward_api {
         ("DownwardAPI".to_owned(), vec![(String::new(), fields(&downward.items))])
     } else if let Some(projected) = &volume.projected {
+        if texts.len() < Warnings::MAX && projected.sources.iter().flatten().any(|source| projection(source).is_empty())
+        {
+            texts.push(format!("volume {:?} (Projected) has no sources provided", volume.name));
+        }
         ("Projected".to_owned(), projected.sources.iter().flatten().flat_map(projection).collect())
     } else {
         return;
