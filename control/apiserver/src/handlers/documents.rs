@@ -22,6 +22,8 @@ pub struct RouteRequest {
     pub method: Method,
     /// The path segments after the name.
     pub path: Vec<String>,
+    /// The query string, still percent-encoded and without `?`; empty if there is none.
+    pub query: String,
     /// The body.
     pub body: Bytes,
     /// The user.
@@ -64,6 +66,8 @@ impl Documents {
     pub(crate) async fn serve(&self, request: &Request, name: &str, path: &[&str]) -> Result<Response, Status> {
         let handler = self.0.lock().get(name).cloned().ok_or_else(Status::no_such_path)?;
         let (method, body, user) = (request.method.clone(), request.body.clone(), request.user.clone());
-        handler(RouteRequest { method, path: path.iter().map(ToString::to_string).collect(), body, user }).await
+        let path = path.iter().map(ToString::to_string).collect();
+        let query = request.uri.query().unwrap_or_default().to_owned();
+        handler(RouteRequest { method, path, query, body, user }).await
     }
 }
