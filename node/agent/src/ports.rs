@@ -12,8 +12,8 @@ use corten_base::Timestamp;
 use tokio::sync::mpsc;
 
 pub use corten_spec::{
-    AppArmor, ContainerSpec, Device, ExecSpec, FileSystem, Identity, ImageFiles, Interface, MachineUsage, Mount,
-    PodSpec, PodUsage, Propagation, Resources, Seccomp, Usage, User,
+    AppArmor, ContainerSpec, Device, DiskIo, ExecSpec, FileSystem, Identity, ImageFiles, Interface, MachineUsage,
+    Mount, PodSpec, PodUsage, Propagation, Resources, Seccomp, Usage, User,
 };
 
 /// Exit status of a container.

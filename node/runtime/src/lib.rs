@@ -18,6 +18,7 @@ mod capabilities;
 mod cgroup;
 mod connect;
 mod devices;
+mod disk_io;
 mod engine;
 mod machine;
 pub mod oci;

@@ -31,6 +31,7 @@ pub(crate) fn read_usage(cgroups: &Cgroups, data_dir: &Path, images: &Path) -> M
     usage.processes = parse_min(&read("/proc/sys/kernel/pid_max"), &read("/proc/sys/kernel/threads-max"));
     // Like every other thread, this one is in the node's network namespace.
     usage.network = interfaces("thread-self");
+    usage.disk_io = crate::disk_io::of_host();
     usage.disk = file_system(data_dir);
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
     usage.images = (device(data_dir) != device(images)).then(|| file_system(images));

@@ -1,5 +1,6 @@
 //! Pod-level cgroups for an external runtime, which creates the container cgroups under them.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use corten_base::blocking;
@@ -87,9 +88,12 @@ pub(crate) fn pod_usage(cgroups: &Cgroups, path: PathBuf, sandbox: &str, has_net
         let usage = cgroups.usage(&path.join(&id));
         (id, usage)
     });
-    let containers = containers.collect();
+    let containers: BTreeMap<String, _> = containers.collect();
+    let disk_io = cgroups.disk_io(&path);
+    let with_io = containers.keys().filter(|_| disk_io.as_ref().is_some_and(|disks| !disks.is_empty()));
+    let container_disk_io = with_io.filter_map(|id| Some((id.clone(), cgroups.disk_io(&path.join(id))?))).collect();
     // Interface counters are read through a process in the pod's network namespace.
     let first = if has_netns { cgroups.first_process(&path.join(sandbox)) } else { None };
     let network = first.map(|pid| machine::interfaces(&pid.to_string())).unwrap_or_default();
-    PodUsage { total: cgroups.usage(&path), containers, network, cgroup: path }
+    PodUsage { total: cgroups.usage(&path), containers, network, disk_io, container_disk_io, cgroup: path }
 }

@@ -19,4 +19,4 @@ pub use pod::PodSpec;
 pub use resources::Resources;
 pub use security::{AppArmor, Identity, Seccomp, User};
 pub use state::{ContainerState, Event, Exit, PodState, UnixNanos};
-pub use usage::{FileSystem, Interface, MachineUsage, PodUsage, Usage};
+pub use usage::{DiskIo, FileSystem, Interface, MachineUsage, PodUsage, Usage};

@@ -51,6 +51,23 @@ pub struct Interface {
     pub sent: [u64; 4],
 }
 
+/// I/O counters of a block device, for a cgroup or the whole host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DiskIo {
+    /// Such as `/dev/sda`.
+    pub device: String,
+    /// False for a device in memory or on top of others, such as a logical volume, whose I/O those count as well.
+    pub is_physical: bool,
+    /// Completed reads.
+    pub reads: u64,
+    /// Completed writes.
+    pub writes: u64,
+    /// Bytes read.
+    pub read_bytes: u64,
+    /// Bytes written.
+    pub written_bytes: u64,
+}
+
 /// Resource usage of a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodUsage {
@@ -62,6 +79,10 @@ pub struct PodUsage {
     pub containers: BTreeMap<String, Usage>,
     /// Interfaces other than loopback; empty for a host-network pod.
     pub network: Vec<Interface>,
+    /// Total I/O by device; `None` if the kernel does not count it.
+    pub disk_io: Option<Vec<DiskIo>>,
+    /// I/O of each container, by ID.
+    pub container_disk_io: BTreeMap<String, Vec<DiskIo>>,
 }
 
 /// Capacity and usage of the host.
@@ -81,6 +102,8 @@ pub struct MachineUsage {
     pub booted_at: i64,
     /// Interfaces without loopback.
     pub network: Vec<Interface>,
+    /// I/O of the physical disks.
+    pub disk_io: Vec<DiskIo>,
     /// File system of containers and volumes.
     pub disk: FileSystem,
     /// File system of images, if it is separate.

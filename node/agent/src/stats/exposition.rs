@@ -11,7 +11,7 @@ use corten_base::metrics::MetricType::{self, Counter, Gauge};
 use corten_base::metrics::{Exposition, Labels};
 
 use super::{ContainerStats, MachineStats, PodDiskUsage, PodStats};
-use crate::ports::{FileSystem, Interface, Resources, Usage};
+use crate::ports::{DiskIo, FileSystem, Interface, Resources, Usage};
 use crate::resources;
 
 #[expect(clippy::cast_precision_loss, reason = "samples are floats by definition")]
@@ -150,6 +150,16 @@ const NETWORK: [NetworkMetric; 8] = [
     ("transmit_packets_dropped_total", "Packets dropped while sending", |interface| interface.sent[3]),
 ];
 
+/// Name without `container_fs_`, help, value.
+type DiskMetric = (&'static str, &'static str, fn(&DiskIo) -> u64);
+
+const DISK_IO: [DiskMetric; 4] = [
+    ("reads_total", "Completed reads", |disk| disk.reads),
+    ("reads_bytes_total", "Bytes read", |disk| disk.read_bytes),
+    ("writes_total", "Completed writes", |disk| disk.writes),
+    ("writes_bytes_total", "Bytes written", |disk| disk.written_bytes),
+];
+
 /// Name without `container_spec_`, help, value. As upstream, without a limit memory is 0 and the CPU quota is omitted.
 type Limit = (&'static str, &'static str, fn(&Resources) -> Option<i64>);
 
@@ -166,6 +176,7 @@ struct Row<'a> {
     usage: &'a Usage,
     started_at: Option<Timestamp>,
     network: &'a [Interface],
+    disk_io: &'a [DiskIo],
     /// Disk usage in bytes.
     disk_bytes: Option<u64>,
     /// `None` for the machine.
@@ -190,6 +201,7 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodDiskUsage)]
         usage: &node.total,
         started_at: Timestamp::from_second(node.booted_at).ok(),
         network: &node.network,
+        disk_io: &node.disk_io,
         disk_bytes: Some(node.disk.size.saturating_sub(node.disk.available)),
         limits: None,
     }];
@@ -213,6 +225,7 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodDiskUsage)]
                 usage: &container.usage,
                 started_at: Some(container.started_at),
                 network: &[],
+                disk_io: stats.usage.container_disk_io.get(&container.id).map_or(&[], Vec::as_slice),
                 disk_bytes: written.map(|(_, layer, _)| layer.bytes),
                 limits: spec.map(|spec| resources::container(spec)),
             });
@@ -222,6 +235,7 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodDiskUsage)]
             usage: &stats.usage.total,
             started_at: stats.containers.iter().map(|container| container.started_at).min(),
             network: &stats.usage.network,
+            disk_io: stats.usage.disk_io.as_deref().unwrap_or_default(),
             disk_bytes: None,
             limits: Some(resources::pod(&stats.view.pod)),
         });
@@ -270,6 +284,12 @@ fn write_rows(out: &mut Exposition, rows: &[Row<'_>], machine: &MachineStats) {
     let size = float(machine.usage.disk.size);
     for row in rows.iter().filter(|row| row.disk_bytes.is_some()) {
         line(out, row, &[], size);
+    }
+    for (name, help, value) in DISK_IO {
+        out.family(&format!("container_fs_{name}"), Counter, help);
+        for (row, disk) in rows.iter().flat_map(|row| row.disk_io.iter().map(move |disk| (row, disk))) {
+            line(out, row, &[("device", &disk.device)], float(value(disk)));
+        }
     }
     for (name, help, value) in NETWORK {
         let name = format!("container_network_{name}");

@@ -62,6 +62,7 @@ fn one_pod(rate: Option<Rate>) -> PodStats {
         total: used(8, 3072),
         containers: BTreeMap::from([("1a".to_owned(), used(7, 2048))]),
         network: vec![Interface { name: "eth0".to_owned(), received: [11, 1, 0, 0], sent: [22, 2, 0, 0] }],
+        ..PodUsage::default()
     };
     let container_stats =
         ContainerStats { name: "c".to_owned(), id: "1a".to_owned(), started_at: at(90), usage: used(7, 2048), rate };

@@ -5,9 +5,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use corten_spec::Usage;
+use corten_spec::{DiskIo, Usage};
 
 use super::{Cgroups, Hierarchy};
+use crate::disk_io;
 
 /// Unit of v1's `cpuacct.stat`, in nanoseconds.
 const TICK: u64 = 10_000_000;
@@ -26,6 +27,17 @@ impl Cgroups {
             }
         }
         usage
+    }
+
+    /// Returns the block I/O of a cgroup and its descendants; `None` if the kernel does not count it.
+    pub(crate) fn disk_io(&self, path: &Path) -> Option<Vec<DiskIo>> {
+        self.hierarchies.iter().find_map(|hierarchy| match hierarchy {
+            Hierarchy::V1(mount, controllers) if controllers.iter().any(|controller| controller == "blkio") => {
+                disk_io::of_v1_cgroup(mount, path)
+            }
+            Hierarchy::V1(..) => None,
+            Hierarchy::V2(mount) => disk_io::of_v2_cgroup(&mount.join(path)),
+        })
     }
 
     /// Returns whether the cgroup exists in any hierarchy.
