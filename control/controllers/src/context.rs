@@ -32,9 +32,9 @@ impl Context {
         Self { client, informers, config, cancel, recorder, queue: Queue::default(), name }
     }
 
-    /// Returns a copy with another work queue, for a second type of key.
-    pub(crate) fn with_queue(&self, queue: Queue) -> Self {
-        Self { queue, ..self.clone() }
+    /// Returns a copy with another work queue, for a second type of key. `name` identifies it in logs and metrics.
+    pub(crate) fn with_queue(&self, name: &'static str, queue: Queue) -> Self {
+        Self { queue, name, ..self.clone() }
     }
 
     /// Reconciles the keys of the queue until cancelled.

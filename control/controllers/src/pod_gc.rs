@@ -66,7 +66,7 @@ pub(crate) async fn run(cx: Context) {
     });
     tokio::join!(nodes.synced(), pods.synced());
     let missing = Arc::new(Mutex::new(MissingNodes::default()));
-    let (unscheduled_cx, pod_cache) = (cx.with_queue(unscheduled), pods.clone());
+    let (unscheduled_cx, pod_cache) = (cx.with_queue("pod-gc-unscheduled", unscheduled), pods.clone());
     tokio::join!(
         cx.run_workers(1, move |cx, node| sync(cx, nodes.clone(), pods.clone(), Arc::clone(&missing), node)),
         unscheduled_cx.run_workers(1, move |cx, key| sync_unscheduled(cx, pod_cache.clone(), key)),

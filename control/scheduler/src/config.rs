@@ -4,6 +4,7 @@ use corten_api::api::core::v1 as core;
 use corten_base::{Clock, Random};
 
 use crate::decisions::Decisions;
+use crate::metrics::Metrics;
 use crate::model::{NodeSelector, NodeTerm};
 use crate::plugins::PLUGINS;
 
@@ -21,13 +22,21 @@ pub struct Config {
     pub profiles: Vec<Profile>,
     /// Records the explanations of decisions.
     pub decisions: Decisions,
+    /// Records latencies.
+    pub metrics: Metrics,
 }
 
 impl Config {
     /// The default profile alone.
     #[must_use]
     pub fn new(clock: Clock, random: Random) -> Self {
-        Self { clock, random, profiles: vec![Profile::default()], decisions: Decisions::default() }
+        Self {
+            clock,
+            random,
+            profiles: vec![Profile::default()],
+            decisions: Decisions::default(),
+            metrics: Metrics::default(),
+        }
     }
 }
 

@@ -60,6 +60,10 @@ pub(crate) struct Placement {
     pub(crate) scheduler: String,
     pub(crate) node: Arc<str>,
     pub(crate) claims: Vec<ClaimPlan>,
+    /// Number of attempts, including this one.
+    pub(crate) attempts: u32,
+    pub(crate) first_attempt_at: Timestamp,
+    pub(crate) attempt_at: Timestamp,
 }
 
 /// An unschedulable pod and the result of preemption.
@@ -234,7 +238,8 @@ impl Core {
     /// Runs a scheduling cycle for the next pod. `seed` breaks ties.
     pub(crate) fn next(&mut self, now: Timestamp, seed: usize) -> Option<Step> {
         self.queue.tick(now);
-        let entry = self.queue.pop()?;
+        let mut entry = self.queue.pop()?;
+        entry.first_attempt_at.get_or_insert(now);
         self.cache.refresh_order();
         let pod = Arc::clone(&entry.pod);
         let profile = Arc::clone(self.profile(pod.spec.as_deref()?)?);
@@ -276,8 +281,17 @@ impl Core {
         self.cache.assume(Arc::clone(&assumed));
         self.queue.on_event(&ClusterEvent::PodAdded(&assumed), &self.cache, now);
         self.dropped_nomination(dropped, &node, now);
+        let (attempts, first_attempt_at) = (entry.attempts, entry.first_attempt_at.unwrap_or(now));
         self.binding.insert(pod.key.clone(), entry);
-        Step::Bind(Placement { pod, scheduler: profile.name.clone(), node, claims })
+        Step::Bind(Placement {
+            pod,
+            scheduler: profile.name.clone(),
+            node,
+            claims,
+            attempts,
+            first_attempt_at,
+            attempt_at: now,
+        })
     }
 
     fn fit_error(&mut self, entry: Entry, profile: &Profile, mut unfit: FitError, now: Timestamp, seed: usize) -> Step {

@@ -32,6 +32,7 @@
 //! | `queue` | the scheduling queue |
 //! | `core` | all of the above without I/O: events in, decisions out |
 //! | `decisions` | explanations of recent decisions |
+//! | `metrics` | latencies for Prometheus |
 //! | `shell` | informers, bindings, status updates, events |
 //!
 //! Architecture invariants: only the shell awaits or reads a clock; plugins are pure; a decision depends on the content
@@ -43,6 +44,7 @@ mod config_file;
 mod core;
 mod decisions;
 mod framework;
+mod metrics;
 mod model;
 mod plugins;
 mod preempt;
@@ -55,4 +57,5 @@ mod tests;
 pub use config::{AddedAffinity, Config, DEFAULT_SCHEDULER, Profile, Scoring};
 pub use config_file::profiles;
 pub use decisions::{Decision, Decisions, NodeResult};
+pub use metrics::Metrics;
 pub use shell::run;

@@ -30,6 +30,7 @@ pub(crate) struct Entry {
     pub(crate) pod: Arc<PodInfo>,
     /// Number of scheduling attempts.
     pub(crate) attempts: u32,
+    pub(crate) first_attempt_at: Option<Timestamp>,
     failed_at: Timestamp,
     /// Bit mask of the plugins that rejected the pod.
     rejecting_plugins: u32,
@@ -78,6 +79,7 @@ impl Queue {
         let fresh = Entry {
             pod: Arc::clone(pod),
             attempts: 0,
+            first_attempt_at: None,
             failed_at: now,
             rejecting_plugins: 0,
             state: if gated { QueueState::Gated } else { QueueState::Active(now) },

@@ -38,7 +38,7 @@ pub(crate) async fn run(cx: Context) {
             .for_each(|pod| stale.add(Key::from_object(pod)));
     });
     tokio::join!(budgets.synced(), pods.synced(), scales.synced());
-    let conditions = cx.with_queue(stale_queue);
+    let conditions = cx.with_queue("disruption-stale-conditions", stale_queue);
     let pod_cache = pods.clone();
     tokio::join!(
         cx.run_workers(4, move |cx, key| sync(cx, budgets.clone(), pods.clone(), scales.clone(), key)),

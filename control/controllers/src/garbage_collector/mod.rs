@@ -70,7 +70,7 @@ pub(crate) async fn run(cx: Context) {
     groups.into_iter().for_each(|group| collector.discover_later(&group.name));
     let (for_groups, for_objects) = (Arc::clone(&collector), Arc::clone(&collector));
     tokio::join!(
-        cx.with_queue(collector.groups.clone())
+        cx.with_queue("garbage-collector-discovery", collector.groups.clone())
             .run_workers(DISCOVERY_WORKERS, move |_, key| Arc::clone(&for_groups).sync_group(key.name)),
         cx.run_workers(WORKERS, move |_, key| Arc::clone(&for_objects).collect(key.name)),
     );

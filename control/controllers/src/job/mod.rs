@@ -77,7 +77,7 @@ pub(crate) async fn run(cx: Context) {
     });
     tokio::join!(jobs.synced(), pods.synced());
     let caches = Caches { jobs, pods, states: Arc::default() };
-    let orphan_cx = cx.with_queue(orphans);
+    let orphan_cx = cx.with_queue("job-orphan-pods", orphans);
     let pods = caches.pods.clone();
     tokio::join!(
         cx.run_workers(8, move |cx, key| sync(cx, caches.clone(), key)),

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::core::{Core, Placement, Step, UnschedulablePod};
+use crate::metrics::Metrics;
 use crate::model::PodInfo;
 
 use feed::Feed;
@@ -45,6 +46,7 @@ pub fn run(client: Client, informers: Informers, config: Config, cancel: Cancell
         let shell = Shell {
             core: Core::new(config.profiles, config.decisions),
             random: config.random,
+            metrics: config.metrics,
             writes: JoinSet::new(),
             volume_waits: 0,
             status_in_flight: HashMap::new(),
@@ -84,6 +86,7 @@ struct PendingWrites {
 struct Shell {
     core: Core,
     random: Random,
+    metrics: Metrics,
     writes: JoinSet<WriteResult>,
     /// Number of writes that wait for volumes. They may take minutes and do not count towards the limit.
     volume_waits: usize,
@@ -118,7 +121,13 @@ impl Shell {
         if self.writes.len() - self.volume_waits >= MAX_WRITES {
             return false;
         }
-        let Some(step) = self.core.next(self.writer.clock.now(), self.random.below(usize::MAX)) else { return false };
+        let now = self.writer.clock.now();
+        let Some(step) = self.core.next(now, self.random.below(usize::MAX)) else { return false };
+        let duration = self.writer.clock.since(now);
+        self.metrics.observe_algorithm(duration);
+        if let Step::Reject(rejected) = &step {
+            self.metrics.observe_attempt(&rejected.scheduler, "unschedulable", duration);
+        }
         self.execute(step);
         true
     }
@@ -196,6 +205,11 @@ impl Shell {
         match done {
             Ok(WriteResult::Bound(placement, bound)) => {
                 self.volume_waits -= usize::from(!placement.claims.is_empty());
+                let (clock, result) = (&self.writer.clock, if bound { "scheduled" } else { "error" });
+                self.metrics.observe_attempt(&placement.scheduler, result, clock.since(placement.attempt_at));
+                if bound {
+                    self.metrics.observe_pod(placement.attempts, clock.since(placement.first_attempt_at));
+                }
                 let pod = if bound { None } else { self.writer.feed.pod(&placement.pod.key) };
                 self.core.finish_binding(&placement, bound, pod, now);
             }

@@ -1,5 +1,8 @@
 //! Rate-limited work queue and controller workers.
 
+mod metrics;
+
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt::Display;
 use std::future::Future;
@@ -13,6 +16,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::Key;
+pub use metrics::queue_metrics;
+use metrics::{Counters, Registration};
 
 /// Backoff after the first failure; doubles with each further failure, as in client-go.
 const BASE_BACKOFF: Duration = Duration::from_millis(5);
@@ -38,20 +43,25 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     waiting: VecDeque<Key>,
-    queued: HashSet<Key>,
+    /// When each queued key was added.
+    queued: HashMap<Key, Instant>,
     processing: HashSet<Key>,
     failures: HashMap<Key, u32>,
     /// Deadlines of delayed keys.
     delayed: HashMap<Key, Instant>,
     /// End of the current throttle period, and the reconcile count of each key in it.
     throttle: Option<(Instant, HashMap<Key, u32>)>,
+    counters: Counters,
 }
 
 impl Queue {
     /// Adds a key unless it is already queued.
     pub fn add(&self, key: Key) {
         let mut state = self.state();
-        if !state.queued.insert(key.clone()) || state.processing.contains(&key) {
+        let Entry::Vacant(entry) = state.queued.entry(key.clone()) else { return };
+        entry.insert(Instant::now());
+        state.counters.adds += 1;
+        if state.processing.contains(&key) {
             return;
         }
         state.waiting.push_back(key);
@@ -99,7 +109,9 @@ impl Queue {
                 let mut state = self.state();
                 let key = state.waiting.pop_front();
                 if let Some(key) = &key {
-                    state.queued.remove(key);
+                    if let Some(added) = state.queued.remove(key) {
+                        state.counters.observe_wait(added.elapsed());
+                    }
                     state.processing.insert(key.clone());
                 }
                 let more = !state.waiting.is_empty();
@@ -120,7 +132,7 @@ impl Queue {
     fn done(&self, key: &Key) {
         let mut state = self.state();
         state.processing.remove(key);
-        if state.queued.contains(key) {
+        if state.queued.contains_key(key) {
             state.waiting.push_back(key.clone());
             drop(state);
             self.0.added.notify_one();
@@ -189,6 +201,7 @@ fn run_workers(
     reconcile: Arc<ReconcileFn>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        let _registration = Registration::new(name, &queue);
         let mut tasks = tokio::task::JoinSet::new();
         for _ in 0..workers {
             tasks.spawn(run_worker(name, queue.clone(), cancel.clone(), Arc::clone(&reconcile)));
