@@ -12,6 +12,7 @@ use corten_base::Timestamp;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use crate::metrics::Metrics;
 use crate::ports::Runtime;
 use crate::probes::ProbeMetrics;
 use crate::volumes::PodVolumes;
@@ -23,6 +24,7 @@ pub struct Lookup {
     pods: Arc<RwLock<HashMap<Key, Arc<PodView>>>>,
     changed: watch::Sender<u64>,
     probes: Arc<ProbeMetrics>,
+    metrics: Arc<Metrics>,
     /// Keyed by pod UID.
     volumes: Arc<Mutex<HashMap<String, Weak<PodVolumes>>>>,
 }
@@ -110,7 +112,16 @@ impl Lookup {
     /// Creates an empty lookup.
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
         let (changed, volumes) = (watch::Sender::new(0), Arc::default());
-        Self { runtime, pods: Arc::default(), changed, probes: Arc::default(), volumes }
+        Self { runtime, pods: Arc::default(), changed, probes: Arc::default(), metrics: Arc::default(), volumes }
+    }
+
+    pub(crate) fn with_metrics(self, metrics: Arc<Metrics>) -> Self {
+        Self { metrics, ..self }
+    }
+
+    /// Returns the agent's metrics.
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.metrics
     }
 
     /// Creates a lookup with a snapshot of one pod that no agent manages, so that the node's server can reach it.

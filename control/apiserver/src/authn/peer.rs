@@ -3,6 +3,8 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use corten_base::metrics::{Exposition, Histogram, MetricType};
+use parking_lot::Mutex;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest, Sha256};
@@ -10,6 +12,41 @@ use x509_parser::parse_x509_certificate;
 
 use super::CREDENTIAL_ID_KEY;
 use crate::identity::Identity;
+
+const EXPIRATION_BUCKETS: [f64; 14] = [
+    0.0,
+    1800.0,
+    3600.0,
+    7200.0,
+    21_600.0,
+    43_200.0,
+    86_400.0,
+    172_800.0,
+    345_600.0,
+    604_800.0,
+    2_592_000.0,
+    7_776_000.0,
+    15_552_000.0,
+    31_104_000.0,
+];
+
+/// The remaining lifetimes of the certificates that authenticated requests.
+#[derive(Default)]
+pub(crate) struct Expirations(Mutex<Histogram<{ EXPIRATION_BUCKETS.len() }>>);
+
+impl Expirations {
+    pub(super) fn observe(&self, peer: &Peer, now: i64) {
+        if let Some((_, until)) = peer.verified.get() {
+            self.0.lock().observe(&EXPIRATION_BUCKETS, (until - now) as f64);
+        }
+    }
+
+    pub(crate) fn collect(&self, out: &mut Exposition) {
+        let help = "Remaining lifetime of the certificate that authenticated a request";
+        out.family("apiserver_client_certificate_expiration_seconds", MetricType::Histogram, help);
+        out.histogram(&[], &EXPIRATION_BUCKETS, &self.0.lock());
+    }
+}
 
 /// The certificate chain that a client presented. It is verified once per connection, and again after a certificate
 /// expires.
@@ -37,6 +74,11 @@ impl Peer {
         }
         let verified = self.verify(verifier, now)?;
         Some(self.verified.get_or_init(|| verified.clone()).0.clone()).filter(|_| now <= verified.1)
+    }
+
+    /// Returns the Unix time at which the verified chain expires.
+    pub(super) fn valid_until(&self) -> Option<i64> {
+        self.verified.get().map(|(_, until)| *until)
     }
 
     fn verify(&self, verifier: &dyn ClientCertVerifier, now: i64) -> Option<(Identity, i64)> {

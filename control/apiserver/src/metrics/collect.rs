@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use corten_base::metrics::MetricType::{Counter, Gauge, Histogram};
 use corten_base::metrics::{Exposition, process_metrics};
 
-use super::{DURATION_BUCKETS, Labels, Metrics, SIZE_BUCKETS, Series};
+use super::{DURATION_BUCKETS, Labels, Metrics, SIZE_BUCKETS, SLI_BUCKETS, Series};
 use crate::storage::{self, Storage};
 use crate::version::{self, KUBERNETES_VERSION};
 
@@ -35,6 +35,7 @@ pub(crate) fn collect(out: &mut Exposition, metrics: &Metrics, storage: &Storage
     out.family("kubernetes_build_info", Gauge, "The version that is served");
     let platform = version::platform();
     out.count(&[("git_version", KUBERNETES_VERSION), ("major", "1"), ("minor", "36"), ("platform", &platform)], 1);
+    metrics.sources.lock().iter().for_each(|source| source(out));
     process_metrics(out);
 }
 
@@ -50,6 +51,16 @@ fn requests(out: &mut Exposition, series: &[(Labels, Series)]) {
     out.family("apiserver_request_duration_seconds", Histogram, help);
     for (labels, series) in completed() {
         out.histogram(&[&[dry_run(labels)], &common(labels)[..]].concat(), &DURATION_BUCKETS, &series.seconds);
+    }
+    out.family("apiserver_request_sli_duration_seconds", Histogram, "Request duration without webhooks and queueing");
+    for (labels, series) in series.iter().filter(|(labels, series)| !labels.dry_run && !series.sli_seconds.is_empty()) {
+        out.histogram(&common(labels), &SLI_BUCKETS, &series.sli_seconds);
+    }
+    out.family("apiserver_request_terminations_total", Counter, "Number of requests ended by flow control or timeout");
+    for (labels, series) in series.iter().filter(|(labels, _)| !labels.dry_run) {
+        for (code, count) in &series.terminations {
+            out.count(&[&[("code", code.to_string().as_str())], &common(labels)[..]].concat(), *count);
+        }
     }
     out.family("apiserver_response_sizes", Histogram, "Size in bytes of non-streaming responses");
     for (labels, series) in series.iter().filter(|(_, series)| !series.bytes.is_empty()) {

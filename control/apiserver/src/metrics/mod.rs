@@ -3,6 +3,7 @@
 //! Names and labels: k8s.io/apiserver/pkg/endpoints/metrics. A request costs one lock and a few additions.
 
 pub(crate) mod collect;
+pub(crate) mod current;
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -12,7 +13,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use corten_api::names::Names;
-use corten_base::metrics::Histogram;
+use corten_base::metrics::{Exposition, Histogram};
 use http::Method;
 use http::header::CONTENT_TYPE;
 use http_body::{Body as _, Frame, SizeHint};
@@ -30,6 +31,9 @@ const DURATION_BUCKETS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
     45.0, 60.0,
 ];
+/// Bucket upper bounds of the latency SLI, in seconds.
+const SLI_BUCKETS: [f64; 21] =
+    [0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0];
 /// Bucket upper bounds of response sizes, in bytes.
 const SIZE_BUCKETS: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
@@ -118,15 +122,29 @@ struct Series {
     /// Request counts by status code.
     codes: Vec<(u16, u64)>,
     seconds: Histogram<{ DURATION_BUCKETS.len() }>,
+    sli_seconds: Histogram<{ SLI_BUCKETS.len() }>,
+    /// Counts of terminated requests by status code.
+    terminations: Vec<(u16, u64)>,
     bytes: Histogram<{ SIZE_BUCKETS.len() }>,
     /// Number of open long-running requests.
     running: i64,
 }
 
+fn count_code(counts: &mut Vec<(u16, u64)>, code: u16) {
+    match counts.iter_mut().find(|(existing, _)| *existing == code) {
+        Some((_, count)) => *count += 1,
+        None => counts.push((code, 1)),
+    }
+}
+
+/// Appends the metrics of another component in this process.
+pub(crate) type Source = Box<dyn Fn(&mut Exposition) + Send + Sync>;
+
 /// All request metrics.
 #[derive(Default)]
 pub(crate) struct Metrics {
     series: Mutex<HashMap<Labels, Series>>,
+    pub(crate) sources: Mutex<Vec<Source>>,
     mutating: AtomicI64,
     reading: AtomicI64,
     /// Events that watches sent, by (group, version, resource).
@@ -203,7 +221,7 @@ impl Drop for RequestTimer {
         if !long {
             self.metrics.in_flight(&self.labels).fetch_sub(1, Ordering::Relaxed);
         }
-        let (code, bytes) = (self.code, self.bytes);
+        let (code, bytes, reported) = (self.code, self.bytes, current::reported());
         self.metrics.change(&self.labels, |series| {
             if long {
                 series.running -= 1;
@@ -212,9 +230,12 @@ impl Drop for RequestTimer {
             if code == 0 {
                 return;
             }
-            match series.codes.iter_mut().find(|(existing, _)| *existing == code) {
-                Some((_, count)) => *count += 1,
-                None => series.codes.push((code, 1)),
+            count_code(&mut series.codes, code);
+            if reported.is_terminated {
+                count_code(&mut series.terminations, code);
+            }
+            if !long {
+                series.sli_seconds.observe(&SLI_BUCKETS, (seconds - reported.waited.as_secs_f64()).max(0.0));
             }
             series.seconds.observe(&DURATION_BUCKETS, seconds);
             if let Some(bytes) = bytes {

@@ -70,6 +70,8 @@ async fn response_names_flow_schema_and_priority_level_and_changes_take_effect()
     let metrics = String::from_utf8_lossy(&metrics.to_bytes()).into_owned();
     let line = r#"apiserver_flowcontrol_rejected_requests_total{flow_schema="ann",priority_level="closed",reason="concurrency-limit"}"#;
     assert!(metrics.contains(line), "{metrics}");
+    let line = r#"apiserver_request_terminations_total{code="429",component="apiserver",group="",resource="pods","#;
+    assert!(metrics.contains(line) && !metrics.contains(r#"terminations_total{code="403""#), "{metrics}");
 }
 
 #[tokio::test]

@@ -131,7 +131,7 @@ fn limit(container: &Container) -> Option<Quantity> {
 }
 
 /// Returns the eviction message if a pod exceeds a local storage limit.
-pub(crate) fn exceeded_limit(pod: &Pod, space: &PodDiskUsage) -> Option<String> {
+pub(crate) fn exceeded_limit(pod: &Pod, space: &PodDiskUsage) -> Option<(&'static str, String)> {
     let exceeds = |used: u64, limit: Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.units();
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         let Some(limit) = volume.empty_dir.as_ref().and_then(|empty_dir| empty_dir.size_limit.as_ref()) else {
@@ -139,7 +139,8 @@ pub(crate) fn exceeded_limit(pod: &Pod, space: &PodDiskUsage) -> Option<String> 
         };
         let used = space.volumes.iter().find(|(name, _)| *name == volume.name).map_or(0, |(_, usage)| usage.bytes);
         if Quantity::from_api(limit).is_ok_and(|limit| !limit.is_zero() && exceeds(used, limit)) {
-            return Some(format!("Usage of EmptyDir volume {:?} exceeds the limit {:?}. ", volume.name, limit.0));
+            let why = format!("Usage of EmptyDir volume {:?} exceeds the limit {:?}. ", volume.name, limit.0);
+            return Some(("emptydirfs.limit", why));
         }
     }
     for container in running(pod) {
@@ -147,14 +148,15 @@ pub(crate) fn exceeded_limit(pod: &Pod, space: &PodDiskUsage) -> Option<String> 
             limit(container).filter(|limit| exceeds(container_disk_usage(space, &container.name), *limit))
         {
             let name = &container.name;
-            return Some(format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". "));
+            let why = format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ");
+            return Some(("ephemeralcontainerfs.limit", why));
         }
     }
     // If any container has no limit, neither has the pod.
     let limits: Option<Vec<Quantity>> = running(pod).map(limit).collect();
     let sum = limits?.into_iter().reduce(|sum, next| sum + next)?;
-    exceeds(space.total().bytes, sum)
-        .then(|| format!("Pod ephemeral local storage usage exceeds the total limit of containers {sum}. "))
+    let why = format!("Pod ephemeral local storage usage exceeds the total limit of containers {sum}. ");
+    exceeds(space.total().bytes, sum).then_some(("ephemeralpodfs.limit", why))
 }
 
 #[cfg(test)]
@@ -185,7 +187,7 @@ mod tests {
     #[test]
     fn pods_exceeding_their_requests_are_evicted_first() {
         let first_of = |resource: Resource, pods: &[Candidate]| {
-            let (stats, _) = select(&Shortage { resource, available: 0, threshold: 1, grace: None }, pods)?;
+            let (stats, _) = select(&Shortage { signal: "", resource, available: 0, threshold: 1, grace: None }, pods)?;
             stats.view.pod.metadata.name.clone()
         };
         let within = candidate("within", Some("1Gi"), 0, 900);
@@ -210,7 +212,8 @@ mod tests {
     #[test]
     fn the_message_names_the_starved_resource() {
         let pods = [candidate("a", None, 0, 10)];
-        let shortage = Shortage { resource: Resource::Memory, available: 50 * MIB, threshold: 100 * MIB, grace: None };
+        let shortage =
+            Shortage { signal: "", resource: Resource::Memory, available: 50 * MIB, threshold: 100 * MIB, grace: None };
         let (_, message) = select(&shortage, &pods).expect("one");
         let expected = "The node was low on resource: memory. Threshold quantity: 102400Ki, available: 51200Ki. ";
         assert_eq!(message, expected);
@@ -246,7 +249,7 @@ mod tests {
                 Some("Pod ephemeral local storage usage exceeds the total limit of containers 10Mi. "),
             ),
         ] {
-            assert_eq!(exceeded_limit(&pod, &space).as_deref(), expected);
+            assert_eq!(exceeded_limit(&pod, &space).map(|(_, why)| why).as_deref(), expected);
         }
     }
 }

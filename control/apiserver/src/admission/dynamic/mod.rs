@@ -75,6 +75,7 @@ pub(super) async fn mutate(
         let mut rounds = Rounds::default();
         loop {
             mutating_policies::mutate(&configuration, &mut subject, &mut rounds).await?;
+            let _wait = crate::metrics::current::Wait::begin();
             webhooks::mutate(&configuration, &mut subject, &mut rounds).await?;
             if subject.changes() == 0 || rounds.current == 1 {
                 return Ok(subject.into_changed());
@@ -100,6 +101,7 @@ pub(super) async fn validate(
     async move {
         let mut subject = Subject::after_strategy(admission, request, object);
         validating_policies::validate(&configuration, &mut subject).await?;
+        let _wait = crate::metrics::current::Wait::begin();
         webhooks::validate(&configuration, &mut subject).await
     }
     .boxed()
