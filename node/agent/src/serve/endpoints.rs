@@ -27,6 +27,7 @@ pub(crate) async fn handle(node: &Node, path: &[&str], query: &Query) -> Option<
         ["runningpods"] => Ok(json_response(&running_pods(&node.lookup))),
         ["configz"] => Ok(json_response(&json!({"kubeletconfig": node.config.to_configz()}))),
         ["stats", "summary"] => summary(node, query).await,
+        ["stats", "history"] => Ok(super::metrics_history::handle(node, query).await),
         ["stats", "usage", "node"] => {
             node.stats.machine().await.map(|machine| json_response(&json!(stats::node_metrics(&machine))))
         }
@@ -146,6 +147,7 @@ fn agent_metrics(node: &Node) -> String {
     count("kubelet_node_name", "Name of the node", &[(&[("node", &node.config.node_name)], 1)]);
     let version = node.config.versions.kubelet.as_str();
     count("kubernetes_build_info", "Kubernetes version of the node", &[(&[("git_version", version)], 1)]);
+    node.lookup.metrics().collect(&mut out);
     metrics::process_metrics(&mut out);
     out.finish()
 }

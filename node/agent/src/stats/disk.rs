@@ -34,6 +34,11 @@ impl std::ops::Add for DiskUsage {
 pub(super) struct DiskUsageCache(Mutex<HashMap<PathBuf, (Timestamp, DiskUsage)>>);
 
 impl DiskUsageCache {
+    /// Returns a directory's disk usage if it was measured recently.
+    pub(super) fn peek(&self, dir: &Path, now: Timestamp) -> Option<DiskUsage> {
+        self.0.lock().get(dir).filter(|(at, _)| now.duration_since(*at) < CACHE_EXPIRY).map(|(_, space)| *space)
+    }
+
     /// Returns a directory's disk usage, using a cached value up to `max_age` old.
     pub(super) async fn get(&self, dir: PathBuf, now: Timestamp, max_age: Duration) -> DiskUsage {
         let fresh = |at: Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default() <= max_age;
@@ -53,12 +58,18 @@ impl DiskUsageCache {
 
 /// Measures a directory tree without crossing file systems. Entries removed during the walk are skipped.
 fn measure_dir(dir: &Path) -> DiskUsage {
-    let Ok(top) = fs::symlink_metadata(dir) else { return DiskUsage::default() };
+    measure_dir_within(dir, &mut { usize::MAX }).unwrap_or_default()
+}
+
+/// Like [`measure_dir`], but takes each entry from `budget`, and gives up when that is spent.
+pub(super) fn measure_dir_within(dir: &Path, budget: &mut usize) -> Option<DiskUsage> {
+    let Ok(top) = fs::symlink_metadata(dir) else { return Some(DiskUsage::default()) };
     let mut space = DiskUsage { bytes: top.blocks() * 512, inodes: 1 };
     // Count hard-linked files once.
     let (mut seen, mut dirs) = (HashSet::new(), vec![dir.to_owned()]);
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            *budget = budget.checked_sub(1)?;
             let Ok(metadata) = entry.metadata() else { continue };
             if metadata.dev() != top.dev()
                 || (metadata.nlink() > 1 && !metadata.is_dir() && !seen.insert(metadata.ino()))
@@ -71,7 +82,7 @@ fn measure_dir(dir: &Path) -> DiskUsage {
             }
         }
     }
-    space
+    Some(space)
 }
 
 #[cfg(test)]
@@ -90,6 +101,10 @@ mod tests {
         let space = measure_dir(dir.path());
         assert_eq!((before.inodes, space.inodes), (3, 5));
         assert!((64 << 10..80 << 10).contains(&(space.bytes - before.bytes)), "{space:?} after {before:?}");
+        assert_eq!(
+            (measure_dir_within(dir.path(), &mut 5), measure_dir_within(dir.path(), &mut 4)),
+            (Some(space), None)
+        );
         assert_eq!(measure_dir(&at("gone")), DiskUsage::default());
     }
 }

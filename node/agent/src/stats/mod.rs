@@ -38,6 +38,8 @@ pub(crate) use usage::{node_metrics, pod_metrics};
 
 /// How long cached disk usage is valid for reporting, as upstream.
 pub(crate) const DISK_USAGE_TTL: Duration = Duration::from_secs(60);
+/// Number of files and directories that [`Stats::cheap_pod_disk_usage`] visits.
+const MAX_CHEAP_ENTRIES: usize = 1000;
 /// Key of the machine's CPU samples; all other keys are container IDs.
 const MACHINE: &str = "/";
 
@@ -118,6 +120,13 @@ impl PodDiskUsage {
     }
 }
 
+/// Returns the names of a pod's memory-backed volumes.
+fn memory_volumes(view: &PodView) -> BTreeSet<String> {
+    let volumes = view.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let medium = |volume: &Volume| volume.empty_dir.as_ref().and_then(|dir| dir.medium.clone()).unwrap_or_default();
+    volumes.filter(|volume| !medium(volume).is_empty()).map(|volume| volume.name.clone()).collect()
+}
+
 impl Stats {
     pub(crate) fn new(config: Arc<Config>, lookup: Lookup) -> Self {
         let clock = config.clock.clone();
@@ -194,10 +203,7 @@ impl Stats {
 
     /// Returns a pod's disk usage, using cached values up to `max_age` old.
     pub(crate) async fn pod_disk_usage(&self, view: &PodView, max_age: Duration) -> PodDiskUsage {
-        let volumes = view.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let medium = |volume: &Volume| volume.empty_dir.as_ref().and_then(|dir| dir.medium.clone()).unwrap_or_default();
-        let in_memory = volumes.filter(|volume| !medium(volume).is_empty());
-        let in_memory = in_memory.map(|volume| volume.name.clone()).collect();
+        let in_memory = memory_volumes(view);
         let (now, mut space) = (self.clock.now(), PodDiskUsage { in_memory, ..PodDiskUsage::default() });
         for container in &view.containers {
             let layer = match &container.id {
@@ -211,6 +217,23 @@ impl Stats {
             space.volumes.push((name, self.disk_usage.get(dir, now, max_age).await));
         }
         space
+    }
+
+    /// Returns a pod's ephemeral storage in bytes; `None` if it has many files and they were not measured recently.
+    pub(crate) async fn cheap_pod_disk_usage(&self, view: &PodView) -> Option<u64> {
+        let (now, in_memory) = (self.clock.now(), memory_volumes(view));
+        let ids = view.containers.iter().filter_map(|container| container.id.as_deref());
+        let volumes = self.local_volume_dirs(view).into_iter().filter(|(name, _)| !in_memory.contains(name));
+        let dirs = (ids.map(|id| self.config.runtime.writable_layer(id)))
+            .chain(view.containers.iter().map(|container| container.log_dir.clone()))
+            .chain(volumes.map(|(_, dir)| dir));
+        let dirs: Vec<_> = dirs.map(|dir| (self.disk_usage.peek(&dir, now), dir)).collect();
+        let measure = move || {
+            let mut budget = MAX_CHEAP_ENTRIES;
+            let sizes = dirs.iter().map(|(cached, dir)| cached.or_else(|| disk::measure_dir_within(dir, &mut budget)));
+            sizes.map(|space| Some(space?.bytes)).sum::<Option<u64>>()
+        };
+        corten_base::blocking(measure).await.ok().flatten()
     }
 
     /// Returns file system stats of a pod's persistent, CSI and NFS volumes, or none if their storage does not respond.

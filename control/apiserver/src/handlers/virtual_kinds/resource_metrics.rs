@@ -18,6 +18,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::encoding::encode;
+use crate::handlers::fan_out::is_unreachable;
 use crate::http::negotiate;
 use crate::http::request::Request;
 use crate::http::response::Response;
@@ -164,8 +165,7 @@ fn item(storage: &Storage, kind: &str, source: Metadata, mut usage: Value, field
 async fn fetch_usage(dialer: &dyn NodeDialer, node: &Node, path: &str) -> Option<Value> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     // A dead node would delay every request, including those of autoscalers, by the whole timeout.
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    if conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown") {
+    if is_unreachable(node) {
         return None;
     }
     let fetch = async {
