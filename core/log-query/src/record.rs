@@ -1,0 +1,117 @@
+//! The records of a response, one JSON document per line.
+
+use corten_base::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// The content type of a response.
+pub const CONTENT_TYPE: &str = "application/x-ndjson";
+/// Maximum size of a line's text. Longer lines are split.
+pub const MAX_LINE_BYTES: usize = 128 << 10;
+/// JSON takes up to six bytes for one.
+const MAX_RECORD_BYTES: usize = 8 * MAX_LINE_BYTES;
+
+/// One line of a response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Record {
+    /// A log line.
+    Line(Line),
+    /// Some lines are missing.
+    Error {
+        /// Where and why.
+        error: Failure,
+    },
+    /// The end of the lines that were written before the search.
+    End {
+        /// Whether they are complete.
+        end: End,
+    },
+}
+
+/// A line that a container wrote.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Line {
+    /// When the runtime received the end of the line.
+    pub time: Timestamp,
+    /// The pod's namespace.
+    pub namespace: String,
+    /// The pod's name.
+    pub pod: String,
+    /// The container's name.
+    pub container: String,
+    /// The node's name, which the API server fills in.
+    pub node: String,
+    /// The stream.
+    pub stream: Stream,
+    /// The message, without its line break. Invalid UTF-8 is replaced.
+    pub text: String,
+    /// Whether the pod is deleted.
+    pub deleted: bool,
+}
+
+/// A standard stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stream {
+    /// Standard output.
+    Stdout,
+    /// Standard error.
+    Stderr,
+}
+
+/// Why lines are missing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The node's name, which the API server fills in; empty if the failure is the API server's own.
+    pub node: String,
+    /// The reason.
+    pub message: String,
+}
+
+/// The summary of a search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct End {
+    /// Whether older matches were left out.
+    pub truncated: bool,
+}
+
+impl Record {
+    /// Creates an error record.
+    pub fn error(node: &str, message: impl Into<String>) -> Self {
+        Self::Error { error: Failure { node: node.to_owned(), message: message.into() } }
+    }
+
+    /// Appends the record and a line break.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        // Strings and times always serialize, and writing to a vector does not fail.
+        let _ = serde_json::to_writer(&mut *out, self);
+        out.push(b'\n');
+    }
+}
+
+/// Decodes records from the chunks of a response.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    /// The start of the next record.
+    pending: Vec<u8>,
+}
+
+impl Decoder {
+    /// Returns the records that a chunk completes. Empty lines are skipped.
+    pub fn push(&mut self, chunk: &[u8]) -> Result<Vec<Record>, String> {
+        let mut records = Vec::new();
+        for part in chunk.split_inclusive(|&byte| byte == b'\n') {
+            if self.pending.len() + part.len() > MAX_RECORD_BYTES {
+                return Err(format!("a record has more than {MAX_RECORD_BYTES} bytes"));
+            }
+            self.pending.extend_from_slice(part);
+            if part.ends_with(b"\n") {
+                let line = std::mem::take(&mut self.pending);
+                if line.len() > 1 {
+                    records.push(serde_json::from_slice(&line).map_err(|error| format!("invalid record: {error}"))?);
+                }
+            }
+        }
+        Ok(records)
+    }
+}

@@ -1,0 +1,109 @@
+//! Searches the lines that were written before a query, on several threads. Blocks.
+
+use std::cmp::Reverse;
+use std::io;
+use std::num::NonZero;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+use corten_base::Timestamp;
+use corten_log_query::{End, Newest, Pattern, Query, Record};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::catalog::Pod;
+use crate::files::{Log, Position};
+use crate::scan::{Scan, Sink};
+
+const MAX_THREADS: usize = 4;
+
+/// The logs that a query selects, each with the position at which the backlog ends and following begins.
+#[derive(Default)]
+pub(crate) struct Snapshot {
+    /// Most recently written first, which raises the cutoff soonest.
+    pub(crate) logs: Vec<(Log, Position)>,
+    /// The first failure.
+    failure: Mutex<Option<Record>>,
+}
+
+/// Orders lines of the same time: pod, log and position.
+type Order = (u64, usize, Position);
+
+impl Snapshot {
+    pub(crate) fn take(pods: &[Arc<Pod>], query: &Query) -> Self {
+        let mut snapshot = Self::default();
+        let mut logs = Vec::new();
+        for pod in pods {
+            let listed = Log::list(pod, &query.container).and_then(|list| {
+                list.into_iter().try_for_each(|log| log.end().map(|(end, modified)| logs.push((modified, log, end))))
+            });
+            listed.unwrap_or_else(|error| snapshot.fail(pod, &error));
+        }
+        logs.sort_by_key(|(modified, ..)| Reverse(*modified));
+        snapshot.logs = logs.into_iter().map(|(_, log, end)| (log, end)).collect();
+        snapshot
+    }
+
+    /// Returns the newest matches, the first failure if there is one, and the end record.
+    pub(crate) fn search(&self, query: &Query, pattern: &Pattern, cancel: &CancellationToken) -> Vec<Record> {
+        let (newest, next) = (Mutex::new(Newest::new(query.limit)), AtomicUsize::new(0));
+        let work = || {
+            let (pattern, mut buffer) = (pattern.clone(), Vec::new());
+            let since = query.since.unwrap_or(Timestamp::MIN);
+            while query.limit > 0 && !cancel.is_cancelled() {
+                let index = next.fetch_add(1, Ordering::Relaxed);
+                let Some((log, end)) = self.logs.get(index) else { break };
+                let mut sink = Collector { newest: &newest, log, order: self.logs.len() - index, since, cancel };
+                let scan = Scan::new(&pattern, query.until.unwrap_or(Timestamp::MAX), &mut sink);
+                scan.run(log, *end, &mut buffer).unwrap_or_else(|error| self.fail(&log.pod, &error));
+            }
+        };
+        thread::scope(|scope| {
+            let cores = thread::available_parallelism().map_or(1, NonZero::get);
+            for _ in 1..cores.min(MAX_THREADS).min(self.logs.len()) {
+                // If a thread cannot start, the others do its share.
+                let _ = thread::Builder::new().name("log-search".to_owned()).spawn_scoped(scope, work);
+            }
+            work();
+        });
+        let newest = newest.into_inner();
+        let end = Record::End { end: End { truncated: newest.cutoff().is_some() } };
+        newest.into_lines().map(Record::Line).chain(self.failure.lock().take()).chain([end]).collect()
+    }
+
+    fn fail(&self, pod: &Pod, error: &io::Error) {
+        self.failure.lock().get_or_insert_with(|| unreadable(pod, error));
+    }
+}
+
+/// Reports a pod whose logs cannot be read.
+pub(crate) fn unreadable(pod: &Pod, error: &io::Error) -> Record {
+    Record::error("", format!("cannot read the logs of pod {}/{}: {error}", pod.info.namespace, pod.info.name))
+}
+
+/// Adds the matches of one log to the result.
+struct Collector<'a> {
+    newest: &'a Mutex<Newest<Order>>,
+    log: &'a Log,
+    order: usize,
+    since: Timestamp,
+    cancel: &'a CancellationToken,
+}
+
+impl Sink for Collector<'_> {
+    fn push(&mut self, time: Timestamp, position: Position, stream: usize, text: &[u8]) {
+        if time >= self.since {
+            let order = (self.log.pod.id, self.order, position);
+            self.newest.lock().push(time, order, || self.log.line(time, stream, text));
+        }
+    }
+
+    fn cutoff(&self) -> Timestamp {
+        self.newest.lock().cutoff().unwrap_or(self.since)
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.cancel.is_cancelled()
+    }
+}

@@ -1,0 +1,9 @@
+//! Searching, following and retention, on log files that the tests write.
+
+#![cfg(test)]
+
+mod follow;
+mod node;
+mod query;
+mod retention;
+mod search;
