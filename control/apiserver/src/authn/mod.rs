@@ -1,6 +1,7 @@
 //! Authentication: client certificates, service account tokens, bootstrap tokens and anonymous requests.
 
 mod bootstrap_token;
+mod credential;
 pub(crate) mod jwt;
 pub(crate) mod legacy_token_usage;
 mod peer;
@@ -18,6 +19,7 @@ use crate::authn::jwt::Tokens;
 use crate::identity::Identity;
 use crate::storage::Storage;
 
+pub(crate) use credential::Credential;
 pub(crate) use peer::Peer;
 pub(crate) use token::{Bearer, SECRET_TYPE};
 
@@ -27,9 +29,11 @@ pub(crate) const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credent
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Authenticates requests by client certificate or bearer token.
+#[derive(Clone)]
 pub(crate) struct Authenticator {
     pub(crate) storage: Arc<Storage>,
     pub(crate) tokens: Arc<Tokens>,
+    pub(crate) expirations: Arc<peer::Expirations>,
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     /// Receives the Secrets whose legacy token was used and whose last-used label is out of date.
     pub(crate) used_legacy_tokens: mpsc::Sender<legacy_token_usage::SecretRef>,
@@ -40,8 +44,12 @@ impl Authenticator {
     pub(crate) fn authenticate(&self, peer: &Peer, headers: &HeaderMap) -> Result<Identity, Status> {
         let mut rejected = false;
         if !peer.has_no_certificate() {
-            match peer.user(&*self.verifier, self.storage.clock().now().as_second()) {
-                Some(user) => return Ok(user),
+            let now = self.storage.clock().now().as_second();
+            match peer.user(&*self.verifier, now) {
+                Some(user) => {
+                    self.expirations.observe(peer, now);
+                    return Ok(user);
+                }
                 None => rejected = true,
             }
         }
@@ -76,7 +84,7 @@ pub(crate) fn strip_credentials(headers: &mut HeaderMap) {
 }
 
 /// Returns the bearer tokens of a request. Other authorization schemes are ignored.
-fn tokens(headers: &HeaderMap) -> Result<Vec<String>, Status> {
+pub(crate) fn tokens(headers: &HeaderMap) -> Result<Vec<String>, Status> {
     use base64::Engine;
     let mut tokens = Vec::new();
     if let Some(header) = headers.get(AUTHORIZATION) {

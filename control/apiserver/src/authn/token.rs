@@ -51,7 +51,7 @@ pub(super) fn bearer(authenticator: &Authenticator, token: &str, audiences: &[St
     user.map(|user| Bearer { user, audiences }).ok_or_else(|| "invalid bearer token".to_owned())
 }
 
-fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity, String> {
+pub(super) fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity, String> {
     let subject = &claims.kubernetes;
     let (namespace, account) = (subject.namespace.as_str(), &subject.serviceaccount);
     let require_exists = |kind: &str, resource: &str, namespace: Option<&str>, bound: &BoundObject| {

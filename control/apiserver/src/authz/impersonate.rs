@@ -54,10 +54,12 @@ pub(crate) fn impersonate(
             Err(status) => first_denial = first_denial.or(Some(status)),
         }
     }
-    match check(authorizer, real, &requested, None) {
-        Ok(()) => Ok(Some(with_implicit_groups(requested))),
-        Err(status) => Err(first_denial.unwrap_or(status)),
-    }
+    unconstrained(authorizer, real, requested).map(Some).map_err(|status| first_denial.unwrap_or(status))
+}
+
+/// Authorizes impersonation with the legacy `impersonate` verb, which covers every request.
+pub(crate) fn unconstrained(authorizer: &Authorizer, real: &Identity, requested: Identity) -> Result<Identity, Status> {
+    check(authorizer, real, &requested, None).map(|()| with_implicit_groups(requested))
 }
 
 /// Returns the constrained impersonation modes that apply to the requested user.
@@ -141,7 +143,7 @@ fn check(authorizer: &Authorizer, real: &Identity, requested: &Identity, mode: O
 }
 
 /// Parses the requested user from the impersonation headers, without adding implicit groups.
-fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
+pub(crate) fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     let all = |name: &HeaderName| -> Result<Vec<String>, Status> {
         headers.get_all(name).iter().map(|value| text(name, value)).collect()
     };

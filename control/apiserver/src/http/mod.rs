@@ -1,5 +1,6 @@
 //! HTTP building blocks: the parsed request, its route, content negotiation and response bodies.
 
+pub(crate) mod browser;
 pub(crate) mod chunked;
 pub(crate) mod negotiate;
 pub(crate) mod request;

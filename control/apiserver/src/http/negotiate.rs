@@ -71,7 +71,8 @@ impl OutputFormat {
 }
 
 /// Whether the client accepts gzip.
-pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
+#[must_use]
+pub fn accepts_gzip(headers: &HeaderMap) -> bool {
     let weight = |wanted: &str| {
         let values = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
         let mut codings = values.flat_map(|value| value.split(','));

@@ -101,6 +101,8 @@ pub(crate) struct Request {
     pub(crate) user: Identity,
     /// The client's IP address; `None` for in-process clients.
     pub(crate) peer: Option<IpAddr>,
+    /// What the transport has added to the request.
+    pub(crate) extensions: http::Extensions,
     /// Set if the request asks for a protocol upgrade.
     pub(crate) upgrade: Option<hyper::upgrade::OnUpgrade>,
 }
@@ -145,6 +147,11 @@ impl Query {
     /// Returns a parameter's value, unless it is missing or empty.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).and_then(|values| values.first()).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    /// Returns the names of all parameters, in no order.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
     }
 
     /// Whether a parameter is present, with or without a value.

@@ -28,6 +28,11 @@ use crate::identity::{AUTHENTICATED, Identity};
 pub trait Extension: Send + Sync {
     /// Handles a request. `caller` is `None` if it has no valid credentials.
     fn handle(&self, caller: Option<Caller>, request: http::Request<Incoming>) -> BoxFuture<'_, http::Response<Body>>;
+
+    /// Whether a browser may run the responses with the server's origin. No user may control their content.
+    fn is_trusted(&self) -> bool {
+        false
+    }
 }
 
 /// The authenticated user of a request to an [`Extension`].

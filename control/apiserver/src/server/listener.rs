@@ -16,14 +16,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Server;
-use super::extension::use_password_as_token;
-use super::shared_store::Transport;
-use crate::authn::{Peer, strip_credentials};
+use crate::authn::Peer;
 use crate::http::chunked::Gzip;
-use crate::http::negotiate::accepts_gzip;
-use crate::http::request::PeerAddress;
-use crate::http::response::{self, Response};
-use crate::identity::AUTHENTICATED;
+use crate::http::response::Response;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum body size for gzip compression, as upstream.
@@ -59,35 +54,9 @@ impl Server {
     ) {
         let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
         let peer = Arc::new(Peer::new(stream.get_ref().1.peer_certificates().unwrap_or_default()));
-        let service = hyper::service::service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
+        let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
             let (server, peer, visit) = (Arc::clone(&self), Arc::clone(&peer), Arc::clone(&visit));
-            async move {
-                let extension = server.extension(request.uri().path());
-                if extension.is_some() {
-                    use_password_as_token(request.headers_mut());
-                }
-                let user = match server.catch_up(&request, Transport::Network).await {
-                    Ok(()) => server.handlers.authenticator.authenticate(&peer, request.headers()),
-                    Err(status) if extension.is_some() => return Ok(response::status(&status)),
-                    Err(status) => Err(status),
-                };
-                strip_credentials(request.headers_mut());
-                if user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED)) {
-                    visit.mark_authenticated();
-                }
-                request.extensions_mut().insert(PeerAddress(visit.address()));
-                if let Some(extension) = extension {
-                    let audited = server.begin_audit(&user, &mut request);
-                    let response = server.extend(&*extension, user, request).boxed();
-                    return Ok(match audited {
-                        Some(audited) => audited.run(response).await,
-                        None => response.await,
-                    });
-                }
-                let use_gzip = accepts_gzip(request.headers());
-                let response = server.handle(user, request).await;
-                Ok::<_, Infallible>(if use_gzip { compressed(response) } else { response })
-            }
+            async move { Ok::<_, Infallible>(server.respond(&peer, &visit, request).await) }
         });
         let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
         builder.http2().max_concurrent_streams(250);
@@ -105,7 +74,7 @@ impl Server {
 }
 
 /// Compresses a large response of known size. Streams such as watches are not compressed.
-fn compressed(response: Response) -> Response {
+pub(super) fn compressed(response: Response) -> Response {
     let large = response.body().size_hint().exact().is_some_and(|size| size >= GZIP_THRESHOLD);
     if !large || response.headers().contains_key(CONTENT_ENCODING) {
         return response;

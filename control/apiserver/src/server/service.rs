@@ -10,8 +10,10 @@ use futures::future::BoxFuture;
 
 use super::Server;
 use super::shared_store::Transport;
+use crate::authn::Credential;
 use crate::http::response::Body;
 use crate::identity::Identity;
+use crate::sessions::{self, Grant};
 
 /// A server's API as one user sees it. Cheap to clone.
 #[derive(Clone)]
@@ -33,8 +35,15 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
         let Self { server, user } = self.clone();
+        // The control socket acts as the administrator. Any other user here has no credential to bind a session to.
+        if request.uri().path() == sessions::CODE_PATH
+            && user == Identity::admin()
+            && let Some(grant) = Grant::new(Credential::ControlSocket, request.headers())
+        {
+            request.extensions_mut().insert(grant);
+        }
         async move {
             let user = server.catch_up(&request, Transport::InProcess).await.map(|()| user);
             Ok(server.handle(user, request).await)

@@ -88,6 +88,11 @@ async fn echo(
         let response = response.header("access-control-allow-origin", "*");
         return Ok(response.body(Full::new("<a href=\"/rewriteme\">test</a>".into())).expect("a response"));
     }
+    if parts.uri.path() == "/app.js" {
+        let response = Response::builder().header(header::CONTENT_TYPE, "text/JavaScript");
+        let response = response.header("service-worker-allowed", "/").header("clear-site-data", "\"*\"");
+        return Ok(response.body(Full::new("run()".into())).expect("a response"));
+    }
     if parts.uri.path() == "/bomb" {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
         encoder.write_all(&vec![b' '; BOMB_SIZE]).and_then(|()| encoder.write_all(b"<a href=/x>")).expect("compressed");
@@ -114,7 +119,7 @@ async fn echo(
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
-async fn seeded_api() -> Api {
+pub(crate) async fn seeded_api() -> Api {
     let api = Api::with(None, EchoDialer).await;
     api.post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [

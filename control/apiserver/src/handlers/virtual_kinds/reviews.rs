@@ -13,13 +13,14 @@ use serde_json::{Value, json};
 use crate::authn::{Authenticator, Bearer};
 use crate::authz::rules::Rule;
 use crate::authz::{Attributes, Authorizer, AuthzTarget, NODE_FIELD, Node, Resource, VOLUME_NODE_LABEL};
+use crate::handlers::Handlers;
 use crate::identity::Identity;
 use crate::meta;
+use crate::sessions::{self, Sessions};
 
 /// Evaluates a review that conforms to its schema.
 pub(crate) fn review(
-    authenticator: &Authenticator,
-    authorizer: &Authorizer,
+    Handlers { authenticator, authorizer, sessions, .. }: &Handlers,
     user: &Identity,
     names: &Names,
     namespace: Option<&str>,
@@ -27,7 +28,7 @@ pub(crate) fn review(
 ) -> Result<Value, Status> {
     let status = match names.kind {
         "SelfSubjectReview" => json!({"userInfo": user.to_json()}),
-        "TokenReview" => token(authenticator, &object["spec"])?,
+        "TokenReview" => token(authenticator, sessions, &object["spec"])?,
         "SelfSubjectRulesReview" => rules(authorizer, user, &object["spec"])?,
         "SelfSubjectAccessReview" => {
             validate(names, &object, None, false)?;
@@ -196,12 +197,17 @@ fn rules(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Result<Value
 }
 
 /// Authenticates the token of a TokenReview.
-fn token(authenticator: &Authenticator, spec: &Value) -> Result<Value, Status> {
+fn token(authenticator: &Authenticator, sessions: &Sessions, spec: &Value) -> Result<Value, Status> {
     let token = text(&spec["token"]);
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
-    Ok(match authenticator.bearer(token, &texts(&spec["audiences"])) {
+    let audiences = texts(&spec["audiences"]);
+    let result = match sessions::is_token(token) {
+        true => sessions.review(token, &audiences),
+        false => authenticator.bearer(token, &audiences),
+    };
+    Ok(match result {
         Ok(Bearer { user, audiences }) => {
             json!({"audiences": audiences, "authenticated": true, "user": user.to_json()})
         }

@@ -65,13 +65,22 @@ impl Api {
 
     /// Creates a server that uses `dialer` to reach nodes and pods. `cluster` supplies an existing store and PKI.
     pub(crate) async fn with(cluster: Option<(Store, Arc<Pki>)>, dialer: impl NodeDialer) -> Self {
+        Self::with_clock(cluster, dialer, Clock::system()).await
+    }
+
+    /// Like [`Self::with`], with a clock that the test can move.
+    pub(crate) async fn with_clock(
+        cluster: Option<(Store, Arc<Pki>)>,
+        dialer: impl NodeDialer,
+        clock: Clock,
+    ) -> Self {
         let (store, pki) = match cluster {
             Some(cluster) => cluster,
             None => new_cluster_state().await,
         };
         let config = Config {
             store: store.clone(),
-            clock: Clock::system(),
+            clock,
             random: Random::seeded(7),
             service_range: (Ipv4Addr::new(10, 43, 0, 0), 16),
             second_service_range: None,
@@ -187,6 +196,26 @@ impl TlsServer {
         let stream = tokio::net::TcpStream::connect(self.address).await.expect("connects");
         let name = ServerName::try_from("localhost").expect("a name");
         tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("TLS")
+    }
+
+    /// Sends a request on a new connection. A body that is not JSON is returned as a string.
+    pub(crate) async fn request(
+        &self,
+        credentials: Option<&Credentials>,
+        (method, path): (&str, &str),
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> http::Response<Value> {
+        let stream = hyper_util::rt::TokioIo::new(self.connect(credentials).await);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.expect("a handshake");
+        tokio::spawn(connection.with_upgrades());
+        let request = Request::builder().method(method).uri(path).header(header::HOST, "server:6443");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = request.body(Full::new(Bytes::from(body.to_owned()))).expect("a request");
+        let (parts, body) = sender.send_request(request).await.expect("a response").into_parts();
+        let bytes = body.collect().await.expect("a body").to_bytes();
+        let text = || String::from_utf8_lossy(&bytes).into_owned().into();
+        http::Response::from_parts(parts, serde_json::from_slice(&bytes).unwrap_or_else(|_| text()))
     }
 
     /// Lists nodes and returns the HTTP status code, or an empty string if the handshake was rejected.

@@ -1,0 +1,92 @@
+//! The path of a request from the network up to its handler: authentication, browser checks and extensions.
+
+use corten_api::status::Status;
+use corten_base::ConnectionSlot;
+use futures::FutureExt;
+use hyper::body::Incoming;
+
+use super::Server;
+use super::extension::use_password_as_token;
+use super::listener::compressed;
+use super::shared_store::Transport;
+use crate::authn::{Peer, strip_credentials};
+use crate::handlers::sign_in::{self, SESSION_PATH};
+use crate::http::browser::{self, Authentication, Protection};
+use crate::http::negotiate::accepts_gzip;
+use crate::http::request::PeerAddress;
+use crate::http::response::{self, Response};
+use crate::identity::{AUTHENTICATED, Identity};
+use crate::sessions::{self, Grant};
+
+impl Server {
+    /// Handles a request of a TLS connection.
+    pub(super) async fn respond(
+        &self,
+        peer: &Peer,
+        slot: &ConnectionSlot,
+        mut request: http::Request<Incoming>,
+    ) -> Response {
+        let extension = self.extension(request.uri().path());
+        let is_session_path = request.uri().path() == SESSION_PATH;
+        if extension.is_some() && !is_session_path {
+            use_password_as_token(request.headers_mut());
+        }
+        let session = sessions::token(request.headers());
+        let user = match self.catch_up(&request, Transport::Network).await {
+            // A session takes precedence over a certificate that happens to be installed in the browser.
+            Ok(()) => match &session {
+                Some(token) => self.handlers.sessions.authenticate(token, request.headers()).boxed().await,
+                None => self.authenticate(peer, &mut request),
+            },
+            Err(status) if extension.is_some() || is_session_path => return response::status(&status),
+            Err(status) => Err(status),
+        };
+        strip_credentials(request.headers_mut());
+        let is_valid = user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED));
+        if is_valid {
+            slot.mark_authenticated();
+        }
+        request.extensions_mut().insert(PeerAddress(slot.address()));
+        let mut protection = Ok(Protection::None);
+        if browser::is_browser(request.headers()) && !extension.as_ref().is_some_and(|found| found.is_trusted()) {
+            let (has_certificate, accepts_password) = (!peer.has_no_certificate(), extension.is_some());
+            protection = browser::check(&request, Authentication { is_valid, has_certificate, accepts_password });
+        }
+        let applied = *protection.as_ref().unwrap_or(&Protection::Sandbox);
+        let mut response = if protection.is_ok() && extension.is_none() && !is_session_path {
+            let use_gzip = accepts_gzip(request.headers());
+            let response = self.handle(user, request).await;
+            if use_gzip { compressed(response) } else { response }
+        } else {
+            let audited = self.begin_audit(&user, &mut request);
+            let response = async {
+                let result = match (protection, extension) {
+                    (Err(refusal), _) => Err(refusal),
+                    (_, Some(extension)) if !is_session_path => Ok(self.extend(&*extension, user, request).await),
+                    _ => sign_in::session(&self.handlers.sessions, session.as_deref(), request).await,
+                };
+                result.unwrap_or_else(|status| response::status(&status))
+            }
+            .boxed();
+            match audited {
+                Some(audited) => audited.run(response).await,
+                None => response.await,
+            }
+        };
+        applied.apply(response.headers_mut());
+        response
+    }
+
+    /// Authenticates a request without a session token. Only such a request can create a sign-in code.
+    fn authenticate(&self, peer: &Peer, request: &mut http::Request<Incoming>) -> Result<Identity, Status> {
+        let authenticator = &self.handlers.authenticator;
+        let user = authenticator.authenticate(peer, request.headers())?;
+        if request.uri().path() == sessions::CODE_PATH
+            && let Some(credential) = authenticator.credential(peer, request.headers())
+            && let Some(grant) = Grant::new(credential, request.headers())
+        {
+            request.extensions_mut().insert(grant);
+        }
+        Ok(user)
+    }
+}

@@ -1,0 +1,207 @@
+//! Dashboard sign-in: one-time codes, and the sessions for which they are exchanged.
+//!
+//! Invariant: a session never has more rights or a longer life than the credential that created its code. Each request
+//! verifies that credential again, and the permission to impersonate if it was used.
+
+mod record;
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_base::Timestamp;
+use corten_store::{Compare, Op, Outcome, Revision, Txn};
+use http::HeaderMap;
+use serde::{Deserialize, Serialize};
+
+use crate::authn::jwt::ISSUER;
+use crate::authn::{self, Authenticator, Bearer, Credential};
+use crate::authz::{Authorizer, impersonate};
+use crate::identity::Identity;
+use crate::{audit, storage};
+use record::{Lifetime, Record};
+
+/// The path at which a POST creates a code.
+pub(crate) const CODE_PATH: &str = "/corten/v1/dashboard";
+const CODE_PREFIX: &str = "corten-code.";
+const TOKEN_PREFIX: &str = "corten-session.";
+const CODE_SECONDS: i64 = 5 * 60;
+const SESSION_SECONDS: i64 = 12 * 60 * 60;
+/// Key in the `extra` of an impersonated session's user that names the real user, for the audit log.
+const IMPERSONATOR_KEY: &str = "corten.dev/impersonator";
+
+/// What a session derives from. As a request extension, it allows the request to create a code.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    credential: Credential,
+    /// The user of the impersonation headers.
+    impersonated: Option<Identity>,
+}
+
+impl Grant {
+    /// Returns `None` if the impersonation headers are invalid.
+    pub(crate) fn new(credential: Credential, headers: &HeaderMap) -> Option<Self> {
+        Some(Self { credential, impersonated: impersonate::parse_headers(headers).ok()? })
+    }
+}
+
+/// A new code or session token.
+pub(crate) struct Issued {
+    pub(crate) secret: String,
+    pub(crate) expires: Timestamp,
+    pub(crate) user: String,
+}
+
+/// Creates, verifies and ends sessions.
+pub(crate) struct Sessions {
+    authenticator: Authenticator,
+    authorizer: Arc<Authorizer>,
+    /// Held while a code is created, so that concurrent requests to this server observe the limits.
+    creating: tokio::sync::Mutex<()>,
+}
+
+/// Returns the session token of a request, if it has one.
+pub(crate) fn token(headers: &HeaderMap) -> Option<String> {
+    authn::tokens(headers).ok()?.into_iter().find(|token| is_token(token))
+}
+
+/// Whether a bearer token has the form of a session token.
+pub(crate) fn is_token(token: &str) -> bool {
+    token.starts_with(TOKEN_PREFIX)
+}
+
+impl Sessions {
+    pub(crate) fn new(authenticator: Authenticator, authorizer: Arc<Authorizer>) -> Self {
+        Self { authenticator, authorizer, creating: tokio::sync::Mutex::default() }
+    }
+
+    /// Creates a code.
+    pub(crate) async fn create_code(&self, grant: &Grant) -> Result<Issued, Status> {
+        let storage = &self.authenticator.storage;
+        let _creating = self.creating.lock().await;
+        storage.store().read_barrier().await.map_err(storage::unavailable)?;
+        let (owner, _) = self.authenticator.verify(&grant.credential).ok_or_else(Status::unauthorized)?;
+        let (code, put) = self.issue(grant, CODE_PREFIX, CODE_SECONDS)?;
+        let lifetime = |value: &Bytes| serde_json::from_slice::<Lifetime>(value).unwrap_or_default();
+        let records = {
+            let snapshot = storage.snapshot();
+            let all = snapshot.prefix(record::PREFIX.as_bytes());
+            all.map(|(key, entry)| (key.clone(), lifetime(&entry.value))).collect()
+        };
+        let cleanup = record::plan_cleanup(records, &owner.name, self.now());
+        // Other users must not be able to lock out the administrators.
+        if cleanup.is_full && !owner.is_in("system:masters") {
+            let message = format!("the cluster has {} dashboard sessions; sign in with a token", record::MAX_TOTAL);
+            return Err(Status::failure(429, "TooManyRequests", message));
+        }
+        let then = cleanup.delete.into_iter().map(|key| Op::Delete { key }).chain([put]).collect();
+        storage.transact(Txn { compare: Vec::new(), then }).await?;
+        Ok(code)
+    }
+
+    /// Exchanges a code for a session, once.
+    pub(crate) async fn redeem(&self, code: &str) -> Result<Issued, Status> {
+        let invalid = || {
+            let message = "the sign-in link has expired or was already used; run `corten dashboard` for a new one";
+            Status::failure(401, "Unauthorized", message)
+        };
+        let storage = &self.authenticator.storage;
+        storage.store().read_barrier().await.map_err(storage::unavailable)?;
+        let (record, revision) = self.find(code).filter(|_| code.starts_with(CODE_PREFIX)).ok_or_else(invalid)?;
+        let (session, put) = self.issue(&record.grant, TOKEN_PREFIX, SESSION_SECONDS).map_err(|_| invalid())?;
+        let key = record::key(code);
+        let txn =
+            Txn { compare: vec![Compare::ModRevision(key.clone(), revision)], then: vec![Op::Delete { key }, put] };
+        match storage.transact(txn).await? {
+            Outcome::Committed { .. } => {
+                audit::annotate("corten.dev/signed-in-user", &session.user);
+                Ok(session)
+            }
+            Outcome::Conflict { .. } => Err(invalid()),
+        }
+    }
+
+    /// Ends a session, if it exists.
+    pub(crate) async fn end(&self, token: &str) -> Result<(), Status> {
+        let (storage, key) = (&self.authenticator.storage, record::key(token));
+        if storage.snapshot().get(&key).is_some() {
+            storage.transact(Txn { compare: Vec::new(), then: vec![Op::Delete { key }] }).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the user of a request with a session token.
+    pub(crate) async fn authenticate(&self, token: &str, headers: &HeaderMap) -> Result<Identity, Status> {
+        let mut found = self.find(token);
+        // The session may have begun on another server, and not every request passes the read barrier.
+        if found.is_none() {
+            self.authenticator.storage.store().read_barrier().await.map_err(storage::unavailable)?;
+            found = self.find(token);
+        }
+        let grant = found.ok_or_else(Status::unauthorized)?.0.grant;
+        if grant.impersonated.is_some() && impersonate::parse_headers(headers)?.is_some() {
+            return Err(Status::failure(403, "Forbidden", "an impersonated session cannot impersonate another user"));
+        }
+        self.resolve(&grant).map(|resolved| resolved.user).map_err(|_| Status::unauthorized())
+    }
+
+    /// Authenticates a session token for a TokenReview. Impersonation is valid only at the API server, so an
+    /// impersonated session is rejected.
+    pub(crate) fn review(&self, token: &str, audiences: &[String]) -> Result<Bearer, String> {
+        let is_for_this_server = audiences.is_empty() || audiences.iter().any(|audience| audience == ISSUER);
+        let found = self.find(token).filter(|(record, _)| is_for_this_server && record.grant.impersonated.is_none());
+        let resolved = found.and_then(|(record, _)| self.resolve(&record.grant).ok()).ok_or("invalid bearer token")?;
+        Ok(Bearer { user: resolved.user, audiences: vec![ISSUER.to_owned()] })
+    }
+
+    /// Returns the unexpired record of a secret, and its revision.
+    fn find(&self, secret: &str) -> Option<(Record, Revision)> {
+        let snapshot = self.authenticator.storage.snapshot();
+        let entry = snapshot.get(&record::key(secret))?;
+        let record: Record = serde_json::from_slice(&entry.value).ok()?;
+        (record.version == record::VERSION && self.now() < record.lifetime.expires)
+            .then_some((record, entry.mod_revision))
+    }
+
+    fn resolve(&self, grant: &Grant) -> Result<Resolved, Status> {
+        let (real, expires) = self.authenticator.verify(&grant.credential).ok_or_else(Status::unauthorized)?;
+        let Some(requested) = &grant.impersonated else {
+            return Ok(Resolved { owner: real.name.clone(), user: real, expires });
+        };
+        let mut user = impersonate::unconstrained(&self.authorizer, &real, requested.clone())?;
+        user.extra.insert(IMPERSONATOR_KEY.to_owned(), vec![real.name.clone()]);
+        Ok(Resolved { user, owner: real.name, expires })
+    }
+
+    /// Generates a secret, and the operation that stores its record.
+    fn issue(&self, grant: &Grant, prefix: &str, seconds: i64) -> Result<(Issued, Op), Status> {
+        let Resolved { user, owner, expires } = self.resolve(grant)?;
+        let expires = expires.min(self.now() + seconds);
+        let record = Record { version: record::VERSION, lifetime: Lifetime { owner, expires }, grant: grant.clone() };
+        let value = serde_json::to_vec(&record).map_err(Status::internal)?;
+        if value.len() > record::MAX_RECORD_BYTES {
+            let limit = record::MAX_RECORD_BYTES;
+            return Err(Status::bad_request(format!("the user's name, groups and extras exceed {limit} bytes")));
+        }
+        let random = self.authenticator.storage.random();
+        let secret = format!("{prefix}{}", URL_SAFE_NO_PAD.encode([random.bytes16(), random.bytes16()].concat()));
+        let put = Op::Put { key: record::key(&secret), value: value.into(), stamp: None, lease: 0 };
+        let expires = Timestamp::from_second(expires).map_err(Status::internal)?;
+        Ok((Issued { secret, expires, user: user.name }, put))
+    }
+
+    fn now(&self) -> i64 {
+        self.authenticator.storage.clock().now().as_second()
+    }
+}
+
+/// A grant that is still valid.
+struct Resolved {
+    user: Identity,
+    /// The name of the credential's user.
+    owner: String,
+    /// When the credential expires.
+    expires: i64,
+}

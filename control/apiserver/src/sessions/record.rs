@@ -1,0 +1,58 @@
+//! The stored form of sign-in codes and sessions, and the limits on their number.
+//!
+//! The key of a record holds the SHA-256 of its secret. No kind is stored under [`PREFIX`], because the storage of a
+//! custom kind begins with a group, which has a dot. So the API can neither read nor write a record.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::Grant;
+
+pub(super) const PREFIX: &str = "/registry/dashboard/";
+pub(super) const VERSION: u32 = 1;
+pub(super) const MAX_RECORD_BYTES: usize = 8 << 10;
+/// Maximum number of codes and sessions of one user. A new code replaces the one that expires first.
+const MAX_PER_USER: usize = 32;
+/// Maximum number of codes and sessions in the cluster.
+pub(super) const MAX_TOTAL: usize = 1024;
+/// An external etcd limits the size of a transaction.
+const MAX_DELETIONS: usize = 64;
+
+/// A sign-in code or a session.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) version: u32,
+    #[serde(flatten)]
+    pub(super) lifetime: Lifetime,
+    pub(super) grant: Grant,
+}
+
+/// The fields that every version of a record has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Lifetime {
+    /// The name of the user whose credential created the record.
+    pub(super) owner: String,
+    /// Unix time.
+    pub(super) expires: i64,
+}
+
+pub(super) fn key(secret: &str) -> Bytes {
+    format!("{PREFIX}{}", hex::encode(Sha256::digest(secret))).into()
+}
+
+/// The records to delete when a code is created.
+pub(super) struct Cleanup {
+    pub(super) delete: Vec<Bytes>,
+    /// Whether the cluster has no room for the code even then.
+    pub(super) is_full: bool,
+}
+
+pub(super) fn plan_cleanup(mut records: Vec<(Bytes, Lifetime)>, owner: &str, now: i64) -> Cleanup {
+    records.sort_by_key(|(_, lifetime)| lifetime.expires);
+    let (expired, live) = records.split_at(records.partition_point(|(_, lifetime)| lifetime.expires <= now));
+    let owned: Vec<_> = live.iter().filter(|(_, lifetime)| lifetime.owner == owner).collect();
+    let replaced = (owned.len() + 1).saturating_sub(MAX_PER_USER);
+    let delete = owned.into_iter().take(replaced).chain(expired).take(MAX_DELETIONS).map(|(key, _)| key.clone());
+    Cleanup { delete: delete.collect(), is_full: live.len() - replaced >= MAX_TOTAL }
+}
