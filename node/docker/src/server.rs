@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use serde_json::Value;
 use tokio::net::UnixListener;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -58,6 +59,18 @@ impl Server {
         if let Some(daemon) = self.daemon.get() {
             containers::stop_all(daemon).await;
         }
+    }
+
+    /// Returns the entries of `GET /containers/json?all=1`. An unused daemon is not opened for it.
+    pub fn list_containers(self: Arc<Self>) -> futures::future::BoxFuture<'static, Result<Vec<Value>, String>> {
+        Box::pin(async move {
+            if !self.daemon.initialized() && !containers::any_exist(&self.config) {
+                return Ok(Vec::new());
+            }
+            // In a task of its own, so that a client that disconnects cannot interrupt the opening.
+            let listed = tokio::spawn(async move { containers::list_all(self.daemon().await?).await }).await;
+            listed.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| error.to_string())
+        })
     }
 
     async fn daemon(&self) -> Result<&Arc<Daemon>> {

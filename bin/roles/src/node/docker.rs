@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corten_agent::ListDockerContainers;
 use corten_base::Tasks;
 use corten_docker::{Config, Server};
 use corten_image::ImageStore;
@@ -46,4 +47,9 @@ pub(super) fn serve(
         tasks.spawn("docker-public", Arc::clone(&server).serve(listener));
     }
     Some(server)
+}
+
+/// Adapts the Docker API to the node's inventory.
+pub(super) fn list_containers(server: Arc<Server>) -> ListDockerContainers {
+    Arc::new(move || Arc::clone(&server).list_containers())
 }

@@ -111,7 +111,8 @@ impl OpeningNode {
                 }
             });
             let (agent, tls, cancel) = (Arc::clone(&node.agent), pki.kubelet_tls()?, tasks.cancelled());
-            tasks.spawn("node-server", async move { agent.serve(listener, tls, cancel).await });
+            let list_containers = node.docker.clone().map(docker::list_containers);
+            tasks.spawn("node-server", async move { agent.serve(listener, tls, list_containers, cancel).await });
             if let Some(socket) = &config.cri_socket {
                 node.serve_cri(socket, config, containers, tasks).await?;
             }

@@ -150,6 +150,13 @@ pub(super) async fn list(daemon: &Arc<Daemon>, request: Request) -> Result<Respo
     Ok(response::json(&json!(summarize(daemon, &found, request.flag("size")).await?)))
 }
 
+/// Returns the summaries of all containers, the newest first.
+pub(crate) async fn list_all(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
+    let mut all: Vec<Record> = daemon.containers.all().iter().map(|container| container.snapshot()).collect();
+    all.sort_by_key(|record| std::cmp::Reverse(record.created));
+    summarize(daemon, &all, false).await
+}
+
 /// Returns those of the containers' images that are, or were built on, one of the named images.
 async fn descendants(daemon: &Arc<Daemon>, names: &[String], records: &[Record]) -> Result<BTreeSet<String>> {
     let mut ancestors = Vec::new();

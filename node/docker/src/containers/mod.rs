@@ -49,7 +49,7 @@ use crate::error::{Error, Result};
 use crate::http::Request;
 use crate::{Config, ids};
 use container::Container;
-pub(crate) use inspect::disk_usage;
+pub(crate) use inspect::{disk_usage, list_all};
 pub(crate) use log_options::DRIVERS as LOG_DRIVERS;
 pub(crate) use recovery::{any_exist, recover, stop_all};
 pub(crate) use resources::has_swap_accounting;
