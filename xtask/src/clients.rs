@@ -76,7 +76,7 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_DOCKER",
         description: "Docker's clients",
-        tests: &[(DOCKER, "")],
+        tests: &[(DOCKER, ""), (E2E, "monitoring::dashboard::")],
         fetch: docker::client_tools,
     },
     Client { variable: "CORTEN_BUSYBOX", description: "BusyBox", tests: &[(BUILDS, "")], fetch: docker::busybox },

@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
-use crate::run::{Cargo, output, root, run, step, target};
-use crate::setup;
+use crate::run::{output, root, run, step, target};
+use crate::{dashboard, setup};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Each shell, and where Debian keeps its completions below /usr/share.
@@ -23,7 +23,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
 pub(crate) fn binary() -> Result<PathBuf> {
     setup::compiler()?;
     step("build the release binary");
-    Cargo::new("build").args(["--release", "--locked", "--package", "corten"]).run()?;
+    dashboard::cargo("build")?.args(["--release", "--locked", "--package", "corten"]).run()?;
     Ok(target().join("release/corten"))
 }
 
@@ -99,6 +99,8 @@ fn copy_manual(to: &Path) -> Result<()> {
     for name in ["README.md", "CHANGELOG.md", "LICENSE"] {
         write(&to.join(name), &fs::read(root().join(name))?, 0o644)?;
     }
+    let notices = fs::read(dashboard::dist()?.join("licenses.md")).context("the dashboard has no licenses.md")?;
+    write(&to.join("dashboard-licenses.md"), &notices, 0o644)?;
     copy_files("docs", &to.join("docs"), 0o644)
 }
 

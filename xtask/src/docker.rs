@@ -9,9 +9,9 @@ use anyhow::{Context, Result};
 use serde_json::json;
 
 use crate::clients::{self, debian};
-use crate::run::{Cargo, output, step, target};
+use crate::run::{output, step, target};
 use crate::testbox::{self, Item};
-use crate::{base_images, requirements, setup};
+use crate::{base_images, dashboard, requirements, setup};
 
 const PYTHON_PACKAGES: &[&str] = &["docker==7.2.0", "testcontainers==4.15.0", "websocket-client==1.8.0"];
 
@@ -29,7 +29,7 @@ pub(crate) fn test(filters: &[&str]) -> Result<()> {
     ];
     variables.extend(programs()?);
     step("Docker tests");
-    let tests = Cargo::new("nextest").args(["run", "--workspace", "--profile", "docker"]).args(filters);
+    let tests = dashboard::cargo("nextest")?.args(["run", "--workspace", "--profile", "docker"]).args(filters);
     variables
         .into_iter()
         .fold(tests, |tests, (name, path)| tests.env(name, path))

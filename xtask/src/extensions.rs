@@ -8,8 +8,8 @@ use anyhow::Result;
 
 use crate::base_images::{unpack_packages, write_archive};
 use crate::clients::{self, conda};
-use crate::run::{Cargo, run, step, target};
-use crate::{ha, requirements, setup};
+use crate::run::{run, step, target};
+use crate::{dashboard, ha, requirements, setup};
 
 const KOPF: &str = "kopf==1.45.2";
 /// The version of `python3` in the Debian suite of the base images.
@@ -19,7 +19,7 @@ const PYTHON_VERSION: &str = "3.11";
 pub(crate) fn differential(words: &[&str]) -> Result<()> {
     setup::machine()?;
     step("build the binaries");
-    Cargo::new("build").args(["--workspace", "--bin", "corten", "--bin", "differential"]).run()?;
+    dashboard::cargo("build")?.args(["--workspace", "--bin", "corten", "--bin", "differential"]).run()?;
     let mut command = Command::new(target().join("debug/differential"));
     command
         .args(words)

@@ -8,8 +8,8 @@ use anyhow::Result;
 use crate::clients::{self, Client, debian};
 use crate::docker::replace_link;
 use crate::requirements::{self, HA, Unmet};
-use crate::run::{Cargo, step, target};
-use crate::{setup, testbox};
+use crate::run::{step, target};
+use crate::{dashboard, setup, testbox};
 
 /// The reference for external etcd and for the etcd API. Some of its tests need no root.
 pub(crate) const ETCD: Client = Client {
@@ -33,7 +33,7 @@ pub(crate) fn test(filters: &[&str]) -> Result<()> {
     setup::machine()?;
     setup::cargo_tool("cargo-nextest")?;
     testbox::build()?;
-    let mut tests = Cargo::new("nextest")
+    let mut tests = dashboard::cargo("nextest")?
         .env("CORTEN_BIN", target().join("debug/corten"))
         .env("CORTEN_TESTBOX", target().join("testbox"))
         .env("CORTEN_KUBECTL", clients::kubectl()?)

@@ -2,6 +2,7 @@
 
 mod base_images;
 mod clients;
+mod dashboard;
 mod dist;
 mod docker;
 mod extensions;
@@ -9,6 +10,7 @@ mod fuzz;
 mod ha;
 mod lint;
 mod metadata;
+mod monitoring;
 mod requirements;
 mod run;
 mod setup;
@@ -37,12 +39,15 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
   ha [FILTER]     test several servers, external etcd, the etcd API, backup and repair
+  monitoring [FILTER]
+                  test the dashboard in Chromium, `why`, metrics history, log search and history
   differential [--show] [FILTER]
                   send the requests of tests/e2e/differential to kube-apiserver and to Corten, and compare the responses
   upgrade [FILTER]
                   build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
   bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network, docker, store,
-                  extensions) with a release build and print its medians; the last two take `--baseline PATH`, another build
+                  extensions, dashboard) with a release build and print its medians; the last three take
+                  `--baseline PATH`, another build
   chaos [--seconds N] [--seed S] [--stale-reads]
                   inject faults into three servers under load, and check that requests are linearizable and watches
                   complete; with --stale-reads, bypass the read barrier and expect a violation
@@ -68,6 +73,7 @@ fn main() -> Result<()> {
         ["vm", filters @ ..] => vm::test(filters),
         ["docker", filters @ ..] => docker::test(filters),
         ["ha", filters @ ..] => ha::test(filters),
+        ["monitoring", filters @ ..] => monitoring::test(filters),
         ["differential", words @ ..] => extensions::differential(words),
         ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
@@ -88,7 +94,7 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     setup::machine()?;
     testbox::build()?;
     step("build the release binaries");
-    Cargo::new("build").args(["--release", "--workspace", "--bin", "corten", "--bin", program]).run()?;
+    dashboard::cargo("build")?.args(["--release", "--workspace", "--bin", "corten", "--bin", program]).run()?;
     let release = target().join("release");
     let mut command = Command::new(release.join(program));
     command.args(words).env("CORTEN_TESTBOX", target().join("testbox")).env("CORTEN_KUBECTL", clients::kubectl()?);
@@ -103,6 +109,10 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     }
     if let ("bench", Some(&"extensions")) = (program, words.first()) {
         command.envs(extensions::upstream()?);
+    }
+    if let ("bench", Some(&"dashboard")) = (program, words.first()) {
+        setup::programs(&[("rg", "ripgrep")])?;
+        command.envs(dashboard::browser()?);
     }
     if program == "demo" {
         command.env(base_images::VARIABLE, base_images::build()?);

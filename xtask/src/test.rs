@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use crate::requirements::{self, Unmet};
 use crate::run::{Cargo, step, target};
-use crate::{clients, ha, lint, setup, testbox, tidy};
+use crate::{clients, dashboard, ha, lint, setup, testbox, tidy};
 
 /// The policy for tests whose requirements this machine does not meet.
 #[derive(Clone, Copy, PartialEq)]
@@ -23,11 +23,12 @@ pub(crate) fn run(filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
         Cargo::new("fmt").args(["--all", "--check"]).run()?;
         tidy::check()?;
         unmet = lint::scripts()?;
+        dashboard::check()?;
         step("clippy");
-        Cargo::new("clippy").args(["--workspace", "--all-targets", "--", "-D", "warnings"]).run()?;
+        dashboard::cargo("clippy")?.args(["--workspace", "--all-targets", "--", "-D", "warnings"]).run()?;
     }
     testbox::build()?;
-    let mut tests = Cargo::new("nextest")
+    let mut tests = dashboard::cargo("nextest")?
         // The binary is built with the tests, because a test of bin/corten runs it. A separate build would select
         // different dependency features and rebuild most dependencies.
         .env("CORTEN_BIN", target().join("debug/corten"))

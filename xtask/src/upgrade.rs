@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::run::{Cargo, run, step, target};
-use crate::{clients, requirements, setup, testbox};
+use crate::{clients, dashboard, requirements, setup, testbox};
 
 /// The commit of release 0.1.0.
 const RELEASE: &str = "12b0b6e";
@@ -19,7 +19,7 @@ pub(crate) fn test(filters: &[&str]) -> Result<()> {
     testbox::build()?;
     let (released, kubectl) = (released_binary()?, clients::kubectl()?);
     step("upgrade tests");
-    Cargo::new("nextest")
+    dashboard::cargo("nextest")?
         .args(["run", "--workspace", "--profile", "upgrade"])
         .args(filters)
         .env("CORTEN_RELEASED", released)

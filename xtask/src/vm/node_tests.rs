@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::system;
 use crate::run::{Cargo, find, root, run, step, target};
-use crate::{clients, dist, docker, requirements, setup, testbox};
+use crate::{clients, dashboard, dist, docker, requirements, setup, testbox};
 
 const KERNEL_OPTIONS: &str =
     "quiet loglevel=3 hugepages=8 systemd.wants=tests.service systemd.mask=serial-getty@ttyS0.service";
@@ -38,8 +38,12 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
     // Emulation is ten times slower, and so is a debug build.
     dist::binary()?;
     step("build the tests");
-    let list =
-        Cargo::new("nextest").args(["list", "--workspace", "--list-type=binaries-only", "--message-format=json"]);
+    let list = dashboard::cargo("nextest")?.args([
+        "list",
+        "--workspace",
+        "--list-type=binaries-only",
+        "--message-format=json",
+    ]);
     list.stdout(File::create(exchange.join("binaries.json"))?).run()?;
     let metadata = Cargo::new("metadata").args(["--format-version=1", "--no-deps"]);
     metadata.stdout(File::create(exchange.join("cargo.json"))?).run()?;

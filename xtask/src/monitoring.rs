@@ -1,0 +1,23 @@
+//! `cargo xtask monitoring`: the tests of the dashboard, `why`, metrics history, log search and history.
+
+use anyhow::Result;
+
+use crate::run::{step, target};
+use crate::{clients, dashboard, docker, requirements, setup, testbox};
+
+/// Runs the tests of nextest's profile `monitoring`; with filters, those whose names contain one.
+pub(crate) fn test(filters: &[&str]) -> Result<()> {
+    setup::machine()?;
+    setup::cargo_tool("cargo-nextest")?;
+    testbox::build()?;
+    let tests = dashboard::cargo("nextest")?
+        .env("CORTEN_BIN", target().join("debug/corten"))
+        .env("CORTEN_TESTBOX", target().join("testbox"))
+        .env("CORTEN_KUBECTL", clients::kubectl()?)
+        .env("CORTEN_DOCKER", docker::client_tools()?)
+        .env("CORTEN_BUSYBOX", docker::busybox()?)
+        .env(requirements::MUST_RUN, "1");
+    let tests = dashboard::browser()?.into_iter().fold(tests, |tests, (name, value)| tests.env(name, value));
+    step("monitoring tests");
+    tests.args(["run", "--workspace", "--profile", "monitoring"]).args(filters).run()
+}
