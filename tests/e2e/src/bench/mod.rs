@@ -1,6 +1,7 @@
 //! Speed and memory benchmarks, which produce the figures in benches/README.md.
 
 mod api;
+mod dashboard;
 mod docker;
 mod extensions;
 mod figures;
@@ -18,6 +19,7 @@ mod watch;
 mod workloads;
 
 pub use api::api;
+pub use dashboard::{DashboardArgs, dashboard};
 pub use docker::docker;
 pub use extensions::{ExtensionsArgs, extensions};
 pub use first_light::first_light;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use corten_e2e::bench::{self, ExtensionsArgs, LifecycleArgs, Protocol, StoreArgs};
+use corten_e2e::bench::{self, DashboardArgs, ExtensionsArgs, LifecycleArgs, Protocol, StoreArgs};
 
 /// Benchmarks of Corten.
 #[derive(Parser)]
@@ -90,6 +90,8 @@ enum Benchmark {
     Store(StoreArgs),
     /// Custom resources, CRDs and unused admission, beside kube-apiserver
     Extensions(ExtensionsArgs),
+    /// The dashboard in a browser, `why`, log search, and the idle cost of monitoring
+    Dashboard(DashboardArgs),
     /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
     Lives(LifecycleArgs),
@@ -107,6 +109,7 @@ fn main() -> ExitCode {
         Benchmark::Docker { runs } => bench::docker(runs),
         Benchmark::Store(args) => bench::store(&args),
         Benchmark::Extensions(args) => bench::extensions(&args),
+        Benchmark::Dashboard(args) => bench::dashboard(&args),
         Benchmark::Lives(lives) => bench::lifecycles(&lives).map(|()| String::new()),
     };
     match table {

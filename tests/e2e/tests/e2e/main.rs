@@ -15,6 +15,7 @@ mod interrupt;
 mod javascript;
 mod kube_rs;
 mod kubectl;
+mod monitoring;
 mod multi_node;
 mod node;
 mod old_kubectl;
