@@ -69,11 +69,7 @@ impl Api {
     }
 
     /// Like [`Self::with`], with a clock that the test can move.
-    pub(crate) async fn with_clock(
-        cluster: Option<(Store, Arc<Pki>)>,
-        dialer: impl NodeDialer,
-        clock: Clock,
-    ) -> Self {
+    pub(crate) async fn with_clock(cluster: Option<(Store, Arc<Pki>)>, dialer: impl NodeDialer, clock: Clock) -> Self {
         let (store, pki) = match cluster {
             Some(cluster) => cluster,
             None => new_cluster_state().await,

@@ -1,8 +1,8 @@
 //! Monitoring benchmark: the dashboard in a browser, `why`, log search, and the idle cost of all monitoring features.
 
-mod logs;
 mod browser;
 mod idle;
+mod logs;
 mod why;
 
 use std::path::PathBuf;
@@ -16,8 +16,8 @@ use super::figures::Figures;
 type Part = fn(&DashboardArgs, &mut Figures) -> Result<()>;
 
 /// The parts by name. Their figures use the rows from 0 (browser), 10 (why), 20 (logs) and 30 (idle).
-const PARTS: &[(&str, Part)] = &[("browser", browser::measure), ("logs", logs::measure), ("why", why::measure), ("idle", idle::measure),
-];
+const PARTS: &[(&str, Part)] =
+    &[("browser", browser::measure), ("logs", logs::measure), ("why", why::measure), ("idle", idle::measure)];
 
 /// Options of the monitoring benchmark.
 #[derive(Args)]
