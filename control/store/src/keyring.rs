@@ -40,7 +40,7 @@ struct KeyFile {
 }
 
 /// A set of keys.
-pub(crate) struct Keyring {
+pub struct Keyring {
     /// Where the keys are saved, for messages too.
     file: PathBuf,
     state: Mutex<State>,
@@ -61,8 +61,13 @@ impl Keyring {
         Self { file: PathBuf::new(), state: Mutex::new(State { secrets: vec![secret], ..State::default() }) }
     }
 
+    /// Creates a keyring that has a new key and no file.
+    pub fn generate() -> io::Result<Self> {
+        random().map(Self::new)
+    }
+
     /// Reads a key file. If it does not exist, the keyring is empty.
-    pub(crate) fn load(file: &Path) -> Result<Self, OpenError> {
+    pub fn load(file: &Path) -> Result<Self, OpenError> {
         let keyring = Self { file: file.to_owned(), state: Mutex::default() };
         match std::fs::read(file) {
             Ok(bytes) => keyring.import(&bytes)?,
@@ -81,7 +86,7 @@ impl Keyring {
     }
 
     /// Replaces the keys with those of a key file's content.
-    pub(crate) fn import(&self, json: &[u8]) -> Result<(), OpenError> {
+    pub fn import(&self, json: &[u8]) -> Result<(), OpenError> {
         let invalid = || self.error_because("the store", "is not a valid key file");
         let KeyFile { version, keys } = serde_json::from_slice(json).map_err(|_| invalid())?;
         if version > VERSION {
@@ -95,7 +100,7 @@ impl Keyring {
     }
 
     /// Returns the content of a key file.
-    pub(crate) fn export(&self) -> String {
+    pub fn export(&self) -> String {
         let keys = self.state.lock().secrets.iter().map(hex::encode).collect();
         format!("{}\n", serde_json::json!(KeyFile { version: VERSION, keys }))
     }
@@ -105,7 +110,7 @@ impl Keyring {
     }
 
     /// Generates a key, which encrypts from now on.
-    pub(crate) fn add_key(&self) -> io::Result<()> {
+    pub fn add_key(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         state.secrets.insert(0, random()?);
         state.sealing = None;
@@ -113,14 +118,14 @@ impl Keyring {
     }
 
     /// Forgets all keys but the one that encrypts.
-    pub(crate) fn drop_old_keys(&self) {
+    pub fn drop_old_keys(&self) {
         let mut state = self.state.lock();
         state.secrets.truncate(1);
         state.opening = None;
     }
 
     /// Returns an independent copy.
-    pub(crate) fn duplicate(&self) -> Self {
+    pub fn duplicate(&self) -> Self {
         let secrets = self.state.lock().secrets.clone();
         Self { file: self.file.clone(), state: Mutex::new(State { secrets, ..State::default() }) }
     }
@@ -136,13 +141,14 @@ impl Keyring {
         Ok(())
     }
 
-    pub(crate) fn seal(&self, plaintext: &[u8]) -> io::Result<Vec<u8>> {
+    /// Encrypts with the newest key.
+    pub fn seal(&self, plaintext: &[u8]) -> io::Result<Vec<u8>> {
         let mut sealed = [&[0; HEADER_BYTES], plaintext].concat();
         self.seal_at(&mut sealed, 0).map(|()| sealed)
     }
 
     /// Decrypts in place. Returns `None` if none of the keys encrypted these bytes.
-    pub(crate) fn open<'a>(&self, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
+    pub fn open<'a>(&self, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
         let (label, rest) = sealed.split_first_chunk_mut::<LABEL_BYTES>()?;
         let (nonce, text) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
         let key = self.opening_key(label)?;

@@ -37,6 +37,7 @@ mod watch;
 pub use backup::{Backup, BackupError};
 pub use error::{Damage, OpenError, RevisionError, StoreError};
 pub use etcd::{Endpoint, EtcdOptions};
+pub use keyring::Keyring;
 pub use members::{Invitation, Member, MemberStatus, Peer, PeerConfig, Role};
 pub use model::{Compare, Directory, Entry, Event, LeaseId, Location, Op, Options, Outcome, Revision, Txn};
 pub use snapshot::Snapshot;

@@ -15,7 +15,7 @@ use crate::etcd::External;
 use crate::keyring::random_id;
 use crate::local::Local;
 use crate::machine::{Applied, Reply};
-use crate::members::{Invitation, Member, MemberStatus, PeerConfig, Role};
+use crate::members::{Invitation, Member, MemberStatus, Peer, PeerConfig, Role};
 use crate::memory::InMemory;
 use crate::model::{Directory, LeaseId, Location, Options, Outcome, Revision, Txn};
 use crate::script::{Script, ScriptResult};
@@ -223,6 +223,12 @@ impl Store {
         let Ok(local) = self.local() else { return Vec::new() };
         let Some(replica) = local.replica().await else { return Vec::new() };
         replica.members().await
+    }
+
+    /// Returns all members without asking them. Empty before [`Self::replicate`].
+    pub async fn peers(&self) -> Vec<Peer> {
+        let Ok(local) = self.local() else { return Vec::new() };
+        local.replica().await.map(|replica| replica.peers()).unwrap_or_default()
     }
 
     /// Removes a member, unless the remaining ones would lack a quorum.

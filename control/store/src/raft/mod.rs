@@ -180,6 +180,10 @@ impl Replica {
         self.run(REQUEST_TIMEOUT, |node| async move { node.members().await }).await.unwrap_or_default()
     }
 
+    pub(crate) fn peers(&self) -> Vec<Peer> {
+        self.node.state.borrow().membership.members.values().cloned().collect()
+    }
+
     pub(crate) fn invitation(&self) -> Invitation {
         let addresses = self.node.state.borrow().membership.members.values().map(|peer| peer.address).collect();
         Invitation { cluster: self.node.identity.cluster, addresses }
