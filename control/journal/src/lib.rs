@@ -1,0 +1,26 @@
+//! The journal of object changes, and field diffs and reverts of the objects in it.
+//!
+//! A record passes through `queue` and `writer`, which puts it in a `block` of one of two `ring`s of files. `query`
+//! scans those. `diff`, `revert` and `restore` are pure.
+
+mod allowance;
+mod block;
+mod diff;
+mod journal;
+mod keys;
+mod query;
+mod queue;
+mod record;
+mod restore;
+mod revert;
+mod ring;
+mod shape;
+mod writer;
+
+pub use diff::{Change, diff, differs};
+pub use journal::{Config, Journal};
+pub use query::{Found, Gap, Page};
+pub use record::{Header, Operation, Record};
+pub use restore::{changed_since_creation, restorable};
+pub use revert::{Reverted, revert};
+pub use shape::Root;

@@ -1,0 +1,5 @@
+//! Tests of the journal's files, and of diffs and reverts.
+#![cfg(test)]
+
+mod changes;
+mod files;
