@@ -129,16 +129,16 @@ impl Members {
                 let (members, server) = (Arc::clone(&members), Weak::clone(&weak));
                 // A task, because a change should not stop halfway if its client goes away.
                 let task = tokio::spawn(async move {
-                    let service = server.upgrade().ok_or_else(Status::no_such_path)?.service(Identity::admin());
-                    let nodes = Api::all(kube::Client::new(service, "default"));
-                    Ok(request.respond(&members.handle(route, &request, &nodes).await?))
+                    let server = server.upgrade().ok_or_else(Status::no_such_path)?;
+                    Ok(request.respond(&members.handle(route, &request, &server).await?))
                 });
                 task.map(|result| result.map_err(Status::internal).flatten()).boxed()
             });
         }
     }
 
-    async fn handle(&self, route: &str, request: &RouteRequest, nodes: &Api<Node>) -> Result<Value, Status> {
+    async fn handle(&self, route: &str, request: &RouteRequest, server: &Arc<Server>) -> Result<Value, Status> {
+        let nodes = &Api::all(kube::Client::new(server.service(Identity::admin()), "default"));
         match (route, &request.method, request.path.as_slice()) {
             (JOIN_SERVER, &Method::POST, []) => {
                 let join: JoinRequest = serde_json::from_slice(&request.body).map_err(|error| refused(&error))?;
@@ -154,7 +154,13 @@ impl Members {
                 Ok(json!(self.list().await?.into_iter().map(MemberInfo::from).collect::<Vec<_>>()))
             }
             (MEMBERS, &Method::DELETE, [name]) => self.remove(name, nodes).await.map(|()| json!({})),
-            (ROTATE_KEY, &Method::POST, []) => self.store.rotate_key().await.map(|()| json!({})).map_err(store_error),
+            (ROTATE_KEY, &Method::POST, []) => {
+                // Also after a failure, which may have come after the old key was discarded.
+                let (store, journal) = (self.store.rotate_key().await, server.rotate_history_key().await);
+                store.map_err(store_error)?;
+                let failed = |error| Status::internal(format!("cannot encrypt the history journal again: {error}"));
+                journal.map(|()| json!({})).map_err(failed)
+            }
             _ => Err(Status::method_not_allowed()),
         }
     }

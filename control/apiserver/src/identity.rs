@@ -10,7 +10,7 @@ const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 use corten_kinds::Requester;
 
 /// An authenticated user.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Identity {
     /// User name, such as `kubernetes-admin`.
     pub name: String,

@@ -7,7 +7,7 @@ use corten_store::Entry;
 use serde_json::Value;
 
 use super::prepare::Stored;
-use super::{Intent, MAX_ATTEMPTS, Outcome, Pipeline};
+use super::{Intent, MAX_ATTEMPTS, Outcome, Pipeline, Write};
 use crate::admission::{AdmissionRequest, quota};
 use crate::storage::commit::{self, Commit, CommitResult};
 use crate::storage::{self};
@@ -26,6 +26,7 @@ pub(super) enum Change {
 impl Pipeline {
     pub(super) async fn commit(
         &self,
+        write: &Write<'_>,
         request: &AdmissionRequest<'_>,
         intent: Intent<'_>,
         stored: Option<&Stored>,
@@ -70,7 +71,8 @@ impl Pipeline {
                 quota_lock = Some(self.quota_locks.lock(request.namespace.unwrap_or_default()).await);
                 continue;
             }
-            let new = converted.as_ref().or(change.new_object().map(|object| &*object));
+            let requested = change.new_object().map(|object| &*object);
+            let new = converted.as_ref().or(requested);
             let lease = match request.kind.time_to_live() {
                 Some(ttl) if new.is_some() && !matches!(intent, Intent::Delete(_)) => self.storage.lease(ttl).await?,
                 _ => 0,
@@ -78,14 +80,22 @@ impl Pipeline {
             let old = request.old.map(|old| (old, revision));
             let (kind, definition) = (request.kind, definition.clone());
             let transaction = Commit { kind, key: key.clone(), old, new, lease, charges: &charges, definition };
-            match commit::commit(&self.storage, transaction).await? {
-                CommitResult::Done(Some(mut written), _) => {
+            let mut record = self.begin_record(write, request, intent, stored, requested);
+            let result = commit::commit(&self.storage, transaction).await;
+            // After a 503 the transaction may still commit.
+            if !matches!(result, Ok(CommitResult::Done(..)) | Err(Status { code: 503, .. })) {
+                record.cancel();
+            }
+            match result? {
+                CommitResult::Done(Some(mut written), revision) => {
                     quota::recount_if_needed(&self.storage, request.namespace, request.name, &charges).await;
                     drop(quota_lock);
                     self.storage.entry_to_request_version(kind, &mut written).await?;
+                    record.committed(revision, Some(&written.value));
                     return Ok(Outcome::Done { object: written.value, removed: false });
                 }
                 CommitResult::Done(None, revision) => {
+                    record.committed(revision, None);
                     let entry = entry.ok_or_else(|| Status::internal("a created object has no entry"))?;
                     let object = match &mut change {
                         Change::Remove(Some(object)) => storage::encode_at_revision(object, revision)?,

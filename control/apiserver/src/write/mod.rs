@@ -12,22 +12,25 @@
 //! | validate | validating admission | `admission` |
 //! | resolve deletion | decides between storing, marking for deletion and removing | `deletion` |
 //! | commit | charges quota and runs the store transaction | `commit` |
+//! | journal | queues the change for the history | `journal` |
 //!
 //! Invariant: admission runs once per attempt and under no lock. Only the commit stage takes the namespace's quota
 //! lock, and it retries quota conflicts by itself.
 
 mod commit;
 mod deletion;
+mod journal;
 pub(crate) mod managed_fields;
 mod metadata;
 mod prepare;
 mod versions;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_base::KeyedMutex;
+use corten_journal::Journal;
 use corten_kinds::{Operation, Subresource, WriteContext};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -45,7 +48,7 @@ use crate::storage::{self, Storage};
 
 use commit::Change;
 pub(crate) use deletion::DeleteOptions;
-use managed_fields::Tracking;
+use managed_fields::{FieldManager, Tracking};
 pub(crate) use metadata::check_identity;
 use prepare::{Prepared, Stored};
 use versions::Converter;
@@ -63,6 +66,8 @@ pub(crate) struct Write<'a> {
     target: &'a Target,
     tracking: Tracking<'a>,
     origin: Origin<'a>,
+    /// The request, which names the field manager of a write that does not track fields.
+    request: Option<&'a Request>,
     dry_run: bool,
     /// Receives the warnings of the last attempt, also if it fails.
     warnings: Option<&'a corten_kinds::Warnings>,
@@ -76,6 +81,7 @@ impl<'a> Write<'a> {
             target,
             tracking,
             origin: Origin::Server,
+            request: None,
             dry_run: false,
             warnings: None,
             converter: Converter::new(&*target.kind),
@@ -86,6 +92,7 @@ impl<'a> Write<'a> {
     pub(crate) fn from_request(request: &'a Request, target: &'a Target, tracking: Tracking<'a>) -> Self {
         Self {
             origin: Origin::Client(&request.query),
+            request: Some(request),
             warnings: Some(&request.warnings),
             ..Self::new(&request.user, target, tracking)
         }
@@ -94,6 +101,15 @@ impl<'a> Write<'a> {
 
     pub(crate) fn dry_run(self, dry_run: bool) -> Self {
         Self { dry_run, ..self }
+    }
+
+    /// Returns the name of the field manager; empty if there is none.
+    fn manager(&self) -> String {
+        match (self.tracking, self.request) {
+            (Tracking::Update(manager), _) => manager.manager.clone(),
+            (_, Some(request)) => FieldManager::from_request(request, self.target).manager,
+            (_, None) => String::new(),
+        }
     }
 }
 
@@ -135,11 +151,22 @@ pub(crate) struct Pipeline {
     quota_locks: KeyedMutex,
     /// For the strategy stage of custom resources and their definitions, whose cost users decide.
     offload: Offload,
+    journal: OnceLock<Arc<Journal>>,
 }
 
 impl Pipeline {
     pub(crate) fn new(storage: Arc<Storage>, admission: Admission) -> Self {
-        Self { storage, admission, quota_locks: KeyedMutex::default(), offload: Offload::default() }
+        let (quota_locks, offload, journal) = Default::default();
+        Self { storage, admission, quota_locks, offload, journal }
+    }
+
+    /// Records all later writes in `journal`, unless there is one already.
+    pub(crate) fn set_journal(&self, journal: Arc<Journal>) {
+        let _ = self.journal.set(journal);
+    }
+
+    pub(crate) fn journal(&self) -> Option<Arc<Journal>> {
+        self.journal.get().cloned()
     }
 
     pub(crate) fn storage(&self) -> &Storage {
@@ -259,7 +286,7 @@ impl Pipeline {
             }
             _ => Change::None,
         };
-        self.commit(&request, intent, stored.as_ref(), change).await
+        self.commit(write, &request, intent, stored.as_ref(), change).await
     }
 
     /// The strategy stage: the kind's defaulting, preparation and validation.
