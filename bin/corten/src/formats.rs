@@ -11,7 +11,8 @@ use serde::Deserialize;
 /// Version of corten.json.
 pub(crate) const SETTINGS: u32 = 1;
 /// The subdirectories that have a version file, with the version that this release writes.
-const DIRECTORIES: [(&str, u32); 5] = [("pki", 1), ("images", 1), ("agent", 1), ("runtime", 1), ("corten-docker", 1)];
+const DIRECTORIES: [(&str, u32); 6] =
+    [("journal", 1), ("pki", 1), ("images", 1), ("agent", 1), ("runtime", 1), ("corten-docker", 1)];
 const FILE: &str = "VERSION";
 
 pub(crate) const fn first() -> u32 {

@@ -11,7 +11,8 @@ use crate::settings::{KEY_FILE, Settings};
 use crate::{cluster_files, instance, known_servers, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 17] = [
+const DATA_DIR_ENTRIES: [&str; 18] = [
+    "journal",
     "store",
     KEY_FILE,
     "encryption.tmp",

@@ -29,6 +29,8 @@ pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -
         etcd_listen: settings.datastore.etcd_listen,
         backup: settings.backup.clone(),
         audit: settings.audit.clone(),
+        journal_dir: settings.data_dir.join("journal"),
+        history_size: settings.history_size,
         read_files: Arc::new(move |receiver| match receiver {
             FilesFor::Snapshot => cluster_files::collect(&shared),
             FilesFor::Server => cluster_files::collect_for_server(&shared),

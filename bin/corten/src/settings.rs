@@ -152,6 +152,9 @@ pub(crate) struct Settings {
     /// The audit log. Not saved.
     #[serde(skip)]
     pub(crate) audit: Option<AuditConfig>,
+    /// Size limit of the history journal in bytes. Not saved.
+    #[serde(skip)]
+    pub(crate) history_size: u64,
 }
 
 /// An external CRI runtime, such as containerd.
@@ -448,6 +451,7 @@ impl Settings {
             datastore: Datastore::default(),
             backup: BackupConfig::default(),
             audit: None,
+            history_size: 0,
         }
     }
 }

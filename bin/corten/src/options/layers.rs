@@ -16,7 +16,8 @@ pub(super) fn saved() -> impl Iterator<Item = &'static str> {
     SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS)
 }
 
-const SAVED: [&str; 20] = [
+const SAVED: [&str; 21] = [
+    "history-size",
     "config",
     "node-name",
     "node-ip",

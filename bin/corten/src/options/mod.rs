@@ -41,10 +41,11 @@ pub(crate) fn server_options() -> impl Iterator<Item = &'static str> {
     SERVER_OPTIONS.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS)
 }
 
-const SERVER_OPTIONS: [&str; 11] = [
+const SERVER_OPTIONS: [&str; 12] = [
     "api-port",
     "cluster-cidr",
     "disable-controllers",
+    "history-size",
     "kubeconfig",
     "load-balancer-pool",
     "node-cidr-mask-size",
@@ -122,6 +123,9 @@ pub(crate) struct Options {
     /// KubeSchedulerConfiguration file with scheduler profiles
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
+    /// Disk space for the history of changes on this server; 0 switches it off and deletes it
+    #[arg(long, value_name = "QUANTITY", default_value = "128Mi", value_parser = history_size)]
+    history_size: u64,
     /// Directory of static pod manifests [default: manifests in the data directory]
     #[arg(long, value_name = "DIR")]
     pod_manifest_path: Option<PathBuf>,
@@ -203,6 +207,7 @@ impl Configuration {
             datastore: options.datastore.clone(),
             backup: options.snapshots.settings(&options.data_dir)?,
             audit: options.audit.settings()?,
+            history_size: options.history_size,
             inherited: self.inherited.clone(),
             node_ip: options.node_ip.map_or_else(detect, Ok)?,
             tls_sans: options.tls_san.clone(),
@@ -301,6 +306,14 @@ fn scheduler_profiles(file: Option<&Path>) -> anyhow::Result<Vec<Profile>> {
     let Some(file) = file else { return Ok(vec![Profile::default()]) };
     let read = || anyhow::Ok(corten_scheduler::profiles(&std::fs::read(file)?)?);
     read().with_context(|| format!("cannot use --scheduler-config {}", file.display()))
+}
+
+fn history_size(text: &str) -> Result<u64, String> {
+    // Each of the journal's two parts must hold a change of the largest object.
+    const MIN_BYTES: u64 = 16 << 20;
+    let size = text.parse::<corten_api::quantity::Quantity>().map_err(|error| error.to_string())?;
+    let size = u64::try_from(size.units()).ok().filter(|size| *size == 0 || *size >= MIN_BYTES);
+    size.ok_or_else(|| format!("it must be 0 or at least {}Mi", MIN_BYTES >> 20))
 }
 
 fn subject_alt_name(text: &str) -> Result<String, &'static str> {
