@@ -38,6 +38,7 @@ use corten_api::api::core::v1::{Node, Pod};
 use corten_api::quantity::Quantity;
 use corten_base::{Backoff, chain};
 use corten_client::{Informer, Key, Recorder};
+use corten_log_search::Catalog;
 use futures::FutureExt;
 use kube::ResourceExt;
 use tokio::sync::{mpsc, watch};
@@ -85,6 +86,7 @@ pub(crate) struct Shared {
     pub(crate) allocations: ResizeAllocations,
     pub(crate) devices: Arc<DeviceManager>,
     pub(crate) cpus: Arc<CpuManager>,
+    pub(crate) log_catalog: Arc<Catalog>,
     /// Notified when a pod releases its resources.
     pub(crate) resources_freed: watch::Sender<()>,
 }
@@ -266,6 +268,8 @@ impl PodManager {
                 holders.push(uid);
             }
         }
+        let (catalog, kept) = (Arc::clone(&self.shared.log_catalog), holders.clone());
+        let _ = corten_base::blocking(move || catalog.archive_pods_except(&kept)).await;
         if let Err(error) = crate::remove_pod_logs(&config.data_dir, &holders) {
             tracing::warn!(%error, "cannot remove logs of orphaned pods");
         }

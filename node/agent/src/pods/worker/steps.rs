@@ -306,6 +306,7 @@ impl Worker {
         }
         if let Some(oldest) = attempt.checked_sub(2) {
             let (log, termination_log) = self.attempt_files(&container.name, oldest);
+            self.archive_log(&container.name, oldest).await;
             log_files::remove(&log);
             self.logs().prune_links();
             let _ = std::fs::remove_file(termination_log);
