@@ -57,6 +57,15 @@ impl Watches {
         Self { storage, metrics, stopping, remote, cache: Arc::default(), batching: WatchBatching::default() }
     }
 
+    /// Returns what a response that streams like a watch needs: the storage, and the token that ends it.
+    pub(crate) fn stream_context(&self, request: &Request) -> (Arc<Storage>, CancellationToken) {
+        (Arc::clone(&self.storage), self.stopping_for(request))
+    }
+
+    fn stopping_for(&self, request: &Request) -> CancellationToken {
+        if request.peer.is_none() { self.stopping.clone() } else { self.remote.lock().clone() }
+    }
+
     /// Ends the watches of remote clients.
     pub(crate) fn end_remote(&self) {
         std::mem::replace(&mut *self.remote.lock(), self.stopping.child_token()).cancel();
@@ -111,7 +120,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
         sent: None,
         activity: Activity::default(),
         in_process: request.peer.is_none(),
-        stopping: if request.peer.is_none() { watches.stopping.clone() } else { watches.remote.lock().clone() },
+        stopping: watches.stopping_for(request),
         initial: None,
         watch: None,
         watches: Arc::clone(watches),
