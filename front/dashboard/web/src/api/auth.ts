@@ -1,0 +1,86 @@
+// Signing in and out, and the user's permissions.
+
+import { useQuery, type UseQueryResult } from "@tanstack/react-query";
+import { t } from "../i18n";
+import { selectedNamespace } from "../lib/preferences";
+import { useStore } from "../lib/store";
+import { errorCode, request, send } from "./client";
+import type { Resource } from "./resources";
+import { token } from "./session";
+
+const SESSION = "/ui/session";
+
+async function userName(bearer?: string): Promise<string> {
+  const review = await request<{ status: { userInfo: { username: string } } }>(
+    "/apis/authentication.k8s.io/v1/selfsubjectreviews",
+    {
+      method: "POST",
+      body: { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" },
+      bearer,
+    },
+  );
+  return review.status.userInfo.username;
+}
+
+export function useUser(): UseQueryResult<string> {
+  return useQuery({ queryKey: ["user", useStore(token)], queryFn: () => userName(), staleTime: Infinity });
+}
+
+/** Exchanges the code of a link from `corten dashboard` for a session. */
+export async function signInWithCode(code: string): Promise<void> {
+  try {
+    token.set((await request<{ token: string }>(SESSION, { method: "POST", body: { code }, bearer: "" })).token);
+  } catch (error) {
+    throw errorCode(error) === 401 ? new Error(t("This sign-in link has expired or was already used.")) : error;
+  }
+}
+
+/** Signs in with a bearer token, or with a pasted link. */
+export async function signIn(pasted: string): Promise<void> {
+  const bearer = pasted.trim();
+  const code = /#code=(\S+)$/.exec(bearer)?.[1];
+  if (code) return signInWithCode(code);
+  const rejected = new Error(t("The server did not accept this token."));
+  if (!/^[!-~]+$/.test(bearer)) throw rejected;
+  const name = await userName(bearer).catch((error: unknown) => {
+    throw errorCode(error) === 401 ? rejected : error;
+  });
+  // A service account often has access to its own namespace only.
+  const home = /^system:serviceaccount:([^:]+):/.exec(name)?.[1];
+  if (home && !(await isAllowed({ verb: "list", resource: "pods" }, bearer))) selectedNamespace.set(home);
+  token.set(bearer);
+}
+
+/** Ends the session on the server if it can, and always forgets the token. */
+export async function signOut(): Promise<void> {
+  await send(SESSION, { method: "DELETE" }).catch(() => undefined);
+  token.set("");
+}
+
+async function isAllowed(resourceAttributes: Record<string, string | undefined>, bearer?: string): Promise<boolean> {
+  const review = await request<{ status: { allowed: boolean } }>(
+    "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews",
+    {
+      method: "POST",
+      body: { apiVersion: "authorization.k8s.io/v1", kind: "SelfSubjectAccessReview", spec: { resourceAttributes } },
+      bearer,
+    },
+  );
+  return review.status.allowed;
+}
+
+/** Whether the user may do this; undefined until that is known. It only hides controls: the server decides. */
+export function useAllowed(
+  verb: string,
+  resource: Resource | undefined,
+  { namespace, name }: { namespace?: string; name?: string },
+  subresource?: string,
+): boolean | undefined {
+  const attributes = { verb, group: resource?.group, resource: resource?.plural, subresource, namespace, name };
+  return useQuery({
+    queryKey: ["allowed", attributes],
+    queryFn: () => isAllowed(attributes),
+    enabled: resource !== undefined,
+    staleTime: 60_000,
+  }).data;
+}

@@ -1,0 +1,109 @@
+// Modal dialogs. The browser's own element traps and restores the focus.
+
+import { useMutation } from "@tanstack/react-query";
+import type { LucideIcon } from "lucide-react";
+import { useLayoutEffect, useRef, useState, type ReactNode } from "react";
+import { t } from "../i18n";
+import { ErrorNotice } from "./States";
+
+interface DialogProps {
+  title: string;
+  className?: string;
+  /** Without it, the dialog cannot be dismissed. */
+  onClose?: () => void;
+  children: ReactNode;
+}
+
+export function Dialog({ title, className, onClose, children }: DialogProps): ReactNode {
+  const ref = useRef<HTMLDialogElement>(null);
+  useLayoutEffect(() => {
+    const dialog = ref.current;
+    dialog?.showModal();
+    return () => dialog?.close();
+  }, []);
+  return (
+    <dialog
+      ref={ref}
+      className={className}
+      aria-label={title}
+      closedby={onClose ? "any" : "none"}
+      onClose={onClose ?? (() => ref.current?.showModal())}
+    >
+      <h2>{title}</h2>
+      {children}
+    </dialog>
+  );
+}
+
+interface ConfirmProps {
+  title: string;
+  /** The label of the button that runs the action. */
+  verb: string;
+  isDestructive?: boolean;
+  isDisabled?: boolean;
+  className?: string;
+  run: () => Promise<unknown>;
+  onClose: () => void;
+  children: ReactNode;
+}
+
+/** Asks before an action. If it fails, the dialog stays open with the error. */
+export function Confirm({
+  title,
+  verb,
+  isDestructive,
+  isDisabled,
+  className,
+  run,
+  onClose,
+  children,
+}: ConfirmProps): ReactNode {
+  const action = useMutation({ mutationFn: run, onSuccess: onClose });
+  return (
+    <Dialog title={title} className={className} onClose={onClose}>
+      <form
+        onSubmit={(event) => {
+          event.preventDefault();
+          action.mutate();
+        }}
+      >
+        {children}
+        <ErrorNotice error={action.error} />
+        <div className="buttons">
+          <button type="button" onClick={onClose}>
+            {t("Cancel")}
+          </button>
+          <button
+            type="submit"
+            className={isDestructive ? "danger" : "primary"}
+            disabled={action.isPending || isDisabled}
+          >
+            {verb}
+          </button>
+        </div>
+      </form>
+    </Dialog>
+  );
+}
+
+/** A button that opens a dialog. */
+export function DialogButton({
+  label,
+  icon: Icon,
+  children,
+}: {
+  label: string;
+  icon: LucideIcon;
+  children: (close: () => void) => ReactNode;
+}): ReactNode {
+  const [isOpen, setOpen] = useState(false);
+  return (
+    <>
+      <button type="button" onClick={() => setOpen(true)}>
+        <Icon aria-hidden />
+        {label}
+      </button>
+      {isOpen && children(() => setOpen(false))}
+    </>
+  );
+}

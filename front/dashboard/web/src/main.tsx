@@ -1,0 +1,31 @@
+// The entry point: applies the preferences, redeems a sign-in link, and renders the application.
+
+import { createRoot } from "react-dom/client";
+import { signInWithCode } from "./api/auth";
+import { toError } from "./api/client";
+import { locale } from "./i18n";
+import { language, theme } from "./lib/preferences";
+import { App } from "./shell/App";
+import { linkError } from "./shell/SignIn";
+import "./styles/index.css";
+
+function applyPreferences(): void {
+  document.documentElement.dataset.theme = theme.get();
+  document.documentElement.lang = locale();
+}
+
+async function redeemLink(): Promise<void> {
+  const code = new URLSearchParams(location.hash.slice(1)).get("code");
+  if (code === null) return;
+  history.replaceState(null, "", location.pathname + location.search);
+  await signInWithCode(code).catch((error: unknown) => linkError.set(toError(error)));
+}
+
+applyPreferences();
+theme.subscribe(applyPreferences);
+language.subscribe(applyPreferences);
+addEventListener("hashchange", () => void redeemLink());
+void redeemLink().then(() => {
+  const root = document.getElementById("root");
+  if (root) createRoot(root).render(<App />);
+});

@@ -1,0 +1,35 @@
+// The main navigation.
+
+import type { ReactNode } from "react";
+import { Link, useLocation } from "wouter";
+import { t } from "../i18n";
+import logo from "../logo.svg";
+import { SECTIONS } from "./navigation";
+
+export function Sidebar(): ReactNode {
+  const [location] = useLocation();
+  return (
+    <nav className="sidebar" aria-label={t("Main navigation")}>
+      <div className="brand">
+        <img src={logo} alt="" />
+        <span>Corten</span>
+      </div>
+      {SECTIONS.map(({ title, pages }) => (
+        <div key={title ?? ""}>
+          {title && <div className="section-title">{t(title)}</div>}
+          {pages.map(({ title: label, path, icon: Icon }) => (
+            <Link
+              key={path}
+              href={path}
+              aria-label={t(label)}
+              aria-current={location === path || location.startsWith(`${path}/`) ? "page" : undefined}
+            >
+              <Icon aria-hidden />
+              <span>{t(label)}</span>
+            </Link>
+          ))}
+        </div>
+      ))}
+    </nav>
+  );
+}

@@ -1,0 +1,116 @@
+// The namespace, search, preferences and user.
+
+import { Keyboard, LogOut, Plus, Search } from "lucide-react";
+import { useState, type ReactNode } from "react";
+import { Link } from "wouter";
+import { signOut, useUser } from "../api/auth";
+import { errorCode } from "../api/client";
+import { TABLE, useCollection } from "../api/live";
+import { NAMESPACES } from "../api/resources";
+import { Select } from "../components/Inputs";
+import { t } from "../i18n";
+import { language, selectedNamespace, theme } from "../lib/preferences";
+import { useStore } from "../lib/store";
+import { Palette } from "./Palette";
+import { ShortcutHelp, useShortcuts, type Overlay } from "./Shortcuts";
+
+export function TopBar(): ReactNode {
+  const [overlay, setOverlay] = useState<Overlay>();
+  const close = (): void => setOverlay(undefined);
+  const user = useUser().data;
+  useShortcuts(setOverlay);
+  return (
+    <header className="top-bar">
+      <NamespacePicker />
+      <button type="button" className="search-button" onClick={() => setOverlay("palette")}>
+        <Search aria-hidden />
+        {t("Go to…")}
+        <kbd>Ctrl K</kbd>
+      </button>
+      <span className="spacer" />
+      <Link href="/apply" className="button">
+        <Plus aria-hidden />
+        {t("Apply YAML")}
+      </Link>
+      <Preferences />
+      <button
+        type="button"
+        className="plain"
+        aria-label={t("Keyboard shortcuts")}
+        title={t("Keyboard shortcuts")}
+        onClick={() => setOverlay("help")}
+      >
+        <Keyboard aria-hidden />
+      </button>
+      <span className="user" title={user}>
+        {user}
+      </span>
+      <button
+        type="button"
+        className="plain"
+        aria-label={t("Sign out")}
+        title={t("Sign out")}
+        onClick={() => void signOut()}
+      >
+        <LogOut aria-hidden />
+      </button>
+      {overlay === "palette" && <Palette onClose={close} />}
+      {overlay === "help" && <ShortcutHelp onClose={close} />}
+    </header>
+  );
+}
+
+export function Preferences(): ReactNode {
+  return (
+    <>
+      <Select
+        label={t("Theme")}
+        value={useStore(theme)}
+        onChange={(value) => theme.set(value)}
+        options={[
+          ["system", t("System theme")],
+          ["light", t("Light")],
+          ["dark", t("Dark")],
+        ]}
+      />
+      <Select
+        label={t("Language")}
+        value={useStore(language)}
+        onChange={(value) => language.set(value)}
+        options={[
+          ["en", "English"],
+          ["zh", "中文"],
+        ]}
+      />
+    </>
+  );
+}
+
+/** A user who may not list namespaces types the name. */
+function NamespacePicker(): ReactNode {
+  const selected = useStore(selectedNamespace);
+  const { items = [], error } = useCollection(NAMESPACES, {}, TABLE);
+  if (errorCode(error) === 403) {
+    return (
+      <input
+        key={selected}
+        aria-label={t("Namespace")}
+        placeholder={t("All namespaces")}
+        defaultValue={selected}
+        onBlur={(event) => selectedNamespace.set(event.target.value.trim())}
+        onKeyDown={(event) => {
+          if (event.key === "Enter") event.currentTarget.blur();
+        }}
+      />
+    );
+  }
+  const names = [...new Set([selected, ...items.map(({ metadata }) => metadata.name)])].filter(Boolean).sort();
+  return (
+    <Select
+      label={t("Namespace")}
+      value={selected}
+      onChange={(name) => selectedNamespace.set(name)}
+      options={[["", t("All namespaces")], ...names.map((name) => [name, name] as const)]}
+    />
+  );
+}
