@@ -5,11 +5,13 @@
 //! - [`Queue`] and [`run_controller`]: a work queue; each key is reconciled by one worker at a time.
 //! - [`Writes`]: writes that a controller waits to see in its cache before it plans again.
 //! - [`Recorder`]: event recorder.
+//! - [`discover`]: the resources that the server offers.
 //! - [`Candidate`]: lease-based leader election.
 //!
 //! Architecture invariant: nothing here polls; everything waits for a watch, a timer or a write.
 
 mod api;
+mod discovery;
 mod election;
 mod informer;
 mod packer;
@@ -23,10 +25,11 @@ mod trim;
 mod writes;
 
 pub use api::{Api, Changes, changes};
+pub use discovery::{Resource, discover};
 pub use election::Candidate;
 pub use informer::{Informer, Informers, Key, Kind};
 pub use kube::Client;
-pub use queue::{Next, Queue, run_controller};
+pub use queue::{Next, Queue, queue_metrics, run_controller};
 pub use raw::{Events, events};
 pub use recorder::{Recorder, reference};
 pub use writes::Writes;

@@ -1,9 +1,7 @@
 //! `corten compose`: connects corten-compose to the cluster and to this machine's images.
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
 use async_trait::async_trait;
 use clap::Args;
 use corten_api::api::core::v1::Node;
@@ -12,11 +10,10 @@ use corten_client::Api;
 use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage};
 use corten_image::{ImageRef, ImageStore, Origin, PullOptions};
 use kube::api::ListParams;
-use kube::config::{KubeConfigOptions, Kubeconfig};
 
-use super::{ClusterDirs, DataDir};
+use super::api::ClusterOptions;
+use crate::registries;
 use crate::settings::{Settings, docker_socket, images_dir};
-use crate::{control, registries};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -26,56 +23,14 @@ pub(super) struct Arguments {
     compose: corten_compose::Arguments,
 }
 
-// Like `ClusterDirs`, but accepted after the subcommand too.
-#[derive(Args)]
-struct ClusterOptions {
-    /// Use the cluster of this kubeconfig [default: KUBECONFIG unless --data-dir is given; else this machine's cluster]
-    #[arg(long, value_name = "FILE", global = true)]
-    kubeconfig: Option<PathBuf>,
-    /// Directory for persistent state [default: from the configuration file, or /var/lib/corten]
-    #[arg(long, value_name = "DIR", global = true)]
-    data_dir: Option<PathBuf>,
-    /// Corten's configuration file [default: /etc/corten/config.yaml, if it exists]
-    #[arg(long, value_name = "FILE", global = true)]
-    config: Option<PathBuf>,
-}
-
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     corten_compose::run(&arguments.compose, &arguments.cluster)
 }
 
 impl ClusterOptions {
-    fn dirs(&self) -> ClusterDirs {
-        ClusterDirs { data: DataDir { data_dir: self.data_dir.clone(), config: self.config.clone() }, run_dir: None }
-    }
-
     /// Returns the settings of this machine's node, if there is one and the user may read them.
     fn settings(&self) -> Option<Settings> {
         Settings::load(&self.dirs().data.path().ok()?).ok()?
-    }
-
-    async fn client(&self) -> anyhow::Result<kube::Client> {
-        let kubeconfig = match (&self.kubeconfig, &self.data_dir) {
-            (Some(file), _) => Some(Kubeconfig::read_from(file).context("cannot read --kubeconfig")?),
-            (None, Some(_)) => None,
-            (None, None) => Kubeconfig::from_env().context("cannot read KUBECONFIG")?,
-        };
-        if let Some(kubeconfig) = kubeconfig {
-            let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await;
-            let mut config = config.context("cannot use the kubeconfig")?;
-            // A log that is followed may be silent for any time.
-            config.read_timeout = None;
-            return kube::Client::try_from(config).context("cannot use the kubeconfig");
-        }
-        let (_, run_dir) = self.dirs().absolute()?;
-        let socket = control::socket(&run_dir);
-        if let Err(error) = tokio::net::UnixStream::connect(&socket).await {
-            bail!(
-                "cannot connect to {}: {error}\nhint: start the cluster with `corten up` and run this as root, or use --kubeconfig",
-                socket.display()
-            );
-        }
-        Ok(control::client(&run_dir))
     }
 }
 
@@ -87,7 +42,7 @@ impl Host for ClusterOptions {
     }
 
     async fn connect(&self) -> anyhow::Result<Connection> {
-        let client = self.client().await?;
+        let client = ClusterOptions::connect(self).await?.client;
         // The boot ID identifies this machine among the nodes of any cluster.
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let is_here = |node: &Node| {

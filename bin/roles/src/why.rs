@@ -1,0 +1,70 @@
+//! Serves `/corten/v1/why`. The diagnosis reads through a client that acts as the caller, so RBAC applies to each read.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::status::Status;
+use corten_apiserver::{Body, RouteRequest, Server};
+use corten_base::Clock;
+use corten_why::Subject;
+use futures::FutureExt;
+use http::Method;
+use tokio::sync::Semaphore;
+
+/// Each diagnosis has a memory limit, so this bounds the total.
+const MAX_CONCURRENT: usize = 4;
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) fn serve(server: &Arc<Server>, clock: &Clock) {
+    let (weak, clock, permits) = (Arc::downgrade(server), clock.clone(), Arc::new(Semaphore::new(MAX_CONCURRENT)));
+    server.add_route("why", move |request| {
+        let (server, clock, permits) = (weak.upgrade(), clock.clone(), Arc::clone(&permits));
+        async move { get(&server.ok_or_else(Status::no_such_path)?, &clock, &permits, request).await }.boxed()
+    });
+}
+
+async fn get(
+    server: &Arc<Server>,
+    clock: &Clock,
+    permits: &Semaphore,
+    request: RouteRequest,
+) -> Result<http::Response<Body>, Status> {
+    if request.method != Method::GET {
+        return Err(Status::method_not_allowed());
+    }
+    if !request.path.is_empty() {
+        return Err(Status::no_such_path());
+    }
+    let subject = parse(&request.query).map_err(Status::bad_request)?;
+    let permit = tokio::time::timeout(QUEUE_TIMEOUT, permits.acquire()).await;
+    let _permit =
+        permit.map_err(|_| Status::failure(429, "TooManyRequests", "too many diagnoses are running; try again"))?;
+    let client = kube::Client::new(server.service(request.user.clone()), "default");
+    let report = corten_why::diagnose(client, subject, clock.now()).await?;
+    Ok(request.respond(&serde_json::to_value(report).map_err(Status::internal)?))
+}
+
+fn parse(query: &str) -> Result<Subject, String> {
+    let mut values = HashMap::new();
+    for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        if !["group", "resource", "namespace", "name"].contains(&&*name) {
+            return Err(format!("unknown parameter {name:?}: use group, resource, namespace and name"));
+        }
+        if value.len() > 253 || value.contains(['/', '%']) || value == "." || value == ".." {
+            return Err(format!("parameter {name} is not a valid name"));
+        }
+        if values.insert(name.clone(), value.into_owned()).is_some() {
+            return Err(format!("parameter {name} is repeated"));
+        }
+    }
+    let mut take = |name: &str| values.remove(name).filter(|value| !value.is_empty());
+    let namespace = take("namespace");
+    match (take("group"), take("resource"), take("name")) {
+        (None, None, None) => Ok(Subject::All { namespace }),
+        (group, Some(resource), Some(name)) => {
+            Ok(Subject::One { group: group.unwrap_or_default(), resource, namespace, name })
+        }
+        _ => Err("to examine one object, give both resource and name".to_owned()),
+    }
+}

@@ -1,0 +1,270 @@
+//! Reads what the rules need through the caller's client, within limits of time, requests and memory.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use corten_api::status::Status;
+use corten_client::{Client, Resource};
+use futures::future::BoxFuture;
+use futures::stream::{self, StreamExt};
+use http::Method;
+use http_body_util::{BodyExt, Limited};
+use jiff::Timestamp;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::json::Json;
+use crate::object::{Decoder, Event};
+use crate::report::Report;
+use crate::snapshot::{Data, Failure, Listing, Log, Need, Snapshot, View};
+use crate::{Subject, rules};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// A closed port refuses within one round trip. An open one may never respond to what is sent.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const CONCURRENCY: usize = 8;
+const MAX_READS: usize = 2000;
+const MAX_MEMORY_BYTES: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+const MAX_INCOMPLETE: usize = 50;
+const PAGE_SIZE: usize = 500;
+const LOG_LINES: usize = 8;
+const MAX_LOG_BYTES: usize = 64 << 10;
+
+const JSON: &str = "application/json";
+const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+
+/// Examines `subject` with the permissions of `client`. Fails if the subject does not exist or may not be read.
+pub fn diagnose(client: Client, subject: Subject, now: Timestamp) -> BoxFuture<'static, Result<Report, Status>> {
+    Box::pin(async move {
+        let deadline = Instant::now() + TIMEOUT;
+        let resources = discover(&client).await?;
+        let mut snapshot = Snapshot { resources: resources.clone(), reads: HashMap::new(), now };
+        let reader = Reader { client, resources, now, bytes: AtomicUsize::new(0) };
+        loop {
+            let (result, gaps) = {
+                let view = View::new(&snapshot);
+                (rules::report(&view, &subject), view.gaps.into_inner())
+            };
+            let needs = gaps.iter().filter(|need| !snapshot.reads.contains_key(need));
+            let needs: Vec<Need> = needs.take(MAX_READS - snapshot.reads.len()).cloned().collect();
+            if needs.is_empty() || Instant::now() >= deadline {
+                return finish(result?, &gaps, &snapshot);
+            }
+            let reads = stream::iter(needs).map(|need| async {
+                let result = timeout_at(deadline, reader.read(&need)).await;
+                (need, result.unwrap_or_else(|_| Err(failure("the diagnosis timed out"))))
+            });
+            snapshot.reads.extend(reads.buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await);
+        }
+    })
+}
+
+async fn discover(client: &Client) -> Result<Vec<Arc<Resource>>, Status> {
+    let all = corten_client::discover(client).await;
+    let all = all.map_err(|error| Status::failure(503, "ServiceUnavailable", format!("discovery failed: {error}")))?;
+    let mut seen = HashSet::new();
+    let preferred = all.into_iter().filter(|resource| seen.insert((resource.group.clone(), resource.plural.clone())));
+    Ok(preferred.map(Arc::new).collect())
+}
+
+/// Adds the reads that the last pass of the rules missed. There is no report if the subject itself was missed.
+fn finish(report: Option<Report>, gaps: &BTreeSet<Need>, snapshot: &Snapshot) -> Result<Report, Status> {
+    let limit = failure("the limit of time or requests was reached; examine one namespace or object");
+    let failures = gaps.iter().map(|need| (need, snapshot.reads.get(need).and_then(|read| read.as_ref().err())));
+    let mut failures = failures.map(|(need, failure)| (need, failure.unwrap_or(&limit)));
+    let Some(mut report) = report else {
+        let failure = failures.next().map_or(&limit, |(_, failure)| failure);
+        return Err(match failure.code {
+            403 => Status::failure(403, "Forbidden", failure.message.clone()),
+            _ => Status::failure(503, "ServiceUnavailable", failure.message.clone()),
+        });
+    };
+    // One line for each namespace and reason, however many resources it applies to.
+    let mut lines: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
+    for (need, failure) in failures {
+        let (what, namespace) = match need {
+            Need::Get { resource, namespace, .. } | Need::List { resource, namespace, .. } => {
+                (snapshot.resources[*resource].plural.as_str(), namespace)
+            }
+            Need::Warnings { namespace } => ("events", namespace),
+            Need::Connect { namespace, .. } => ("pods/proxy", namespace),
+            Need::Log(log) => ("pods/log", &log.namespace),
+        };
+        let reason = if failure.code == 403 { "forbidden" } else { &failure.message };
+        lines.entry((namespace, reason)).or_default().insert(what);
+    }
+    let omitted = lines.len().saturating_sub(MAX_INCOMPLETE);
+    report.incomplete.extend(lines.into_iter().take(MAX_INCOMPLETE).map(|((namespace, reason), what)| {
+        let scope =
+            if namespace.is_empty() { "at the cluster scope".into() } else { format!("in namespace {namespace}") };
+        format!("cannot read {} {scope}: {reason}", Vec::from_iter(what).join(", "))
+    }));
+    report.incomplete.extend((omitted > 0).then(|| format!("{omitted} more reads failed")));
+    Ok(report)
+}
+
+struct Reader {
+    client: Client,
+    resources: Vec<Arc<Resource>>,
+    now: Timestamp,
+    /// The estimated size of the snapshot.
+    bytes: AtomicUsize,
+}
+
+impl Reader {
+    async fn read(&self, need: &Need) -> Result<Data, Failure> {
+        match need {
+            Need::Get { resource, namespace, name } => self.get(&self.resources[*resource], namespace, name).await,
+            Need::List { resource, namespace, selector } => {
+                self.list(&self.resources[*resource], namespace, selector).await
+            }
+            Need::Warnings { namespace } => self.warnings(namespace).await,
+            Need::Connect { namespace, pod, port } => self.connect(namespace, pod, *port).await,
+            Need::Log(log) => {
+                timeout(LOG_TIMEOUT, self.log(log)).await.unwrap_or_else(|_| Err(failure("a node did not respond")))
+            }
+        }
+    }
+
+    async fn get(&self, resource: &Arc<Resource>, namespace: &str, name: &str) -> Result<Data, Failure> {
+        // These names are not path segments, and no object has them.
+        if ["", ".", ".."].contains(&name) {
+            return Err(Failure { code: 404, message: String::new() });
+        }
+        let uri = format!("{}/{}", path(resource, namespace), encode(name));
+        let body = self.request(Method::GET, &uri, if has_data(resource) { METADATA } else { JSON }).await?;
+        let mut decoder = Decoder::new(Arc::clone(resource), self.now);
+        decoder.one(&body).map_err(failure)?;
+        self.charge(decoder.bytes)?;
+        Ok(Data::Objects(Listing::new(decoder.objects)))
+    }
+
+    async fn list(&self, resource: &Arc<Resource>, namespace: &str, selector: &str) -> Result<Data, Failure> {
+        let uri = format!("{}?labelSelector={}", path(resource, namespace), encode(selector));
+        let mut decoder = Decoder::new(Arc::clone(resource), self.now);
+        self.pages(&uri, if has_data(resource) { METADATA_LIST } else { JSON }, |page| {
+            let next = decoder.page(page).map_err(failure)?;
+            self.charge(std::mem::take(&mut decoder.bytes)).map(|()| next)
+        })
+        .await?;
+        Ok(Data::Objects(Listing::new(decoder.objects)))
+    }
+
+    async fn warnings(&self, namespace: &str) -> Result<Data, Failure> {
+        #[derive(Deserialize)]
+        struct Page {
+            metadata: Value,
+            items: Vec<Event>,
+        }
+
+        let uri = format!("/api/v1/namespaces/{}/events?fieldSelector=type%3DWarning", encode(namespace));
+        let mut events: HashMap<String, Vec<Event>> = HashMap::new();
+        self.pages(&uri, JSON, |page| {
+            let page: Page = serde_json::from_str(page).map_err(failure)?;
+            self.charge(page.items.iter().map(|event| event.message.len() + 400).sum())?;
+            for event in page.items {
+                events.entry(event.involved_object.uid.clone()).or_default().push(event);
+            }
+            Ok(page.metadata["continue"].as_str().filter(|token| !token.is_empty()).map(str::to_owned))
+        })
+        .await?;
+        for events in events.values_mut() {
+            // Times have a precision of one second; within it, the list is in the order of creation.
+            events.sort_by_key(Event::time);
+            events.reverse();
+        }
+        Ok(Data::Events(events))
+    }
+
+    async fn log(&self, log: &Log) -> Result<Data, Failure> {
+        let Log { namespace, pod, container, previous } = log;
+        let uri = format!(
+            "/api/v1/namespaces/{}/pods/{}/log?container={}&previous={previous}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}",
+            encode(namespace),
+            encode(pod),
+            encode(container),
+        );
+        let text = match self.request(Method::GET, &uri, "*/*").await {
+            // The container has no log, or has restarted since its status was read.
+            Err(Failure { code: 400 | 404, .. }) => String::new(),
+            result => result?,
+        };
+        self.charge(text.len()).map(|()| Data::Text(text))
+    }
+
+    /// Connects to a pod through the API server's proxy. It asks for TLS, so that a server of any plaintext protocol
+    /// sees a failed handshake and executes nothing.
+    async fn connect(&self, namespace: &str, pod: &str, port: i64) -> Result<Data, Failure> {
+        let uri = format!("/api/v1/namespaces/{}/pods/https:{}:{port}/proxy/", encode(namespace), encode(pod));
+        match timeout(CONNECT_TIMEOUT, self.request(Method::HEAD, &uri, "*/*")).await {
+            Ok(Err(failure)) if failure.code == 403 && failure.message.contains("pods/proxy") => Err(failure),
+            Ok(Err(failure)) => Ok(Data::IsRefused(failure.message.to_lowercase().contains("connection refused"))),
+            _ => Ok(Data::IsRefused(false)),
+        }
+    }
+
+    /// Passes each page of a list to `decode`, which returns the token of the next.
+    async fn pages(
+        &self,
+        uri: &str,
+        accept: &str,
+        mut decode: impl FnMut(&str) -> Result<Option<String>, Failure>,
+    ) -> Result<(), Failure> {
+        let mut next = Some(String::new());
+        while let Some(token) = next {
+            let uri = format!("{uri}&limit={PAGE_SIZE}&continue={}", encode(&token));
+            next = decode(&self.request(Method::GET, &uri, accept).await?)?;
+            // An in-process request may complete without ever suspending.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn request(&self, method: Method, uri: &str, accept: &str) -> Result<String, Failure> {
+        let request = http::Request::builder().method(method).uri(uri).header(http::header::ACCEPT, accept);
+        let request = request.body(kube::client::Body::empty()).map_err(failure)?;
+        let response = self.client.send(request).await.map_err(failure)?;
+        let code = response.status();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(failure)?;
+        let body = String::from_utf8(body.to_bytes().into());
+        let body = body.unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
+        if code.is_success() {
+            return Ok(body);
+        }
+        let status: Value = serde_json::from_str(&body).unwrap_or_default();
+        let message = if status["message"].is_string() { status["message"].text() } else { &code.to_string() };
+        Err(Failure { code: code.as_u16(), message: rules::shorten(message) })
+    }
+
+    fn charge(&self, bytes: usize) -> Result<(), Failure> {
+        if self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_MEMORY_BYTES {
+            return Err(failure("the memory limit was reached; examine one namespace or object"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether only the metadata of a resource is requested.
+fn has_data(resource: &Resource) -> bool {
+    resource.group.is_empty() && ["Secret", "ConfigMap"].contains(&resource.kind.as_str())
+}
+
+fn path(resource: &Resource, namespace: &str) -> String {
+    resource.path((!namespace.is_empty()).then(|| encode(namespace)).as_deref())
+}
+
+fn encode(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+fn failure(error: impl std::fmt::Display) -> Failure {
+    Failure { code: 503, message: error.to_string() }
+}

@@ -1,0 +1,115 @@
+//! Objects and events, reduced to what the rules read.
+//!
+//! Invariant: only `metadata`, `spec`, `status` and a few named fields are decoded, so a Secret's data never is.
+
+mod decode;
+mod pods;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corten_client::Resource;
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::json::Json;
+use crate::report::Ref;
+
+pub(crate) use decode::Decoder;
+pub(crate) use pods::{PodSummary, Port, RECENT_SECONDS};
+
+pub(crate) type LabelMap = BTreeMap<String, String>;
+
+pub(crate) struct Object {
+    pub(crate) resource: Arc<Resource>,
+    /// Empty if it is cluster-scoped.
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) labels: Arc<LabelMap>,
+    /// The controller, or else the first owner.
+    pub(crate) owner: Option<Arc<Owner>>,
+    pub(crate) generation: i64,
+    pub(crate) created: Option<Timestamp>,
+    /// When the grace period of its deletion ends.
+    pub(crate) deleted: Option<Timestamp>,
+    pub(crate) finalizers: Vec<String>,
+    /// Null for a pod that is only summarized. A StorageClass or EndpointSlice has its top-level fields here,
+    /// and a Service has `allPorts`, from its annotation.
+    pub(crate) spec: Value,
+    pub(crate) status: Value,
+    pub(crate) pod: PodSummary,
+    /// The number of objects that it stands for: itself, and pods in the same state that are only summarized.
+    pub(crate) weight: usize,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Owner {
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    controller: Option<bool>,
+}
+
+impl Object {
+    /// Returns the API group and the kind.
+    pub(crate) fn kind(&self) -> (&str, &str) {
+        (&self.resource.group, &self.resource.kind)
+    }
+
+    pub(crate) fn reference(&self) -> Ref {
+        Ref {
+            api_version: self.resource.api_version(),
+            kind: self.resource.kind.clone(),
+            namespace: self.resource.namespaced.then(|| self.namespace.clone()),
+            name: self.name.clone(),
+        }
+    }
+
+    /// Returns the condition of this type, or null.
+    pub(crate) fn condition(&self, name: &str) -> &Value {
+        self.status["conditions"].items().iter().find(|condition| condition["type"] == name).unwrap_or(&Value::Null)
+    }
+
+    pub(crate) fn has_condition(&self, name: &str) -> bool {
+        self.condition(name)["status"] == "True"
+    }
+}
+
+/// A warning event.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Event {
+    pub(crate) involved_object: Involved,
+    pub(crate) reason: String,
+    pub(crate) message: String,
+    last_timestamp: Option<Timestamp>,
+    event_time: Option<Timestamp>,
+    series: Option<Series>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Involved {
+    pub(crate) uid: String,
+    field_path: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Series {
+    last_observed_time: Option<Timestamp>,
+}
+
+impl Event {
+    /// Returns when it last occurred.
+    pub(crate) fn time(&self) -> Option<Timestamp> {
+        self.series.as_ref().and_then(|series| series.last_observed_time).or(self.last_timestamp).or(self.event_time)
+    }
+
+    pub(crate) fn is_about_container(&self, name: &str) -> bool {
+        self.involved_object.field_path.ends_with(&format!("{{{name}}}"))
+    }
+}

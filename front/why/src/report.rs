@@ -1,0 +1,205 @@
+//! The result of a diagnosis, as `/corten/v1/why` serves it.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The result of a diagnosis. `C` is [`Cause`], or `String` for a client that may meet a newer server.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Report<C = Cause> {
+    /// The examined object, or the unhealthy ones.
+    pub items: Vec<Item<C>>,
+    /// What could not be read, and why.
+    pub incomplete: Vec<String>,
+}
+
+/// An examined object.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Item<C = Cause> {
+    /// The object.
+    pub object: Ref,
+    /// Whether the state is healthy or progressing.
+    pub healthy: bool,
+    /// Its state.
+    pub state: State,
+    /// Its problems, errors first.
+    pub findings: Vec<Finding<C>>,
+}
+
+/// The state of an object.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// It works, or has completed.
+    Healthy,
+    /// It is starting, updating or terminating, and nothing has failed.
+    Progressing,
+    /// It has findings.
+    Unhealthy,
+    /// It has no findings, but something that decides its state could not be read.
+    Unknown,
+}
+
+/// A reference to an object.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Ref {
+    /// Its API version.
+    pub api_version: String,
+    /// Its kind.
+    pub kind: String,
+    /// Its namespace, unless it is cluster-scoped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// Its name.
+    pub name: String,
+}
+
+/// Formats it as kubectl does: `deployment/web`.
+impl fmt::Display for Ref {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.kind.to_lowercase(), self.name)
+    }
+}
+
+/// A root cause.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Finding<C = Cause> {
+    /// The stable code.
+    pub cause: C,
+    /// Whether something fails now.
+    pub severity: Severity,
+    /// The cause in one sentence.
+    pub summary: String,
+    /// Where the cause is. If several objects have it, the first of them.
+    pub object: Ref,
+    /// The objects from the examined one to `object`, including both.
+    pub path: Vec<Ref>,
+    /// The number of objects that have this finding.
+    pub count: usize,
+    /// What shows it.
+    pub evidence: Vec<Evidence>,
+    /// What to do. Commands are in backticks.
+    pub next_step: String,
+    /// The log that belongs to the evidence. It is read after findings are merged.
+    #[serde(skip)]
+    pub(crate) log: Option<crate::snapshot::Log>,
+}
+
+/// How serious a finding is.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Something fails now.
+    Error,
+    /// It failed recently, may be intended, or is likely but not certain.
+    Warning,
+}
+
+/// A fact that supports a finding.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub struct Evidence {
+    /// Where it comes from.
+    pub source: Source,
+    /// The fact. A log has several lines.
+    pub text: String,
+}
+
+/// The origin of evidence.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Source {
+    /// An Event.
+    Event,
+    /// An object's status.
+    Status,
+    /// An object's spec or metadata.
+    Spec,
+    /// A container's log.
+    Log,
+    /// The scheduler's message.
+    Scheduler,
+    /// A test connection.
+    Probe,
+}
+
+/// The code of a root cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[expect(missing_docs, reason = "docs/why.md describes each code")]
+pub enum Cause {
+    InsufficientResources,
+    NodeSelectorMismatch,
+    UntoleratedTaint,
+    PodAffinityUnsatisfied,
+    HostPortConflict,
+    SchedulingGated,
+    SchedulerMissing,
+    Unschedulable,
+
+    CrashLoop,
+    ContainerFailed,
+    ContainerExits,
+    InitContainerFailed,
+    InitContainerStuck,
+    BadCommand,
+    OOMKilled,
+    ContainerConfigInvalid,
+    StartFailed,
+
+    ImageNotFound,
+    ImagePullDenied,
+    RegistryUnreachable,
+    ImageNeverPull,
+    InvalidImageName,
+    ImagePullFailed,
+
+    ReadinessProbeFailed,
+    LivenessProbeFailed,
+    StartupProbeFailed,
+    ReadinessGatePending,
+
+    MissingConfigMap,
+    MissingSecret,
+    MissingKey,
+    MissingServiceAccount,
+    MissingClaim,
+
+    ClaimUnbound,
+    MissingStorageClass,
+    VolumeMountFailed,
+
+    NoMatchingPods,
+    NoEndpoints,
+    WrongTargetPort,
+    NetworkPolicyBlocked,
+    LoadBalancerPending,
+    IngressBackendMissing,
+
+    PodSecurityDenied,
+    AdmissionPolicyDenied,
+    WebhookDenied,
+    WebhookUnavailable,
+    LimitRangeViolated,
+    QuotaExceeded,
+    PodCreationFailed,
+
+    RolloutStuck,
+    RolloutPaused,
+    JobFailed,
+    MetricsUnavailable,
+    ScaleTargetMissing,
+
+    FinalizerPending,
+    ClaimInUse,
+    NamespaceTerminating,
+    DeletionStuck,
+
+    NodeNotReady,
+    NodePressure,
+    NodeCordoned,
+    Evicted,
+    PodFailed,
+
+    ConditionFailed,
+}

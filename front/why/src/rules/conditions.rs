@@ -1,0 +1,57 @@
+//! Custom resources and other kinds without a rule of their own: what they own, and their conventional conditions.
+
+use serde_json::Value;
+
+use super::finding::Diagnosis;
+use super::text::{self, kubectl};
+use super::{Context, JOB, STUCK_SECONDS, scope};
+use crate::json::Json;
+use crate::object::{Object, RECENT_SECONDS};
+use crate::report::{Cause, Finding};
+
+/// Conditions that are bad when false, and when true.
+const POSITIVE: [&str; 8] =
+    ["Ready", "Available", "Healthy", "Synced", "Accepted", "Programmed", "Established", "Succeeded"];
+const NEGATIVE: [&str; 4] = ["Failed", "Degraded", "Stalled", "Error"];
+
+pub(super) fn examine<'a>(cx: &Context<'a>, object: &'a Object) -> Diagnosis {
+    let conditions = object.status["conditions"].items();
+    let is_one_of = |condition: &Value, types: &[&str]| types.contains(&condition["type"].text());
+    let is_bad = |condition: &&Value| {
+        is_one_of(condition, &POSITIVE) && condition["status"] == "False"
+            || is_one_of(condition, &NEGATIVE) && condition["status"] == "True"
+    };
+    let bad: Vec<&Value> = conditions.iter().filter(is_bad).collect();
+    // An owner that reports itself as well has got over its failed Jobs and pods.
+    let is_well = bad.is_empty() && conditions.iter().any(|condition| is_one_of(condition, &POSITIVE));
+    let is_history = |dependent: &Object| {
+        is_well && (dependent.kind() == JOB || dependent.pod.is_finished) && dependent.deleted.is_none()
+    };
+    let mut diagnosis =
+        cx.examine_all(scope::dependents(cx, object).into_iter().filter(|dependent| !is_history(dependent)));
+    let Some(first) = bad.first() else { return diagnosis };
+    if diagnosis.has_errors() {
+        return diagnosis.map(|finding| finding.with_condition(first));
+    }
+    let age = cx.since(first["lastTransitionTime"].time().or(object.created));
+    let is_outdated = first["observedGeneration"].as_i64().is_some_and(|observed| observed < object.generation);
+    let is_working = diagnosis.is_progressing
+        || is_outdated
+        || object.has_condition("Reconciling")
+        || object.has_condition("Progressing");
+    let is_definite = !is_outdated && bad.iter().any(|condition| is_one_of(condition, &NEGATIVE));
+    if !is_definite && age < if is_working { RECENT_SECONDS } else { STUCK_SECONDS } {
+        diagnosis.is_progressing = true;
+        return diagnosis;
+    }
+    let reason = Some(first["reason"].text()).filter(|reason| !reason.is_empty()).map(|reason| format!(": {reason}"));
+    let summary =
+        format!("Condition {} is {}{}.", first["type"].text(), first["status"].text(), reason.unwrap_or_default());
+    let describe = kubectl(object, format!("describe {}", text::name(object)));
+    diagnosis.add(
+        bad.into_iter()
+            .fold(Finding::new(Cause::ConditionFailed, object, summary), Finding::with_condition)
+            .next(format!("See {describe} and the log of its controller.")),
+    );
+    diagnosis
+}

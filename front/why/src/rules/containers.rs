@@ -1,0 +1,223 @@
+//! Containers that cannot start, exit or are killed.
+
+use serde_json::Value;
+
+use super::finding::Diagnosis;
+use super::text::{self, kubectl};
+use super::{Context, images, probes, references};
+use crate::json::Json;
+use crate::object::{Object, RECENT_SECONDS};
+use crate::report::{Cause, Finding, Source};
+use crate::snapshot::Log;
+
+/// How long an init container may run before it is reported.
+const INIT_SECONDS: i64 = 300;
+
+/// A container of a pod, with its status.
+#[derive(Clone, Copy)]
+pub(super) struct Container<'a> {
+    pub(super) pod: &'a Object,
+    pub(super) name: &'a str,
+    pub(super) spec: &'a Value,
+    pub(super) status: &'a Value,
+    /// Whether it must complete before the others start. A sidecar need not.
+    is_init: bool,
+}
+
+impl<'a> Container<'a> {
+    pub(super) fn all(pod: &'a Object) -> impl Iterator<Item = Self> {
+        let lists = [("initContainers", "initContainerStatuses"), ("containers", "containerStatuses")];
+        lists.into_iter().flat_map(move |(specs, statuses)| {
+            pod.spec[specs].items().iter().map(move |spec| {
+                let status = pod.status[statuses].items().iter().find(|status| status["name"] == spec["name"]);
+                let is_init = specs == "initContainers" && spec["restartPolicy"] != "Always";
+                Self { pod, name: spec["name"].text(), spec, status: status.unwrap_or(&Value::Null), is_init }
+            })
+        })
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.status["state"]["running"].is_object()
+    }
+
+    pub(super) fn running_seconds(&self, cx: &Context<'_>) -> i64 {
+        cx.since(self.status["state"]["running"]["startedAt"].time())
+    }
+
+    /// Creates a finding whose summary begins with the container.
+    pub(super) fn finding(&self, cause: Cause, predicate: impl AsRef<str>) -> Finding {
+        let noun = if self.is_init { "Init container" } else { "Container" };
+        Finding::new(cause, self.pod, format!("{noun} {:?} {}.", self.name, predicate.as_ref()))
+    }
+
+    /// Adds the end of the log to the evidence.
+    pub(super) fn with_log(&self, finding: Finding, previous: bool) -> Finding {
+        let (namespace, pod) = (self.pod.namespace.clone(), self.pod.name.clone());
+        Finding { log: Some(Log { namespace, pod, container: self.name.to_owned(), previous }), ..finding }
+    }
+
+    fn logs_command(&self, previous: bool) -> String {
+        let flag = if previous { " --previous" } else { "" };
+        kubectl(self.pod, format!("logs {} -c {}{flag}", text::word(&self.pod.name), text::word(self.name)))
+    }
+
+    fn restart_policy(&self) -> &str {
+        self.spec["restartPolicy"].as_str().or(self.pod.spec["restartPolicy"].as_str()).unwrap_or("Always")
+    }
+}
+
+pub(super) fn examine(cx: &Context<'_>, pod: &Object) -> Diagnosis {
+    // Sidecars are stopped when the pod ends, and their exit codes do not count.
+    let counts = |container: &Container<'_>| !pod.pod.is_finished || container.spec["restartPolicy"] != "Always";
+    let mut diagnosis = Diagnosis::default();
+    let findings = Container::all(pod).filter(counts).filter_map(|container| examine_one(cx, container));
+    findings.for_each(|finding| diagnosis.add(finding));
+    diagnosis
+}
+
+fn examine_one(cx: &Context<'_>, container: Container<'_>) -> Option<Finding> {
+    let (state, last) = (&container.status["state"], &container.status["lastState"]["terminated"]);
+    if container.is_running() {
+        return running(cx, container, last);
+    }
+    if state["terminated"].is_object() {
+        let is_done = container.is_init || container.restart_policy() != "Always";
+        let is_first = container.status["restartCount"].int_or(0) == 0;
+        let is_fine = state["terminated"]["exitCode"] == 0 && (is_done || is_first);
+        return (!is_fine).then(|| exited(cx, container, &state["terminated"], false));
+    }
+    let (reason, message) = (state["waiting"]["reason"].text(), state["waiting"]["message"].text());
+    let finding = match reason {
+        "" | "ContainerCreating" | "PodInitializing" => return None,
+        "CrashLoopBackOff" if last.is_object() => return Some(exited(cx, container, last, true)),
+        _ if reason.contains("Image") => {
+            // The summary names the image, which the beginning of the message repeats.
+            let detail = message.split_once("failed to resolve reference: ").map_or(message, |(_, detail)| detail);
+            return Some(
+                images::pull_failure(container, reason, message).with(Source::Status, format!("{reason}: {detail}")),
+            );
+        }
+        "CreateContainerConfigError" => references::missing(container.pod, message).unwrap_or_else(|| {
+            let change = match message.contains("runAsNonRoot") {
+                true => "Set securityContext.runAsUser to a user ID other than 0",
+                false => "Correct the field that the message names",
+            };
+            let finding = container.finding(Cause::ContainerConfigInvalid, "has a configuration that cannot run");
+            finding.next(text::edit(container.pod, change))
+        }),
+        _ => start_failure(container, message),
+    };
+    Some(finding.with(Source::Status, format!("{reason}: {message}")))
+}
+
+fn running(cx: &Context<'_>, container: Container<'_>, last: &Value) -> Option<Finding> {
+    let seconds = container.running_seconds(cx);
+    let is_recent = last.is_object() && cx.since(last["finishedAt"].time()) < RECENT_SECONDS;
+    // Between two crashes a container runs. It has recovered once it clearly outlives its previous run.
+    if is_recent && container.status["restartCount"].int_or(0) >= 2 && seconds <= 2 * run_seconds(last) + 5 {
+        return Some(exited(cx, container, last, true));
+    }
+    if container.is_init && seconds >= INIT_SECONDS {
+        let finding = container.finding(Cause::InitContainerStuck, "has not finished, so the pod cannot start");
+        let finding = finding.warning().with(Source::Status, format!("running for {}", text::duration(seconds)));
+        let step = format!("See what it waits for: {}.", container.logs_command(false));
+        return Some(container.with_log(finding.next(step), false));
+    }
+    let oom_kill = || (is_recent && last["reason"] == "OOMKilled").then(|| exited(cx, container, last, true).warning());
+    (!container.is_init).then(|| probes::unready(cx, container)).flatten().or_else(oom_kill)
+}
+
+pub(super) fn run_seconds(exit: &Value) -> i64 {
+    exit["finishedAt"]
+        .time()
+        .zip(exit["startedAt"].time())
+        .map_or(0, |(end, start)| end.duration_since(start).as_secs())
+}
+
+/// Explains an exit. `previous` says whether it is the last state and not the current one.
+fn exited(cx: &Context<'_>, container: Container<'_>, exit: &Value, previous: bool) -> Finding {
+    let (code, reason, message) = (exit["exitCode"].int_or(0), exit["reason"].text(), exit["message"].text());
+    if reason == "StartError" || reason == "ContainerCannotRun" {
+        return start_failure(container, message).with(Source::Status, format!("{reason}: {message}"));
+    }
+    let finding = match reason {
+        "OOMKilled" => out_of_memory(container),
+        _ => probes::killed(cx, container, exit).unwrap_or_else(|| crashed(container, code, previous)),
+    };
+    let meaning = match code {
+        126 => " (not executable)",
+        127 => " (command not found)",
+        134 => " (SIGABRT)",
+        137 => " (SIGKILL)",
+        139 => " (SIGSEGV)",
+        143 => " (SIGTERM)",
+        _ => "",
+    };
+    let (ran, ago) = (text::duration(run_seconds(exit)), text::duration(cx.since(exit["finishedAt"].time())));
+    let restarts = container.status["restartCount"].int_or(0);
+    let status =
+        format!("ended {ago} ago with exit code {code}{meaning}, after running for {ran}; restarts: {restarts}");
+    container.with_log(finding.with(Source::Status, status).with(Source::Status, message), previous)
+}
+
+fn crashed(container: Container<'_>, code: i64, previous: bool) -> Finding {
+    let read_log = format!("Fix the error in its log: {}.", container.logs_command(previous));
+    match code {
+        0 => container
+            .finding(Cause::ContainerExits, "exits successfully and is restarted each time")
+            .next(text::edit(container.pod, "Run the program in the foreground"))
+            .next("For a task that ends, use a Job."),
+        126 | 127 => container
+            .finding(Cause::BadCommand, "runs a command that is missing or not executable")
+            .next(text::edit(container.pod, "Correct command and args, or use an image that has the program")),
+        _ if container.is_init => {
+            container.finding(Cause::InitContainerFailed, format!("fails with exit code {code}")).next(read_log)
+        }
+        _ if container.pod.pod.is_finished || container.restart_policy() == "Never" => {
+            container.finding(Cause::ContainerFailed, format!("failed with exit code {code}")).next(read_log)
+        }
+        _ => container.finding(Cause::CrashLoop, format!("keeps crashing with exit code {code}")).next(read_log),
+    }
+}
+
+fn out_of_memory(container: Container<'_>) -> Finding {
+    let pod = container.pod;
+    let limit = container.spec["resources"]["limits"]["memory"].as_str();
+    let Some(limit) = limit else {
+        return container
+            .finding(Cause::OOMKilled, "was killed because its pod or node ran out of memory")
+            .with(Source::Spec, "it has no memory limit")
+            .next(text::edit(pod, "Set resources.requests.memory to what the program needs"));
+    };
+    let bytes = limit.parse::<corten_api::quantity::Quantity>().map_or(0, |limit| limit.units());
+    let doubled = corten_api::quantity::Quantity::from_bytes(bytes.saturating_mul(2));
+    let step = match text::template(pod) {
+        Some(workload) => {
+            let command =
+                format!("set resources {workload} -c {} --limits=memory={doubled}", text::word(container.name));
+            format!("Make the program use less, or raise the limit: {}.", kubectl(pod, command))
+        }
+        None => text::edit(pod, "Raise resources.limits.memory"),
+    };
+    container
+        .finding(Cause::OOMKilled, format!("was killed for running out of memory; its limit is {limit}"))
+        .next(step)
+}
+
+fn start_failure(container: Container<'_>, message: &str) -> Finding {
+    let lower = message.to_lowercase();
+    let problems = ["executable file not found", "no such file", "permission denied", "exec format", "is a directory"];
+    let is_bad_program = lower.contains("exec") && problems.iter().any(|problem| lower.contains(problem));
+    if !is_bad_program && !lower.contains("no command specified") {
+        let finding = container.finding(Cause::StartFailed, "cannot be started");
+        return finding.next(text::edit(container.pod, "Correct what the message names"));
+    }
+    let (predicate, change) = match container.spec["command"][0].as_str() {
+        _ if lower.contains("exec format") => {
+            ("has a program for another platform".to_owned(), "Use an image for the node's architecture")
+        }
+        Some(program) => (format!("cannot execute {program:?}"), "Set command to a program that is in the image"),
+        None => ("cannot execute its image's entrypoint".to_owned(), "Fix the image, or set command"),
+    };
+    container.finding(Cause::BadCommand, predicate).next(text::edit(container.pod, change))
+}

@@ -1,0 +1,123 @@
+//! Builds and merges findings.
+
+use serde_json::Value;
+
+use super::text::shorten;
+use crate::json::Json;
+use crate::object::{Event, Object};
+use crate::report::{Cause, Evidence, Finding, Severity, Source};
+
+const MAX_FINDINGS: usize = 20;
+const MAX_EVIDENCE: usize = 10;
+
+/// The result of examining an object.
+#[derive(Clone, Default)]
+pub(super) struct Diagnosis {
+    pub(super) findings: Vec<Finding>,
+    pub(super) is_progressing: bool,
+    /// Whether something that it depends on could not be read.
+    pub(super) is_partial: bool,
+}
+
+impl Diagnosis {
+    pub(super) fn progressing() -> Self {
+        Self { is_progressing: true, ..Self::default() }
+    }
+
+    pub(super) fn has_findings(&self) -> bool {
+        !self.findings.is_empty()
+    }
+
+    pub(super) fn has_errors(&self) -> bool {
+        self.findings.iter().any(|finding| finding.severity == Severity::Error)
+    }
+
+    /// Adds a finding. The same finding of another pod of the same workload is only counted.
+    pub(super) fn add(&mut self, new: Finding) {
+        let is_same = |known: &&mut Finding| {
+            let is_replica =
+                known.object.kind == "Pod" && new.object.kind == "Pod" && workload(known) == workload(&new);
+            known.cause == new.cause && known.summary == new.summary && (is_replica || known.object == new.object)
+        };
+        if let Some(known) = self.findings.iter_mut().find(is_same) {
+            known.count += if known.object == new.object { 0 } else { new.count };
+            known.severity = known.severity.min(new.severity);
+        } else if self.findings.len() < MAX_FINDINGS {
+            self.findings.push(new);
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.is_progressing |= other.is_progressing;
+        self.is_partial |= other.is_partial;
+        other.findings.into_iter().for_each(|finding| self.add(finding));
+    }
+
+    /// Changes each finding.
+    pub(super) fn map(self, change: impl FnMut(Finding) -> Finding) -> Self {
+        Self { findings: self.findings.into_iter().map(change).collect(), ..self }
+    }
+}
+
+/// Returns where a finding's path begins, if that is above the pod. Replicas meet while their paths are only the pod.
+fn workload(finding: &Finding) -> Option<&crate::report::Ref> {
+    finding.path.first().filter(|first| first.kind != "Pod" && first.kind != "ReplicaSet")
+}
+
+impl From<Finding> for Diagnosis {
+    fn from(finding: Finding) -> Self {
+        Self { findings: vec![finding], ..Self::default() }
+    }
+}
+
+impl Finding {
+    /// Creates an error. The summary must be equal for the replicas of a workload, so that they are merged.
+    pub(super) fn new(cause: Cause, object: &Object, summary: impl AsRef<str>) -> Self {
+        Self {
+            cause,
+            severity: Severity::Error,
+            summary: shorten(summary.as_ref()),
+            object: object.reference(),
+            path: Vec::new(),
+            count: object.weight,
+            evidence: Vec::new(),
+            next_step: String::new(),
+            log: None,
+        }
+    }
+
+    pub(super) fn warning(self) -> Self {
+        Self { severity: Severity::Warning, ..self }
+    }
+
+    /// Adds evidence, unless it is empty.
+    pub(super) fn with(mut self, source: Source, text: impl AsRef<str>) -> Self {
+        let evidence = Evidence { source, text: shorten(text.as_ref().trim()) };
+        if !evidence.text.is_empty() && self.evidence.len() < MAX_EVIDENCE && !self.evidence.contains(&evidence) {
+            self.evidence.push(evidence);
+        }
+        self
+    }
+
+    pub(super) fn with_event(self, event: Option<&Event>) -> Self {
+        self.with(Source::Event, event.map_or("", |event| &event.message))
+    }
+
+    pub(super) fn with_condition(self, condition: &Value) -> Self {
+        if condition.is_null() {
+            return self;
+        }
+        let state = format!("{} is {}", condition["type"].text(), condition["status"].text());
+        let parts = [state.as_str(), condition["reason"].text(), condition["message"].text()];
+        self.with(Source::Status, parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": "))
+    }
+
+    /// Appends a sentence to the next step.
+    pub(super) fn next(mut self, step: impl AsRef<str>) -> Self {
+        if !self.next_step.is_empty() {
+            self.next_step.push(' ');
+        }
+        self.next_step += &shorten(step.as_ref());
+        self
+    }
+}

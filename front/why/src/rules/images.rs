@@ -1,0 +1,67 @@
+//! Images that cannot be pulled. The messages are those of Corten, containerd and CRI-O.
+
+use super::containers::Container;
+use super::text::{self, kubectl, word};
+use crate::json::Json;
+use crate::report::{Cause, Finding};
+
+const DENIED: [&str; 6] =
+    ["401 unauthorized", "403 forbidden", "access denied", "authorization failed", "unauthorized:", "no basic auth"];
+const NOT_FOUND: [&str; 4] = ["404 not found", ": not found", "manifest unknown", "name unknown"];
+const UNREACHABLE: [&str; 9] = [
+    "cannot connect to",
+    "connection to",
+    "cannot verify",
+    "speaks plain http",
+    "timed out",
+    "dial tcp",
+    "no such host",
+    "x509:",
+    "http response to https client",
+];
+
+pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str) -> Finding {
+    let (pod, image) = (container.pod, container.spec["image"].text());
+    let finding = |cause: Cause, problem: &str| Finding::new(cause, pod, format!("Image {image:?} {problem}."));
+    let set_image = |lead: &str| {
+        let is_bare = pod.owner.is_none();
+        match text::template(pod).or_else(|| is_bare.then(|| text::name(pod))) {
+            Some(target) => {
+                format!("{lead}: {}.", kubectl(pod, format!("set image {target} {}=IMAGE", word(container.name))))
+            }
+            None => text::edit(pod, lead),
+        }
+    };
+    // With mirrors, the message has a part for each endpoint, and the registry itself is the last.
+    let last = message.rsplit("; http").next().unwrap_or_default().to_lowercase();
+    let has = |patterns: &[&str]| patterns.iter().any(|pattern| last.contains(pattern));
+    match reason {
+        "InvalidImageName" => finding(Cause::InvalidImageName, "is not a valid name").next(set_image("Correct it")),
+        "ErrImageNeverPull" => finding(Cause::ImageNeverPull, "is not on the node, and imagePullPolicy is Never")
+            .next(format!("Build it there with `corten build -t {} .`, or use `corten image import`.", word(image)))
+            .next(text::edit(pod, "Or allow pulling with IfNotPresent")),
+        _ if has(&DENIED) => {
+            let secrets = text::list(pod.spec["imagePullSecrets"].items().iter().map(|secret| secret["name"].text()));
+            let create = "create secret docker-registry NAME --docker-server=HOST --docker-username=USER --docker-password=PASSWORD";
+            let step = match secrets.as_str() {
+                "" => format!("If it is private, run {} and add NAME to imagePullSecrets.", kubectl(pod, create)),
+                secrets => format!("Check that its pull secrets exist and are valid for this registry: {secrets}."),
+            };
+            finding(Cause::ImagePullDenied, "needs valid credentials, or its repository does not exist")
+                .next(step)
+                .next(set_image("If the name is wrong, correct it"))
+        }
+        _ if has(&NOT_FOUND) => finding(Cause::ImageNotFound, "does not exist in its registry")
+            .next(set_image("Push it, or correct the name or tag")),
+        _ if has(&UNREACHABLE) => {
+            finding(Cause::RegistryUnreachable, "is not on the node, and its registry cannot be reached")
+                .next(format!(
+                    "Check DNS, proxy and TLS settings with `corten image pull {}` on the node.",
+                    word(image)
+                ))
+                .next(set_image("If the name is wrong, correct it"))
+        }
+        _ => finding(Cause::ImagePullFailed, "cannot be pulled")
+            .next(format!("Reproduce it with `corten image pull {}` on the node.", word(image))),
+    }
+}

@@ -1,0 +1,104 @@
+//! NetworkPolicies that leave a Service without clients, or a failing pod without DNS.
+
+use corten_api::meta::LabelSelector;
+use corten_api::selector::Labels;
+use serde_json::Value;
+
+use super::text::{self, kubectl};
+use super::{Context, POD};
+use crate::json::Json;
+use crate::object::Object;
+use crate::report::{Cause, Finding, Source};
+
+/// The number of a Service's pods that are checked.
+const MAX_BACKENDS: usize = 20;
+
+/// Reports a port that no client may reach on any of these pods.
+pub(super) fn blocked_ingress(cx: &Context<'_>, backends: &[(&Object, i64)], protocol: &str) -> Option<Finding> {
+    let mut first = None;
+    for (pod, port) in backends.iter().take(MAX_BACKENDS) {
+        let policies = isolating(cx, pod, "Ingress")?;
+        let rules =
+            policies.iter().flat_map(|policy| policy.spec["ingress"].items().iter().map(move |rule| (*policy, rule)));
+        let open: Vec<(&Object, &Value)> = rules.filter(|(_, rule)| allows(rule, Some(pod), *port, protocol)).collect();
+        if open.iter().any(|(_, rule)| has_peers(cx, &pod.namespace, rule["from"].items())) {
+            return None;
+        }
+        first.get_or_insert_with(|| match open.first() {
+            None => finding(
+                &policies,
+                policies[0],
+                format!("No NetworkPolicy allows traffic to port {port}/{protocol} of the pods."),
+            )
+            .next(edit(policies[0], "Add an ingress rule for the port")),
+            Some((policy, rule)) => {
+                finding(&policies, policy, format!("Port {port}/{protocol} is open only to pods that do not exist."))
+                    .warning()
+                    .with(Source::Spec, format!("from: {}", rule["from"]))
+                    .next(edit(policy, "Label the clients, or correct the rule's podSelector"))
+            }
+        });
+    }
+    first
+}
+
+/// Reports that a pod may not send DNS queries, which is a likely reason for its failure.
+pub(super) fn blocked_dns(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
+    let policies = isolating(cx, pod, "Egress").filter(|_| pod.spec["hostNetwork"] != true)?;
+    let mut rules = policies.iter().flat_map(|policy| policy.spec["egress"].items());
+    (!rules.any(|rule| allows(rule, None, 53, "UDP"))).then(|| {
+        finding(&policies, policies[0], "No NetworkPolicy allows the failing pod to send DNS queries.".to_owned())
+            .warning()
+            .next(edit(policies[0], "If it resolves names, add an egress rule for port 53, UDP and TCP"))
+    })
+}
+
+/// Returns the policies that select a pod in one direction, if there are any.
+fn isolating<'a>(cx: &Context<'a>, pod: &Object, direction: &str) -> Option<Vec<&'a Object>> {
+    let mut policies = cx.list(("networking.k8s.io", "NetworkPolicy"), &pod.namespace)?;
+    policies.retain(|policy| {
+        policy.spec["policyTypes"].items().iter().any(|its| its == direction)
+            && parse(&policy.spec["podSelector"]).matches(&pod.labels)
+    });
+    (!policies.is_empty()).then_some(policies)
+}
+
+fn parse(selector: &Value) -> Labels {
+    let selector: LabelSelector = serde_json::from_value(selector.clone()).unwrap_or_default();
+    Labels::from_selector(&selector).unwrap_or_else(|_| Labels::nothing())
+}
+
+/// Whether a rule includes a port. A named port may be any port if the destination is not known.
+fn allows(rule: &Value, destination: Option<&Object>, number: i64, protocol: &str) -> bool {
+    let includes = |entry: &Value| match &entry["port"] {
+        Value::String(name) => destination
+            .is_none_or(|pod| pod.pod.ports.iter().any(|port| port.name == *name && port.container_port == number)),
+        first => first.as_i64().is_none_or(|first| (first..=entry["endPort"].int_or(first)).contains(&number)),
+    };
+    let ports = rule["ports"].items();
+    ports.is_empty()
+        || ports.iter().any(|entry| entry["protocol"].as_str().unwrap_or("TCP") == protocol && includes(entry))
+}
+
+/// Whether the peers of a rule may include a client. Those outside the namespace are assumed to exist.
+fn has_peers(cx: &Context<'_>, namespace: &str, peers: &[Value]) -> bool {
+    let exists = |peer: &Value| {
+        let selector = parse(&peer["podSelector"]);
+        cx.list(POD, namespace).is_none_or(|pods| pods.iter().any(|pod| selector.matches(&pod.labels)))
+    };
+    let is_external = |peer: &Value| peer["ipBlock"].is_object() || peer["namespaceSelector"].is_object();
+    peers.is_empty() || peers.iter().any(is_external) || peers.iter().any(exists)
+}
+
+fn finding(policies: &[&Object], policy: &Object, summary: String) -> Finding {
+    let mut finding = Finding::new(Cause::NetworkPolicyBlocked, policy, summary);
+    finding.path.push(policy.reference());
+    finding.with(
+        Source::Spec,
+        format!("policies that select the pods: {}", text::list(policies.iter().map(|policy| &policy.name))),
+    )
+}
+
+fn edit(policy: &Object, change: &str) -> String {
+    format!("{change}: {}.", kubectl(policy, format!("edit {}", text::name(policy))))
+}

@@ -1,0 +1,165 @@
+//! Pods: finds the stage at which a pod is held up.
+
+use super::containers::Container;
+use super::finding::Diagnosis;
+use super::text::{self, kubectl};
+use super::{CLAIM, Context, NODE, STUCK_SECONDS, containers, network_policies, nodes, references, scheduling};
+use crate::json::Json;
+use crate::object::Object;
+use crate::report::{Cause, Finding, Source};
+use crate::snapshot::Lookup;
+
+/// How long a pod may be created without an error. Pulling a large image is slow.
+const START_SECONDS: i64 = 600;
+
+pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
+    match pod.status["phase"].text() {
+        "Succeeded" => return Diagnosis::default(),
+        "Failed" => return failed(cx, pod),
+        _ if pod.spec["nodeName"].text().is_empty() => return scheduling::examine(cx, pod),
+        _ => {}
+    }
+    let mut diagnosis = containers::examine(cx, pod);
+    let is_failing = |finding: &Finding| {
+        use Cause::{CrashLoop, InitContainerFailed, InitContainerStuck, ReadinessProbeFailed};
+        matches!(finding.cause, CrashLoop | InitContainerFailed | InitContainerStuck | ReadinessProbeFailed)
+    };
+    if diagnosis.findings.iter().any(is_failing) {
+        diagnosis.findings.extend(network_policies::blocked_dns(cx, pod));
+    }
+    if diagnosis.has_errors() || pod.pod.ready_since.is_some() {
+        return diagnosis;
+    }
+    diagnosis.merge(unready(cx, pod));
+    diagnosis
+}
+
+/// Returns the findings of the claims that a pod waits for.
+pub(super) fn claims<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
+    let mut diagnosis = Diagnosis::default();
+    for name in &pod.pod.claims {
+        match cx.get(CLAIM, &pod.namespace, name) {
+            Lookup::Found(claim) if claim.deleted.is_some() => diagnosis.add(
+                Finding::new(Cause::MissingClaim, pod, format!("PersistentVolumeClaim {name:?} is being deleted."))
+                    .with(Source::Spec, format!("a volume uses claim {name}"))
+                    .next("Create the claim again when its deletion has finished."),
+            ),
+            Lookup::Found(claim) => diagnosis.merge(cx.examine(claim)),
+            Lookup::Missing if cx.since(pod.created) >= super::SETTLE_SECONDS => diagnosis.add(
+                Finding::new(Cause::MissingClaim, pod, format!("PersistentVolumeClaim {name:?} does not exist."))
+                    .with(Source::Spec, format!("a volume uses claim {name}"))
+                    .next(format!("Create the claim in namespace {}.", pod.namespace))
+                    .next(text::edit(pod, "Or correct claimName")),
+            ),
+            Lookup::Missing | Lookup::Unknown => diagnosis.is_progressing = true,
+        }
+    }
+    diagnosis
+}
+
+/// Examines a scheduled pod that is not ready although none of its containers reports a failure.
+fn unready<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
+    let age = cx.since(pod.condition("PodScheduled")["lastTransitionTime"].time().or(pod.created));
+    let has_ready_containers = pod.has_condition("ContainersReady");
+    let ready = pod.condition("Ready");
+    if has_ready_containers && ready["reason"] == "ReadinessGatesNotReady" {
+        if cx.since(pod.condition("ContainersReady")["lastTransitionTime"].time()) < STUCK_SECONDS {
+            return Diagnosis::progressing();
+        }
+        return Finding::new(
+            Cause::ReadinessGatePending,
+            pod,
+            "The containers are ready, but a readiness gate is not.",
+        )
+        .with_condition(ready)
+        .next("Check the controller that sets this condition.")
+        .next(text::edit(pod, "If there is none, remove readinessGates"))
+        .into();
+    }
+    if has_ready_containers || age >= STUCK_SECONDS {
+        let node = node_failure(cx, pod);
+        if node.has_findings() {
+            return node;
+        }
+    }
+    if pod.status["phase"] != "Pending" || Container::all(pod).any(|container| container.is_running()) {
+        return Diagnosis::progressing();
+    }
+    if !pod.has_condition("PodReadyToStartContainers") {
+        let mut diagnosis = claims(cx, pod);
+        if !diagnosis.has_findings() {
+            diagnosis.findings.extend(sandbox_failure(cx, pod));
+        }
+        if diagnosis.has_findings() {
+            return diagnosis;
+        }
+    }
+    if age < START_SECONDS {
+        return Diagnosis::progressing();
+    }
+    Finding::new(Cause::StartFailed, pod, "The containers have not started, and the node reports no error.")
+        .warning()
+        .with(Source::Status, format!("scheduled to {} {} ago", pod.spec["nodeName"].text(), text::duration(age)))
+        .next(format!(
+            "See whether an image is still being pulled: {}.",
+            kubectl(pod, format!("describe {}", text::name(pod)))
+        ))
+        .into()
+}
+
+/// Returns a finding if the pod's node is gone or not ready.
+pub(super) fn node_failure<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
+    let name = pod.spec["nodeName"].text();
+    match cx.get(NODE, "", name) {
+        Lookup::Found(node) if !nodes::is_ready(node) => cx.examine(node),
+        Lookup::Missing => Finding::new(Cause::NodeNotReady, pod, format!("The pod's node {name:?} does not exist."))
+            .with(Source::Spec, format!("nodeName: {name}"))
+            .next(text::edit(pod, "Remove or correct nodeName"))
+            .into(),
+        _ => Diagnosis::default(),
+    }
+}
+
+/// Volumes and the sandbox report their failures only in events.
+fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
+    let reasons = ["FailedMount", "FailedAttachVolume", "FailedMapVolume", "FailedCreatePodSandBox"];
+    let event = cx.warnings(pod).iter().find(|event| reasons.contains(&event.reason.as_str()))?;
+    let node = text::word(pod.spec["nodeName"].text());
+    let finding = references::missing(pod, &event.message).unwrap_or_else(|| {
+        if event.reason == "FailedCreatePodSandBox" {
+            return Finding::new(Cause::StartFailed, pod, "The node cannot create the pod's sandbox.")
+                .next(format!("Run `corten doctor` on node {node}, unless the message names a field of the pod."));
+        }
+        let volume = text::between(&event.message, "for volume \"", "\"");
+        let volume = volume.map_or_else(|| "A volume".to_owned(), |name| format!("Volume {name:?}"));
+        Finding::new(Cause::VolumeMountFailed, pod, format!("{volume} cannot be mounted."))
+            .next(format!("Make its source available on node {node}."))
+            .next(text::edit(pod, "Or correct the volume"))
+    });
+    Some(finding.with_event(Some(event)))
+}
+
+fn failed(cx: &Context<'_>, pod: &Object) -> Diagnosis {
+    let (reason, message) = (pod.status["reason"].text(), pod.status["message"].text());
+    let finding = if reason == "Evicted" {
+        let change = match () {
+            () if message.contains("emory") => "Raise the memory request to what the pod uses",
+            () if message.contains("limit") => "Write less to local storage, or raise the limit that was exceeded",
+            () => "Free resources on the node, or request what the pod uses",
+        };
+        Finding::new(Cause::Evicted, pod, "The node evicted the pod.").next(text::edit(pod, change))
+    } else {
+        let containers = if reason.is_empty() { containers::examine(cx, pod) } else { Diagnosis::default() };
+        if containers.has_findings() {
+            return containers;
+        }
+        let summary =
+            if reason.is_empty() { "The pod failed.".to_owned() } else { format!("The pod failed: {reason}.") };
+        let step = match reason {
+            "DeadlineExceeded" => text::edit(pod, "Raise activeDeadlineSeconds"),
+            _ => format!("See {}, then recreate the pod.", kubectl(pod, format!("describe {}", text::name(pod)))),
+        };
+        Finding::new(Cause::PodFailed, pod, summary).next(step)
+    };
+    finding.with(Source::Status, message).with(Source::Spec, format!("node: {}", pod.spec["nodeName"].text())).into()
+}

@@ -1,0 +1,209 @@
+//! Pods without a node.
+
+use corten_api::Typed;
+use corten_api::api::core::v1::{Pod, PodSpec, Taint};
+use corten_api::placement::{matches_node, tolerates};
+use corten_api::quantity::Quantity;
+use serde_json::json;
+
+use super::finding::Diagnosis;
+use super::text::{self, kubectl, word};
+use super::{CLAIM, Context, NODE, SETTLE_SECONDS, STUCK_SECONDS, pods, storage};
+use crate::json::Json;
+use crate::object::Object;
+use crate::report::{Cause, Finding, Source};
+use crate::snapshot::selector;
+
+pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
+    let gates = pod.spec["schedulingGates"].items();
+    if !gates.is_empty() {
+        return if cx.since(pod.created) < SETTLE_SECONDS { Diagnosis::progressing() } else { gated(pod).into() };
+    }
+    let claims = pods::claims(cx, pod);
+    if claims.has_findings() {
+        return claims;
+    }
+    let condition = pod.condition("PodScheduled");
+    if condition["status"] != "False" || condition["reason"] == "SchedulingGated" {
+        return unprocessed(cx, pod).map_or_else(Diagnosis::progressing, Into::into);
+    }
+    let message = condition["message"].text().split(" preemption: ").next().unwrap_or_default();
+    let message = message.trim_end_matches(" no new claims to deallocate,");
+    let is_preempting = pod.status["nominatedNodeName"].is_string();
+    let awaits_claim = claims.is_progressing && message.to_lowercase().contains("persistentvolumeclaim");
+    if (is_preempting || awaits_claim) && cx.since(pod.created) < 2 * STUCK_SECONDS {
+        return Diagnosis::progressing();
+    }
+    rejected(cx, pod, message).map(|finding| finding.with(Source::Scheduler, message))
+}
+
+fn gated(pod: &Object) -> Finding {
+    let gates = text::list(pod.spec["schedulingGates"].items().iter().map(|gate| gate["name"].text()));
+    let patch = format!(r#"patch {} --type=merge -p '{{"spec":{{"schedulingGates":null}}}}'"#, text::name(pod));
+    Finding::new(Cause::SchedulingGated, pod, format!("The pod is held back by scheduling gates: {gates}."))
+        .warning()
+        .with(Source::Spec, format!("schedulingGates: {gates}"))
+        .next(format!("Check the controller that removes them, or remove them: {}.", kubectl(pod, patch)))
+}
+
+/// Examines a pod for which no scheduler has reported a result.
+fn unprocessed(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
+    let (age, scheduler) = (cx.since(pod.created), pod.spec["schedulerName"].text());
+    if age < STUCK_SECONDS {
+        return None;
+    }
+    let mut claims = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
+    if let Some(claim) = claims.find(|claim| claim.status["phase"] == "Pending") {
+        let mut finding = storage::unprovisioned(cx, claim);
+        finding.path.push(claim.reference());
+        return Some(finding);
+    }
+    let step = match scheduler {
+        "default-scheduler" => "Check the scheduler with `corten status` on a server.".to_owned(),
+        _ => text::edit(pod, "Start that scheduler, or remove schedulerName"),
+    };
+    let finding =
+        Finding::new(Cause::SchedulerMissing, pod, format!("Scheduler {scheduler:?} has not processed the pod."));
+    Some(finding.with(Source::Status, format!("no scheduling result after {}", text::duration(age))).next(step))
+}
+
+/// The scheduler names the first filter that each node failed. The nodes that failed last came closest to fitting.
+fn rejected<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
+    let has = |pattern: &str| message.contains(pattern);
+    let finding =
+        |cause: Cause, summary: &str, change: &str| Finding::new(cause, pod, summary).next(text::edit(pod, change));
+    if has("pod affinity") || has("anti-affinity") || has("topology spread") {
+        let rule = match () {
+            () if has("anti-affinity") => "pod anti-affinity",
+            () if has("pod affinity") => "pod affinity",
+            () => "topology spread constraints",
+        };
+        let change = "Add nodes, run fewer replicas, or make the rule a preference";
+        finding(Cause::PodAffinityUnsatisfied, &format!("No node satisfies the {rule}."), change).into()
+    } else if has("Insufficient ") || has("Too many pods") {
+        insufficient(cx, pod, message).into()
+    } else if has("free ports") {
+        let ports = pod.spec["containers"].items().iter().flat_map(|container| container["ports"].items());
+        let ports = text::list(ports.filter_map(|port| port.get("hostPort")).map(text::plain));
+        let summary = format!("Host port {ports} is in use on every suitable node.");
+        finding(Cause::HostPortConflict, &summary, "Use a Service instead of hostPort, or one replica per node").into()
+    } else if !has("olume") && (has("affinity/selector") || has("taint") || has("were unschedulable")) {
+        placement(cx, pod, message)
+    } else {
+        let command = format!("corten explain-scheduling -n {} {}", word(&pod.namespace), word(&pod.name));
+        let finding = Finding::new(Cause::Unschedulable, pod, "No node can run the pod.");
+        finding.next(format!("See the result for each node with `{command}` on a server.")).into()
+    }
+}
+
+fn insufficient(cx: &Context<'_>, pod: &Object, message: &str) -> Finding {
+    let names = message.split("Insufficient ").skip(1).filter_map(|rest| rest.split([',', ' ']).next());
+    let names: Vec<&str> = names.map(|name| name.trim_end_matches('.')).collect();
+    if names.is_empty() {
+        return Finding::new(Cause::InsufficientResources, pod, "Every suitable node has its maximum number of pods.")
+            .next("Add a node with `corten join`, or remove pods.");
+    }
+    let summary = format!("No node has enough free {}.", names.join(" and "));
+    let mut finding = Finding::new(Cause::InsufficientResources, pod, summary);
+    let nodes = cx.list(NODE, "").unwrap_or_default();
+    let amount = |value: &serde_json::Value| value.text().parse::<Quantity>().unwrap_or_default();
+    let mut is_too_large = false;
+    for name in names {
+        let request = |container: &serde_json::Value| amount(&container["resources"]["requests"][name]);
+        let main: Quantity = pod.spec["containers"].items().iter().map(request).sum();
+        let requested = pod.spec["initContainers"].items().iter().chain([&pod.spec]).map(request).fold(main, Ord::max);
+        finding = finding.with(Source::Spec, format!("the pod requests {name}: {requested}"));
+        if let Some(largest) = nodes.iter().map(|node| amount(&node.status["allocatable"][name])).max() {
+            is_too_large |= requested > largest;
+            finding = finding.with(Source::Status, format!("the largest node has {name}: {largest} in total"));
+        }
+    }
+    if is_too_large {
+        return finding.next(text::edit(pod, "It would not fit on an empty node. Lower resources.requests"));
+    }
+    finding
+        .next(text::edit(pod, "Lower resources.requests"))
+        .next("Or free capacity, or add a node with `corten join`.")
+}
+
+/// Tells a selector that matches no node from one whose nodes are all tainted, cordoned or down.
+fn placement<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
+    let spec = Pod::from_value(json!({"metadata": {}, "spec": pod.spec})).ok().and_then(|pod| pod.spec);
+    let (Some(nodes), Some(spec)) = (cx.list(NODE, ""), spec) else {
+        return if message.contains("affinity/selector") { mismatch(pod) } else { tainted(pod, None) }.into();
+    };
+    let selected: Vec<&Object> =
+        nodes.into_iter().filter(|node| matches_node(&spec, &node.name, Some(&node.labels))).collect();
+    if selected.is_empty() {
+        return mismatch(pod).into();
+    }
+    // A node that only needs to recover or be uncordoned is more likely meant for the pod than a reserved one.
+    let is_reserved = |taint: &Taint| !taint.key.starts_with("node.kubernetes.io/");
+    let blocked = selected.into_iter().map(|node| (node, untolerated(&spec, node)));
+    let (reserved, others): (Vec<_>, Vec<_>) = blocked.partition(|(_, taints)| taints.iter().any(is_reserved));
+    let mut diagnosis = Diagnosis::default();
+    for (node, _) in others {
+        diagnosis.merge(cx.examine(node));
+        if node.spec["unschedulable"] == true {
+            let mut finding = Finding::new(Cause::NodeCordoned, node, format!("Node {:?} is cordoned.", node.name));
+            finding.path.push(node.reference());
+            diagnosis.add(finding.next(format!("Allow new pods on it: `kubectl uncordon {}`.", word(&node.name))));
+        }
+    }
+    if diagnosis.has_findings() {
+        return diagnosis;
+    }
+    match reserved.iter().find_map(|(node, taints)| Some((*node, taints.iter().find(|taint| is_reserved(taint))?))) {
+        Some(taint) => tainted(pod, Some(taint)).into(),
+        // The nodes have changed since the scheduler's attempt, or are still starting.
+        None if cx.since(pod.created) < 2 * STUCK_SECONDS => Diagnosis::progressing(),
+        None => tainted(pod, None).into(),
+    }
+}
+
+fn untolerated(spec: &PodSpec, node: &Object) -> Vec<Taint> {
+    let taints = node.spec["taints"].items().iter().map(|taint| Taint {
+        key: taint["key"].text().to_owned(),
+        value: taint["value"].as_str().map(str::to_owned),
+        effect: taint["effect"].text().to_owned(),
+        time_added: None,
+    });
+    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
+    taints.filter(|taint| taint.effect != "PreferNoSchedule" && !tolerates(tolerations, taint)).collect()
+}
+
+fn mismatch(pod: &Object) -> Finding {
+    let labels = selector(&text::labels(&pod.spec["nodeSelector"]));
+    let affinity = &pod.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    if affinity.is_null() {
+        return Finding::new(Cause::NodeSelectorMismatch, pod, format!("No node has the labels {labels}."))
+            .with(Source::Spec, format!("nodeSelector: {labels}"))
+            .next(format!("Label a node: `kubectl label node NODE {}`.", word(&labels).replace(',', " ")))
+            .next(text::edit(pod, "Or correct nodeSelector"));
+    }
+    let terms = affinity["nodeSelectorTerms"].items().iter().map(|term| {
+        let requirements = term["matchExpressions"].items().iter().chain(term["matchFields"].items());
+        text::list(requirements.map(|requirement| {
+            let values = text::list(requirement["values"].items().iter().map(Json::text));
+            format!("{} {} ({values})", requirement["key"].text(), requirement["operator"].text())
+        }))
+    });
+    Finding::new(Cause::NodeSelectorMismatch, pod, "No node matches the required node affinity.")
+        .with(Source::Spec, format!("nodeAffinity: {}", terms.collect::<Vec<_>>().join(" or ")))
+        .with(Source::Spec, if labels.is_empty() { labels } else { format!("nodeSelector: {labels}") })
+        .next("Compare it with `kubectl get nodes --show-labels`.")
+        .next(text::edit(pod, "Label a node, or correct the affinity"))
+}
+
+fn tainted(pod: &Object, example: Option<(&Object, &Taint)>) -> Finding {
+    let Some((node, Taint { key, value, effect, .. })) = example else {
+        return Finding::new(Cause::UntoleratedTaint, pod, "The suitable nodes are tainted or cordoned.")
+            .next("See their taints with `kubectl describe nodes`.")
+            .next(text::edit(pod, "Remove a taint, or add a toleration"));
+    };
+    let taint = format!("{key}{}:{effect}", value.as_ref().map(|value| format!("={value}")).unwrap_or_default());
+    Finding::new(Cause::UntoleratedTaint, pod, format!("The pod does not tolerate the taint {taint}."))
+        .with(Source::Spec, format!("node {} has the taint {taint}", node.name))
+        .next(text::edit(pod, "Add a toleration"))
+        .next(format!("Or remove the taint: `kubectl taint node {} {}-`.", word(&node.name), word(&taint)))
+}

@@ -1,0 +1,156 @@
+//! Selects the objects to examine, and assembles the report.
+
+use std::collections::HashMap;
+
+use corten_api::status::Status;
+use corten_client::Resource;
+
+use super::finding::Diagnosis;
+use super::{
+    AUTOSCALER, CLAIM, CRON_JOB, Context, DAEMON_SET, DEPLOYMENT, INGRESS, JOB, NAMESPACE, NODE, POD, REPLICA_SET,
+    REPLICATION_CONTROLLER, SERVICE, STATEFUL_SET, VOLUME, text,
+};
+use crate::Subject;
+use crate::object::Object;
+use crate::report::{Evidence, Item, Report, Source, State};
+use crate::snapshot::{Kind, Lookup, View};
+
+const MAX_ITEMS: usize = 500;
+const MAX_LOGS: usize = 50;
+
+/// The built-in kinds that are examined in a namespace, in the order of the report.
+const NAMESPACED: [Kind<'_>; 12] = [
+    DEPLOYMENT,
+    STATEFUL_SET,
+    DAEMON_SET,
+    CRON_JOB,
+    JOB,
+    REPLICA_SET,
+    REPLICATION_CONTROLLER,
+    POD,
+    CLAIM,
+    SERVICE,
+    INGRESS,
+    AUTOSCALER,
+];
+const CLUSTER_SCOPED: [Kind<'_>; 3] = [NODE, VOLUME, ("apiregistration.k8s.io", "APIService")];
+/// The groups under `k8s.io` that are defined by CustomResourceDefinitions.
+const CUSTOM_GROUPS: [&str; 3] = ["gateway.networking.k8s.io", "snapshot.storage.k8s.io", "autoscaling.k8s.io"];
+
+/// Runs the rules once. Returns `None` if the subject has not been read.
+pub(crate) fn report(view: &View<'_>, subject: &Subject) -> Result<Option<Report>, Status> {
+    let cx = Context::new(view, matches!(subject, Subject::One { resource, .. } if resource != "namespaces"));
+    let mut incomplete = Vec::new();
+    let mut items = match subject {
+        Subject::All { namespace } => unhealthy(&cx, namespace.as_deref())?,
+        Subject::One { group, resource, namespace, name } => {
+            let Some(object) = find(&cx, group, resource, namespace.as_deref(), name)? else { return Ok(None) };
+            vec![item(object, cx.examine(object))]
+        }
+    };
+    if items.len() > MAX_ITEMS {
+        incomplete.push(format!("only {MAX_ITEMS} of {} unhealthy objects are listed", items.len()));
+        items.truncate(MAX_ITEMS);
+    }
+    let findings = items.iter_mut().flat_map(|item| &mut item.findings);
+    for finding in findings.filter(|finding| finding.log.is_some()).take(MAX_LOGS) {
+        let log = finding.log.take().and_then(|log| view.log(log)).filter(|log| !log.trim().is_empty());
+        finding.evidence.extend(log.map(|log| Evidence { source: Source::Log, text: text::shorten_log(log) }));
+    }
+    Ok(Some(Report { items, incomplete }))
+}
+
+fn find<'a>(
+    cx: &Context<'a>,
+    group: &str,
+    plural: &str,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<Option<&'a Object>, Status> {
+    let Some(resource) = cx.resources().find(|resource| resource.group == group && resource.plural == plural) else {
+        return Err(not_found(format!("the server has no resource {plural:?} in group {group:?}")));
+    };
+    if resource.namespaced != namespace.is_some() {
+        let problem = if resource.namespaced { "need a namespace" } else { "have no namespace" };
+        return Err(Status::bad_request(format!("{plural} {problem}")));
+    }
+    match cx.get((group, &resource.kind), namespace.unwrap_or_default(), name) {
+        Lookup::Missing => {
+            let place = namespace.map(|namespace| format!(" in namespace {namespace:?}")).unwrap_or_default();
+            Err(not_found(format!("{plural} {name:?} not found{place}")))
+        }
+        lookup => Ok(lookup.found()),
+    }
+}
+
+fn not_found(message: String) -> Status {
+    Status::failure(404, "NotFound", message)
+}
+
+fn unhealthy(cx: &Context<'_>, namespace: Option<&str>) -> Result<Vec<Item>, Status> {
+    let namespaces = match namespace {
+        Some(name) => find(cx, "", "namespaces", None, name)?.into_iter().collect(),
+        None => cx.list(NAMESPACE, "").unwrap_or_default(),
+    };
+    let mut objects = top_level(cx, namespace.unwrap_or_default());
+    objects.extend(namespaces.into_iter().filter(|namespace| namespace.deleted.is_some()));
+    let items = objects.into_iter().map(|object| (object, cx.examine(object)));
+    let items = items.filter(|(_, diagnosis)| !diagnosis.findings.is_empty());
+    let mut items: Vec<Item> = items.map(|(object, diagnosis)| item(object, diagnosis)).collect();
+    items.sort_by(|a, b| a.object.namespace.cmp(&b.object.namespace));
+    Ok(items)
+}
+
+/// Returns the objects of a namespace, or of the cluster if it is empty, that are not examined through their owner.
+pub(super) fn top_level<'a>(cx: &Context<'a>, namespace: &str) -> Vec<&'a Object> {
+    let mut kinds: Vec<Kind<'_>> = CLUSTER_SCOPED.into_iter().filter(|_| namespace.is_empty()).collect();
+    let custom = cx.resources().filter(|resource| is_custom(resource) && (resource.namespaced || namespace.is_empty()));
+    kinds.extend(custom.map(|resource| (resource.group.as_str(), resource.kind.as_str())).chain(NAMESPACED));
+    let all: Vec<&Object> = kinds.into_iter().filter_map(|kind| cx.list(kind, namespace)).flatten().collect();
+    let mut owners: HashMap<&str, (&Object, Option<Vec<Kind<'_>>>)> =
+        all.iter().filter(|object| object.kind() != POD).map(|object| (object.uid.as_str(), (*object, None))).collect();
+    let is_top_level = |object: &&Object| {
+        let owner = object.owner.as_ref().and_then(|owner| owners.get_mut(owner.uid.as_str()));
+        let Some((owner, kinds)) = owner else { return true };
+        !kinds.get_or_insert_with(|| dependent_kinds(cx, owner)).contains(&object.kind())
+    };
+    all.iter().copied().filter(is_top_level).collect()
+}
+
+/// Returns the kinds of the dependents that the rule of `owner` follows.
+pub(super) fn dependent_kinds<'a>(cx: &Context<'a>, owner: &Object) -> Vec<Kind<'a>> {
+    match owner.kind() {
+        DEPLOYMENT => vec![REPLICA_SET],
+        CRON_JOB => vec![JOB],
+        REPLICA_SET | REPLICATION_CONTROLLER | STATEFUL_SET | DAEMON_SET | JOB => vec![POD],
+        (group, _) if is_custom(&owner.resource) => {
+            let related = cx.resources().filter(|resource| resource.group == group && resource.listable);
+            let related = related.filter(|resource| resource.namespaced || !owner.resource.namespaced);
+            related.map(|resource| (resource.group.as_str(), resource.kind.as_str())).chain(NAMESPACED).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the dependents of an object, of the kinds that its rule follows.
+pub(super) fn dependents<'a>(cx: &Context<'a>, owner: &Object) -> Vec<&'a Object> {
+    let kinds = dependent_kinds(cx, owner).into_iter();
+    kinds.filter_map(|kind| cx.owned(kind, owner, &Default::default())).flatten().collect()
+}
+
+fn is_custom(resource: &Resource) -> bool {
+    let group = resource.group.as_str();
+    resource.listable && group.contains('.') && (!group.ends_with(".k8s.io") || CUSTOM_GROUPS.contains(&group))
+}
+
+fn item(object: &Object, diagnosis: Diagnosis) -> Item {
+    let Diagnosis { mut findings, is_progressing, is_partial } = diagnosis;
+    findings.sort_by_key(|finding| finding.severity);
+    let state = match () {
+        () if !findings.is_empty() => State::Unhealthy,
+        () if is_partial => State::Unknown,
+        () if is_progressing => State::Progressing,
+        () => State::Healthy,
+    };
+    Item { object: object.reference(), healthy: matches!(state, State::Healthy | State::Progressing), state, findings }
+}

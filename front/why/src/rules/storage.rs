@@ -1,0 +1,92 @@
+//! PersistentVolumeClaims and PersistentVolumes.
+
+use super::finding::Diagnosis;
+use super::text::{self, word};
+use super::{Context, SETTLE_SECONDS, STUCK_SECONDS};
+use crate::json::Json;
+use crate::object::Object;
+use crate::report::{Cause, Finding, Source};
+use crate::snapshot::Lookup;
+
+const STORAGE_CLASS: (&str, &str) = ("storage.k8s.io", "StorageClass");
+
+pub(super) fn claim(cx: &Context<'_>, claim: &Object) -> Diagnosis {
+    let (volume, class) = (claim.spec["volumeName"].text(), claim.spec["storageClassName"].text());
+    let unbound =
+        |summary: String| Finding::new(Cause::ClaimUnbound, claim, summary).with(Source::Spec, request(claim));
+    match claim.status["phase"].text() {
+        "Bound" => return Diagnosis::default(),
+        "Lost" => {
+            let finding = unbound(format!("The claim has lost its PersistentVolume {volume:?}."));
+            return finding.next("Restore the volume, or recreate the claim.").into();
+        }
+        _ if cx.since(claim.created) < SETTLE_SECONDS => return Diagnosis::progressing(),
+        _ => {}
+    }
+    let event = cx.warnings(claim).first();
+    if !volume.is_empty() {
+        return unbound(format!("PersistentVolume {volume:?} is missing, taken, or does not match the claim."))
+            .with_event(event)
+            .next(format!("Compare the claim with `kubectl describe pv {}`.", word(volume)))
+            .into();
+    }
+    if class.is_empty() {
+        return unbound(
+            "No PersistentVolume matches the claim, and it has no StorageClass to provision one.".to_owned(),
+        )
+        .next("Create a matching volume, or recreate the claim with a class from `kubectl get storageclass`.")
+        .into();
+    }
+    let is_reported_missing = event.is_some_and(|event| event.message.ends_with(&format!("{class:?} not found")));
+    match cx.get(STORAGE_CLASS, "", class) {
+        Lookup::Missing => missing_class(cx, claim, class).into(),
+        Lookup::Unknown if is_reported_missing => missing_class(cx, claim, class).into(),
+        _ if event.is_some() && !is_reported_missing => unprovisioned(cx, claim).into(),
+        Lookup::Found(class) if class.spec["volumeBindingMode"] == "WaitForFirstConsumer" => Diagnosis::default(),
+        Lookup::Found(_) if cx.since(claim.created) >= STUCK_SECONDS => unprovisioned(cx, claim).into(),
+        _ => Diagnosis::progressing(),
+    }
+}
+
+fn missing_class(cx: &Context<'_>, claim: &Object, class: &str) -> Finding {
+    let classes = text::list(cx.list(STORAGE_CLASS, "").unwrap_or_default().into_iter().map(|class| &class.name));
+    Finding::new(Cause::MissingStorageClass, claim, format!("StorageClass {class:?} does not exist."))
+        .with(Source::Spec, request(claim))
+        .with(Source::Status, if classes.is_empty() { classes } else { format!("existing classes: {classes}") })
+        .next("Create the class, or recreate the claim with another storageClassName; omit it for the default class.")
+}
+
+/// Reports a claim for which its class has not provided a volume.
+pub(super) fn unprovisioned(cx: &Context<'_>, claim: &Object) -> Finding {
+    let name = claim.spec["storageClassName"].text();
+    let class = cx.get(STORAGE_CLASS, "", name).found();
+    let event = cx.warnings(claim).first();
+    let step = match class.map_or("", |class| class.spec["provisioner"].text()) {
+        _ if event.is_some() => {
+            "Recreate the claim with a request that the class supports, or use another class.".to_owned()
+        }
+        "kubernetes.io/no-provisioner" => "Create a PersistentVolume of this class that matches the claim.".to_owned(),
+        "" => "Check that the provisioner of the class is running.".to_owned(),
+        provisioner => format!("Check that provisioner {provisioner} is installed and running."),
+    };
+    Finding::new(Cause::ClaimUnbound, claim, format!("StorageClass {name:?} has not provided a volume."))
+        .with_event(event)
+        .with(Source::Spec, request(claim))
+        .next(step)
+}
+
+fn request(claim: &Object) -> String {
+    let modes = text::list(claim.spec["accessModes"].items().iter().map(Json::text));
+    let (size, class) = (claim.spec["resources"]["requests"]["storage"].text(), claim.spec["storageClassName"].text());
+    format!("claim {} requests {size}, {modes}, class {class:?}", claim.name)
+}
+
+pub(super) fn volume(volume: &Object) -> Diagnosis {
+    if volume.status["phase"] != "Failed" {
+        return Diagnosis::default();
+    }
+    Finding::new(Cause::ConditionFailed, volume, "The volume could not be reclaimed.")
+        .with(Source::Status, volume.status["message"].text())
+        .next(format!("Remove its data yourself, then run `kubectl delete pv {}`.", word(&volume.name)))
+        .into()
+}

@@ -1,0 +1,101 @@
+//! Wording that the rules share: commands, durations and lists.
+
+use serde_json::Value;
+
+use crate::object::{LabelMap, Object};
+
+const MAX_TEXT_BYTES: usize = 1000;
+const MAX_LOG_LINE_BYTES: usize = 300;
+const MAX_LISTED: usize = 5;
+
+pub(crate) fn shorten(text: &str) -> String {
+    cut(text, MAX_TEXT_BYTES)
+}
+
+pub(super) fn shorten_log(log: &str) -> String {
+    log.trim_end().lines().map(|line| cut(line, MAX_LOG_LINE_BYTES)).collect::<Vec<_>>().join("\n")
+}
+
+fn cut(text: &str, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
+        text.to_owned()
+    } else {
+        format!("{}…", &text[..text.floor_char_boundary(max_bytes)])
+    }
+}
+
+/// Returns a word for a shell command. Names also come from messages, so one that a shell would interpret is replaced.
+pub(super) fn word(text: &str) -> &str {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:@=,".contains(&byte));
+    if is_plain && !text.is_empty() && !text.starts_with('-') { text } else { "NAME" }
+}
+
+/// Returns a kubectl command, in backticks, for the namespace of `object`.
+pub(super) fn kubectl(object: &Object, arguments: impl AsRef<str>) -> String {
+    match object.namespace.as_str() {
+        "" => format!("`kubectl {}`", arguments.as_ref()),
+        namespace => format!("`kubectl -n {} {}`", word(namespace), arguments.as_ref()),
+    }
+}
+
+/// Returns `kind/name` for a command.
+pub(super) fn name(object: &Object) -> String {
+    format!("{}/{}", word(&object.resource.kind.to_lowercase()), word(&object.name))
+}
+
+/// Returns `kind/name` of the workload whose template defines the pods of `object`, if it can be edited.
+pub(super) fn template(object: &Object) -> Option<String> {
+    let (kind, name) = match (object.resource.kind.as_str(), &object.owner) {
+        ("Pod", Some(owner)) | ("ReplicaSet" | "Job", Some(owner)) => (owner.kind.as_str(), owner.name.as_str()),
+        (kind, _) => (kind, object.name.as_str()),
+    };
+    let hash = object.labels.get("pod-template-hash");
+    match (kind, hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'))) {
+        ("ReplicaSet", Some(deployment)) => Some(format!("deployment/{}", word(deployment))),
+        ("Deployment" | "ReplicaSet" | "ReplicationController" | "StatefulSet" | "DaemonSet" | "CronJob", _) => {
+            Some(format!("{}/{}", kind.to_lowercase(), word(name)))
+        }
+        _ => None,
+    }
+}
+
+/// Returns a sentence that tells the user where to make `change` to the pods of `object`.
+pub(super) fn edit(object: &Object, change: impl AsRef<str>) -> String {
+    let change = change.as_ref();
+    match (template(object), &object.owner) {
+        (Some(workload), _) => format!("{change}: {}.", kubectl(object, format!("edit {workload}"))),
+        (None, Some(owner)) if owner.kind == "Node" => format!("{change} in the static pod's manifest."),
+        (None, Some(owner)) => format!("{change} in the manifest of {} {}, and recreate it.", owner.kind, owner.name),
+        (None, None) => format!("{change} in the {}'s manifest, and recreate it.", object.resource.kind),
+    }
+}
+
+/// Returns the text between `before` and the next `after`, or the end.
+pub(super) fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
+    text.split_once(before)?.1.split(after).next()
+}
+
+/// Joins the first few entries.
+pub(super) fn list<T: AsRef<str>>(entries: impl IntoIterator<Item = T>) -> String {
+    let entries: Vec<T> = entries.into_iter().collect();
+    let first = entries.iter().take(MAX_LISTED).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
+    if entries.len() > MAX_LISTED { format!("{first} and {} more", entries.len() - MAX_LISTED) } else { first }
+}
+
+pub(super) fn duration(seconds: i64) -> String {
+    match seconds.max(0) {
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ ..7200 => format!("{}m", seconds / 60),
+        seconds @ ..172_800 => format!("{}h", seconds / 3600),
+        seconds => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// Returns a string or a number as it is written.
+pub(super) fn plain(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+pub(super) fn labels(map: &Value) -> LabelMap {
+    map.as_object().into_iter().flatten().map(|(key, value)| (key.clone(), plain(value))).collect()
+}

@@ -1,0 +1,248 @@
+//! What has been read so far, and the view through which the rules look it up.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, OnceLock};
+
+use corten_client::Resource;
+use jiff::Timestamp;
+
+use crate::object::{Event, LabelMap, Object};
+
+/// The API group and the kind.
+pub(crate) type Kind<'a> = (&'a str, &'a str);
+
+/// A read. Resources are indexes into [`Snapshot::resources`], and an empty namespace means all.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    Get { resource: usize, namespace: String, name: String },
+    List { resource: usize, namespace: String, selector: String },
+    Warnings { namespace: String },
+    Connect { namespace: String, pod: String, port: i64 },
+    Log(Log),
+}
+
+/// The end of a container's log.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Log {
+    pub(crate) namespace: String,
+    pub(crate) pod: String,
+    pub(crate) container: String,
+    pub(crate) previous: bool,
+}
+
+pub(crate) enum Data {
+    Objects(Listing),
+    /// By the UID of the object that they are about, newest first.
+    Events(HashMap<String, Vec<Event>>),
+    Text(String),
+    IsRefused(bool),
+}
+
+/// A failed read.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    /// The HTTP status.
+    pub(crate) code: u16,
+    pub(crate) message: String,
+}
+
+pub(crate) struct Snapshot {
+    /// The preferred version of each resource.
+    pub(crate) resources: Vec<Arc<Resource>>,
+    pub(crate) reads: HashMap<Need, Result<Data, Failure>>,
+    pub(crate) now: Timestamp,
+}
+
+/// Objects of one kind, with indexes that are built when first used.
+#[derive(Default)]
+pub(crate) struct Listing {
+    objects: Vec<Object>,
+    by_namespace: Index,
+    by_name: Index,
+    by_owner: Index,
+    by_label: Index,
+}
+
+/// Positions by the hash of a key. Hashes can collide, so lookups check what they find.
+type Index = OnceLock<HashMap<u64, Vec<usize>>>;
+
+impl Listing {
+    pub(crate) fn new(objects: Vec<Object>) -> Self {
+        Self { objects, ..Self::default() }
+    }
+
+    fn find<'a>(
+        &'a self,
+        index: &'a Index,
+        key: u64,
+        keys: fn(&Object) -> Vec<u64>,
+    ) -> impl ExactSizeIterator<Item = &'a Object> + use<'a> {
+        let index = index.get_or_init(|| {
+            let mut index: HashMap<u64, Vec<usize>> = HashMap::new();
+            for (position, object) in self.objects.iter().enumerate() {
+                keys(object).into_iter().for_each(|key| index.entry(key).or_default().push(position));
+            }
+            index
+        });
+        index.get(&key).map_or(&[][..], Vec::as_slice).iter().map(|position| &self.objects[*position])
+    }
+
+    fn in_namespace(&self, namespace: &str) -> Vec<&Object> {
+        if namespace.is_empty() {
+            return self.objects.iter().collect();
+        }
+        let found = self.find(&self.by_namespace, hash(namespace), |object| vec![hash(&object.namespace)]);
+        found.filter(|object| object.namespace == namespace).collect()
+    }
+}
+
+fn hash(key: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The result of looking an object up.
+pub(crate) enum Lookup<'a> {
+    Found(&'a Object),
+    Missing,
+    /// It has not been read yet, or cannot be.
+    Unknown,
+}
+
+impl<'a> Lookup<'a> {
+    pub(crate) fn found(self) -> Option<&'a Object> {
+        if let Self::Found(object) = self { Some(object) } else { None }
+    }
+}
+
+/// Looks things up in a snapshot, and records the reads that are absent or have failed. Either gives `None`.
+pub(crate) struct View<'a> {
+    snapshot: &'a Snapshot,
+    pub(crate) gaps: RefCell<BTreeSet<Need>>,
+    /// The number of lookups that met a gap.
+    pub(crate) misses: Cell<usize>,
+}
+
+impl<'a> View<'a> {
+    pub(crate) fn new(snapshot: &'a Snapshot) -> Self {
+        Self { snapshot, gaps: RefCell::default(), misses: Cell::new(0) }
+    }
+
+    pub(crate) fn resources(&self) -> impl Iterator<Item = &'a Resource> + use<'a> {
+        self.snapshot.resources.iter().map(|resource| &**resource)
+    }
+
+    /// Returns the seconds since a time; 0 if it is absent.
+    pub(crate) fn since(&self, time: Option<Timestamp>) -> i64 {
+        time.map_or(0, |time| self.snapshot.now.duration_since(time).as_secs())
+    }
+
+    pub(crate) fn get(&self, kind: Kind<'_>, namespace: &str, name: &str) -> Lookup<'a> {
+        let Some((resource, namespace)) = self.locate(kind, namespace) else { return Lookup::Missing };
+        if let Some(all) = self.loaded(resource, namespace) {
+            let keys = |object: &Object| vec![hash((&object.namespace, &object.name))];
+            let mut found = all.find(&all.by_name, hash((namespace, name)), keys);
+            let found = found.find(|object| object.name == name && object.namespace == namespace);
+            return found.map_or(Lookup::Missing, Lookup::Found);
+        }
+        let need = Need::Get { resource, namespace: namespace.to_owned(), name: name.to_owned() };
+        if let Some(Err(Failure { code: 404, .. })) = self.snapshot.reads.get(&need) {
+            return Lookup::Missing;
+        }
+        self.objects(need).and_then(|found| found.objects.first()).map_or(Lookup::Unknown, Lookup::Found)
+    }
+
+    pub(crate) fn list(&self, kind: Kind<'_>, namespace: &str) -> Option<Vec<&'a Object>> {
+        let (listing, namespace) = (self.listing(kind, namespace, "")?, self.locate(kind, namespace)?.1);
+        Some(listing.in_namespace(namespace))
+    }
+
+    /// Returns the objects that have all of these labels.
+    pub(crate) fn select(&self, kind: Kind<'_>, namespace: &str, labels: &LabelMap) -> Option<Vec<&'a Object>> {
+        let all = self.listing(kind, namespace, &selector(labels))?;
+        let keys = |object: &Object| object.labels.iter().map(|label| hash((&object.namespace, label))).collect();
+        let candidates = labels.iter().map(|label| all.find(&all.by_label, hash((namespace, label)), keys));
+        let candidates = candidates.min_by_key(ExactSizeIterator::len)?;
+        Some(candidates.filter(|object| object.namespace == namespace && has_labels(&object.labels, labels)).collect())
+    }
+
+    /// Returns the dependents of `owner`. `labels`, which they all have, narrows the read.
+    pub(crate) fn owned(&self, kind: Kind<'_>, owner: &Object, labels: &LabelMap) -> Option<Vec<&'a Object>> {
+        let all = self.listing(kind, &owner.namespace, &selector(labels))?;
+        let keys = |object: &Object| object.owner.iter().map(|owner| hash(&owner.uid)).collect();
+        let found = all.find(&all.by_owner, hash(&owner.uid), keys);
+        Some(found.filter(|object| object.owner.as_ref().is_some_and(|its| its.uid == owner.uid)).collect())
+    }
+
+    /// Returns the warning events of an object, newest first.
+    pub(crate) fn warnings(&self, object: &Object) -> &'a [Event] {
+        match self.read(Need::Warnings { namespace: object.namespace.clone() }) {
+            Some(Data::Events(events)) => events.get(&object.uid).map_or(&[], Vec::as_slice),
+            _ => &[],
+        }
+    }
+
+    pub(crate) fn log(&self, log: Log) -> Option<&'a str> {
+        if let Data::Text(text) = self.read(Need::Log(log))? { Some(text) } else { None }
+    }
+
+    /// Whether a pod refuses TCP connections to a port.
+    pub(crate) fn is_refused(&self, pod: &Object, port: i64) -> Option<bool> {
+        let need = Need::Connect { namespace: pod.namespace.clone(), pod: pod.name.clone(), port };
+        if let Data::IsRefused(is_refused) = self.read(need)? { Some(*is_refused) } else { None }
+    }
+
+    fn locate<'n>(&self, kind: Kind<'_>, namespace: &'n str) -> Option<(usize, &'n str)> {
+        let mut all = self.resources().enumerate();
+        let (index, resource) = all.find(|(_, resource)| resource.kind == kind.1 && resource.group == kind.0)?;
+        Some((index, if resource.namespaced { namespace } else { "" }))
+    }
+
+    /// Returns the unfiltered lists that include a namespace.
+    fn wider(resource: usize, namespace: &str) -> [Need; 2] {
+        ["", namespace].map(|namespace| Need::List { resource, namespace: namespace.into(), selector: String::new() })
+    }
+
+    fn loaded(&self, resource: usize, namespace: &str) -> Option<&'a Listing> {
+        Self::wider(resource, namespace).iter().find_map(|need| match self.snapshot.reads.get(need)? {
+            Ok(Data::Objects(listing)) => Some(listing),
+            _ => None,
+        })
+    }
+
+    fn listing(&self, kind: Kind<'_>, namespace: &str, selector: &str) -> Option<&'a Listing> {
+        let (resource, namespace) = self.locate(kind, namespace)?;
+        // If a wider list has failed, its parts are not tried one by one.
+        let wider = Self::wider(resource, namespace).into_iter().find(|need| self.snapshot.reads.contains_key(need));
+        self.objects(wider.unwrap_or_else(|| Need::List {
+            resource,
+            namespace: namespace.into(),
+            selector: selector.into(),
+        }))
+    }
+
+    fn objects(&self, need: Need) -> Option<&'a Listing> {
+        if let Data::Objects(listing) = self.read(need)? { Some(listing) } else { None }
+    }
+
+    fn read(&self, need: Need) -> Option<&'a Data> {
+        let data = self.snapshot.reads.get(&need).and_then(|result| result.as_ref().ok());
+        if data.is_none() {
+            self.gaps.borrow_mut().insert(need);
+            self.misses.set(self.misses.get() + 1);
+        }
+        data
+    }
+}
+
+/// Formats labels as a selector: `a=b,c=d`.
+pub(crate) fn selector(labels: &LabelMap) -> String {
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+}
+
+pub(crate) fn has_labels(labels: &LabelMap, required: &LabelMap) -> bool {
+    required.iter().all(|(key, value)| labels.get(key) == Some(value))
+}

@@ -1,0 +1,309 @@
+//! Table tests of the rules, for states that are slow or hard to produce on a real cluster.
+//!
+//! Objects are written as `KIND NAME YAML`. They are an hour old and in one namespace, and `$N` is the time N seconds
+//! ago. The first one is examined.
+
+use corten_why::{Report, Subject, diagnose};
+use jiff::{SignedDuration, Timestamp};
+use kube::client::Body;
+use serde_json::{Value, json};
+
+/// The group, kind and plural of each resource. Those of the core group come first.
+const KINDS: &str = "/Pod/pods /Node/nodes /Namespace/namespaces /Service/services /Event/events \
+    /PersistentVolumeClaim/persistentvolumeclaims apps/Deployment/deployments apps/ReplicaSet/replicasets \
+    apps/StatefulSet/statefulsets batch/Job/jobs batch/CronJob/cronjobs \
+    networking.k8s.io/NetworkPolicy/networkpolicies example.com/Widget/widgets";
+
+fn now() -> Timestamp {
+    Timestamp::from_second(1_800_000_000).expect("a time")
+}
+
+fn kinds() -> impl Iterator<Item = Vec<&'static str>> {
+    KINDS.split_whitespace().map(|kind| kind.split('/').collect())
+}
+
+fn is_namespaced(kind: &str) -> bool {
+    kind != "Node" && kind != "Namespace"
+}
+
+fn object(text: &str) -> Value {
+    let [kind, name, yaml] = text.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
+    let ago = |seconds: i64| (now() - SignedDuration::from_secs(seconds)).to_string();
+    let mut parts = yaml.split('$');
+    let mut yaml = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
+        yaml += &format!("\"{}\"{rest}", ago(part[..part.len() - rest.len()].parse().expect("seconds")));
+    }
+    let mut object: Value = serde_saphyr::from_str(&format!("{{{yaml}}}")).expect("YAML");
+    let mut metadata = json!({"name": name, "uid": name, "creationTimestamp": ago(3600)});
+    metadata["namespace"] = if is_namespaced(kind) { "demo" } else { "" }.into();
+    metadata["ownerReferences"] = object.get("owner").map(|uid| json!([{"uid": uid}])).into();
+    for (field, value) in object["metadata"].as_object().into_iter().flatten() {
+        metadata[field] = value.clone();
+    }
+    (object["kind"], object["metadata"]) = (kind.into(), metadata);
+    object
+}
+
+/// Responds to discovery, `get` and `list`. A `Forbidden` object makes the resource of its name unreadable.
+fn respond(objects: &[Value], path: &str) -> (u16, Value) {
+    if path == "/api" || path == "/apis" {
+        let groups = kinds().filter(|kind| kind[0].is_empty() == (path == "/api")).map(|kind| {
+            let scope = if is_namespaced(kind[1]) { "Namespaced" } else { "Cluster" };
+            let resource =
+                json!({"resource": kind[2], "responseKind": {"kind": kind[1]}, "scope": scope, "verbs": ["list"]});
+            json!({"metadata": {"name": kind[0]}, "versions": [{"version": "v1", "resources": [resource]}]})
+        });
+        return (200, json!({"items": groups.collect::<Vec<_>>()}));
+    }
+    let rest = path.split_once("/v1/").expect("a resource").1.trim_start_matches("namespaces/demo/");
+    let parts: Vec<&str> = rest.split('/').collect();
+    if objects.iter().any(|object| object["kind"] == "Forbidden" && object["metadata"]["name"] == parts[0]) {
+        return (403, json!({"message": "forbidden"}));
+    }
+    let kind = kinds().find(|kind| kind[2] == parts[0]).expect("a kind")[1];
+    let mut all = objects.iter().filter(|object| object["kind"] == kind);
+    match parts[1..] {
+        [] => (200, json!({"metadata": {}, "items": all.collect::<Vec<_>>()})),
+        [name] => {
+            all.find(|object| object["metadata"]["name"] == name).map_or((404, json!({})), |it| (200, it.clone()))
+        }
+        _ => (404, json!({})),
+    }
+}
+
+async fn examine<T: AsRef<str>>(objects: &[T]) -> Report {
+    let objects: Vec<Value> = objects.iter().map(|text| object(text.as_ref())).collect();
+    let kind = kinds().find(|kind| objects[0]["kind"] == kind[1]).expect("a kind");
+    let subject = Subject::One {
+        group: kind[0].to_owned(),
+        resource: kind[2].to_owned(),
+        namespace: is_namespaced(kind[1]).then(|| "demo".to_owned()),
+        name: objects[0]["metadata"]["name"].as_str().expect("a name").to_owned(),
+    };
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        let (code, body) = respond(&objects, request.uri().path());
+        std::future::ready(http::Response::builder().status(code).body(Body::from(body.to_string().into_bytes())))
+    });
+    diagnose(kube::Client::new(service, "demo"), subject, now()).await.expect("a report")
+}
+
+/// Expects the causes, with `?` after a warning, or else the state.
+async fn check<T: AsRef<str> + std::fmt::Debug>(objects: &[T], expected: &str) {
+    let report = examine(objects).await;
+    let item = &report.items[0];
+    let mark = |severity| if severity == corten_why::Severity::Warning { "?" } else { "" };
+    let causes: Vec<String> = item.findings.iter().map(|it| format!("{:?}{}", it.cause, mark(it.severity))).collect();
+    let actual = if causes.is_empty() { format!("{:?}", item.state) } else { causes.join(" ") };
+    assert_eq!(actual, expected, "{objects:#?}\n{report:#?}");
+    assert!(item.findings.iter().all(|it| !it.next_step.is_empty() && !it.evidence.is_empty()), "{report:#?}");
+    assert!(item.findings.iter().all(|it| it.path[0] == item.object && it.path.last() == Some(&it.object)));
+}
+
+const NODE: &str = "Node a status: {conditions: [{type: Ready, status: 'True'}]}";
+const DEAD_NODE: &str = "Node a status: {conditions: [{type: Ready, status: Unknown, lastTransitionTime: $100}]}";
+
+/// A running pod `p` on node `a`, labelled `app=web`, with one container.
+fn pod(spec: &str, status: &str) -> String {
+    let ready = if status.contains("ready: true") { "True" } else { "False" };
+    format!(
+        "Pod p metadata: {{labels: {{app: web}}}}, spec: {{nodeName: a, containers: [{{name: c, image: web, {spec}}}]}}, \
+         status: {{phase: Running, conditions: [{{type: Ready, status: '{ready}'}}], containerStatuses: [{{name: c, {status}}}]}}"
+    )
+}
+
+fn event(about: &str, reason: &str, message: &str, seconds: u32) -> String {
+    format!(
+        "Event e involvedObject: {{uid: {about}, fieldPath: 'spec.containers{{c}}'}}, reason: {reason}, \
+         message: '{message}', lastTimestamp: ${seconds}"
+    )
+}
+
+#[tokio::test]
+async fn pull_errors_are_classified() {
+    for (message, expected) in [
+        ("https://r/v2/web/manifests/1: 404 not found", "ImageNotFound"),
+        ("failed to resolve reference \"r/web:1\": r/web:1: not found", "ImageNotFound"),
+        ("https://r/v2/web/manifests/1: 401 unauthorized: the repository does not exist", "ImagePullDenied"),
+        ("https://mirror/v2: 404 not found; https://r/v2: cannot connect to r: timed out", "RegistryUnreachable"),
+        ("dial tcp: lookup r: no such host", "RegistryUnreachable"),
+        ("https://r/v2: 429 too many requests", "ImagePullFailed"),
+    ] {
+        let status = format!("state: {{waiting: {{reason: ImagePullBackOff, message: '{message}'}}}}");
+        check(&[pod("", &status)], expected).await;
+    }
+}
+
+#[tokio::test]
+async fn restarts_are_reported_until_the_container_recovers() {
+    for (started, reason, expected) in [
+        (2, "Error", "CrashLoop"),
+        (60, "Error", "Healthy"),
+        (2, "OOMKilled", "OOMKilled"),
+        (60, "OOMKilled", "OOMKilled?"),
+        (900, "OOMKilled", "Healthy"),
+    ] {
+        let status = format!(
+            "ready: true, restartCount: 5, state: {{running: {{startedAt: ${started}}}}}, \
+             lastState: {{terminated: {{reason: {reason}, exitCode: 1, startedAt: ${}, finishedAt: ${started}}}}}",
+            started + 3
+        );
+        check(&[pod("", &status)], expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_liveness_probe_is_blamed_only_if_it_could_have_killed_the_container() {
+    for (started, code, event_age, expected) in [
+        (45, 137, 12, "LivenessProbeFailed"),
+        (45, 137, 900, "LivenessProbeFailed"),
+        (45, 1, 900, "CrashLoop"),
+        (13, 1, 12, "CrashLoop"),
+    ] {
+        let status = format!(
+            "state: {{waiting: {{reason: CrashLoopBackOff}}}}, \
+             lastState: {{terminated: {{exitCode: {code}, startedAt: ${started}, finishedAt: $10}}}}"
+        );
+        let event = event("p", "Unhealthy", "Liveness probe failed: no", event_age);
+        check(&[pod("livenessProbe: {tcpSocket: {port: 80}}", &status), event], expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_starting_pod_is_not_unhealthy() {
+    for (started, expected) in [(10, "Progressing"), (31, "ReadinessProbeFailed")] {
+        let status = format!("started: true, state: {{running: {{startedAt: ${started}}}}}");
+        let event = event("p", "Unhealthy", "Readiness probe failed: connection refused", 5);
+        check(&[&pod("readinessProbe: {tcpSocket: {port: 80}}", &status), &event, NODE], expected).await;
+    }
+}
+
+#[tokio::test]
+async fn nodes_are_the_cause_for_their_pods() {
+    let running = pod("", "state: {running: {startedAt: $900}}");
+    let terminating = running.replace("metadata: {", "metadata: {deletionTimestamp: $60, ");
+    let pending = |reason: &str| {
+        format!(
+            "Pod p spec: {{containers: []}}, status: {{phase: Pending, \
+             conditions: [{{type: PodScheduled, status: 'False', message: '0/1 nodes are available: 1 {reason}.'}}]}}"
+        )
+    };
+    let full = "Node a status: {conditions: [{type: Ready, status: 'True'}, {type: DiskPressure, status: 'True'}]}";
+    let tainted = pending("node(s) had untolerated taint(s)");
+    check(&[&running, DEAD_NODE], "NodeNotReady").await;
+    check(&[&running, "Forbidden nodes a: b"], "Unknown").await;
+    check(&[&terminating, DEAD_NODE], "NodeNotReady").await;
+    check(&[&terminating, NODE], "DeletionStuck").await;
+    check(&[&tainted, full], "NodePressure").await;
+    check(&[&tainted, "Forbidden nodes a: b"], "UntoleratedTaint").await;
+    check(&[pending("node(s) didn''t have free ports for the requested pod ports")], "HostPortConflict").await;
+    check(&[pending("node(s) exceed max volume count")], "Unschedulable").await;
+}
+
+#[tokio::test]
+async fn evictions_are_reported_for_a_while() {
+    let evicted = |seconds: u32| {
+        format!(
+            "Pod p owner: s, spec: {{nodeName: a}}, status: {{phase: Failed, reason: Evicted, message: low on memory, \
+             conditions: [{{type: Ready, status: 'False', lastTransitionTime: ${seconds}}}]}}"
+        )
+    };
+    let set = "ReplicaSet s spec: {replicas: 0}";
+    check(&[evicted(900)], "Evicted").await;
+    check(&[set, &evicted(60)], "Evicted?").await;
+    check(&[set, &evicted(900)], "Healthy").await;
+}
+
+#[tokio::test]
+async fn a_rejection_is_stale_once_a_pod_was_created() {
+    let set = "StatefulSet s spec: {replicas: 2}";
+    let denied = event("s", "FailedCreate", "admission webhook \"policy.example.com\" denied the request", 60);
+    let created = "Pod p owner: s, metadata: {creationTimestamp: $3}, spec: {}, status: {phase: Pending}";
+    check(&[set, &denied], "WebhookDenied").await;
+    check(&[set, &denied, created], "Progressing").await;
+}
+
+#[tokio::test]
+async fn a_rollout_is_stuck_only_without_a_deeper_cause() {
+    let deployment = "Deployment d spec: {replicas: 1}, status: {conditions: [{type: Progressing, reason: ProgressDeadlineExceeded}]}";
+    let set = "ReplicaSet s owner: d, spec: {replicas: 1}, status: {conditions: [{type: ReplicaFailure, status: 'True', \
+               message: 'failed quota: team: must specify cpu'}]}";
+    check(&[deployment], "RolloutStuck").await;
+    check(&[deployment, set], "QuotaExceeded").await;
+}
+
+#[tokio::test]
+async fn only_the_latest_run_of_a_cron_job_counts() {
+    let job = |name: &str, result: &str, seconds: u32| {
+        format!(
+            "Job {name} owner: c, metadata: {{creationTimestamp: ${seconds}}}, \
+             status: {{conditions: [{{type: {result}, status: 'True'}}]}}"
+        )
+    };
+    let cron = "CronJob c spec: {}";
+    check(&[cron, &job("a", "Failed", 120), &job("b", "Complete", 60)], "Healthy").await;
+    check(&[cron, &job("a", "Complete", 120), &job("b", "Failed", 60)], "JobFailed").await;
+}
+
+#[tokio::test]
+async fn the_placeholder_port_of_an_all_ports_service_is_not_checked() {
+    let service = "Service s spec: {selector: {app: web}, ports: [{port: 80, targetPort: web}]}";
+    let annotated = format!("{service}, metadata: {{annotations: {{corten.dev/all-ports: 'true'}}}}");
+    check(&[service, &pod("", "ready: true")], "WrongTargetPort").await;
+    check(&[annotated, pod("", "ready: true")], "Healthy").await;
+}
+
+#[tokio::test]
+async fn network_policies_add_up() {
+    let service = "Service s spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}";
+    let ready = pod("ports: [{name: http, containerPort: 8080}]", "ready: true");
+    let policy =
+        |rules: &str| format!("NetworkPolicy n spec: {{podSelector: {{}}, policyTypes: [Ingress, Egress], {rules}}}");
+    for (rules, expected) in [
+        ("", "NetworkPolicyBlocked"),
+        ("ingress: [{ports: [{port: 8080, protocol: UDP}]}]", "NetworkPolicyBlocked"),
+        ("ingress: [{ports: [{port: http}]}]", "Healthy"),
+        ("ingress: [{ports: [{port: 8000, endPort: 9000}]}]", "Healthy"),
+        ("ingress: [{from: [{podSelector: {matchLabels: {app: gone}}}]}]", "NetworkPolicyBlocked?"),
+        ("ingress: [{from: [{namespaceSelector: {}}]}]", "Healthy"),
+    ] {
+        check(&[service, &ready, &policy(""), &policy(rules)], expected).await;
+    }
+    let crashing = pod("", "state: {terminated: {exitCode: 1}}");
+    check(&[&crashing, &policy("")], "CrashLoop NetworkPolicyBlocked?").await;
+    check(&[&crashing, &policy("egress: [{ports: [{port: 53, protocol: UDP}]}]")], "CrashLoop").await;
+}
+
+#[tokio::test]
+async fn custom_resources_may_have_any_status_and_owners() {
+    let unready = |seconds: u32| {
+        format!("Widget w status: {{conditions: [{{type: Ready, status: 'False', lastTransitionTime: ${seconds}}}]}}")
+    };
+    check(&[unready(5)], "Progressing").await;
+    check(&[unready(60)], "ConditionFailed").await;
+    check(&["Widget w spec: 7, status: fine"], "Healthy").await;
+    check(&["Widget a owner: b", "Widget b owner: a"], "Healthy").await;
+    let chain: Vec<String> = (1..500).map(|number| format!("Widget w{number} owner: w{}", number - 1)).collect();
+    check(&chain, "Unknown").await;
+}
+
+#[tokio::test]
+async fn replicas_are_merged_and_a_rare_cause_is_not_lost() {
+    let replica = |number: u32| {
+        let reason = if number == 99 { "OOMKilled" } else { "Error" };
+        let pod = pod("", &format!("state: {{terminated: {{exitCode: 1, reason: {reason}}}}}"));
+        pod.replace("Pod p ", &format!("Pod p{number} owner: s, "))
+    };
+    let objects: Vec<String> =
+        ["ReplicaSet s spec: {replicas: 100}".to_owned()].into_iter().chain((0..100).map(replica)).collect();
+    let counts: Vec<usize> = examine(&objects).await.items[0].findings.iter().map(|finding| finding.count).collect();
+    assert_eq!(counts, [99, 1]);
+}
+
+#[tokio::test]
+async fn a_message_cannot_put_shell_syntax_into_a_command() {
+    let status = "state: {waiting: {reason: CreateContainerConfigError, message: 'secret \"a; b\" not found'}}";
+    let report = examine(&[pod("", status)]).await;
+    assert!(report.items[0].findings[0].next_step.contains("create secret generic NAME "), "{report:#?}");
+}

@@ -1,0 +1,50 @@
+# Objects that are healthy until the test changes or deletes them.
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: rollout, namespace: broken, annotations: {expect: later}}
+spec:
+  replicas: 1
+  selector: {matchLabels: {app: rollout}}
+  template:
+    metadata: {labels: {app: rollout}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers: [{name: app, image: localhost/testbox:v1}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: paused, namespace: broken, annotations: {expect: later}}
+spec:
+  replicas: 1
+  selector: {matchLabels: {app: paused}}
+  template:
+    metadata: {labels: {app: paused}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers: [{name: app, image: localhost/testbox:v1}]
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: in-use, namespace: broken, annotations: {expect: later}}
+spec:
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: "1Mi"}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: reader, namespace: broken, annotations: {expect: healthy}}
+spec:
+  terminationGracePeriodSeconds: 1
+  containers:
+  - name: app
+    image: localhost/testbox:v1
+    volumeMounts: [{name: data, mountPath: /data}]
+  volumes: [{name: data, persistentVolumeClaim: {claimName: in-use}}]
+---
+apiVersion: v1
+kind: Namespace
+metadata: {name: broken-leaving, annotations: {expect: later}}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: backup, namespace: broken-leaving, finalizers: [example.com/backup]}

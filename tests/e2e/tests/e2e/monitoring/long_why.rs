@@ -1,0 +1,160 @@
+//! `corten why` on a cluster with the workloads of `manifests/broken`. Several causes take 30 seconds to count as stuck.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use corten_e2e::cluster::manifest;
+use corten_testkit::{Sandbox, eventually};
+use serde_json::{Value, json};
+
+use super::why::{apply, causes, report, why};
+
+/// Timeout sized for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The namespace, `KIND/NAME`, and the cause or `healthy`.
+type Case = (String, String, String);
+
+#[test]
+fn each_broken_workload_gets_its_cause() {
+    let Some(sandbox) = Sandbox::new() else { return };
+    if let Err(error) = run(&sandbox) {
+        panic!("{error:?}\n{}", sandbox.log_tail());
+    }
+}
+
+fn run(sandbox: &Sandbox) -> Result<()> {
+    sandbox.import("v1")?;
+    sandbox.start()?;
+    let applied = sandbox.kubectl(["apply", "-o", "json", "-f"]).args([manifest("broken")]).run()?;
+    let applied: Value = serde_json::from_str(&applied)?;
+    let case = |object: &Value| {
+        let (metadata, kind) = (&object["metadata"], object["kind"].as_str()?.to_lowercase());
+        let cause = metadata["annotations"]["expect"].as_str().filter(|cause| *cause != "later")?;
+        let name = format!("{kind}/{}", metadata["name"].as_str()?);
+        Some((metadata["namespace"].as_str()?.to_owned(), name, cause.to_owned()))
+    };
+    let mut cases: Vec<Case> = applied["items"].as_array().context("no items")?.iter().filter_map(case).collect();
+    cases.extend(break_more(sandbox)?);
+    let distinct: BTreeSet<&String> = cases.iter().map(|(.., cause)| cause).collect();
+    ensure!(distinct.len() > 35, "{distinct:?}");
+    // The broken ones come first, so that the healthy ones are older than any grace period when they are checked.
+    cases.sort_by_key(|(.., cause)| cause == "healthy");
+    for (namespace, name, cause) in &cases {
+        let check = || {
+            let report = report(sandbox, &[name, "-n", namespace])?;
+            let expected = if cause == "healthy" { vec![] } else { vec![cause.as_str()] };
+            ensure!(causes(&report["items"][0]) == expected && report["incomplete"] == json!([]), "{report:#}");
+            Ok(())
+        };
+        if cause == "healthy" { check() } else { eventually(&format!("{name} has {cause}"), TIMEOUT, check) }?;
+    }
+    everything_is_listed_once(sandbox, &cases)?;
+    details(sandbox)?;
+    node_causes(sandbox)
+}
+
+/// Breaks the objects that must first be healthy, and adds custom resources.
+fn break_more(sandbox: &Sandbox) -> Result<Vec<Case>> {
+    let kubectl = |line: &str| sandbox.kubectl(["-n", "broken"]).args(line.split(' ')).timeout(TIMEOUT).run();
+    kubectl("wait --for=condition=Available deployment/rollout deployment/paused --timeout=100s")?;
+    kubectl("wait --for=condition=Ready pod/reader --timeout=100s")?;
+    kubectl("rollout pause deployment/paused")?;
+    kubectl("set image deployment/rollout deployment/paused app=localhost:6443/broken/web:v2")?;
+    kubectl("delete --wait=false pvc/in-use namespace/broken-leaving")?;
+    let database = |name: &str, status: Value| {
+        json!({"apiVersion": "broken.example.com/v1", "kind": "Database",
+            "metadata": {"name": name, "namespace": "broken"}, "status": status})
+    };
+    let condition =
+        json!({"type": "Ready", "status": "False", "reason": "BackupFailed", "message": "\u{1b}[2Jno bucket"});
+    apply(sandbox, &database("unwell", json!({"conditions": [condition]})))?;
+    apply(sandbox, &database("owner", json!({})))?;
+    let uid = kubectl("get database/owner -o jsonpath={.metadata.uid}")?;
+    let owner = json!({"apiVersion": "broken.example.com/v1", "kind": "Database", "name": "owner", "uid": uid});
+    let container = json!({"name": "app", "image": "localhost/testbox:v1", "args": ["exit", "9"]});
+    apply(
+        sandbox,
+        &json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [container]},
+            "metadata": {"name": "owned", "namespace": "broken", "ownerReferences": [owner]}}),
+    )?;
+    let cases = [
+        ("deployment/rollout", "ImageNotFound"),
+        ("deployment/paused", "RolloutPaused"),
+        ("persistentvolumeclaim/in-use", "ClaimInUse"),
+        ("namespace/broken-leaving", "FinalizerPending"),
+        ("database/unwell", "ConditionFailed"),
+        ("database/owner", "CrashLoop"),
+    ];
+    Ok(cases.map(|(name, cause)| ("broken".to_owned(), name.to_owned(), cause.to_owned())).into())
+}
+
+fn everything_is_listed_once(sandbox: &Sandbox, cases: &[Case]) -> Result<()> {
+    // A list makes no test connection to a pod that declares no ports.
+    let broken = cases.iter().filter(|(_, name, cause)| cause != "healthy" && name != "service/undeclared");
+    let mut expected: Vec<String> = broken.map(|(_, name, cause)| format!("{name} {cause}")).collect();
+    expected.sort();
+    let report = report(sandbox, &[])?;
+    let line = |item: &Value| {
+        let text = |field: &str| item["object"][field].as_str().unwrap_or_default().to_lowercase();
+        format!("{}/{} {}", text("kind"), text("name"), causes(item).join(","))
+    };
+    let mut listed: Vec<String> = report["items"].as_array().into_iter().flatten().map(line).collect();
+    listed.sort();
+    let differing: Vec<_> =
+        listed.iter().chain(&expected).filter(|l| listed.contains(l) != expected.contains(l)).collect();
+    ensure!(listed == expected, "{differing:#?}");
+    Ok(())
+}
+
+fn details(sandbox: &Sandbox) -> Result<()> {
+    let text = why(sandbox, &[]).output()?.stdout;
+    println!("{text}");
+    for part in [
+        "(and 11 more)",
+        "/etc/checkout/config.yaml",
+        "kubectl -n broken rollout undo deployment/rollout",
+        "kubectl -n broken set resources deployment/cache -c app --limits=memory=64Mi",
+        "kubectl -n broken set selector service/typo app=web",
+        "\\u{1b}[2Jno bucket",
+    ] {
+        ensure!(text.contains(part), "{part} is missing");
+    }
+    ensure!(!text.contains(['\u{1b}']) && !text.contains("correct-horse"));
+    // The suggested commands work as they are printed, and the events of a fixed problem are not reported.
+    for (name, start) in [
+        ("service/wrong-number", "kubectl -n broken patch service/wrong-number"),
+        ("deployment/frontend", "kubectl -n broken create configmap"),
+        ("deployment/auth", "kubectl -n broken patch secret"),
+        ("deployment/rollout", "kubectl -n broken rollout undo"),
+    ] {
+        let command = text.lines().map(str::trim).find(|line| line.starts_with(start)).context(start)?;
+        sandbox.kubectl(command.split(' ').skip(1).map(|word| word.trim_matches('\''))).run()?;
+        eventually(&format!("{name} is healthy"), TIMEOUT, || {
+            let report = report(sandbox, &[name, "-n", "broken"])?;
+            ensure!(report["items"][0]["state"] == "healthy", "{report:#}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn node_causes(sandbox: &Sandbox) -> Result<()> {
+    let node = sandbox.node_name();
+    let steps: [(&[&str], _); 2] = [
+        (&["cordon", node], "NodeCordoned"),
+        (&["taint", "node", node, "dedicated=db:NoSchedule"], "UntoleratedTaint"),
+    ];
+    for (command, cause) in steps {
+        sandbox.kubectl(command).run()?;
+        let name = cause.to_lowercase();
+        sandbox.kubectl(["-n", "broken", "run", &name, "--image=localhost/testbox:v1"]).run()?;
+        eventually(cause, TIMEOUT, || {
+            let report = report(sandbox, &["pod", &name, "-n", "broken"])?;
+            ensure!(causes(&report["items"][0]) == [cause], "{report:#}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
