@@ -27,7 +27,10 @@ impl Scale {
     ) -> Result<Self, String> {
         let resource = resource_of(client, version, kind).await?;
         let path = format!("{}/namespaces/{namespace}/{resource}/{name}/scale", root(version));
-        let scale = get(client, &path).await.map_err(|error| chain(&error))?;
+        let scale = get(client, &path).await.map_err(|error| match error {
+            kube::Error::Api(status) => status.message,
+            error => chain(&error),
+        })?;
         let number = |value: &Value| value.as_i64().and_then(|number| i32::try_from(number).ok()).unwrap_or(0);
         Ok(Self {
             path,
