@@ -37,11 +37,6 @@ pub(crate) fn compiler() -> Result<()> {
     install(FILES.iter().filter(|(file, _)| !Path::new(file).exists()).map(|&(_, package)| package).collect())
 }
 
-/// Installs Python, if it cannot create virtual environments.
-pub(crate) fn python() -> Result<()> {
-    install(if has_venv() { Vec::new() } else { vec![PYTHON.1] })
-}
-
 /// Installs the Debian package of each program that is missing.
 pub(crate) fn programs(needed: &[(&str, &str)]) -> Result<()> {
     install(needed.iter().filter(|(program, _)| !is_on_path(program)).map(|&(_, package)| package).collect())
