@@ -26,7 +26,7 @@ use crate::backup::{self, BackupConfig};
 use crate::dialer::Dialer;
 use crate::election::Election;
 use crate::members::Members;
-use crate::{datastore, registry, scheduling};
+use crate::{dashboard, datastore, registry, scheduling};
 
 /// Short, because a corrected clock can invalidate certificates at any moment.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -66,6 +66,10 @@ pub struct ControlPlaneConfig {
     pub backup: BackupConfig,
     /// The audit log, if there is one.
     pub audit: Option<AuditConfig>,
+    /// Directory of the history journal.
+    pub journal_dir: PathBuf,
+    /// Size limit of the history journal in bytes; 0 switches it off.
+    pub history_size: u64,
     /// Reads the keys and options that belong to the cluster and not to this server.
     pub read_files: Arc<dyn Fn(FilesFor) -> anyhow::Result<ClusterFiles> + Send + Sync>,
     /// Directory of keys and certificates.
@@ -131,10 +135,13 @@ impl ControlPlane {
                 let started = server.start_audit_log(audit.clone());
                 started.with_context(|| format!("cannot open --audit-log-path {}", path.display()))?;
             }
+            crate::history::start(&server, &config, &pki).await?;
             datastore::record_cluster_id(&config, &store);
             (config.save_credentials)(&pki)?;
             members.serve(&server);
+            crate::why::serve(&server, &config.clock);
             backup::start(&server, &store, &config, tasks);
+            dashboard::serve(&server, config.random.clone());
             registry::start(&server, &config, pki.apiserver_hosts(), tasks);
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
@@ -182,6 +189,7 @@ impl ControlPlane {
     pub async fn close(self) {
         self.server.leave().await;
         self.server.flush_audit_log().await;
+        self.server.flush_history().await;
         self.store.close().await;
     }
 
@@ -200,6 +208,7 @@ impl ControlPlane {
         let (client, informers) = (self.client(Identity::controller_manager()), self.informers.clone());
         let run =
             move |stop| corten_controllers::run(client.clone(), informers.clone(), controllers.clone(), stop).boxed();
+        self.server.add_metrics(corten_client::queue_metrics);
         let election = self.election(config, "kube-controller-manager");
         tasks.spawn("controllers", election.lead(tasks.cancelled(), Box::new(run)));
         self.report_health("controller-manager", tasks.cancelled());
@@ -210,7 +219,8 @@ impl ControlPlane {
             profiles: config.scheduler_profiles.clone(),
             ..corten_scheduler::Config::new(config.clock.clone(), config.random.clone())
         };
-        let decisions = scheduler.decisions.clone();
+        let (decisions, metrics) = (scheduler.decisions.clone(), scheduler.metrics.clone());
+        self.server.add_metrics(move |out| metrics.collect(out));
         scheduling::serve(self, config, Box::new(move |path| decisions.get_json(path)))?;
         let (client, informers) = (self.client(Identity::scheduler()), self.informers.clone());
         let run = move |stop| corten_scheduler::run(client.clone(), informers.clone(), scheduler.clone(), stop).boxed();

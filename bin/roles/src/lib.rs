@@ -5,14 +5,17 @@
 
 mod backup;
 mod control_plane;
+mod dashboard;
 mod datastore;
 mod dialer;
 mod election;
+mod history;
 pub mod members;
 mod node;
 mod registry;
 mod scheduling;
 pub mod sockets;
+mod why;
 
 pub use backup::BackupConfig;
 pub use control_plane::{ClusterFiles, ControlPlane, ControlPlaneConfig, FilesFor};

@@ -33,6 +33,7 @@ mod metrics;
 
 // On top of authentication and authorization.
 mod flow_control;
+mod sessions;
 
 mod admission;
 mod discovery;
@@ -47,11 +48,14 @@ mod handlers;
 mod server;
 
 pub use audit::{AuditConfig, AuditFile, AuditPolicy, AuditPolicyError};
+pub use corten_journal::Config as JournalConfig;
 pub use handlers::documents::RouteRequest;
 pub use identity::Identity;
 pub use kubelet::{NodeDialer, NodeStream};
 pub use server::{Caller, Config, Extension, Server, Service, StartError, decode_static_pod};
+pub use server::{HistoryConfig, PeerTransport};
 pub use version::KUBERNETES_VERSION;
 
+pub use crate::http::negotiate::accepts_gzip;
 pub use crate::http::request::Incoming;
 pub use crate::http::response::Body;

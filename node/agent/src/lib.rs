@@ -19,6 +19,8 @@ mod files;
 mod image;
 mod lookup;
 mod memory_qos;
+mod metrics;
+mod metrics_history;
 mod node;
 mod node_info;
 mod plugins;
@@ -43,6 +45,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, Pod};
 use corten_client::{Informers, Recorder};
+use corten_log_search::Catalog;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -55,13 +58,14 @@ pub use pod_logs::remove_pod_logs;
 pub use pods::pull_records::pulled_images;
 pub use pods::sysctls::sysctl_pattern;
 pub use serve::spdy::client::remote_session;
-pub use serve::{RedeemToken, SHARED_IMAGES_PATH};
+pub use serve::{ListDockerContainers, RedeemToken, SHARED_IMAGES_PATH};
 pub use shutdown::ShutdownGracePeriod;
 pub use static_pods::{Manifests, Reader};
 
 use cpus::CpuManager;
 use devices::{DeviceManager, PodResourcesService};
 use eviction::{EvictionManager, Pressure};
+use metrics::{InstrumentedRuntime, Metrics};
 use node::{NodeStatusManager, StatusInputs};
 use node_info::NodeInfo;
 use plugins::Registry;
@@ -78,6 +82,7 @@ pub struct Agent {
     config: Arc<Config>,
     lookup: Lookup,
     stats: Arc<Stats>,
+    log_catalog: Arc<Catalog>,
     ready: watch::Sender<bool>,
     shutdown: NodeShutdown,
     suspension: Suspension,
@@ -86,14 +91,19 @@ pub struct Agent {
 impl Agent {
     /// Creates an idle agent; start it with [`Agent::run`].
     #[must_use]
-    pub fn new(config: Config) -> Arc<Self> {
-        let lookup = Lookup::new(Arc::clone(&config.runtime));
+    pub fn new(mut config: Config) -> Arc<Self> {
+        let metrics = Arc::<Metrics>::default();
+        config.runtime = Arc::new(InstrumentedRuntime { inner: config.runtime, metrics: Arc::clone(&metrics) });
+        let lookup = Lookup::new(Arc::clone(&config.runtime)).with_metrics(metrics);
         let config = Arc::new(config);
         let stats = Arc::new(Stats::new(Arc::clone(&config), lookup.clone()));
+        let (live, archive) = (log_root(&config.data_dir), config.data_dir.join("logs/archive"));
+        let log_catalog = Arc::new(Catalog::open(live, archive, config.node.log_archive_size));
         Arc::new(Self {
             config,
             lookup,
             stats,
+            log_catalog,
             ready: watch::Sender::new(false),
             shutdown: NodeShutdown::default(),
             suspension: Suspension::default(),
@@ -163,10 +173,13 @@ impl Agent {
                 allocations: ResizeAllocations::default(),
                 devices: Arc::clone(&devices),
                 cpus: Arc::clone(&cpus),
+                log_catalog: Arc::clone(&self.log_catalog),
                 resources_freed: watch::Sender::new(()),
             });
             let (stats, eviction_recorder) = (Arc::clone(&self.stats), Arc::clone(&recorder));
-            let eviction_manager = EvictionManager::new(Arc::clone(config), self.lookup(), stats, eviction_recorder);
+            let logs = Arc::clone(&self.log_catalog);
+            let eviction_manager =
+                EvictionManager::new(Arc::clone(config), self.lookup(), stats, eviction_recorder, logs);
             let changes = StatusInputs { pressure: pressure.subscribe(), devices: devices.counts() };
             let node_status =
                 NodeStatusManager::new(Arc::clone(config), machine, recorder, nodes, changes, self.shutdown.clone());
@@ -176,6 +189,7 @@ impl Agent {
                 () = node_status.run(&self.ready) => {}
                 () = PodManager::run(shared) => {}
                 () = janitor.run() => {}
+                () = metrics_history::record(config, &self.lookup, &self.stats) => {}
                 () = eviction_manager.run(&pressure) => {}
                 () = pull_records.run(&*config.images) => {}
                 () = statics.run() => {}
@@ -213,9 +227,12 @@ impl Agent {
         &self,
         listener: TcpListener,
         tls: Arc<rustls::ServerConfig>,
+        docker_containers: Option<ListDockerContainers>,
         cancel: CancellationToken,
     ) -> BoxFuture<'_, ()> {
-        async move { serve::serve(listener, tls, self.node(), cancel).await }.boxed()
+        let mut node = self.node();
+        node.docker_containers = docker_containers;
+        serve::serve(listener, tls, node, cancel).boxed()
     }
 
     /// Serves exec, attach and port-forward without TLS until `cancel` fires. `redeem` authorizes a request by
@@ -230,7 +247,12 @@ impl Agent {
     }
 
     fn node(&self) -> serve::Node {
-        serve::Node::new(Arc::clone(&self.config), self.lookup(), Arc::clone(&self.stats))
+        serve::Node::new(
+            Arc::clone(&self.config),
+            self.lookup(),
+            Arc::clone(&self.stats),
+            Arc::clone(&self.log_catalog),
+        )
     }
 
     /// Returns a live view of this node's pods.

@@ -114,7 +114,8 @@ impl Machine {
     }
 
     fn settings(&self) -> NodeSettings {
-        let mut settings = NodeSettings { max_pods: self.options.pods, ..NodeSettings::default() };
+        let mut settings = NodeSettings { max_pods: self.options.pods, log_archive_size: 0, ..NodeSettings::default() };
+        settings.metrics_history_bytes = 0;
         if self.static_cpu_policy.load(Ordering::Relaxed) {
             settings.cpu_policy = CpuPolicy::Static;
             settings.reserved_cpus = "0".parse().unwrap_or_default();

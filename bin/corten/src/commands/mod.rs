@@ -1,12 +1,15 @@
 //! The commands, one file each.
 
+mod api;
 mod build;
 mod completion;
 mod compose;
 mod containers;
+mod dashboard;
 mod doctor;
 mod down;
 mod explain_scheduling;
+mod history;
 mod hollow;
 mod image;
 mod install;
@@ -15,6 +18,7 @@ mod join_server;
 mod member;
 pub(crate) mod oci;
 mod reset;
+mod search_logs;
 mod shutdown;
 mod snapshot;
 mod status;
@@ -23,6 +27,7 @@ mod token;
 mod uninstall;
 mod up;
 mod version;
+mod why;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -47,6 +52,10 @@ enum Command {
     Up(up::Arguments),
     /// Add this machine to a cluster, as a worker or as a server
     Join(join::Arguments),
+    /// Search the logs of pods on all nodes, including deleted pods
+    SearchLogs(Box<search_logs::Arguments>),
+    /// Follow the logs of all pods of a Deployment or another object, including later ones
+    Tail(Box<search_logs::TailArguments>),
     /// Manage the tokens with which machines join the cluster
     #[command(subcommand)]
     Token(token::Token),
@@ -61,6 +70,10 @@ enum Command {
     Store(store::Store),
     /// Show the status of the cluster, its node and its pods
     Status(status::Arguments),
+    /// Print a one-time link that signs in to the web dashboard
+    Dashboard(dashboard::Arguments),
+    /// Explain why an object is unhealthy, or list everything that is, with causes and next steps
+    Why(why::Arguments),
     /// Check whether this machine can run pods and suggest fixes; accepts the options of `up`
     Doctor(doctor::Arguments),
     /// Run the cluster as a systemd service; accepts the options of `up` and adds them to the configuration file
@@ -75,6 +88,10 @@ enum Command {
     Reset(reset::Arguments),
     /// Show why a pod was scheduled to its node, or why it is unschedulable
     ExplainScheduling(explain_scheduling::Arguments),
+    /// Show who changed which objects and when, with field diffs
+    History(history::Arguments),
+    /// Revert a change from `corten history`, or restore a deleted object
+    Undo(history::undo::Arguments),
     /// Run hollow nodes (simulated, without containers) for scale testing
     Hollow(hollow::Arguments),
     /// Build an image from a Dockerfile; pods can use it without a push
@@ -101,6 +118,8 @@ impl Cli {
         match self.command {
             Command::Up(arguments) => up::run(&arguments),
             Command::Join(arguments) => join::run(&arguments),
+            Command::SearchLogs(arguments) => search_logs::run(&arguments).map(|()| ExitCode::SUCCESS),
+            Command::Tail(arguments) => search_logs::tail(*arguments).map(|()| ExitCode::SUCCESS),
             Command::Token(token) => token::run(&token),
             Command::Member(member) => member::run(&member),
             Command::Snapshot(snapshot) => snapshot::run(&snapshot),
@@ -110,10 +129,14 @@ impl Cli {
             Command::Uninstall => uninstall::run(),
             Command::Completion(arguments) => Ok(completion::run(&arguments)),
             Command::Status(arguments) => status::run(&arguments),
+            Command::Dashboard(arguments) => dashboard::run(&arguments),
+            Command::Why(arguments) => why::run(&arguments),
             Command::Down(arguments) => down::run(&arguments),
             Command::Shutdown(arguments) => shutdown::run(&arguments),
             Command::Reset(arguments) => reset::run(&arguments),
             Command::ExplainScheduling(arguments) => explain_scheduling::run(&arguments),
+            Command::History(arguments) => history::run(&arguments),
+            Command::Undo(arguments) => history::undo::run(&arguments),
             Command::Hollow(arguments) => hollow::run(arguments),
             Command::Build(arguments) => build::run(&arguments),
             Command::Containers(command) => containers::run(&command),

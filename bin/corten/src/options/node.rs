@@ -78,6 +78,12 @@ pub(super) struct NodeArguments {
     /// Maximum number of log files per container
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..))]
     container_log_max_files: u32,
+    /// Disk space for the logs of deleted pods and of old container attempts; 0 keeps none
+    #[arg(long, value_name = "QUANTITY", default_value = "1Gi", value_parser = parse_archive_size)]
+    log_archive_size: u64,
+    /// Maximum size of the node's metrics history on disk; 0 records none
+    #[arg(long, value_name = "QUANTITY", default_value = "64Mi", value_parser = parse_metrics_history_size)]
+    metrics_history_size: u64,
 }
 
 /// Values of `--cpu-manager-policy`.
@@ -109,6 +115,17 @@ fn parse_log_size(text: &str) -> Result<u64, String> {
     let size: Quantity = text.parse().map_err(|error: corten_api::quantity::ParseQuantityError| error.to_string())?;
     let size = u64::try_from(size.units()).ok().filter(|size| *size >= MIN_BYTES);
     size.ok_or_else(|| format!("it must be at least {}Ki", MIN_BYTES >> 10))
+}
+
+fn parse_metrics_history_size(text: &str) -> Result<u64, String> {
+    const MIN_BYTES: u64 = 1 << 20;
+    let size: Quantity = text.parse().map_err(|error: corten_api::quantity::ParseQuantityError| error.to_string())?;
+    let size = u64::try_from(size.units()).ok().filter(|size| *size == 0 || *size >= MIN_BYTES);
+    size.ok_or_else(|| format!("it must be 0 or at least {}Mi", MIN_BYTES >> 20))
+}
+
+fn parse_archive_size(text: &str) -> Result<u64, String> {
+    if text == "0" { Ok(0) } else { parse_log_size(text).map_err(|why| format!("{why}; 0 disables the archive")) }
 }
 
 impl NodeArguments {
@@ -150,6 +167,8 @@ impl NodeArguments {
                 transition: self.eviction_pressure_transition_period,
             },
             images: images.with_thresholds(self.image_gc_high_threshold, self.image_gc_low_threshold),
+            log_archive_size: self.log_archive_size,
+            metrics_history_bytes: self.metrics_history_size,
         };
         settings.check().map_err(anyhow::Error::msg)?;
         Ok(settings)
@@ -195,6 +214,8 @@ mod tests {
             ("--reserved-cpus 3-1", "\"3-1\" is not a CPU number"),
             ("--container-log-max-size 1", "at least 64Ki"),
             ("--container-log-max-files 1", "1 is not in 2.."),
+            ("--metrics-history-size 64", "0 or at least 1Mi"),
+            ("--log-archive-size 500", "0 disables the archive"),
             ("--max-pods 300", "253 addresses for pods"),
             ("--memory-throttling-factor 1.1", "at most 1"),
         ] {

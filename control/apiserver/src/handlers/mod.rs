@@ -2,8 +2,12 @@
 
 pub(crate) mod components;
 pub(crate) mod documents;
+mod fan_out;
 pub(crate) mod health;
+pub(crate) mod log_search;
+mod metrics_history;
 pub(crate) mod proxy;
+pub(crate) mod sign_in;
 mod subresources;
 mod verbs;
 mod virtual_kinds;
@@ -29,6 +33,7 @@ use crate::http::response::{self, Response};
 use crate::http::route::Target;
 use crate::kubelet::NodeDialer;
 use crate::metrics::Metrics;
+use crate::sessions::{self, Sessions};
 use crate::version;
 use crate::write::Pipeline;
 
@@ -44,6 +49,7 @@ pub(crate) struct Handlers {
     pub(crate) pipeline: Arc<Pipeline>,
     pub(crate) authenticator: Authenticator,
     pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) sessions: Sessions,
     pub(crate) watches: Arc<Watches>,
     pub(crate) dialer: Arc<dyn NodeDialer>,
     pub(crate) aggregator: Aggregator,
@@ -54,6 +60,7 @@ pub(crate) struct Handlers {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) flows: Flows,
     pub(crate) parking: Parking,
+    pub(crate) log_searches: log_search::SearchLimiter,
     /// Where clients reach this server.
     pub(crate) address: SocketAddr,
 }
@@ -106,7 +113,17 @@ impl Handlers {
         if let Some(response) = openid::serve(&self.authenticator.tokens, self.address, request) {
             return response;
         }
+        if request.path == sessions::CODE_PATH {
+            return Box::pin(sign_in::create_code(&self.sessions, request)).await;
+        }
         let parts: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
+        if let ["corten", "v1", "metrics", rest @ ..] = parts.as_slice() {
+            let storage = self.pipeline.storage();
+            return Box::pin(metrics_history::serve(storage, &self.authorizer, &*self.dialer, request, rest)).await;
+        }
+        if parts == ["corten", "v1", "logs"] {
+            return log_search::serve(self, request).await;
+        }
         if let ["corten", "v1", name, rest @ ..] = parts.as_slice() {
             return self.documents.serve(request, name, rest).await;
         }
@@ -126,6 +143,7 @@ impl Handlers {
                 crate::flow_control::metrics::collect(&mut out, &self.flows);
                 self.audit.get().inspect(|log| log.collect(&mut out));
                 self.pipeline.admission().collect_metrics(&mut out);
+                self.authenticator.expirations.collect(&mut out);
                 Ok(metrics(out))
             }
             ["metrics", "slis"] => Ok(metrics(health::sli_metrics(&self.health).await)),

@@ -26,7 +26,7 @@ use crate::http::response::{self, Response};
 use crate::http::route::{Route, is_long_running, route};
 use crate::http::{timeout, warnings};
 use crate::identity::Identity;
-use crate::metrics::Labels;
+use crate::metrics::{Labels, current};
 use crate::storage::kinds::find_builtin;
 
 impl Server {
@@ -56,7 +56,7 @@ impl Server {
         async move {
             let path = request.path.clone();
             // A panic must fail one request, not the connection with all its streams.
-            AssertUnwindSafe(self.instrumented(request)).catch_unwind().await.unwrap_or_else(|_| {
+            AssertUnwindSafe(current::scope(self.instrumented(request))).catch_unwind().await.unwrap_or_else(|_| {
                 tracing::error!(path, "request handler panicked");
                 audit::current().inspect(|trace| trace.record_panic());
                 response::status(&Status::internal("this request caused a panic"))
@@ -98,7 +98,10 @@ impl Server {
             (None, Some(limit)) => {
                 let handler = self.filter_and_handle(request, route, verb, &mut flow).boxed();
                 let result = tokio::time::timeout(limit, handler).await;
-                result.unwrap_or_else(|_| Err(timeout::exceeded("context deadline exceeded")))
+                result.unwrap_or_else(|_| {
+                    current::mark_terminated();
+                    Err(timeout::exceeded("context deadline exceeded"))
+                })
             }
         };
         let response = result.unwrap_or_else(|status| response::status(&status));
@@ -169,7 +172,10 @@ impl Server {
         }
         *flow = self.handlers.flows.classify(&request.user, &attributes);
         let seat = match flow {
-            Some(flow) => Some(flow.acquire(&request.user, &attributes).await?),
+            Some(flow) => {
+                let _wait = current::Wait::begin();
+                Some(flow.acquire(&request.user, &attributes).await.inspect_err(|_| current::mark_terminated())?)
+            }
             None => None,
         };
         let authorized = authz::authorize_request(authorizer, &request.user, &attributes);
@@ -200,6 +206,7 @@ where
         incoming: Some(incoming.map_err(Into::into).boxed_unsync()).into(),
         user,
         peer: parts.extensions.get::<PeerAddress>().map(|peer| peer.0),
+        extensions: parts.extensions,
         upgrade,
         warnings: Arc::default(),
     }

@@ -4,7 +4,9 @@ mod auditing;
 mod background;
 mod dispatch;
 mod extension;
+mod history;
 mod listener;
+mod network;
 mod policy_status;
 mod service;
 mod shared_store;
@@ -41,9 +43,11 @@ use crate::identity::Identity;
 use crate::kubelet::NodeDialer;
 use crate::metrics::Metrics;
 use crate::outbound::Outbound;
+use crate::sessions::Sessions;
 use crate::storage::Storage;
 use crate::write::Pipeline;
 pub use extension::{Caller, Extension};
+pub use history::{HistoryConfig, PeerTransport};
 pub use service::Service;
 pub use static_pods::decode_static_pod;
 
@@ -147,6 +151,10 @@ impl Server {
             pki.ca_pem().to_owned(),
         );
         let metrics = Arc::<Metrics>::default();
+        let verifier = pki.client_verifier()?;
+        let expirations = Arc::default();
+        let authenticator =
+            Authenticator { storage: Arc::clone(&storage), tokens, expirations, verifier, used_legacy_tokens };
         let handlers = Handlers {
             aggregator: Aggregator::start(
                 Arc::clone(&storage),
@@ -157,7 +165,8 @@ impl Server {
             audit: OnceLock::new(),
             pipeline: Arc::new(Pipeline::new(Arc::clone(&storage), admission)),
             watches: Arc::new(Watches::new(Arc::clone(&storage), Arc::clone(&metrics), stopping.clone())),
-            authenticator: Authenticator { storage, tokens, verifier: pki.client_verifier()?, used_legacy_tokens },
+            sessions: Sessions::new(authenticator.clone(), Arc::clone(&authorizer)),
+            authenticator,
             authorizer,
             dialer,
             health: Health::new(store, stopping.clone()),
@@ -166,6 +175,7 @@ impl Server {
             metrics,
             flows: Flows::default(),
             parking: Parking::default(),
+            log_searches: crate::handlers::log_search::SearchLimiter::default(),
             address: SocketAddr::new(config.node_address, config.port),
         };
         Ok(Self { handlers, extensions: RwLock::default(), stopping })
@@ -186,6 +196,11 @@ impl Server {
     /// request and must not block.
     pub fn add_component(&self, name: &'static str, check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
         self.handlers.health.components.add(name, Box::new(check));
+    }
+
+    /// Adds the metrics of a control plane component to `/metrics`. `source` runs on every scrape and must not block.
+    pub fn add_metrics(&self, source: impl Fn(&mut corten_base::metrics::Exposition) + Send + Sync + 'static) {
+        self.handlers.metrics.sources.lock().push(Box::new(source));
     }
 
     /// Serves read-only JSON under `/corten/v1/NAME`. `source` receives the remaining path segments and must not block.

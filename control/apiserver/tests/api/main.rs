@@ -8,6 +8,7 @@ mod audit;
 mod bad_input;
 mod basics;
 mod bootstrap_objects;
+mod browsers;
 mod common;
 mod conversion;
 mod custom_resources;
@@ -18,6 +19,8 @@ mod evictions;
 mod extension_server;
 mod flow_control;
 #[cfg(test)]
+mod history;
+#[cfg(test)]
 mod lagging_replica;
 mod nodes;
 mod non_resource_endpoints;
@@ -26,6 +29,7 @@ mod policies;
 mod proxies;
 mod reference;
 mod request_options;
+mod sessions;
 mod special_kinds;
 mod upstream_parity;
 mod webhook_server;

@@ -1,8 +1,8 @@
 //! Eviction manager: keeps the node from running out of memory, disk and PIDs.
 //!
 //! It polls the machine every few seconds, at the cost of a dozen small reads, because the kernel sends no
-//! notifications for these. Under pressure it sets the node conditions, removes unused images, then evicts pods one at
-//! a time. It also enforces local storage limits.
+//! notifications for these. Under pressure it sets the node conditions, removes archived logs and unused images, then
+//! evicts pods one at a time. It also enforces local storage limits.
 //!
 //! Behaviour: pkg/kubelet/eviction of Kubernetes v1.36. A pod is evicted by updating its status at the API server; its
 //! worker sees that through the watch.
@@ -18,6 +18,7 @@ use std::time::Duration;
 use corten_api::api::core::v1::Pod;
 use corten_base::chain;
 use corten_client::{Api, Recorder, reference};
+use corten_log_search::Catalog;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -49,13 +50,28 @@ pub(crate) struct EvictionManager {
     lookup: Lookup,
     stats: Arc<Stats>,
     recorder: Arc<Recorder>,
+    logs: Arc<Catalog>,
     history: ThresholdHistory,
     image_gc: ImageGc,
 }
 
 impl EvictionManager {
-    pub(crate) fn new(config: Arc<Config>, lookup: Lookup, stats: Arc<Stats>, recorder: Arc<Recorder>) -> Self {
-        Self { config, lookup, stats, recorder, history: ThresholdHistory::default(), image_gc: ImageGc::default() }
+    pub(crate) fn new(
+        config: Arc<Config>,
+        lookup: Lookup,
+        stats: Arc<Stats>,
+        recorder: Arc<Recorder>,
+        logs: Arc<Catalog>,
+    ) -> Self {
+        Self {
+            config,
+            lookup,
+            stats,
+            recorder,
+            logs,
+            history: ThresholdHistory::default(),
+            image_gc: ImageGc::default(),
+        }
     }
 
     /// Runs until dropped, and publishes changes of the pressure conditions.
@@ -76,6 +92,11 @@ impl EvictionManager {
     /// Runs one monitoring pass. Returns whether a pod was evicted for node pressure.
     async fn synchronize(&mut self, conditions: &watch::Sender<Pressure>) -> Result<bool, PortError> {
         let mut usage = self.config.runtime.machine().await?;
+        let (logs, bytes) = (Arc::clone(&self.logs), thresholds::nodefs_shortfall(&usage, &self.config.node.eviction));
+        if bytes > 0 && corten_base::blocking(move || logs.reclaim(bytes)).await.is_ok_and(|freed| freed > 0) {
+            tracing::info!("removed archived logs to free disk space");
+            usage = self.config.runtime.machine().await?;
+        }
         let bytes = self.bytes_to_free(&usage);
         if bytes > 0 {
             let goal = thresholds::image_fs(&usage).available.saturating_add(bytes);
@@ -91,13 +112,13 @@ impl EvictionManager {
             && let Some((view, why)) = self.victim(shortage).await
         {
             let pod_grace = || view.pod.spec.as_ref().map_or(GRACE, grace_of);
-            return Ok(self.evict(&view, &why, shortage.grace.unwrap_or_else(pod_grace)).await);
+            return Ok(self.evict(&view, shortage.signal, &why, shortage.grace.unwrap_or_else(pod_grace)).await);
         }
         let limited = |view: &PodView| victims::has_limits(&view.pod) && !is_critical(&view.pod);
         for stats in self.stats.pods_now(limited).await {
             let space = self.stats.pod_disk_usage(&stats.view, MAX_DISK_USAGE_AGE).await;
-            if let Some(why) = victims::exceeded_limit(&stats.view.pod, &space) {
-                self.evict(&stats.view, &why, GRACE).await;
+            if let Some((signal, why)) = victims::exceeded_limit(&stats.view.pod, &space) {
+                self.evict(&stats.view, signal, &why, GRACE).await;
             }
         }
         Ok(false)
@@ -165,7 +186,7 @@ impl EvictionManager {
 
     /// Evicts a pod. Returns once its containers have exited or the wait times out. Returns false if the status update
     /// failed, because the worker would just restart the pod.
-    async fn evict(&self, view: &PodView, why: &str, grace: Duration) -> bool {
+    async fn evict(&self, view: &PodView, signal: &'static str, why: &str, grace: Duration) -> bool {
         let pod = &view.pod;
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
         tracing::warn!(namespace, pod = name, why, "evicting a pod");
@@ -181,6 +202,7 @@ impl EvictionManager {
             tracing::warn!(namespace, pod = name, error = chain(&error), "cannot update the status of an evicted pod");
             return false;
         }
+        self.lookup.metrics().count_eviction(signal);
         self.recorder.warning(&self.config.clock, reference(&**pod), "Evicted", why);
         if tokio::time::timeout(grace, self.wait_until_stopped(view)).await.is_ok() {
             return true;

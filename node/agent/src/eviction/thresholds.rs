@@ -14,6 +14,7 @@ use crate::settings::{Eviction, Resource, Signal, Threshold};
 /// A threshold that is met and requires an eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shortage {
+    pub(crate) signal: &'static str,
     pub(crate) resource: Resource,
     pub(crate) available: u64,
     pub(crate) threshold: u64,
@@ -92,7 +93,8 @@ impl ThresholdHistory {
             let period_elapsed = elapsed(since, now) >= period;
             self.crossed.insert(index, (since, period_elapsed));
             if period_elapsed {
-                shortages.push(Shortage { resource, available, threshold: required, grace });
+                let signal = threshold.signal.name;
+                shortages.push(Shortage { signal, resource, available, threshold: required, grace });
             }
         }
         // For the same resource, the stricter threshold comes first.
@@ -126,6 +128,22 @@ pub(super) fn bytes_to_reclaim(usage: &MachineUsage, eviction: &Eviction) -> u64
     let crossed =
         thresholds.filter(|threshold| counts(threshold.signal) && available < threshold.min_available.resolve(size));
     crossed.map(|threshold| with_reclaim(threshold, eviction, size) - available).max().unwrap_or(0)
+}
+
+/// Returns how many bytes must be freed on the data directory's file system to avoid evictions; the maximum if it is
+/// short of inodes.
+pub(super) fn nodefs_shortfall(usage: &MachineUsage, eviction: &Eviction) -> u64 {
+    let shortfall = |threshold: &Threshold| {
+        let (size, available) = observe(usage, threshold.signal);
+        let is_nodefs = !threshold.signal.is_imagefs() || usage.images.is_none();
+        match threshold.signal.resource {
+            _ if !is_nodefs || size == 0 || available >= threshold.min_available.resolve(size) => 0,
+            Resource::Disk => with_reclaim(threshold, eviction, size) - available,
+            Resource::Inodes => u64::MAX,
+            Resource::Memory | Resource::Processes => 0,
+        }
+    };
+    eviction.hard.iter().chain(eviction.soft.iter().map(|(threshold, _)| threshold)).map(shortfall).max().unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -8,9 +8,12 @@ mod auth;
 mod endpoints;
 mod exec;
 mod images;
+mod inventory;
+mod log_search;
 mod log_websocket;
 mod logs;
 mod messages;
+mod metrics_history;
 mod port_channels;
 mod port_forward;
 pub(crate) mod spdy;
@@ -26,6 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::{Clock, ConnectionLimiter};
+use corten_log_search::{Catalog, Searcher};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -40,6 +44,7 @@ use crate::lookup::{ContainerView, Lookup, PodView};
 use crate::stats::Stats;
 use auth::{User, WebhookAuth};
 pub use images::SHARED_IMAGES_PATH;
+pub use inventory::ListDockerContainers;
 
 pub(crate) type Body = BoxBody<Bytes, io::Error>;
 type HttpResponse = Response<Body>;
@@ -53,15 +58,30 @@ pub(crate) struct Node {
     pub(crate) clock: Clock,
     pub(crate) config: Arc<Config>,
     pub(crate) stats: Arc<Stats>,
+    /// `None` if the node has no Docker API.
+    pub(crate) docker_containers: Option<ListDockerContainers>,
+    log_catalog: Arc<Catalog>,
+    log_searcher: Arc<Searcher>,
     auth: Arc<WebhookAuth>,
     image_limits: Arc<images::Limits>,
 }
 
 impl Node {
-    pub(crate) fn new(config: Arc<Config>, lookup: Lookup, stats: Arc<Stats>) -> Self {
+    pub(crate) fn new(config: Arc<Config>, lookup: Lookup, stats: Arc<Stats>, log_catalog: Arc<Catalog>) -> Self {
         let clock = config.clock.clone();
         let auth = Arc::new(WebhookAuth::new(config.client.clone(), config.node_name.clone(), clock.clone()));
-        Self { lookup, clock, config, stats, auth, image_limits: Arc::default() }
+        let log_searcher = Arc::new(Searcher::new(clock.clone()));
+        Self {
+            lookup,
+            clock,
+            config,
+            stats,
+            log_catalog,
+            log_searcher,
+            docker_containers: None,
+            auth,
+            image_limits: Arc::default(),
+        }
     }
 }
 
@@ -139,6 +159,9 @@ async fn route(node: Node, request: Request<Incoming>) -> HttpResponse {
             }
             Err(response) => *response,
         },
+        _ if path == corten_log_query::NODE_PATH => {
+            log_search::handle(&node, request.uri().query().unwrap_or_default()).await
+        }
         ["exec", namespace, pod, container] if streams => match find_container(&node, namespace, pod, container) {
             Ok((pod, container)) => exec::exec(&node, &pod, &container, request),
             Err(response) => *response,
@@ -147,6 +170,7 @@ async fn route(node: Node, request: Request<Incoming>) -> HttpResponse {
             Ok((pod, container)) => exec::attach(&node, &pod, &container, request),
             Err(response) => *response,
         },
+        ["inventory", name] => inventory::handle(&node, request.method(), name, request.uri().query()).await,
         ["portForward", namespace, pod] if streams => match node.lookup.pod(namespace, pod) {
             Some(pod) => port_forward::handle(&node, &pod, request),
             None => pod_not_found(namespace, pod),

@@ -43,6 +43,10 @@ pub struct NodeSettings {
     pub eviction: Eviction,
     /// Image garbage collection settings.
     pub images: ImageGcPolicy,
+    /// Bytes kept of the logs of deleted pods and old attempts; 0 keeps none.
+    pub log_archive_size: u64,
+    /// Maximum size of the metrics history on disk; 0 records none.
+    pub metrics_history_bytes: u64,
 }
 
 /// CPU manager policy, which applies to containers of Guaranteed pods with integer CPU requests.
@@ -67,6 +71,8 @@ impl Default for NodeSettings {
             memory_qos: MemoryQos::default(),
             eviction: Eviction::default(),
             images: ImageGcPolicy::default(),
+            log_archive_size: 1 << 30,
+            metrics_history_bytes: 64 << 20,
         }
     }
 }

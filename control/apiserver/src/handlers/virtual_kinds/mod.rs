@@ -1,6 +1,6 @@
 //! Handlers of kinds that are not stored (`VirtualKind` in control/kinds).
 
-mod resource_metrics;
+pub(super) mod resource_metrics;
 mod reviews;
 
 use bytes::Bytes;
@@ -13,8 +13,6 @@ use serde_json::{Value, json};
 use super::Handlers;
 use super::components::{self, Components};
 use super::subresources::binding;
-use crate::authn::Authenticator;
-use crate::authz::Authorizer;
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::Request;
@@ -39,27 +37,20 @@ pub(super) async fn route(
         (resource_metrics::GROUP, _, _) => {
             resource_metrics::serve(storage, &*handlers.dialer, request, target, verb).await
         }
-        ("authentication.k8s.io" | "authorization.k8s.io", _, "create") => {
-            review(&handlers.authenticator, &handlers.authorizer, request, target)
-        }
+        ("authentication.k8s.io" | "authorization.k8s.io", _, "create") => review(handlers, request, target),
         _ => Err(Status::method_not_allowed()),
     }
 }
 
 /// Handles an authentication or authorization review: returns the request object with its status.
-fn review(
-    authenticator: &Authenticator,
-    authorizer: &Authorizer,
-    request: &Request,
-    target: &Target,
-) -> Result<Response, Status> {
+fn review(handlers: &Handlers, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept_no_table(request.header(ACCEPT))?;
     let (object, warnings) = decode::object(request, target.kind.names())?;
     let (names, namespace) = (target.kind.names(), target.namespace.as_deref());
-    let reviewed = reviews::review(authenticator, authorizer, &request.user, names, namespace, object)?;
+    let reviewed = reviews::review(handlers, &request.user, names, namespace, object)?;
     let bytes = reviewed.to_string().into();
     request.warnings.extend(warnings);
-    encode::object(authenticator.storage.clock(), request, format, &*target.kind, &bytes, StatusCode::CREATED)
+    encode::object(handlers.pipeline.storage().clock(), request, format, &*target.kind, &bytes, StatusCode::CREATED)
 }
 
 /// The legacy `bindings` resource, where the Binding names the pod.

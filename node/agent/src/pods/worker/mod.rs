@@ -18,6 +18,7 @@ use corten_api::api::core::v1::{Pod, PodStatus};
 use corten_base::Timestamp;
 use kube::ResourceExt;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Shared;
@@ -187,6 +188,9 @@ impl Worker {
         // Node shutdown must also see pods that are still being created.
         self.publish_view();
         let mut suspension = self.shared.suspension.changes();
+        // An adopted pod was started by an earlier agent.
+        let mut starting_since = (self.observed.sandbox == Sandbox::Absent).then(Instant::now);
+        let mut operation = "create";
         loop {
             if self.observed.suspend.is_none() && self.shared.suspension.includes(&self.pod) {
                 // Containers that exited by themselves are reported before the status is frozen.
@@ -194,11 +198,19 @@ impl Worker {
                 self.observed.suspend = Some(StopRequest { since: self.now(), grace: self.spec_grace() });
             }
             // Boxed, so that the large future is not kept in memory while the pod is idle.
+            let began = Instant::now();
             let (finished, wake) = Box::pin(self.sync()).await;
+            let performed = std::mem::replace(&mut operation, "sync");
+            let performed = if self.observed.stop.is_some() { "kill" } else { performed };
+            self.shared.lookup.metrics().observe_sync(performed, began.elapsed());
             if finished {
                 return self.finish().await;
             }
             self.publish();
+            let phase = self.last_status.as_ref().and_then(|status| status.phase.as_deref());
+            if let Some(since) = starting_since.take_if(|_| phase == Some("Running")) {
+                self.shared.lookup.metrics().observe_pod_start(since.elapsed());
+            }
             let sleep = async {
                 match wake {
                     Some(time) => {
@@ -599,7 +611,9 @@ impl Worker {
     fn publish_view(&self) {
         let config = &self.shared.config;
         let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
-        self.shared.lookup.publish(&namespace, &name, view(&self.pod, &self.observed, config));
+        let view = view(&self.pod, &self.observed, config);
+        self.update_log_catalog(&view);
+        self.shared.lookup.publish(&namespace, &name, view);
     }
 
     /// Publishes the pod's view and status.
@@ -635,7 +649,13 @@ impl Worker {
         }
         self.shared.lookup.forget(&namespace, &name, &self.uid);
         self.shared.allocations.forget(&self.uid);
-        let _ = PodLogs(config.pod_log_dir(&namespace, &name, &self.uid)).remove();
+        let logs = PodLogs(config.pod_log_dir(&namespace, &name, &self.uid));
+        let (catalog, uid) = (Arc::clone(&self.shared.log_catalog), self.uid.clone());
+        let archive = corten_base::blocking(move || {
+            catalog.archive_pod(&uid);
+            logs.remove()
+        });
+        let _ = archive.await;
         while !self.observed.removed {
             match self.inbox.recv().await {
                 Some(message) => self.observed.removed = matches!(message, Message::Removed),

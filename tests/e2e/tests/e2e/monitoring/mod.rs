@@ -1,0 +1,13 @@
+//! The dashboard, `why`, metrics history, log search and history. Only `cargo xtask monitoring` runs the modules named
+//! `long_*`.
+
+mod dashboard;
+mod history;
+mod log_search;
+mod long_browser;
+mod long_history;
+mod long_log_search;
+mod long_metrics;
+mod long_sessions;
+mod long_why;
+mod why;
