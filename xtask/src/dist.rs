@@ -101,6 +101,7 @@ fn copy_manual(to: &Path) -> Result<()> {
     }
     let notices = fs::read(dashboard::dist()?.join("licenses.md")).context("the dashboard has no licenses.md")?;
     write(&to.join("dashboard-licenses.md"), &notices, 0o644)?;
+    copy_files("docs/images", &to.join("docs/images"), 0o644)?;
     copy_files("docs", &to.join("docs"), 0o644)
 }
 
