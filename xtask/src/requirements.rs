@@ -262,8 +262,11 @@ mod tests {
         let names = [E2E, DOCKER, HA].map(|binary| test_names(&packages, binary)).concat();
         let profiles = fs::read_to_string(root().join(".config/nextest.toml")).unwrap();
         for pattern in profiles.split("test(/^").skip(1) {
-            for module in pattern.split_once("::/").unwrap().0.trim_matches(['(', ')']).split('|') {
-                assert!(names.iter().any(|name| name.starts_with(&format!("{module}::"))), "{module}");
+            // Either `PREFIX`, or `(A|B)SUFFIX`.
+            let pattern = pattern.split_once("/)").unwrap().0.trim_start_matches('(');
+            let (alternatives, suffix) = pattern.split_once(')').unwrap_or((pattern, ""));
+            for prefix in alternatives.split('|').map(|alternative| format!("{alternative}{suffix}")) {
+                assert!(names.iter().any(|name| name.starts_with(&prefix)), "{prefix}");
             }
         }
         for exact in profiles.split("test(=").skip(1).map(|text| text.split_once(')').unwrap().0) {
