@@ -23,7 +23,7 @@ pub struct Page {
     pub found: Vec<Found>,
     /// Whether older changes match too.
     pub more: bool,
-    /// What is missing among them, newest first.
+    /// The gaps among them, newest first.
     pub gaps: Vec<Gap>,
     /// The number of bytes that were skipped because they are damaged.
     pub damaged_bytes: usize,
@@ -34,7 +34,7 @@ pub type Gap = Header;
 
 /// A change, whose objects are read on demand.
 pub struct Found {
-    /// Who changed what, and when.
+    /// The user, object and time of the change.
     pub header: Header,
     file: Arc<File>,
     keys: Arc<Keyring>,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// What a record reports.
+/// The kind of event that a record reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     /// The object was created.
@@ -24,7 +24,7 @@ pub enum Operation {
 /// The part of a record that queries filter on. `S` is `&str` while a block is scanned.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header<S = String> {
-    /// What happened.
+    /// The operation.
     pub operation: Operation,
     /// The store's revision of the write.
     pub revision: u64,
@@ -53,7 +53,7 @@ pub struct Header<S = String> {
 /// A change of one object.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
-    /// Who changed what, and when.
+    /// The user, object and time of the change.
     pub header: Header,
     /// The object before the change, as JSON; empty for a creation.
     pub old: Bytes,

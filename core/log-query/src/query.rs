@@ -31,7 +31,7 @@ pub struct Query {
     pub since: Option<Timestamp>,
     /// The latest time, inclusive.
     pub until: Option<Timestamp>,
-    /// What a line must contain.
+    /// The text that a line must contain.
     pub text: String,
     /// Whether `text` is a regular expression.
     pub regex: bool,
@@ -41,7 +41,7 @@ pub struct Query {
     pub limit: usize,
     /// Whether new lines follow.
     pub follow: bool,
-    /// What the caller may read. Set by the API server, never by its client.
+    /// The authorized scope. Set by the API server, never by its client.
     pub scope: Scope,
 }
 

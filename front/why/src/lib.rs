@@ -16,7 +16,7 @@ mod snapshot;
 pub use collect::diagnose;
 pub use report::{Cause, Evidence, Finding, Item, Ref, Report, Severity, Source, State};
 
-/// What to examine.
+/// The subject of a diagnosis.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// Everything in a namespace, or in the cluster. Only unhealthy top-level objects are reported.

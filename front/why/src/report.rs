@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Report<C = Cause> {
     /// The examined object, or the unhealthy ones.
     pub items: Vec<Item<C>>,
-    /// What could not be read, and why.
+    /// The failed reads, with their reasons.
     pub incomplete: Vec<String>,
 }
 
@@ -78,9 +78,9 @@ pub struct Finding<C = Cause> {
     pub path: Vec<Ref>,
     /// The number of objects that have this finding.
     pub count: usize,
-    /// What shows it.
+    /// The evidence.
     pub evidence: Vec<Evidence>,
-    /// What to do. Commands are in backticks.
+    /// The next step. Commands are in backticks.
     pub next_step: String,
     /// The log that belongs to the evidence. It is read after findings are merged.
     #[serde(skip)]

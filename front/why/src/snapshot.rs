@@ -1,4 +1,4 @@
-//! What has been read so far, and the view through which the rules look it up.
+//! The results of the reads so far, and the view through which the rules look them up.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};

@@ -19,7 +19,7 @@ const MAX_FILES: usize = 4000;
 /// Maximum memory for the names and labels of deleted pods, as [`PodInfo::memory`] estimates it.
 const MAX_DELETED_MEMORY: usize = 2 << 20;
 
-/// What a search needs to know about a pod.
+/// The pod metadata that a search needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodInfo {
     /// Namespace.

@@ -37,7 +37,7 @@ pub(crate) struct Authentication {
     pub(crate) accepts_password: bool,
 }
 
-/// What is done to a response.
+/// The protection applied to a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protection {
     None,

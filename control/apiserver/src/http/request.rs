@@ -101,7 +101,7 @@ pub(crate) struct Request {
     pub(crate) user: Identity,
     /// The client's IP address; `None` for in-process clients.
     pub(crate) peer: Option<IpAddr>,
-    /// What the transport has added to the request.
+    /// Request extensions that the transport has added.
     pub(crate) extensions: http::Extensions,
     /// Set if the request asks for a protocol upgrade.
     pub(crate) upgrade: Option<hyper::upgrade::OnUpgrade>,

@@ -32,7 +32,7 @@ const SESSION_SECONDS: i64 = 12 * 60 * 60;
 /// Key in the `extra` of an impersonated session's user that names the real user, for the audit log.
 const IMPERSONATOR_KEY: &str = "corten.dev/impersonator";
 
-/// What a session derives from. As a request extension, it allows the request to create a code.
+/// The source of a session's identity. As a request extension, it allows the request to create a code.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Grant {
     credential: Credential,

@@ -24,7 +24,7 @@ pub(crate) const SERIES: [(&str, f64); 7] = [
 /// One value per series; `None` if it was not measured.
 pub(super) type Values = [Option<u64>; SERIES.len()];
 
-/// What was measured: a pod, or the node if the namespace is empty.
+/// The source of a sample: a pod, or the node if the namespace is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Subject {
     pub(super) namespace: String,

@@ -1,4 +1,4 @@
-//! Who may see which records.
+//! Authorization of journal records.
 
 use std::collections::HashMap;
 
