@@ -1,4 +1,4 @@
-//! What other modules report about the request that the current task handles.
+//! Measurements that other modules record for the request that the current task handles.
 
 use std::cell::Cell;
 use std::time::Duration;
