@@ -1,0 +1,66 @@
+//! Keeps the probes of running containers going, and acts on their results.
+
+use std::time::Duration;
+
+use super::Worker;
+use crate::pods::model::containers;
+use crate::pods::plan::grace_of;
+use crate::probes::{ProbeKind, ProbeUpdate, RunningContainer};
+
+impl Worker {
+    pub(super) fn sync_probes(&mut self) {
+        let running: Vec<RunningContainer> = self
+            .observed
+            .slots
+            .iter()
+            .filter(|(_, slot)| slot.is_up())
+            .filter_map(|(name, slot)| {
+                let newest = slot.newest.as_ref()?;
+                Some(RunningContainer {
+                    name: name.clone(),
+                    id: newest.id.clone(),
+                    started_at: newest.started_at,
+                    started: slot.started,
+                    terminating: slot.stopping.is_some() || self.observed.stop.is_some(),
+                    pod_ip: self.observed.ips.first().copied(),
+                })
+            })
+            .collect();
+        self.probes.sync(&self.pod, &running);
+    }
+
+    pub(super) fn on_probe_result(&mut self, verdict: ProbeUpdate) {
+        let ProbeUpdate { container, id, kind, healthy } = verdict;
+        let spec = self.pod.spec.clone().unwrap_or_default();
+        let Some((_, container_spec)) = containers(&spec).find(|(_, candidate)| candidate.name == container) else {
+            return;
+        };
+        let Some(slot) = self.observed.slots.get_mut(&container) else { return };
+        if !slot.is_running() || slot.newest.as_ref().is_none_or(|newest| newest.id != id) {
+            return;
+        }
+        let probe = match kind {
+            ProbeKind::Readiness => {
+                slot.ready = healthy;
+                return;
+            }
+            ProbeKind::Startup if healthy => {
+                slot.started = true;
+                return;
+            }
+            ProbeKind::Liveness if healthy => return,
+            ProbeKind::Startup => ("startup", &container_spec.startup_probe),
+            ProbeKind::Liveness => ("liveness", &container_spec.liveness_probe),
+        };
+        if slot.stopping.is_none() {
+            let seconds = probe.1.as_ref().and_then(|probe| probe.termination_grace_period_seconds);
+            let grace = seconds.map_or_else(|| grace_of(&spec), |seconds| Duration::from_secs(seconds.unsigned_abs()));
+            let policy = container_spec.restart_policy.as_deref().or(spec.restart_policy.as_deref());
+            // It restarts even if it exits with 0.
+            slot.force_restart = policy != Some("Never");
+            let what = if slot.force_restart { ", will be restarted" } else { "" };
+            let why = format!("Container {container} failed {} probe{what}", probe.0);
+            self.stop_container(&container, self.now() + grace, &why);
+        }
+    }
+}
