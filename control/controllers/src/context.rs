@@ -60,11 +60,7 @@ impl Display for Error {
 
 impl From<kube::Error> for Error {
     fn from(error: kube::Error) -> Self {
-        match error {
-            // Use the API server's message as it is, because events and conditions show it.
-            kube::Error::Api(status) if !status.message.is_empty() => Self(status.message.clone()),
-            error => Self(corten_base::chain(&error)),
-        }
+        Self(corten_client::error_message(&error))
     }
 }
 

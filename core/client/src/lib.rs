@@ -13,6 +13,7 @@
 mod api;
 mod discovery;
 mod election;
+mod error;
 mod informer;
 mod packer;
 mod queue;
@@ -27,6 +28,7 @@ mod writes;
 pub use api::{Api, Changes, changes};
 pub use discovery::{Resource, discover};
 pub use election::Candidate;
+pub use error::error_message;
 pub use informer::{Informer, Informers, Key, Kind};
 pub use kube::Client;
 pub use queue::{Next, Queue, queue_metrics, run_controller};

@@ -12,8 +12,8 @@ use corten_api::api::core::v1::{
     ConfigMap, Container, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, Volume,
 };
 use corten_api::api::node::v1::RuntimeClass;
-use corten_base::{Backoff, chain};
-use corten_client::{Api, Informer, Informers};
+use corten_base::Backoff;
+use corten_client::{Api, Informer, Informers, error_message};
 use futures::StreamExt;
 use kube::api::WatchEvent;
 use kube::core::NamespaceResourceScope;
@@ -105,7 +105,7 @@ impl Sources {
     /// Fetches a PersistentVolume, uncached; `None` if it does not exist.
     pub(crate) async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, String> {
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
-        api.get_opt(name).await.map_err(|error| chain(&error))
+        api.get_opt(name).await.map_err(|error| error_message(&error))
     }
 
     /// The name of this node.
@@ -121,7 +121,7 @@ impl Sources {
     /// Fetches this Node, uncached.
     pub(crate) async fn fetch_node(&self) -> Result<Node, String> {
         let api: Api<Node> = Api::all(self.client.clone());
-        let found = api.get_opt(&self.node).await.map_err(|error| chain(&error))?;
+        let found = api.get_opt(&self.node).await.map_err(|error| error_message(&error))?;
         found.ok_or_else(|| "this node is not registered yet".to_owned())
     }
 
@@ -135,14 +135,14 @@ impl Sources {
     /// Fetches the handler of a RuntimeClass, uncached; `None` if it does not exist.
     pub(crate) async fn runtime_handler(&self, class: &str) -> Result<Option<String>, String> {
         let api: Api<RuntimeClass> = Api::all(self.client.clone());
-        let found = api.get_opt(class).await.map_err(|error| chain(&error))?;
+        let found = api.get_opt(class).await.map_err(|error| error_message(&error))?;
         Ok(found.map(|class| class.handler))
     }
 
     /// Fetches a Secret, such as a pull secret, uncached; `None` if it does not exist.
     pub(crate) async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Arc<Secret>>, String> {
         let api: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
-        let found = api.get_opt(name).await.map_err(|error| chain(&error))?;
+        let found = api.get_opt(name).await.map_err(|error| error_message(&error))?;
         Ok(found.map(Arc::new))
     }
 }
@@ -386,7 +386,7 @@ async fn watch_object<K: Kind>(client: Client, namespace: String, name: String, 
         let start = tokio::time::Instant::now();
         if let Err(error) = watch_once(&client, &namespace, &name, &state).await {
             let kind = K::kind(&());
-            tracing::debug!(%kind, namespace, name, error = chain(&error), "watch failed; restarting");
+            tracing::debug!(%kind, namespace, name, error = error_message(&error), "watch failed; restarting");
         }
         if start.elapsed() > HEALTHY_WATCH_DURATION {
             backoff.reset();

@@ -12,7 +12,8 @@ use corten_api::duration;
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::meta::LabelSelector;
 use corten_api::quantity::Quantity;
-use corten_base::{Timestamp, chain};
+use corten_base::Timestamp;
+use corten_client::error_message;
 use kube::Client;
 use serde_json::Value;
 
@@ -99,7 +100,7 @@ impl MetricsReader<'_> {
                 "failed to get {} utilization: unable to get metrics for resource {}: unable to fetch metrics from resource metrics API: {}",
                 source.resource,
                 source.resource,
-                chain(&error)
+                error_message(&error)
             )
         };
         let list = get(self.client, &path).await.map_err(unable)?;
@@ -120,7 +121,10 @@ impl MetricsReader<'_> {
             percent_encode(&selector_string(source.metric.selector.as_ref()))
         );
         let unable = |error| {
-            format!("unable to get metric {name}: unable to fetch metrics from custom metrics API: {}", chain(&error))
+            format!(
+                "unable to get metric {name}: unable to fetch metrics from custom metrics API: {}",
+                error_message(&error)
+            )
         };
         let list = self.get_custom(&path).await.map_err(unable)?;
         let about = MetricSource { resource: "", container: None };
@@ -153,7 +157,7 @@ impl MetricsReader<'_> {
                 "unable to get metric {name}: {} on {}: unable to fetch metrics from custom metrics API: {}",
                 described.kind,
                 described.name,
-                chain(&error)
+                error_message(&error)
             )
         };
         let list = self.get_custom(&path).await.map_err(unable)?;
@@ -175,7 +179,7 @@ impl MetricsReader<'_> {
             format!(
                 "unable to get external metric {}/{name}/{selector}: unable to fetch metrics from external metrics API: {}",
                 self.namespace,
-                chain(&error)
+                error_message(&error)
             )
         };
         let list = get(self.client, &path).await.map_err(unable)?;

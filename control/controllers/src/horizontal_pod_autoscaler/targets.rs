@@ -1,6 +1,6 @@
 //! Scale targets: any kind with a `scale` subresource, resolved through API discovery.
 
-use corten_base::chain;
+use corten_client::error_message;
 use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
@@ -27,10 +27,7 @@ impl Scale {
     ) -> Result<Self, String> {
         let resource = resource_of(client, version, kind).await?;
         let path = format!("{}/namespaces/{namespace}/{resource}/{name}/scale", root(version));
-        let scale = get(client, &path).await.map_err(|error| match error {
-            kube::Error::Api(status) => status.message,
-            error => chain(&error),
-        })?;
+        let scale = get(client, &path).await.map_err(|error| error_message(&error))?;
         let number = |value: &Value| value.as_i64().and_then(|number| i32::try_from(number).ok()).unwrap_or(0);
         Ok(Self {
             path,
@@ -48,7 +45,7 @@ impl Scale {
             .header("content-type", "application/merge-patch+json")
             .body(patch.to_string().into_bytes())
             .map_err(|error| error.to_string())?;
-        client.request::<Value>(request).await.map(drop).map_err(|error| chain(&error))
+        client.request::<Value>(request).await.map(drop).map_err(|error| error_message(&error))
     }
 }
 
@@ -58,7 +55,7 @@ fn root(version: &str) -> String {
 
 /// Returns the resource name (plural) of a kind.
 pub(super) async fn resource_of(client: &Client, version: &str, kind: &str) -> Result<String, String> {
-    let list = get(client, &root(version)).await.map_err(|error| chain(&error))?;
+    let list = get(client, &root(version)).await.map_err(|error| error_message(&error))?;
     let is_match = |resource: &&Value| {
         resource["kind"] == kind && resource["name"].as_str().is_some_and(|name| !name.contains('/'))
     };

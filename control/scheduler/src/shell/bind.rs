@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Binding, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::meta::ObjectMeta;
-use corten_client::{Api, Key, Writes, reference};
+use corten_client::{Api, Key, Writes, error_message, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -23,10 +23,6 @@ const VOLUME_EVENT_DELAY: Duration = Duration::from_secs(10);
 
 /// The error message of a failed binding.
 type Failure = String;
-
-fn failure(error: &kube::Error) -> Failure {
-    corten_base::chain(error)
-}
 
 impl Writer {
     /// Binds the pod to its node. Returns whether it succeeded.
@@ -73,7 +69,7 @@ impl Writer {
             },
         };
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
-        api.create_subresource("binding", &key.name, &binding).await.map_err(|error| failure(&error))
+        api.create_subresource("binding", &key.name, &binding).await.map_err(|error| error_message(&error))
     }
 
     /// Binds or provisions the pod's unbound claims and waits until they are bound.
@@ -92,7 +88,7 @@ impl Writer {
                     let patch = json!({"metadata": {"annotations": {SELECTED_NODE: &*placement.node}}});
                     let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &claim.namespace);
                     let patched = api.patch(&claim.name, &PatchParams::default(), &Patch::Merge(patch)).await;
-                    writes.record(&self.feed.claims, &patched.map_err(|error| failure(&error))?);
+                    writes.record(&self.feed.claims, &patched.map_err(|error| error_message(&error))?);
                 }
             }
         }
@@ -141,7 +137,7 @@ impl Writer {
         });
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
         let patched = api.patch(volume, &PatchParams::default(), &Patch::Merge(patch)).await;
-        patched.map_err(|error| failure(&error))
+        patched.map_err(|error| error_message(&error))
     }
 
     /// Whether all claims are bound to volumes that the node can access.

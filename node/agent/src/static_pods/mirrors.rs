@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Node, Pod};
 use corten_api::meta::{ObjectMeta, OwnerReference};
-use corten_base::{Backoff, chain};
-use corten_client::{Api, Client, Informer, Key, Writes};
+use corten_base::Backoff;
+use corten_client::{Api, Client, Informer, Key, Writes, error_message};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use tokio::sync::Notify;
@@ -109,7 +109,7 @@ impl Mirrors {
                 let node = self.nodes.list().pop().ok_or("the node is not registered yet")?;
                 let created = api.create(&PostParams::default(), &build_mirror(pod, &node)).await;
                 let mut writes = Writes::default();
-                writes.record(&self.pods, &created.map_err(|error| chain(&error))?);
+                writes.record(&self.pods, &created.map_err(|error| error_message(&error))?);
                 writes.wait_for_caches().await;
                 Ok(())
             }
@@ -119,7 +119,7 @@ impl Mirrors {
                 match api.delete(&pod.name_any(), &options.grace_period(0)).await {
                     // Already deleted or replaced.
                     Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
-                    result => result.map(drop).map_err(|error| chain(&error)),
+                    result => result.map(drop).map_err(|error| error_message(&error)),
                 }
             }
         }

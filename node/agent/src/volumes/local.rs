@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::PersistentVolume;
 use corten_base::{chain, try_blocking};
-use corten_client::{Api, Client, Key, Next, Queue, run_controller};
+use corten_client::{Api, Client, Key, Next, Queue, error_message, run_controller};
 use futures::StreamExt;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
@@ -127,7 +127,7 @@ impl LocalPathCleaner {
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             // Conflict: the watch delivers the new version.
             Err(kube::Error::Api(status)) if status.code == 409 => return Ok(Next::Wait),
-            result => drop(result.map_err(|error| chain(&error))?),
+            result => drop(result.map_err(|error| error_message(&error))?),
         }
         self.pending.lock().remove(name);
         Ok(Next::Wait)

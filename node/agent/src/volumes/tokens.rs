@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use corten_api::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use corten_api::api::core::v1::{Pod, ServiceAccount, ServiceAccountTokenProjection};
-use corten_base::{Timestamp, chain};
-use corten_client::Api;
+use corten_base::Timestamp;
+use corten_client::{Api, error_message};
 use jiff::SignedDuration;
 use kube::Client;
 
@@ -85,8 +85,7 @@ async fn request(
                 _ => Err("the response contains no token".to_owned()),
             }
         }
-        Err(kube::Error::Api(status)) => Err(status.message.clone()),
-        Err(error) => Err(chain(&error)),
+        Err(error) => Err(error_message(&error)),
     }
 }
 

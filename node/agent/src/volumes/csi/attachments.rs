@@ -13,8 +13,7 @@ use std::time::Duration;
 use corten_api::api::core::v1::Node;
 use corten_api::api::storage::v1::VolumeAttachment;
 use corten_api::attachment::VOLUME_PREFIX;
-use corten_base::chain;
-use corten_client::Api;
+use corten_client::{Api, error_message};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -82,7 +81,7 @@ impl Attachments {
                 let nodes: Api<Node> = Api::all(self.sources.client().clone());
                 let name = self.sources.node_name();
                 if let Err(error) = nodes.patch_status(name, &PatchParams::default(), &patch).await {
-                    tracing::warn!(error = chain(&error), "cannot update the node's volumesInUse");
+                    tracing::warn!(error = error_message(&error), "cannot update the node's volumesInUse");
                     tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
@@ -107,7 +106,7 @@ impl Attachments {
             return Err(format!("Volume not attached according to node status for volume {id:?}"));
         }
         let api: Api<VolumeAttachment> = Api::all(self.sources.client().clone());
-        let found = api.get_opt(attachment).await.map_err(|error| chain(&error))?;
+        let found = api.get_opt(attachment).await.map_err(|error| error_message(&error))?;
         let found = found.ok_or_else(|| format!("volumeattachment {attachment:?} not found"))?;
         // The Node's status may lag behind the VolumeAttachment.
         if found.metadata.deletion_timestamp.is_some() {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use corten_api::api::core::v1::{PersistentVolumeClaim, Pod};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
-use corten_base::{Backoff, chain};
-use corten_client::{Api, reference};
+use corten_base::Backoff;
+use corten_client::{Api, error_message, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -130,7 +130,9 @@ impl Csi {
         match written {
             // Another pod with the same claim updated it first.
             Err(kube::Error::Api(status)) if status.code == 409 => return Ok(()),
-            written => written.map_err(|error| format!("cannot update the claim's capacity: {}", chain(&error)))?,
+            written => {
+                written.map_err(|error| format!("cannot update the claim's capacity: {}", error_message(&error)))?
+            }
         };
         let (name, node) = (&csi_volume.record.name, self.sources.node_name());
         let message = format!("MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}");

@@ -32,8 +32,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_api::api::storage::v1::CSIDriver;
-use corten_base::{Backoff, Clock, KeyedMutex, chain};
-use corten_client::{Api, Recorder};
+use corten_base::{Backoff, Clock, KeyedMutex};
+use corten_client::{Api, Recorder, error_message};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -138,7 +138,7 @@ impl Csi {
     /// Fetches a driver's policy from its CSIDriver object.
     async fn policy(&self, driver: &str) -> Result<DriverPolicy, String> {
         let api: Api<CSIDriver> = Api::all(self.sources.client().clone());
-        let found = api.get_opt(driver).await.map_err(|error| chain(&error))?;
+        let found = api.get_opt(driver).await.map_err(|error| error_message(&error))?;
         Ok(DriverPolicy::new(driver, found.map(|found| found.spec)))
     }
 }

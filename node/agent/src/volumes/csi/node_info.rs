@@ -8,8 +8,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::Node;
 use corten_api::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use corten_api::meta::{ObjectMeta, OwnerReference};
-use corten_base::chain;
-use corten_client::Api;
+use corten_client::{Api, error_message};
 use corten_grpc::csi::NodeGetInfoResponse;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -81,13 +80,13 @@ impl NodeInfoManager {
         let patch = json!({"metadata": {"labels": topology, "annotations": {NODE_ID_ANNOTATION: ids}}});
         let nodes: Api<Node> = Api::all(self.sources.client().clone());
         let written = nodes.patch(&node.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await;
-        written.map(drop).map_err(|error| format!("cannot label the node: {}", chain(&error)))
+        written.map(drop).map_err(|error| format!("cannot label the node: {}", error_message(&error)))
     }
 
     /// Applies `next` to the CSINode's drivers until they no longer change.
     async fn update_csi_node(&self, next: impl Fn(&[CSINodeDriver]) -> Vec<CSINodeDriver>) -> Result<(), String> {
         let api: Api<CSINode> = Api::all(self.sources.client().clone());
-        let failed = |error: &kube::Error| format!("cannot write the CSINode: {}", chain(error));
+        let failed = |error: &kube::Error| format!("cannot write the CSINode: {}", error_message(error));
         let name = self.sources.node_name();
         let node = self.sources.fetch_node().await?;
         let owner = OwnerReference {
