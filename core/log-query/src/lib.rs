@@ -11,7 +11,7 @@ use std::time::Duration;
 pub use newest::Newest;
 pub use pattern::Pattern;
 pub use query::{MAX_LIMIT, Query};
-pub use record::{CONTENT_TYPE, Decoder, End, Failure, Line, MAX_LINE_BYTES, Record, Stream};
+pub use record::{CONTENT_TYPE, Decoder, End, Failure, Line, MAX_LINE_BYTES, Record, Stream, encode_chunks};
 pub use scope::{Origin, Scope};
 
 /// The path of the kubelet's endpoint.

@@ -9,6 +9,8 @@ pub const CONTENT_TYPE: &str = "application/x-ndjson";
 pub const MAX_LINE_BYTES: usize = 128 << 10;
 /// JSON takes up to six bytes for one.
 const MAX_RECORD_BYTES: usize = 8 * MAX_LINE_BYTES;
+/// A chunk ends with the record that takes it to this size.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// One line of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +89,21 @@ impl Record {
         let _ = serde_json::to_writer(&mut *out, self);
         out.push(b'\n');
     }
+}
+
+/// Encodes records as the chunks of a response. Each holds whole records, so that a heartbeat or another node's chunk
+/// can come between any two.
+pub fn encode_chunks(records: Vec<Record>) -> impl Iterator<Item = Vec<u8>> {
+    let mut records = records.into_iter();
+    std::iter::from_fn(move || {
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES
+            && let Some(record) = records.next()
+        {
+            record.encode(&mut chunk);
+        }
+        (!chunk.is_empty()).then_some(chunk)
+    })
 }
 
 /// Decodes records from the chunks of a response.

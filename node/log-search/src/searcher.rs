@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::{Clock, blocking};
-use corten_log_query::{HEARTBEAT_INTERVAL, Pattern, Query, Record};
+use corten_log_query::{HEARTBEAT_INTERVAL, Pattern, Query, Record, encode_chunks};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +21,6 @@ const MAX_SCANS: usize = 2;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause of a follower that has caught up, so that frequent writes are read in batches.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
-const CHUNK_BYTES: usize = 64 << 10;
 
 /// Why a query was not started.
 #[derive(Debug, PartialEq, Eq)]
@@ -117,14 +116,9 @@ impl Run {
         blocking(search).await.ok()
     }
 
-    /// Sends whole records in each chunk, so that a heartbeat can come between any two.
     async fn send(&self, records: Vec<Record>) -> Option<()> {
-        let (mut chunk, mut records) = (Vec::new(), records.into_iter().peekable());
-        while let Some(record) = records.next() {
-            record.encode(&mut chunk);
-            if chunk.len() >= CHUNK_BYTES || records.peek().is_none() {
-                self.out.send(std::mem::take(&mut chunk).into()).await.ok()?;
-            }
+        for chunk in encode_chunks(records) {
+            self.out.send(chunk.into()).await.ok()?;
         }
         Some(())
     }

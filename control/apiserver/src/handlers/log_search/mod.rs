@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use corten_log_query::{CONTENT_TYPE, End, Newest, Pattern, Query, Record};
+use corten_log_query::{CONTENT_TYPE, End, Newest, Pattern, Query, Record, encode_chunks};
 use futures::{StreamExt, stream};
 use http::{HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
@@ -32,7 +32,6 @@ use node_stream::NodeStream;
 const MAX_SEARCHES: usize = 64;
 const MAX_SEARCHES_PER_USER: usize = 16;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const CHUNK_BYTES: usize = 64 << 10;
 
 /// Starts a search.
 pub(super) async fn serve(handlers: &Handlers, request: &Request) -> Result<Response, Status> {
@@ -150,14 +149,9 @@ impl Search {
         FanOut { storage: &self.storage, dialer: &*self.dialer, timeout: CONNECT_TIMEOUT }
     }
 
-    /// Sends whole records in each chunk, so that the chunks of several nodes can alternate.
     async fn send(&self, records: Vec<Record>) -> Option<()> {
-        let (mut chunk, mut records) = (Vec::new(), records.into_iter().peekable());
-        while let Some(record) = records.next() {
-            record.encode(&mut chunk);
-            if chunk.len() >= CHUNK_BYTES || records.peek().is_none() {
-                self.out.send(std::mem::take(&mut chunk).into()).await.ok()?;
-            }
+        for chunk in encode_chunks(records) {
+            self.out.send(chunk.into()).await.ok()?;
         }
         Some(())
     }
