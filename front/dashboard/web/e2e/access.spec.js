@@ -103,6 +103,20 @@ test("an unreachable node is named", async ({ admin: page }) => {
   }
 });
 
+test("many failed nodes leave room for the results", async ({ admin: page }) => {
+  const node = (_, index) => ({ apiVersion: "v1", kind: "Node", metadata: { name: `absent-${index}` } });
+  const list = JSON.stringify({ apiVersion: "v1", kind: "List", items: Array.from({ length: 12 }, node) });
+  kubectl("create -f -", list);
+  try {
+    await open(page, "/logs");
+    await expect(page.getByRole("alert")).toContainText("7 more are not shown.");
+    await expect(page.getByText(/^Data from absent-/)).toHaveCount(5);
+    await expect(page.getByRole("log")).toBeInViewport();
+  } finally {
+    kubectl("delete -f -", list);
+  }
+});
+
 test("markup and escapes stay text", async ({ admin: page }) => {
   const name = `${MARKUP}?#,=`;
   const metadata = { name, annotations: { note: `\x1b[2J${MARKUP}` } };

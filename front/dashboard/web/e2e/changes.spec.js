@@ -46,6 +46,14 @@ test("scaling is recorded, and can be undone", async ({ admin: page }) => {
   expect(kubectl("get deployment web -o jsonpath={.spec.replicas}")).toBe("3");
 });
 
+test("undoing the creation of a namespace warns about its content", async ({ admin: page }) => {
+  await open(page, "/r/namespaces/_/shop/history");
+  await button(page.locator(".history > li").filter({ hasText: "Created" }), "Undo").click();
+  await expect(page.getByRole("dialog").getByRole("alert")).toHaveText(
+    "This also deletes everything in the namespace.",
+  );
+});
+
 test("an object is created, edited after a dry run, deleted and restored", async ({ admin: page }) => {
   const manifest = (data) => `apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings, namespace: shop}\n${data}\n`;
   const stored = () => kubectl("get configmap settings --ignore-not-found -o jsonpath={.data}");

@@ -79,15 +79,10 @@ fn describe(preview: &Value) -> String {
         text += "\nThese later changes would be lost:\n";
         text.extend(conflicts.iter().map(|path| format!("    {}\n", render::text(path))));
     }
-    let contents = match (preview["operation"].as_str(), preview["object"]["kind"].as_str()) {
-        (Some("delete"), Some("Namespace")) => "This also deletes everything in the namespace.",
-        (Some("delete"), Some("CustomResourceDefinition")) => "This also deletes all objects of that kind.",
-        (Some("delete"), Some("PersistentVolumeClaim")) => "This may delete the volume's data, which no undo restores.",
-        (Some("create"), Some("Namespace")) => "The namespace will be empty: undo the deletion of each object next.",
-        (Some("create"), Some("PersistentVolumeClaim")) => "This restores the claim, but not the volume's data.",
-        _ => return text,
-    };
-    format!("{text}\n{contents}\n")
+    if preview["warning"].is_string() {
+        text += &format!("\n{}\n", render::text(&preview["warning"]));
+    }
+    text
 }
 
 fn confirm() -> anyhow::Result<bool> {

@@ -155,6 +155,7 @@ async fn attempt(
         "object": reference(header),
         "changes": corten_journal::diff(kind.schema(), &current, &object),
         "conflicts": conflicts,
+        "warning": warning(operation, header),
         "resourceVersion": snapshot.revision().to_string(),
     });
     drop(snapshot);
@@ -205,6 +206,19 @@ fn plan(
         plan.conflicts.insert(0, REPLACED.to_owned());
     }
     Ok(plan)
+}
+
+/// Returns the effect of a write that its diff does not show. The dashboard has a translation of each text.
+fn warning(operation: Operation, header: &Header) -> Option<&'static str> {
+    use Operation::{Create, Delete};
+    Some(match (operation, header.group.as_str(), header.kind.as_str()) {
+        (Delete, "", "Namespace") => "This also deletes everything in the namespace.",
+        (Delete, "apiextensions.k8s.io", "CustomResourceDefinition") => "This also deletes all objects of that kind.",
+        (Delete, "", "PersistentVolumeClaim") => "This may delete the volume's data, which no undo restores.",
+        (Create, "", "Namespace") => "The namespace will be empty: undo the deletion of each object next.",
+        (Create, "", "PersistentVolumeClaim") => "This restores the claim, but not the volume's data.",
+        _ => return None,
+    })
 }
 
 /// Whether the object of an owner reference exists and is not being deleted.

@@ -78,15 +78,21 @@ export function ErrorNotice({ error }: { error: Error | null | undefined }): Rea
   return error && <Notice tone="error">{printable(error.message)}</Notice>;
 }
 
+const MAX_NODE_ERRORS = 5;
+
+/** Lists each failure once. A large outage must leave room for the data of the other nodes. */
 export function NodeErrors({ errors = [] }: { errors?: NodeError[] }): ReactNode {
+  const distinct = [...new Map(errors.map((error) => [`${error.node} ${error.message}`, error]))];
+  const hidden = distinct.length - MAX_NODE_ERRORS;
   return (
-    errors.length > 0 && (
+    distinct.length > 0 && (
       <Notice>
-        {errors.map(({ node, message }) => (
-          <p key={node + message}>
+        {distinct.slice(0, MAX_NODE_ERRORS).map(([key, { node, message }]) => (
+          <p key={key}>
             {node && <strong>{t("Data from {node} is missing.", { node })}</strong>} {printable(message)}
           </p>
         ))}
+        {hidden > 0 && <p>{t("{count} more are not shown.", { count: hidden })}</p>}
       </Notice>
     )
   );

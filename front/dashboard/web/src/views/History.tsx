@@ -13,7 +13,7 @@ import { Toggle } from "../components/Inputs";
 import { Page } from "../components/Layout";
 import { Empty, Loaded, NodeErrors, Notice } from "../components/States";
 import { Badge, ObjectLink, formatDate } from "../components/Values";
-import { t } from "../i18n";
+import { t, translate } from "../i18n";
 import { printable } from "../lib/format";
 import { selectedNamespace } from "../lib/preferences";
 import { useStore } from "../lib/store";
@@ -52,6 +52,7 @@ interface Preview {
   object: Ref;
   changes: Change[];
   conflicts: string[];
+  warning?: string | null;
   resourceVersion: string;
 }
 
@@ -100,7 +101,7 @@ function Undo({ revision, onClose }: { revision: string; onClose: () => void }):
       onClose={onClose}
     >
       <Loaded data={data} error={error}>
-        {({ operation, object, changes, conflicts }) => {
+        {({ operation, object, changes, conflicts, warning }) => {
           const name = `${object.kind}/${printable(object.name)}`;
           const effect = {
             create: t("This restores {name}.", { name }),
@@ -110,6 +111,7 @@ function Undo({ revision, onClose }: { revision: string; onClose: () => void }):
           return (
             <>
               <p>{isUndone ? t("There is nothing to undo.") : effect[operation]}</p>
+              {warning && <Notice>{translate(warning)}</Notice>}
               <Changes changes={changes} />
               {conflicts.length > 0 && (
                 <Notice>
@@ -175,7 +177,7 @@ export function HistoryList({ query }: { query: Query }): ReactNode {
       <Loaded data={data?.pages} error={error}>
         {(pages) => (
           <>
-            <NodeErrors errors={pages[0]?.errors} />
+            <NodeErrors errors={pages.flatMap(({ errors = [] }) => errors)} />
             {pages[0]?.items.length === 0 && !pages[0].errors?.length && (
               <Empty icon={HistoryIcon} title={t("No recorded changes")} />
             )}

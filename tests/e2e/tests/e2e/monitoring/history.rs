@@ -42,6 +42,9 @@ fn changes_are_shown_and_undone_after_a_key_rotation_and_a_restart() -> Result<(
     corten(sandbox, &format!("{undo} --yes")).run()?;
     assert_eq!(get(sandbox, &["secret/db"])?["data"]["password"], "aHVudGVyMg==");
 
+    let preview = corten(sandbox, &format!("undo {} --dry-run", newest(sandbox, "namespace/demo")?)).run()?;
+    assert!(preview.contains("This also deletes everything in the namespace."), "{preview}");
+
     let undo = format!("undo {} --yes", newest(sandbox, "cm/app")?);
     kubectl(sandbox, &["patch", "configmap", "app", "-p", r#"{"data":{"text":"later"}}"#])?;
     assert!(corten(sandbox, &undo).fail()?.contains("add --force"));
