@@ -10,7 +10,7 @@ use corten_client::{Client, Resource};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use http::Method;
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use jiff::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -31,6 +31,8 @@ const CONCURRENCY: usize = 8;
 const MAX_READS: usize = 2000;
 const MAX_MEMORY_BYTES: usize = 64 << 20;
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// The code of a read whose response exceeds that limit.
+const TOO_LARGE: u16 = 413;
 const MAX_INCOMPLETE: usize = 50;
 const PAGE_SIZE: usize = 500;
 const LOG_LINES: usize = 8;
@@ -210,17 +212,20 @@ impl Reader {
         }
     }
 
-    /// Passes each page of a list to `decode`, which returns the token of the next.
+    /// Passes each page of a list to `decode`, which returns the token of the next. Pages of large objects are shorter.
     async fn pages(
         &self,
         uri: &str,
         accept: &str,
         mut decode: impl FnMut(&str) -> Result<Option<String>, Failure>,
     ) -> Result<(), Failure> {
-        let mut next = Some(String::new());
-        while let Some(token) = next {
-            let uri = format!("{uri}&limit={PAGE_SIZE}&continue={}", encode(&token));
-            next = decode(&self.request(Method::GET, &uri, accept).await?)?;
+        let (mut next, mut limit) = (Some(String::new()), PAGE_SIZE);
+        while let Some(token) = &next {
+            let uri = format!("{uri}&limit={limit}&continue={}", encode(token));
+            match self.request(Method::GET, &uri, accept).await {
+                Err(Failure { code: TOO_LARGE, .. }) if limit > 1 => limit = limit.div_ceil(5),
+                page => next = decode(&page?)?,
+            }
             // An in-process request may complete without ever suspending.
             tokio::task::yield_now().await;
         }
@@ -232,7 +237,12 @@ impl Reader {
         let request = request.body(kube::client::Body::empty()).map_err(failure)?;
         let response = self.client.send(request).await.map_err(failure)?;
         let code = response.status();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(failure)?;
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
+            if !error.is::<LengthLimitError>() {
+                return failure(error);
+            }
+            Failure { code: TOO_LARGE, message: format!("a response exceeds {} MiB", MAX_RESPONSE_BYTES >> 20) }
+        })?;
         let body = String::from_utf8(body.to_bytes().into());
         let body = body.unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
         if code.is_success() {

@@ -47,7 +47,8 @@ fn object(text: &str) -> Value {
 }
 
 /// Responds to discovery, `get` and `list`. A `Forbidden` object makes the resource of its name unreadable.
-fn respond(objects: &[Value], path: &str) -> (u16, Value) {
+fn respond(objects: &[Value], uri: &http::Uri) -> (u16, Value) {
+    let path = uri.path();
     if path == "/api" || path == "/apis" {
         let groups = kinds().filter(|kind| kind[0].is_empty() == (path == "/api")).map(|kind| {
             let scope = if is_namespaced(kind[1]) { "Namespaced" } else { "Cluster" };
@@ -65,7 +66,12 @@ fn respond(objects: &[Value], path: &str) -> (u16, Value) {
     let kind = kinds().find(|kind| kind[2] == parts[0]).expect("a kind")[1];
     let mut all = objects.iter().filter(|object| object["kind"] == kind);
     match parts[1..] {
-        [] => (200, json!({"metadata": {}, "items": all.collect::<Vec<_>>()})),
+        [] => {
+            let number = |name: &str| uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.parse().ok());
+            let (start, limit) = (number("continue=").unwrap_or(0), number("limit=").expect("a limit"));
+            let items: Vec<_> = all.by_ref().skip(start).take(limit).collect();
+            (200, json!({"metadata": {"continue": all.next().map(|_| (start + limit).to_string())}, "items": items}))
+        }
         [name] => {
             all.find(|object| object["metadata"]["name"] == name).map_or((404, json!({})), |it| (200, it.clone()))
         }
@@ -74,7 +80,10 @@ fn respond(objects: &[Value], path: &str) -> (u16, Value) {
 }
 
 async fn examine<T: AsRef<str>>(objects: &[T]) -> Report {
-    let objects: Vec<Value> = objects.iter().map(|text| object(text.as_ref())).collect();
+    examine_values(objects.iter().map(|text| object(text.as_ref())).collect()).await
+}
+
+async fn examine_values(objects: Vec<Value>) -> Report {
     let kind = kinds().find(|kind| objects[0]["kind"] == kind[1]).expect("a kind");
     let subject = Subject::One {
         group: kind[0].to_owned(),
@@ -83,7 +92,7 @@ async fn examine<T: AsRef<str>>(objects: &[T]) -> Report {
         name: objects[0]["metadata"]["name"].as_str().expect("a name").to_owned(),
     };
     let service = tower::service_fn(move |request: http::Request<Body>| {
-        let (code, body) = respond(&objects, request.uri().path());
+        let (code, body) = respond(&objects, request.uri());
         std::future::ready(http::Response::builder().status(code).body(Body::from(body.to_string().into_bytes())))
     });
     diagnose(kube::Client::new(service, "demo"), subject, now()).await.expect("a report")
@@ -306,4 +315,44 @@ async fn a_message_cannot_put_shell_syntax_into_a_command() {
     let status = "state: {waiting: {reason: CreateContainerConfigError, message: 'secret \"a; b\" not found'}}";
     let report = examine(&[pod("", status)]).await;
     assert!(report.items[0].findings[0].next_step.contains("create secret generic NAME "), "{report:#?}");
+}
+
+#[tokio::test]
+async fn a_list_of_large_objects_is_read_in_shorter_pages() {
+    let replica = |number: u32| {
+        let status = if number == 110 { "state: {terminated: {exitCode: 1}}" } else { "ready: true" };
+        let mut pod = object(&pod("", status).replace("Pod p ", &format!("Pod p{number} owner: s, ")));
+        pod["metadata"]["annotations"] = json!({"note": "x".repeat(150_000)});
+        pod
+    };
+    let set = object("ReplicaSet s spec: {replicas: 120}");
+    let report = examine_values([set].into_iter().chain((0..120).map(replica)).collect()).await;
+    assert_eq!(report.incomplete, [""; 0]);
+    assert_eq!(report.items[0].findings[0].object.name, "p110");
+}
+
+#[tokio::test]
+async fn long_waits_without_an_error_are_reported_after_minutes() {
+    let initializing = |seconds: u32| {
+        format!(
+            "Pod p spec: {{nodeName: a, initContainers: [{{name: i}}]}}, status: {{phase: Pending, \
+             initContainerStatuses: [{{name: i, state: {{running: {{startedAt: ${seconds}}}}}}}]}}"
+        )
+    };
+    check(&[&initializing(290), NODE], "Progressing").await;
+    check(&[&initializing(310), NODE], "InitContainerStuck?").await;
+    let creating = |seconds: u32| {
+        format!("Pod p metadata: {{creationTimestamp: ${seconds}}}, spec: {{nodeName: a}}, status: {{phase: Pending}}")
+    };
+    check(&[&creating(590), NODE], "Progressing").await;
+    check(&[&creating(610), NODE], "StartFailed?").await;
+    let leaving = |seconds: u32, condition: &str| {
+        format!(
+            "Namespace n metadata: {{deletionTimestamp: ${seconds}}}, \
+             status: {{conditions: [{{type: {condition}, status: 'True'}}]}}"
+        )
+    };
+    check(&[leaving(60, "NamespaceContentRemaining")], "Progressing").await;
+    check(&[leaving(310, "NamespaceContentRemaining")], "NamespaceTerminating").await;
+    check(&[leaving(60, "NamespaceDeletionDiscoveryFailure")], "NamespaceTerminating").await;
 }

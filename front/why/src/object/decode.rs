@@ -58,12 +58,20 @@ struct RawStatus<'a> {
     conditions: Option<&'a RawValue>,
 }
 
+/// The fields of a pod that its summary needs.
 #[derive(Deserialize)]
-struct Page<'a> {
+struct BriefPod<'a> {
+    #[serde(borrow)]
+    metadata: Metadata<'a>,
+    spec: Option<pods::Spec<'a>>,
+    status: Option<pods::Status<'a>>,
+}
+
+#[derive(Deserialize)]
+struct Page<T> {
     #[serde(default)]
     metadata: Value,
-    #[serde(borrow)]
-    items: Option<Vec<RawObject<'a>>>,
+    items: Option<Vec<T>>,
 }
 
 pub(crate) struct Decoder {
@@ -87,17 +95,54 @@ impl Decoder {
 
     /// Adds the objects of a page. Returns the token of the next page, if there is one.
     pub(crate) fn page(&mut self, json: &str) -> serde_json::Result<Option<String>> {
-        let page: Page<'_> = serde_json::from_str(json)?;
-        page.items.into_iter().flatten().try_for_each(|raw| self.add(raw))?;
-        Ok(page.metadata["continue"].as_str().filter(|token| !token.is_empty()).map(str::to_owned))
+        let first = self.objects.len();
+        let metadata = if self.is_for_pods() {
+            let page: Page<BriefPod<'_>> = serde_json::from_str(json)?;
+            let sampled = page.items.into_iter().flatten().map(|pod| self.add_pod(pod));
+            let sampled = sampled.collect::<serde_json::Result<Vec<bool>>>()?;
+            // Parsing is most of the time of a diagnosis, so a page of healthy pods is parsed only once.
+            if sampled.contains(&true) {
+                let all = serde_json::from_str::<Page<RawObject<'_>>>(json)?.items.unwrap_or_default();
+                for (offset, raw) in all.iter().enumerate().filter(|(offset, _)| sampled[*offset]) {
+                    self.complete_pod(first + offset, raw)?;
+                }
+            }
+            page.metadata
+        } else {
+            let page: Page<RawObject<'_>> = serde_json::from_str(json)?;
+            page.items.into_iter().flatten().try_for_each(|raw| self.add(raw))?;
+            page.metadata
+        };
+        Ok(metadata["continue"].as_str().filter(|token| !token.is_empty()).map(str::to_owned))
     }
 
     pub(crate) fn one(&mut self, json: &str) -> serde_json::Result<()> {
-        self.add(serde_json::from_str(json)?)
+        self.page(&format!(r#"{{"items":[{json}]}}"#)).map(drop)
     }
 
-    fn add(&mut self, raw: RawObject<'_>) -> serde_json::Result<()> {
-        let metadata = raw.metadata;
+    fn is_for_pods(&self) -> bool {
+        self.resource.group.is_empty() && self.resource.kind == "Pod"
+    }
+
+    /// Adds the summary of a pod. Returns whether the pod is to be kept in full.
+    fn add_pod(&mut self, pod: BriefPod<'_>) -> serde_json::Result<bool> {
+        let mut object = self.object(pod.metadata)?;
+        let state =
+            pods::summarize(&mut object, pod.spec.unwrap_or_default(), &pod.status.unwrap_or_default(), self.now);
+        self.bytes += (object.pod.ports.len() + object.pod.claims.len()) * 80;
+        let is_sampled = state.is_some_and(|state| self.is_sampled(&object, &state));
+        self.objects.push(object);
+        Ok(is_sampled)
+    }
+
+    fn complete_pod(&mut self, index: usize, raw: &RawObject<'_>) -> serde_json::Result<()> {
+        self.objects[index].spec = self.value(text(raw.spec))?;
+        self.objects[index].status = self.value(text(raw.status))?;
+        Ok(())
+    }
+
+    /// Returns an object without its spec and status.
+    fn object(&mut self, metadata: Metadata<'_>) -> serde_json::Result<Object> {
         let labels = intern(&mut self.labels, &mut self.bytes, text(metadata.labels), |json| {
             Ok(Arc::new(serde_json::from_str::<Option<LabelMap>>(json)?.unwrap_or_default()))
         })?;
@@ -105,7 +150,7 @@ impl Decoder {
             let all = serde_json::from_str::<Option<Vec<Owner>>>(json)?.unwrap_or_default();
             Ok(all.iter().find(|owner| owner.controller == Some(true)).or(all.first()).cloned().map(Arc::new))
         })?;
-        let mut object = Object {
+        let object = Object {
             resource: Arc::clone(&self.resource),
             namespace: metadata.namespace,
             name: metadata.name,
@@ -122,18 +167,17 @@ impl Decoder {
             weight: 1,
         };
         self.bytes += OBJECT_BYTES + object.finalizers.iter().map(|name| name.len() + 32).sum::<usize>();
-        let (spec, status) = (text(raw.spec), text(raw.status));
+        Ok(object)
+    }
+
+    /// Adds an object other than a pod.
+    fn add(&mut self, raw: RawObject<'_>) -> serde_json::Result<()> {
+        let (annotations, spec, status) = (text(raw.metadata.annotations), text(raw.spec), text(raw.status));
+        let mut object = self.object(raw.metadata)?;
         match (self.resource.group.as_str(), self.resource.kind.as_str()) {
-            ("", "Pod") => {
-                let state = pods::summarize(&mut object, spec, status, self.now)?;
-                self.bytes += (object.pod.ports.len() + object.pod.claims.len()) * 80;
-                if state.is_some_and(|state| self.is_sampled(&object, &state)) {
-                    (object.spec, object.status) = (self.value(spec)?, self.value(status)?);
-                }
-            }
             ("", "Service") => {
                 (object.spec, object.status) = (self.fields(spec)?, self.fields(status)?);
-                let annotations: Value = serde_json::from_str(text(metadata.annotations))?;
+                let annotations: Value = serde_json::from_str(annotations)?;
                 object.spec["allPorts"] = (annotations[ALL_PORTS_ANNOTATION] == "true").into();
             }
             ("storage.k8s.io", "StorageClass") => {

@@ -38,7 +38,7 @@ impl Port {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Spec<'a> {
+pub(super) struct Spec<'a> {
     #[serde(borrow)]
     node_name: Cow<'a, str>,
     containers: Vec<Container>,
@@ -69,7 +69,7 @@ struct Claim {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Status<'a> {
+pub(super) struct Status<'a> {
     #[serde(borrow)]
     phase: Cow<'a, str>,
     reason: String,
@@ -112,14 +112,7 @@ struct Detail {
 }
 
 /// Fills in `pod.pod`. Returns `None` if the pod is healthy, and else a text that is equal for pods in the same state.
-pub(super) fn summarize(
-    pod: &mut Object,
-    spec: &str,
-    status: &str,
-    now: Timestamp,
-) -> serde_json::Result<Option<String>> {
-    let spec = serde_json::from_str::<Option<Spec<'_>>>(spec)?.unwrap_or_default();
-    let status = serde_json::from_str::<Option<Status<'_>>>(status)?.unwrap_or_default();
+pub(super) fn summarize(pod: &mut Object, spec: Spec<'_>, status: &Status<'_>, now: Timestamp) -> Option<String> {
     let ready = status.conditions.iter().find(|condition| condition.r#type == "Ready" && condition.status == "True");
     let since = |ready: &Condition<'_>| ready.last_transition_time?.get().trim_matches('"').parse().ok();
     let claim = |volume: Volume<'_>| match (volume.persistent_volume_claim, volume.ephemeral) {
@@ -138,7 +131,7 @@ pub(super) fn summarize(
     let mut restarts = containers().filter_map(|container| container.last_state.terminated.as_ref());
     let is_stable = ready.is_some() && !restarts.any(|exit| is_within(exit.finished_at, RECENT_SECONDS));
     if pod.deleted.is_none() && (is_stable || status.phase == "Succeeded") {
-        return Ok(None);
+        return None;
     }
     let (is_new, is_deleted) = (is_within(pod.created, 60), pod.deleted.map(|time| is_within(Some(time), 60)));
     let mut state = format!("{} {} {} {is_new} {is_deleted:?}", status.phase, status.reason, ready.is_some());
@@ -153,5 +146,5 @@ pub(super) fn summarize(
     if !has_own_cause {
         state += &spec.node_name;
     }
-    Ok(Some(state))
+    Some(state)
 }

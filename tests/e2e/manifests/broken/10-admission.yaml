@@ -119,3 +119,16 @@ spec:
     spec:
       terminationGracePeriodSeconds: 1
       containers: [{name: app, image: localhost/testbox:v1}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: no-priority-class, namespace: broken, annotations: {expect: PodCreationFailed}}
+spec:
+  replicas: 1
+  selector: {matchLabels: {app: no-priority-class}}
+  template:
+    metadata: {labels: {app: no-priority-class}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      priorityClassName: urgent
+      containers: [{name: app, image: localhost/testbox:v1}]

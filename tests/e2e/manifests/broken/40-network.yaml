@@ -93,3 +93,12 @@ spec:
   - host: search.example.com
     http:
       paths: [{path: /, pathType: Prefix, backend: {service: {name: search, port: {number: 80}}}}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: cloud, namespace: broken, annotations: {expect: LoadBalancerPending}}
+spec:
+  type: LoadBalancer
+  loadBalancerClass: example.com/cloud
+  selector: {app: web}
+  ports: [{port: 80, targetPort: 8080}]

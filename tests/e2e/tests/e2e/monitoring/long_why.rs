@@ -38,7 +38,7 @@ fn run(sandbox: &Sandbox) -> Result<()> {
     let mut cases: Vec<Case> = applied["items"].as_array().context("no items")?.iter().filter_map(case).collect();
     cases.extend(break_more(sandbox)?);
     let distinct: BTreeSet<&String> = cases.iter().map(|(.., cause)| cause).collect();
-    ensure!(distinct.len() > 35, "{distinct:?}");
+    ensure!(distinct.len() > 42, "{distinct:?}");
     // The broken ones come first, so that the healthy ones are older than any grace period when they are checked.
     cases.sort_by_key(|(.., cause)| cause == "healthy");
     for (namespace, name, cause) in &cases {
@@ -113,6 +113,7 @@ fn details(sandbox: &Sandbox) -> Result<()> {
     println!("{text}");
     for part in [
         "(and 11 more)",
+        "current scale: deployments.apps \"gone\" not found",
         "/etc/checkout/config.yaml",
         "kubectl -n broken rollout undo deployment/rollout",
         "kubectl -n broken set resources deployment/cache -c app --limits=memory=64Mi",
