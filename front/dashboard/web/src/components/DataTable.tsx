@@ -8,6 +8,8 @@ import { naturalKey, printable } from "../lib/format";
 /** Must match `--row-height`. */
 const ROW_HEIGHT = 40;
 const HEADER_HEIGHT = 36;
+/** Rows are added and removed this many at a time, so that most frames of a scroll need no layout. */
+const ROW_STEP = 3;
 
 export interface Column<T> {
   title: string;
@@ -61,10 +63,11 @@ export function DataTable<T extends object>({ label, rows, columns, rowKey, orde
     count: sorted.length,
     getScrollElement: () => scroller.current,
     estimateSize: () => ROW_HEIGHT,
-    overscan: 8,
+    overscan: 6,
   });
   const visible = virtualizer.getVirtualItems();
-  const [first, end] = [visible[0]?.index ?? 0, (visible.at(-1)?.index ?? -1) + 1];
+  const first = Math.floor((visible[0]?.index ?? 0) / ROW_STEP) * ROW_STEP;
+  const end = Math.min(sorted.length, first + (Math.ceil(visible.length / ROW_STEP) + 1) * ROW_STEP);
   const width = columns.reduce((sum, column) => sum + column.width, 0);
   const Arrow = order.isDescending ? ArrowDown : ArrowUp;
   return (
