@@ -16,6 +16,8 @@ pub(crate) fn test(filters: &[&str]) -> Result<()> {
         .env("CORTEN_KUBECTL", clients::kubectl()?)
         .env("CORTEN_DOCKER", docker::client_tools()?)
         .env("CORTEN_BUSYBOX", docker::busybox()?)
+        // Debian's build has no Kubernetes service discovery.
+        .env("CORTEN_PROMETHEUS", clients::conda("prometheus=2.34.0", "prometheus")?)
         .env(requirements::MUST_RUN, "1");
     let tests = dashboard::browser()?.into_iter().fold(tests, |tests, (name, value)| tests.env(name, value));
     step("monitoring tests");

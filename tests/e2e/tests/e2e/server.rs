@@ -7,6 +7,8 @@ use corten_e2e::cluster::{TIMEOUT, get, kubectl, processes};
 use corten_testkit::{Program, Sandbox, eventually};
 use serde_json::{Value, json};
 
+use crate::monitoring::series;
+
 fn check(test: fn(&Sandbox) -> Result<()>) {
     let Some(sandbox) = Sandbox::tool("CORTEN_VM").and_then(|_| Sandbox::new()) else { return };
     if let Err(error) = sandbox.import("v1").and_then(|_| test(&sandbox)) {
@@ -99,5 +101,20 @@ fn nfs_volume_writes_persist_on_the_server() {
         })?;
         ensure!(fs::read_to_string(export.join("file"))?.trim() == "kept");
         Ok(())
+    });
+}
+
+#[test]
+fn disk_writes_of_a_pod_are_recorded() {
+    check(|sandbox| {
+        sandbox.start()?;
+        start_pod(sandbox, &json!({}), &json!({"name": "data", "hostPath": {"path": "/var/tmp"}}))?;
+        // A rate needs an earlier sample.
+        series::wait_for_point(sandbox, "one", "memory", 0.0)?;
+        let (inside, outside) = (format!("/data/{}", sandbox.name()), format!("/var/tmp/{}", sandbox.name()));
+        kubectl(sandbox, &["exec", "one", "--", "/testbox", "write", &inside, &"x".repeat(45_000)])?;
+        fs::File::open(&outside)?.sync_all()?;
+        fs::remove_file(outside)?;
+        series::wait_for_point(sandbox, "one", "diskWrite", 2000.0)
     });
 }

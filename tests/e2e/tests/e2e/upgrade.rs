@@ -11,6 +11,8 @@ use corten_testkit::{Lan, Program, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::monitoring::{log_search, series};
+
 const NONE: [&str; 0] = [];
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -143,8 +145,14 @@ fn running_pods_are_adopted() {
         })?;
         assert!(kubectl(sandbox, &["logs", "--previous", &pods[0].name])?.starts_with(&log));
 
+        series::wait_for_point(sandbox, &pods[1].name, "memory", 1e4)?;
         kubectl(sandbox, &["rollout", "restart", "deployment/web"])?;
         kubectl(sandbox, &["rollout", "status", "deployment/web", "--timeout=30s"])?;
+        eventually("the log of an adopted pod is archived", TIMEOUT, || {
+            let found = log_search::corten(sandbox, "search-logs", &["-n=demo", "--pod", &pods[1].name]).run()?;
+            ensure!(found.contains("(deleted)") && found.contains("serves http"), "{found}");
+            Ok(())
+        })?;
         serves(sandbox)?;
         volume_holds_its_file(sandbox)?;
         reset_leaves_nothing(sandbox)
@@ -173,6 +181,10 @@ fn commands_work_on_a_running_process_of_the_release() {
         let remove = sandbox.corten_image(["rm", "localhost/testbox:v1", "--data-dir"]).args([sandbox.data_dir()]);
         let refusal = remove.fail()?;
         assert!(refusal.contains("uses it"), "{refusal}");
+        for verb in ["dashboard", "why", "history", "search-logs"] {
+            let error = log_search::corten(sandbox, verb, &[]).fail()?;
+            assert!(error.contains("older release"), "{verb}: {error}");
+        }
         let down = sandbox.corten("down", NONE).output()?;
         assert!(down.code == 0 && !down.stderr.contains("warning"), "{}", down.all());
         assert_eq!(processes(&pods[0].container)?, [0; 0]);

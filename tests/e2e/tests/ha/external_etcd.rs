@@ -210,6 +210,35 @@ fn a_second_server_takes_over() -> Result<()> {
 }
 
 #[test]
+fn servers_share_their_history_and_sign_in_links() -> Result<()> {
+    let Some(lan) = Lan::new(2) else { return Ok(()) };
+    let Some(etcd) = Etcd::start(&lan.outside)? else { return Ok(()) };
+    let (first, second) = (&lan.hosts[0], &lan.hosts[1]);
+    etcd.up(first).run()?;
+    lan.join_server(second)?;
+    let corten = |server: &Sandbox, args: &[&str]| -> Result<Value> {
+        let program = server.inside([server.program()]).args(args).env("KUBECONFIG", server.kubeconfig());
+        Ok(serde_json::from_str(&program.args(["-o=json"]).run()?)?)
+    };
+    create_secret(second)?;
+    first.kubectl(["delete", "secret", "db"]).run()?;
+    let items = corten(second, &["history", "secret/db"])?["items"].take();
+    assert_eq!([&items[0]["operation"], &items[1]["operation"]], ["delete", "create"]);
+    corten(second, &["undo", items[0]["revision"].as_str().context("no revision")?, "--yes"])?;
+    assert_eq!(password(first)?, PASSWORD);
+
+    let link = corten(first, &["dashboard"])?;
+    let code = link["url"].as_str().and_then(|url| url.split_once("#code=")).context("no code")?.1;
+    let redeem = |server: &Sandbox| {
+        let send =
+            async || Api::new(server, TIMEOUT).await?.send(Method::POST, "/ui/session", &json!({"code": code})).await;
+        block_on(server, send).map(|response| response.status.as_u16())
+    };
+    assert_eq!((redeem(second)?, redeem(first)?), (200, 401));
+    Ok(())
+}
+
+#[test]
 fn a_cluster_moves_to_etcd_is_restored_there_and_moves_back() -> Result<()> {
     let Some(sandbox) = Sandbox::new() else { return Ok(()) };
     let Some(etcd) = Etcd::start(&sandbox)? else { return Ok(()) };

@@ -31,6 +31,8 @@ use corten_testkit::{Background, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::monitoring::{log_search, series};
+
 /// Read timeout for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -153,7 +155,10 @@ fn run_scenario(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()
     ensure!(container(sandbox)? == after, "the container must keep running");
     check_connectivity(sandbox)?;
 
+    series::wait_for_point(sandbox, "web", "memory", 1e4)?;
     kubectl(sandbox, &["delete", "pod", "web", "client", "--timeout=60s"])?;
+    let found = log_search::corten(sandbox, "search-logs", &["-n=demo", "--pod=web", "serves http"]).run()?;
+    ensure!(found.lines().count() == 2, "one line for each attempt: {found}");
     eventually("nothing is left in containerd", TIMEOUT, || {
         let left = containerd.ctr(&["containers", "ls", "-q"])?;
         ensure!(left.trim().is_empty(), "{left}");

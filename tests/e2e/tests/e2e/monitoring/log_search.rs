@@ -105,7 +105,7 @@ fn restricted_kubeconfig(sandbox: &Sandbox) -> Result<PathBuf> {
 }
 
 /// Runs a command as the administrator.
-pub(super) fn corten(sandbox: &Sandbox, verb: &str, args: &[&str]) -> Program {
+pub(crate) fn corten(sandbox: &Sandbox, verb: &str, args: &[&str]) -> Program {
     sandbox.inside([sandbox.program()]).args([verb, "--kubeconfig"]).args([sandbox.kubeconfig()]).args(args)
 }
 

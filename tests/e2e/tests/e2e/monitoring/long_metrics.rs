@@ -1,15 +1,11 @@
 //! Metrics history and the Prometheus endpoints, with real pods on two nodes.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::kubectl;
 use corten_testkit::{Lan, Sandbox, eventually};
 use serde_json::{Value, json};
 
-/// A pod's first rate needs two samples, which are 15 s apart.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(60);
-const PODS: &str = "/corten/v1/metrics/namespaces/demo/pods";
+use super::series::{PODS, SAMPLE_TIMEOUT, history, points};
 
 #[test]
 fn history_spans_pods_nodes_and_restarts() {
@@ -72,17 +68,6 @@ fn create_busy_pod(server: &Sandbox, name: &str, node: &str) -> Result<()> {
         },
     });
     server.kubectl(["apply", "-f", "-"]).input(pod.to_string()).run().map(drop)
-}
-
-fn history(server: &Sandbox, path: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&server.kubectl(["get", "--raw", path]).run()?)?)
-}
-
-/// Returns the times and values of a series, without its gaps.
-fn points(history: &Value, series: &str) -> Vec<(u64, f64)> {
-    let number = |name: &str| history[name].as_u64().unwrap_or(0);
-    let values = (0..).zip(history["series"][series].as_array().into_iter().flatten());
-    values.filter_map(|(index, value)| Some((number("start") + index * number("step"), value.as_f64()?))).collect()
 }
 
 fn at(history: &Value, series: &str, time: u64) -> Result<f64> {

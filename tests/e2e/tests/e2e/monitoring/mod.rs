@@ -3,11 +3,13 @@
 
 mod dashboard;
 mod history;
-mod log_search;
+pub(crate) mod log_search;
 mod long_browser;
 mod long_history;
 mod long_log_search;
 mod long_metrics;
+mod long_prometheus;
 mod long_sessions;
 mod long_why;
+pub(crate) mod series;
 mod why;
