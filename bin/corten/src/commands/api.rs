@@ -154,6 +154,7 @@ impl Connection {
         let is_unknown_route = match code.as_u16() {
             404 => message.starts_with("the server could not find"),
             403 => message.contains(" path \"/corten/"),
+            405 => message.starts_with("the server does not allow this method"),
             _ => false,
         };
         let hint = if is_unknown_route { "\nhint: the server may run an older release of Corten" } else { "" };
