@@ -10,7 +10,7 @@ use corten_pki::SHARED_FILES;
 use corten_roles::{CLUSTER_ID_FILE, ClusterFiles};
 use serde::{Deserialize, Serialize};
 
-use crate::options::Values;
+use crate::options::{Values, edge_options};
 use crate::settings::{KEY_FILE, RUN_DIR, Settings};
 use crate::{files, formats};
 
@@ -53,7 +53,10 @@ pub(crate) fn collect_for_server(settings: &Settings) -> anyhow::Result<ClusterF
 }
 
 fn collect_with(settings: &Settings, more_options: &[&str]) -> anyhow::Result<ClusterFiles> {
-    let given = settings.options().filter(|name| SHARED_OPTIONS.contains(&name) || more_options.contains(&name));
+    // The receiver may lack the files, which must not keep it from starting.
+    let edge = edge_options().filter(|name| !name.ends_with("-file"));
+    let shared: Vec<&str> = SHARED_OPTIONS.into_iter().chain(edge).collect();
+    let given = settings.options().filter(|name| shared.contains(&name) || more_options.contains(&name));
     let options = OptionsFile { version: VERSION, options: fixed_options(settings).over(&given) };
     let mut files = ClusterFiles::from([(OPTIONS.to_owned(), serde_json::to_vec(&options)?.into())]);
     for name in SHARED_FILES {

@@ -51,6 +51,9 @@ fn main() -> ExitCode {
     if std::env::args_os().next().is_some_and(|name| name == corten_network::DNS_PROGRAM) {
         return corten_network::dns_main();
     }
+    if std::env::args_os().next().is_some_and(|name| name == corten_ingress::PROXY_PROGRAM) {
+        return corten_ingress::proxy_main();
+    }
     let result = if commands::oci::is_invoked_as_runc(std::env::args_os().next().as_deref()) {
         commands::oci::run(commands::oci::Arguments::parse())
     } else {

@@ -11,7 +11,7 @@ use crate::settings::{KEY_FILE, Settings};
 use crate::{cluster_files, instance, known_servers, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 18] = [
+const DATA_DIR_ENTRIES: [&str; 19] = [
     "journal",
     "store",
     KEY_FILE,
@@ -26,6 +26,7 @@ const DATA_DIR_ENTRIES: [&str; 18] = [
     "agent",
     "runtime",
     "corten-docker",
+    "corten-ingress",
     "corten.json",
     "corten.tmp",
     "corten.lock",
@@ -212,7 +213,7 @@ impl StoppedCluster {
         let settings = &self.settings;
         mounts::unmount_below(&[settings.engine().data_dir, settings.agent_dir(), settings.run_dir.clone()])?;
         mounts::undo_make_shared(&settings.agent_dir())?;
-        stop_dns(settings)?;
+        stop_auxiliary_processes(settings)?;
         if self.namespace.is_some() {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(corten_network::purge()).context("cannot remove the links and rules")?;
@@ -268,10 +269,11 @@ pub(crate) fn undo_join(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Stops the DNS server process, if it is running.
-fn stop_dns(settings: &Settings) -> anyhow::Result<()> {
+/// Stops the ingress proxy and the DNS server, if they are running.
+fn stop_auxiliary_processes(settings: &Settings) -> anyhow::Result<()> {
     let socket = corten_roles::dns_process(&settings.run_dir, &settings.cgroup_root).control_socket;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(corten_ingress::stop_proxy(&settings.run_dir));
     runtime.block_on(corten_network::stop_dns(&socket)).context("cannot stop the DNS server")
 }
 

@@ -29,6 +29,9 @@ pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -
         etcd_listen: settings.datastore.etcd_listen,
         backup: settings.backup.clone(),
         audit: settings.audit.clone(),
+        oidc: settings.oidc.clone(),
+        acme: settings.acme.clone(),
+        trusted_proxies: settings.trusted_proxies.clone(),
         journal_dir: settings.data_dir.join("journal"),
         history_size: settings.history_size,
         read_files: Arc::new(move |receiver| match receiver {
@@ -73,6 +76,8 @@ pub(crate) fn node(settings: &Settings, clock: &Clock, random: &Random) -> anyho
         port: settings.node_port,
         agent_dir: settings.agent_dir(),
         agent_run_dir: settings.agent_run_dir(),
+        ingress_dir: settings.data_dir.join("corten-ingress"),
+        run_dir: settings.run_dir.clone(),
         pod_logs_dir: settings.pod_logs_dir.clone(),
         manifests_dir: settings.pod_manifest_path.clone(),
         settings: settings.node.clone(),

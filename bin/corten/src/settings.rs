@@ -152,6 +152,15 @@ pub(crate) struct Settings {
     /// The audit log. Not saved.
     #[serde(skip)]
     pub(crate) audit: Option<AuditConfig>,
+    /// The OpenID provider. Not saved.
+    #[serde(skip)]
+    pub(crate) oidc: Option<corten_apiserver::OidcConfig>,
+    /// The ACME server. Not saved.
+    #[serde(skip)]
+    pub(crate) acme: Option<corten_ingress_controller::AcmeConfig>,
+    /// Load balancers in front of the ingress proxies. Not saved.
+    #[serde(skip)]
+    pub(crate) trusted_proxies: Vec<ipnet::IpNet>,
     /// Size limit of the history journal in bytes. Not saved.
     #[serde(skip)]
     pub(crate) history_size: u64,
@@ -451,6 +460,9 @@ impl Settings {
             datastore: Datastore::default(),
             backup: BackupConfig::default(),
             audit: None,
+            oidc: None,
+            acme: None,
+            trusted_proxies: Vec::new(),
             history_size: 0,
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use corten_apiserver::{AuditConfig, Identity, Server};
+use corten_apiserver::{AuditConfig, Identity, OidcConfig, Server};
 use corten_base::{Clock, Random, Tasks, blocking};
 use corten_client::Informers;
 use corten_controllers::{CertificateOrder, Signer};
@@ -66,6 +66,12 @@ pub struct ControlPlaneConfig {
     pub backup: BackupConfig,
     /// The audit log, if there is one.
     pub audit: Option<AuditConfig>,
+    /// The OpenID provider of the API and the dashboard, if there is one.
+    pub oidc: Option<OidcConfig>,
+    /// The ACME server, if automatic HTTPS is enabled.
+    pub acme: Option<corten_ingress_controller::AcmeConfig>,
+    /// Load balancers in front of the ingress proxies.
+    pub trusted_proxies: Vec<ipnet::IpNet>,
     /// Directory of the history journal.
     pub journal_dir: PathBuf,
     /// Size limit of the history journal in bytes; 0 switches it off.
@@ -134,6 +140,9 @@ impl ControlPlane {
                 let path = audit.file.as_ref().map_or_else(|| "-".into(), |file| file.path.clone());
                 let started = server.start_audit_log(audit.clone());
                 started.with_context(|| format!("cannot open --audit-log-path {}", path.display()))?;
+            }
+            if let Some(oidc) = config.oidc.clone() {
+                server.enable_oidc(oidc).map_err(anyhow::Error::msg).context("cannot use --oidc-issuer-url")?;
             }
             crate::history::start(&server, &config, &pki).await?;
             datastore::record_cluster_id(&config, &store);
@@ -206,8 +215,13 @@ impl ControlPlane {
             disabled: config.disabled_controllers.clone(),
         };
         let (client, informers) = (self.client(Identity::controller_manager()), self.informers.clone());
-        let run =
-            move |stop| corten_controllers::run(client.clone(), informers.clone(), controllers.clone(), stop).boxed();
+        let ingress = crate::ingress::start(self, config, tasks);
+        let run = move |stop: CancellationToken| {
+            let ingress = stop.clone().run_until_cancelled_owned(Arc::clone(&ingress).lead());
+            let others = corten_controllers::run(client.clone(), informers.clone(), controllers.clone(), stop);
+            // The term ends when the other controllers have stopped.
+            futures::future::select(others, ingress.then(|_| std::future::pending::<()>()).boxed()).map(drop).boxed()
+        };
         self.server.add_metrics(corten_client::queue_metrics);
         let election = self.election(config, "kube-controller-manager");
         tasks.spawn("controllers", election.lead(tasks.cancelled(), Box::new(run)));

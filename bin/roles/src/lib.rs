@@ -10,6 +10,7 @@ mod datastore;
 mod dialer;
 mod election;
 mod history;
+mod ingress;
 pub mod members;
 mod node;
 mod registry;

@@ -48,6 +48,7 @@ mod handlers;
 mod server;
 
 pub use audit::{AuditConfig, AuditFile, AuditPolicy, AuditPolicyError};
+pub use authn::OidcConfig;
 pub use corten_journal::Config as JournalConfig;
 pub use handlers::documents::RouteRequest;
 pub use identity::Identity;

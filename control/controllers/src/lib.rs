@@ -8,6 +8,7 @@ mod attach_detach;
 mod bootstrap_tokens;
 mod certificate_requests;
 mod cluster_role_aggregation;
+mod config_rollout;
 mod context;
 mod controller_ref;
 mod cron_job;
@@ -107,6 +108,7 @@ const CONTROLLERS: &[(&str, Controller)] = &[
     ("replication", |cx| replicas::run_replication_controllers(cx).boxed()),
     ("statefulset", |cx| stateful_set::run(cx).boxed()),
     ("daemonset", |cx| daemon_set::run(cx).boxed()),
+    ("config-rollout", |cx| config_rollout::run(cx).boxed()),
     ("job", |cx| job::run(cx).boxed()),
     ("cronjob", |cx| cron_job::run(cx).boxed()),
     ("ttl-after-finished", |cx| ttl_after_finished::run(cx).boxed()),

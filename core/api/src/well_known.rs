@@ -8,3 +8,19 @@ pub const POOL_ADDRESS_CONDITION: &str = "corten.dev/LoadBalancerPoolAddress";
 pub const ALL_PORTS_ANNOTATION: &str = "corten.dev/all-ports";
 /// Annotation of a pod: names, separated by commas, that its `/etc/hosts` maps to its own address.
 pub const OWN_NAMES_ANNOTATION: &str = "corten.dev/own-names";
+/// Name of the built-in proxy's IngressClass and GatewayClass.
+pub const INGRESS_CLASS: &str = "corten";
+/// Controller name in the classes that the built-in proxy serves.
+pub const INGRESS_CONTROLLER: &str = "corten.dev/ingress";
+/// Annotation of a node: the TCP ports on which its ingress proxy listens, separated by commas.
+pub const INGRESS_PORTS_ANNOTATION: &str = "corten.dev/ingress-ports";
+/// Annotation of a node: why its ingress proxy does not listen on a port that a route needs.
+pub const INGRESS_ERROR_ANNOTATION: &str = "corten.dev/ingress-error";
+/// Label that keeps load balancers and the ingress proxy off a node.
+pub const EXCLUDE_FROM_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// Returns the ports on which a node's ingress proxy listens.
+pub fn ingress_ports(node: &crate::api::core::v1::Node) -> impl Iterator<Item = u16> {
+    let list = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(INGRESS_PORTS_ANNOTATION));
+    list.into_iter().flat_map(|list| list.split(',')).filter_map(|port| port.parse().ok())
+}

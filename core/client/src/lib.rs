@@ -32,6 +32,6 @@ pub use error::error_message;
 pub use informer::{Informer, Informers, Key, Kind};
 pub use kube::Client;
 pub use queue::{Next, Queue, queue_metrics, run_controller};
-pub use raw::{Events, events};
+pub use raw::{Events, events, partial_events};
 pub use recorder::{Recorder, reference};
 pub use writes::Writes;

@@ -128,6 +128,27 @@ pub fn events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<
     stream::unfold(watch, async |mut watch| Some((watch.next().await?, watch))).boxed()
 }
 
+/// Watches any resource, and decodes only the fields that `T` has.
+#[must_use]
+pub fn partial_events<T: serde::de::DeserializeOwned + 'static>(
+    client: Client,
+    kind: &ApiResource,
+    config: watcher::Config,
+) -> Events<Event<T>> {
+    let decode = |object: Raw| {
+        let decoded = serde_json::from_str(object.text.get());
+        decoded.map_err(|error| watcher::Error::WatchFailed(kube::Error::SerdeError(error)))
+    };
+    let convert = move |event| match event? {
+        Event::Init => Ok(Event::Init),
+        Event::InitDone => Ok(Event::InitDone),
+        Event::InitApply(object) => decode(object).map(Event::InitApply),
+        Event::Apply(object) => decode(object).map(Event::Apply),
+        Event::Delete(object) => decode(object).map(Event::Delete),
+    };
+    Watch { client, kind: kind.clone(), config, events: None, needs_relist: false }.start().map(convert).boxed()
+}
+
 /// Watches one object; yields `None` while it does not exist.
 pub(crate) fn object_events<K: Kind>(client: Client, namespace: &str, name: &str) -> Events<Option<K>> {
     let object = watch_one(client, &ApiResource::erase::<K>(&()), namespace, name);

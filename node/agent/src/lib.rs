@@ -77,12 +77,16 @@ use stats::Stats;
 use suspend::Suspension;
 use volumes::{LocalPathCleaner, Volumes};
 
+/// Returns the metrics of another component, in the Prometheus text format.
+pub type ExtraMetrics = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
+
 /// One node's agent.
 pub struct Agent {
     config: Arc<Config>,
     lookup: Lookup,
     stats: Arc<Stats>,
     log_catalog: Arc<Catalog>,
+    extra_metrics: Arc<std::sync::OnceLock<ExtraMetrics>>,
     ready: watch::Sender<bool>,
     shutdown: NodeShutdown,
     suspension: Suspension,
@@ -104,6 +108,7 @@ impl Agent {
             lookup,
             stats,
             log_catalog,
+            extra_metrics: Arc::default(),
             ready: watch::Sender::new(false),
             shutdown: NodeShutdown::default(),
             suspension: Suspension::default(),
@@ -232,6 +237,7 @@ impl Agent {
     ) -> BoxFuture<'_, ()> {
         let mut node = self.node();
         node.docker_containers = docker_containers;
+        node.extra_metrics = Arc::clone(&self.extra_metrics);
         serve::serve(listener, tls, node, cancel).boxed()
     }
 
@@ -253,6 +259,16 @@ impl Agent {
             Arc::clone(&self.stats),
             Arc::clone(&self.log_catalog),
         )
+    }
+
+    /// Adds to the response of `/metrics`. Only the first call has an effect.
+    pub fn set_extra_metrics(&self, source: ExtraMetrics) {
+        let _ = self.extra_metrics.set(source);
+    }
+
+    /// Makes the logs of a process of the node searchable. `directory` has the layout of a pod's.
+    pub fn add_system_logs(&self, name: &str, directory: &std::path::Path) {
+        self.log_catalog.add_system(name, directory);
     }
 
     /// Returns a live view of this node's pods.

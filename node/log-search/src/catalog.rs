@@ -111,6 +111,25 @@ impl Catalog {
         self.changed.send_replace(());
     }
 
+    /// Adds the logs of a process of the node, as a pod in `kube-system` that is never archived. Like the logs of a
+    /// deleted namespace, they need a cluster-wide permission.
+    pub fn add_system(&self, name: &str, directory: &Path) {
+        let info = PodInfo {
+            namespace: "kube-system".to_owned(),
+            name: name.to_owned(),
+            uid: name.to_owned(),
+            labels: [("k8s-app".to_owned(), name.to_owned())].into(),
+            origin: Origin { created: 0, revision: 0 },
+        };
+        let mut state = self.state.lock();
+        if state.pods.values().all(|pod| pod.info != info) {
+            state.last_id += 1;
+            let pod = Pod { live_dir: Some(directory.to_owned()), ..self.pod(state.last_id, info, false) };
+            state.pods.insert(pod.id, Arc::new(pod));
+            self.changed.send_replace(());
+        }
+    }
+
     /// Moves the log of one attempt of a container to the archive.
     pub fn archive_attempt(&self, uid: &str, container: &str, attempt: u32) {
         if let Some(pod) = self.live_pod(uid) {

@@ -5,7 +5,9 @@ use std::net::Ipv4Addr;
 
 use corten_api::api::core::v1::{Node, Service as ApiService, ServicePort as ApiPort};
 use corten_api::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
-use corten_api::well_known::{ALL_PORTS_ANNOTATION, POOL_ADDRESS_CONDITION as POOL_ADDRESS};
+use corten_api::well_known::{
+    ALL_PORTS_ANNOTATION, EXCLUDE_FROM_BALANCERS_LABEL, POOL_ADDRESS_CONDITION as POOL_ADDRESS,
+};
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +21,6 @@ const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Node label for the topology zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
-/// Node label that excludes it from load balancers.
-const EXCLUDE_FROM_BALANCERS: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Default timeout of `ClientIP` session affinity.
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 
@@ -305,7 +305,8 @@ fn owner(slice: &EndpointSlice) -> Option<(Key, String)> {
 
 /// Whether a node is Ready; `None` if it is excluded from load balancers.
 fn balancer_readiness(node: &Node) -> Option<bool> {
-    let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDE_FROM_BALANCERS));
+    let is_excluded =
+        node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDE_FROM_BALANCERS_LABEL));
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
     (!is_excluded && node.metadata.deletion_timestamp.is_none()).then_some(is_ready)

@@ -1,7 +1,5 @@
 //! Options of the audit log.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +11,6 @@ pub(crate) const AUDIT_OPTIONS: [&str; 5] =
     ["audit-policy-file", "audit-log-path", "audit-log-maxsize", "audit-log-maxbackup", "audit-log-maxage"];
 const DEFAULT_MAX_MIB: u32 = 100;
 const DEFAULT_MAX_BACKUPS: usize = 10;
-const MAX_POLICY_BYTES: u64 = 1 << 20;
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "Audit log")]
@@ -69,10 +66,5 @@ impl AuditArguments {
 }
 
 fn read_policy(path: &Path) -> anyhow::Result<AuditPolicy> {
-    // The file is read again by the detached process and at later starts.
-    ensure!(path.metadata()?.is_file(), "it is not a regular file");
-    let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_POLICY_BYTES + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= MAX_POLICY_BYTES, "it is larger than {} MiB", MAX_POLICY_BYTES >> 20);
-    Ok(AuditPolicy::parse(&bytes)?)
+    Ok(AuditPolicy::parse(&super::read_small_file(path)?)?)
 }

@@ -13,7 +13,7 @@ use crate::{address, cluster_files};
 /// Returns the flags that apply to later starts too, because omitting one would move the cluster, cut off its clients
 /// or end its backups or its audit log.
 pub(super) fn saved() -> impl Iterator<Item = &'static str> {
-    SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS)
+    SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS).chain(super::edge_options())
 }
 
 const SAVED: [&str; 21] = [

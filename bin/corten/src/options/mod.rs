@@ -6,8 +6,10 @@
 mod audit;
 pub(crate) mod datastore;
 pub(crate) mod file;
+mod ingress;
 mod layers;
 mod node;
+mod oidc;
 pub(crate) mod snapshot;
 mod values;
 
@@ -31,14 +33,26 @@ use crate::settings::{
 use crate::{address, formats, logging, network_namespace};
 use audit::{AUDIT_OPTIONS, AuditArguments};
 use datastore::{DATASTORE_OPTIONS, Datastore};
+use ingress::{INGRESS_OPTIONS, IngressArguments};
 pub(crate) use layers::Configuration;
 use node::NodeArguments;
+use oidc::{OIDC_OPTIONS, OidcArguments};
 use snapshot::{SNAPSHOT_OPTIONS, SnapshotArguments};
 pub(crate) use values::Values;
 
 /// Returns the options of the control plane, and those that apply to the whole cluster.
 pub(crate) fn server_options() -> impl Iterator<Item = &'static str> {
-    SERVER_OPTIONS.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS)
+    SERVER_OPTIONS
+        .into_iter()
+        .chain(DATASTORE_OPTIONS)
+        .chain(SNAPSHOT_OPTIONS)
+        .chain(AUDIT_OPTIONS)
+        .chain(edge_options())
+}
+
+/// Returns the options of ingress and sign-in, which all servers should have in common.
+pub(crate) fn edge_options() -> impl Iterator<Item = &'static str> {
+    INGRESS_OPTIONS.into_iter().chain(OIDC_OPTIONS)
 }
 
 const SERVER_OPTIONS: [&str; 12] = [
@@ -177,6 +191,10 @@ pub(crate) struct Options {
     #[command(flatten)]
     audit: AuditArguments,
     #[command(flatten)]
+    ingress: IngressArguments,
+    #[command(flatten)]
+    oidc: OidcArguments,
+    #[command(flatten)]
     node: NodeArguments,
 }
 
@@ -207,6 +225,9 @@ impl Configuration {
             datastore: options.datastore.clone(),
             backup: options.snapshots.settings(&options.data_dir)?,
             audit: options.audit.settings()?,
+            oidc: options.oidc.settings()?,
+            acme: options.ingress.acme()?,
+            trusted_proxies: options.ingress.ingress_trusted_proxies.clone(),
             history_size: options.history_size,
             inherited: self.inherited.clone(),
             node_ip: options.node_ip.map_or_else(detect, Ok)?,
@@ -306,6 +327,21 @@ fn scheduler_profiles(file: Option<&Path>) -> anyhow::Result<Vec<Profile>> {
     let Some(file) = file else { return Ok(vec![Profile::default()]) };
     let read = || anyhow::Ok(corten_scheduler::profiles(&std::fs::read(file)?)?);
     read().with_context(|| format!("cannot use --scheduler-config {}", file.display()))
+}
+
+/// Reads a small file that an option names. It is read again by the detached process and at later starts.
+fn read_small_file(path: &Path) -> anyhow::Result<Vec<u8>> {
+    const MAX_BYTES: u64 = 1 << 20;
+    let metadata = path.metadata()?;
+    ensure!(metadata.is_file(), "it is not a regular file");
+    ensure!(metadata.len() <= MAX_BYTES, "it is larger than {} MiB", MAX_BYTES >> 20);
+    Ok(std::fs::read(path)?)
+}
+
+fn read_text(option: &str, path: Option<&Path>) -> anyhow::Result<Option<String>> {
+    let Some(path) = path else { return Ok(None) };
+    let bytes = read_small_file(path).with_context(|| format!("cannot use --{option} {}", path.display()))?;
+    Ok(Some(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').trim().to_owned()))
 }
 
 fn history_size(text: &str) -> Result<u64, String> {

@@ -30,6 +30,10 @@ pub struct NodeConfig {
     pub agent_dir: PathBuf,
     /// The agent's directory for runtime state.
     pub agent_run_dir: PathBuf,
+    /// The ingress proxy's directory for persistent state.
+    pub ingress_dir: PathBuf,
+    /// Directory of the ingress proxy's control socket.
+    pub run_dir: PathBuf,
     /// Directory of container logs, if they are not kept in `agent_dir`.
     pub pod_logs_dir: Option<PathBuf>,
     /// Directory of static pod manifests.

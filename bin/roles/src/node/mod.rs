@@ -2,6 +2,7 @@
 
 mod config;
 mod docker;
+mod ingress;
 mod peers;
 mod ports;
 pub(crate) mod resolver;
@@ -73,7 +74,7 @@ impl OpeningNode {
                 data_dir: config.agent_dir.clone(),
                 run_dir: config.agent_run_dir.clone(),
                 pod_logs_dir: config.pod_logs_dir.clone(),
-                client,
+                client: client.clone(),
                 services: informers.get(),
                 machine: corten_agent::Machine::detect(&config.agent_dir),
                 clock: config.clock.clone(),
@@ -96,6 +97,7 @@ impl OpeningNode {
                 recreate_node,
                 shutdown: config.shutdown.clone(),
             });
+            ingress::start(config, &agent, client, &informers, tasks);
             let docker = match (&config.runtime, &containers.builtin_images) {
                 (RuntimeConfig::Builtin(builtin), Some(images)) => {
                     docker::serve(config, builtin, images.store.clone(), cluster, Arc::clone(&network), tasks)

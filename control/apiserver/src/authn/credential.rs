@@ -26,6 +26,8 @@ pub(crate) enum Credential {
     BoundToken { claims: Box<Claims> },
     /// A legacy service account token or a bootstrap token, which is valid while a Secret contains it.
     SecretToken { namespace: String, name: String, sha256: String },
+    /// An ID token of the OpenID provider, which cannot be revoked.
+    IdToken { claims: corten_oidc::Claims },
 }
 
 impl Authenticator {
@@ -51,6 +53,7 @@ impl Authenticator {
         let (user, expires) = match credential {
             Credential::ControlSocket => (Identity::admin(), i64::MAX),
             Credential::Certificate { user, expires } => (user.clone(), *expires),
+            Credential::IdToken { claims } => (self.oidc.get()?.user(claims)?, claims.expires()),
             Credential::BoundToken { claims } => (token::bound_user(&self.storage, claims).ok()?, claims.exp),
             Credential::SecretToken { namespace, name, sha256 } => {
                 let secret = storage::find(&self.storage.snapshot(), "secrets", Some(namespace), name).ok()??;

@@ -1,13 +1,14 @@
-//! Authentication: client certificates, service account tokens, bootstrap tokens and anonymous requests.
+//! Authentication: client certificates, service account tokens, bootstrap tokens, ID tokens and anonymous requests.
 
 mod bootstrap_token;
 mod credential;
 pub(crate) mod jwt;
 pub(crate) mod legacy_token_usage;
+mod oidc;
 mod peer;
 mod token;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use corten_api::status::Status;
 use http::header::{AUTHORIZATION, HeaderName, SEC_WEBSOCKET_PROTOCOL};
@@ -20,6 +21,8 @@ use crate::identity::Identity;
 use crate::storage::Storage;
 
 pub(crate) use credential::Credential;
+pub(crate) use oidc::Oidc;
+pub use oidc::OidcConfig;
 pub(crate) use peer::Peer;
 pub(crate) use token::{Bearer, SECRET_TYPE};
 
@@ -33,6 +36,7 @@ const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 pub(crate) struct Authenticator {
     pub(crate) storage: Arc<Storage>,
     pub(crate) tokens: Arc<Tokens>,
+    pub(crate) oidc: Arc<OnceLock<Oidc>>,
     pub(crate) expirations: Arc<peer::Expirations>,
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     /// Receives the Secrets whose legacy token was used and whose last-used label is out of date.

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use corten_api::status::Status;
+use corten_api::well_known::{INGRESS_CLASS, INGRESS_CONTROLLER};
 use corten_kinds::{KINDS, SYSTEM_CLASSES};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -71,6 +72,11 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Po
         ensure(pipeline, "PriorityClass", None, name, class, false).await?;
     }
     ensure(pipeline, "StorageClass", None, LOCAL_PATH, local_path(), false).await?;
+    let class = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
+        "metadata": {"name": INGRESS_CLASS}, "spec": {"controller": INGRESS_CONTROLLER},
+    });
+    ensure(pipeline, "IngressClass", None, INGRESS_CLASS, class, false).await?;
     rbac::reconcile(storage).await?;
     started.mark_done(RBAC_HOOK);
     system_objects::ensure(storage, addresses).await?;

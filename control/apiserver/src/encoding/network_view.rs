@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use corten_api::status::Status;
+use corten_api::well_known::{INGRESS_ERROR_ANNOTATION, INGRESS_PORTS_ANNOTATION};
 use serde_json::{Map, Value};
 
 /// The visible fields. A path passes through lists.
@@ -31,6 +32,8 @@ const FIELDS: &[&[&str]] = &[
     &["status", "podIP"],
     &["status", "podIPs"],
     // Nodes.
+    &["metadata", "annotations", INGRESS_PORTS_ANNOTATION],
+    &["metadata", "annotations", INGRESS_ERROR_ANNOTATION],
     &["spec", "podCIDR"],
     &["spec", "podCIDRs"],
     &["spec", "taints"],

@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 use corten_api::status::Status;
+use corten_oidc::Attempt;
 use http::header::CACHE_CONTROL;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::Handlers;
+use crate::authn::Oidc;
 use crate::http::browser;
 use crate::http::request::{Request, read_with_timeout};
 use crate::http::response::{self, Response};
@@ -15,7 +18,19 @@ use crate::sessions::{Grant, Issued, Sessions};
 
 /// The path at which a session begins and ends. It needs no permission.
 pub(crate) const SESSION_PATH: &str = "/ui/session";
-const MAX_BODY_BYTES: usize = 1024;
+const MAX_BODY_BYTES: usize = 8 << 10;
+
+/// The body of `POST /ui/session`.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum SignIn {
+    /// The provider's code. The page has kept the attempt, and has compared its state.
+    FromProvider { code: String, attempt: Attempt },
+    /// The code of a link.
+    Link { code: String },
+    /// Begins a sign-in at the provider, which checks `redirect` against the client's registration.
+    ToProvider { redirect: String },
+}
 
 /// `POST /corten/v1/dashboard`: creates a code for the caller.
 pub(super) async fn create_code(sessions: &Sessions, request: &Request) -> Result<Response, Status> {
@@ -35,17 +50,12 @@ pub(super) async fn create_code(sessions: &Sessions, request: &Request) -> Resul
     Ok(uncached(&json!({"code": secret, "expires": expires, "user": user})))
 }
 
-/// `POST` and `DELETE /ui/session`. `token` is the request's session token.
+/// `GET`, `POST` and `DELETE /ui/session`. `token` is the request's session token.
 pub(crate) async fn session(
-    sessions: &Sessions,
+    handlers: &Handlers,
     token: Option<&str>,
     request: http::Request<hyper::body::Incoming>,
 ) -> Result<Response, Status> {
-    #[derive(Deserialize)]
-    struct SignIn {
-        code: String,
-    }
-
     if browser::is_cross_origin(&request) {
         return Err(browser::cross_origin_error());
     }
@@ -53,16 +63,16 @@ pub(crate) async fn session(
         return Err(Status::bad_request(format!("{SESSION_PATH} takes no query parameters")));
     }
     match *request.method() {
+        Method::GET => Ok(uncached(&json!({"issuer": handlers.authenticator.oidc.get().map(Oidc::issuer)}))),
         Method::POST => {
             let body = read_with_timeout(Limited::new(request.into_body(), MAX_BODY_BYTES).boxed_unsync()).await?;
-            let SignIn { code } = serde_json::from_slice(&body)
+            let step = serde_json::from_slice(&body)
                 .map_err(|_| Status::bad_request(r#"the body must be JSON of the form {"code":"CODE"}"#))?;
-            let Issued { secret, expires, user } = sessions.redeem(&code).await?;
-            Ok(uncached(&json!({"token": secret, "expires": expires, "user": user})))
+            Ok(uncached(&sign_in(handlers, step).await?))
         }
         Method::DELETE => {
             if let Some(token) = token {
-                sessions.end(token).await?;
+                handlers.sessions.end(token).await?;
             }
             let mut response = Response::new(response::full(Bytes::new()));
             *response.status_mut() = StatusCode::NO_CONTENT;
@@ -70,6 +80,23 @@ pub(crate) async fn session(
         }
         _ => Err(Status::method_not_allowed()),
     }
+}
+
+async fn sign_in(Handlers { sessions, authenticator, .. }: &Handlers, step: SignIn) -> Result<Value, Status> {
+    let oidc = || authenticator.oidc.get().ok_or_else(|| Status::bad_request("this server has no --oidc-issuer-url"));
+    let code = match step {
+        SignIn::Link { code } => code,
+        SignIn::ToProvider { redirect } => {
+            let attempt = Attempt::new(authenticator.storage.random(), redirect);
+            return Ok(json!({"url": oidc()?.authorization_url(&attempt).await?, "attempt": attempt}));
+        }
+        SignIn::FromProvider { code, attempt } => {
+            let grant = Grant::new(oidc()?.redeem(&attempt, &code).await?, &HeaderMap::new());
+            sessions.create_code(&grant.ok_or_else(Status::unauthorized)?).await?.secret
+        }
+    };
+    let Issued { secret, expires, user } = sessions.redeem(&code).await?;
+    Ok(json!({"token": secret, "expires": expires, "user": user}))
 }
 
 fn uncached(document: &Value) -> Response {

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use crate::admission::Admission;
 use crate::aggregator::Aggregator;
 use crate::authn::jwt::Tokens;
-use crate::authn::{Authenticator, legacy_token_usage};
+use crate::authn::{Authenticator, Oidc, OidcConfig, legacy_token_usage};
 use crate::authz::Authorizer;
 use crate::bootstrap;
 use crate::discovery::openapi;
@@ -153,8 +153,14 @@ impl Server {
         let metrics = Arc::<Metrics>::default();
         let verifier = pki.client_verifier()?;
         let expirations = Arc::default();
-        let authenticator =
-            Authenticator { storage: Arc::clone(&storage), tokens, expirations, verifier, used_legacy_tokens };
+        let authenticator = Authenticator {
+            storage: Arc::clone(&storage),
+            tokens,
+            oidc: Arc::default(),
+            expirations,
+            verifier,
+            used_legacy_tokens,
+        };
         let handlers = Handlers {
             aggregator: Aggregator::start(
                 Arc::clone(&storage),
@@ -185,6 +191,12 @@ impl Server {
     #[must_use]
     pub fn service(self: &Arc<Self>, user: Identity) -> Service {
         Service { server: Arc::clone(self), user }
+    }
+
+    /// Accepts the users of an OpenID provider, which is first contacted when one of them arrives.
+    pub fn enable_oidc(&self, config: OidcConfig) -> Result<(), String> {
+        let Authenticator { oidc, storage, .. } = &self.handlers.authenticator;
+        oidc.set(Oidc::new(config, storage.clock().clone())?).map_err(|_| "a provider is already set".to_owned())
     }
 
     /// Ends watches and other long-running requests.

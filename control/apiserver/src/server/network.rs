@@ -9,7 +9,7 @@ use super::Server;
 use super::extension::use_password_as_token;
 use super::listener::compressed;
 use super::shared_store::Transport;
-use crate::authn::{Peer, strip_credentials};
+use crate::authn::{Peer, strip_credentials, tokens};
 use crate::handlers::sign_in::{self, SESSION_PATH};
 use crate::http::browser::{self, Authentication, Protection};
 use crate::http::negotiate::accepts_gzip;
@@ -36,7 +36,7 @@ impl Server {
             // A session takes precedence over a certificate that happens to be installed in the browser.
             Ok(()) => match &session {
                 Some(token) => self.handlers.sessions.authenticate(token, request.headers()).boxed().await,
-                None => self.authenticate(peer, &mut request),
+                None => self.authenticate(peer, &mut request).await,
             },
             Err(status) if extension.is_some() || is_session_path => return response::status(&status),
             Err(status) => Err(status),
@@ -63,7 +63,7 @@ impl Server {
                 let result = match (protection, extension) {
                     (Err(refusal), _) => Err(refusal),
                     (_, Some(extension)) if !is_session_path => Ok(self.extend(&*extension, user, request).await),
-                    _ => sign_in::session(&self.handlers.sessions, session.as_deref(), request).await,
+                    _ => sign_in::session(&self.handlers, session.as_deref(), request).await,
                 };
                 result.unwrap_or_else(|status| response::status(&status))
             }
@@ -78,11 +78,18 @@ impl Server {
     }
 
     /// Authenticates a request without a session token. Only such a request can create a sign-in code.
-    fn authenticate(&self, peer: &Peer, request: &mut http::Request<Incoming>) -> Result<Identity, Status> {
+    async fn authenticate(&self, peer: &Peer, request: &mut http::Request<Incoming>) -> Result<Identity, Status> {
         let authenticator = &self.handlers.authenticator;
-        let user = authenticator.authenticate(peer, request.headers())?;
+        let (user, id_token) = match (authenticator.authenticate(peer, request.headers()), authenticator.oidc.get()) {
+            (Err(refusal), Some(oidc)) => {
+                let token = tokens(request.headers())?.pop().unwrap_or_default();
+                let (user, credential) = oidc.authenticate(&token).boxed().await.map_err(|_| refusal)?;
+                (user, Some(credential))
+            }
+            (result, _) => (result?, None),
+        };
         if request.uri().path() == sessions::CODE_PATH
-            && let Some(credential) = authenticator.credential(peer, request.headers())
+            && let Some(credential) = id_token.or_else(|| authenticator.credential(peer, request.headers()))
             && let Some(grant) = Grant::new(credential, request.headers())
         {
             request.extensions_mut().insert(grant);

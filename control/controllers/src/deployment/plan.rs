@@ -423,8 +423,15 @@ fn create(rollout: &Rollout<'_>, size: i32, ops: &mut Vec<Op>) {
 
 /// Returns the annotations that a set inherits from its Deployment.
 fn inherited_annotations(deployment: &Deployment) -> BTreeMap<String, String> {
-    let excluded =
-        [LAST_APPLIED, REVISION, REVISION_HISTORY, DESIRED_REPLICAS, MAX_REPLICAS, "deprecated.deployment.rollback.to"];
+    let excluded = [
+        LAST_APPLIED,
+        REVISION,
+        REVISION_HISTORY,
+        DESIRED_REPLICAS,
+        MAX_REPLICAS,
+        crate::config_rollout::HASHES,
+        "deprecated.deployment.rollback.to",
+    ];
     let all = deployment.metadata.annotations.iter().flatten();
     all.filter(|(name, _)| !excluded.contains(&name.as_str()))
         .map(|(name, value)| (name.clone(), value.clone()))

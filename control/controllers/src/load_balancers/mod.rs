@@ -14,7 +14,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Pod, Service, ServiceStatus};
 use corten_api::api::discovery::v1::{EndpointConditions, EndpointSlice};
 use corten_api::meta::{Condition, Time};
-use corten_api::well_known::POOL_ADDRESS_CONDITION as POOL_ADDRESS;
+use corten_api::well_known::{POOL_ADDRESS_CONDITION as POOL_ADDRESS, ingress_ports};
 use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
@@ -68,7 +68,8 @@ impl Caches {
         let queue = cx.queue.clone();
         self.nodes.on_change(move |old, new| {
             let [before, after] = [old, new].map(|node| node.into_iter().flat_map(pool::node_addresses));
-            if old.and_then(node_target) != new.and_then(node_target) || before.ne(after) {
+            let [old_ports, new_ports] = [old, new].map(|node| node.into_iter().flat_map(ingress_ports));
+            if old.and_then(node_target) != new.and_then(node_target) || before.ne(after) || old_ports.ne(new_ports) {
                 queue.add(Key::default());
             }
         });

@@ -6,14 +6,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, Pod, Service, ServicePort, ServiceSpec};
+use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, ingress_ports};
 use corten_client::Key;
 use kube::ResourceExt;
 
 use crate::nodes::is_ready;
 use crate::pods::is_terminal;
 
-/// Label that excludes a node from load balancers.
-const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Taint of a node that the cluster autoscaler is about to remove.
 const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Always reserved: nodes do not publish their SSH port, and taking it over would lock administrators out.
@@ -193,7 +192,8 @@ pub(super) struct NodeTarget<'a> {
 
 /// Returns a node as a target; `None` if it is excluded. As upstream, a cordoned node stays a target.
 pub(super) fn node_target(node: &Node) -> Option<NodeTarget<'_>> {
-    let is_excluded = node.labels().contains_key(EXCLUDE_LABEL) || node.metadata.deletion_timestamp.is_some();
+    let is_excluded =
+        node.labels().contains_key(EXCLUDE_FROM_BALANCERS_LABEL) || node.metadata.deletion_timestamp.is_some();
     let to_be_deleted =
         node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == TO_BE_DELETED_TAINT);
     let status = node.status.as_ref().filter(|_| !is_excluded && !to_be_deleted)?;
@@ -257,6 +257,18 @@ impl<'a> UsedPorts<'a> {
         for target in targets {
             let kubelet = target.kubelet_port.into_iter();
             kubelet.for_each(|port| taken.reserve(Some(target.address), ("TCP", port), PortOwner::Node("kubelet")));
+        }
+        for (node, target) in view.nodes.iter().filter_map(|node| Some((node, node_target(node)?))) {
+            for port in ingress_ports(node).map(|number| ("TCP", number.into())) {
+                // If both took the port at the same time, the proxy gives it up.
+                let has_it = |service: &Arc<Service>| {
+                    ingress_ips(service).any(|ip| ip == target.address)
+                        && ports(service).any(|its| service_port(its) == port)
+                };
+                if !view.services.iter().any(has_it) {
+                    taken.reserve(Some(target.address), port, PortOwner::Node("ingress proxy"));
+                }
+            }
         }
         let addresses: HashMap<&str, &str> = targets.iter().map(|target| (target.name, target.address)).collect();
         for (pod, ports) in &view.pod_ports {

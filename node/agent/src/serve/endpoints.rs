@@ -32,7 +32,10 @@ pub(crate) async fn handle(node: &Node, path: &[&str], query: &Query) -> Option<
             node.stats.machine().await.map(|machine| json_response(&json!(stats::node_metrics(&machine))))
         }
         ["stats", "usage", "pods"] => Ok(pod_usage(node, query).await),
-        ["metrics"] => Ok(metrics_response(&(agent_metrics(node) + &stats::claims(&node.stats.claims().await)))),
+        ["metrics"] => {
+            let extra = if let Some(source) = node.extra_metrics.get() { source().await } else { String::new() };
+            Ok(metrics_response(&(agent_metrics(node) + &stats::claims(&node.stats.claims().await) + &extra)))
+        }
         ["metrics", "resource"] => resource_metrics(node).await,
         ["metrics", "cadvisor"] => cadvisor_metrics(node).await,
         ["metrics", "probes"] => {

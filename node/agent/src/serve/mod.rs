@@ -60,6 +60,7 @@ pub(crate) struct Node {
     pub(crate) stats: Arc<Stats>,
     /// `None` if the node has no Docker API.
     pub(crate) docker_containers: Option<ListDockerContainers>,
+    pub(crate) extra_metrics: Arc<std::sync::OnceLock<crate::ExtraMetrics>>,
     log_catalog: Arc<Catalog>,
     log_searcher: Arc<Searcher>,
     auth: Arc<WebhookAuth>,
@@ -79,6 +80,7 @@ impl Node {
             log_catalog,
             log_searcher,
             docker_containers: None,
+            extra_metrics: Arc::default(),
             auth,
             image_limits: Arc::default(),
         }

@@ -8,7 +8,7 @@
 mod check;
 mod kernel;
 mod link;
-mod nodes;
+pub(crate) mod nodes;
 mod ping;
 mod plan;
 mod problems;

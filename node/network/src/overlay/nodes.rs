@@ -74,7 +74,7 @@ pub(super) fn is_unicast(address: Ipv4Addr) -> bool {
 }
 
 /// The IPv4 pod CIDR, without host bits. `None` also if it is too small to hold a pod.
-fn range(node: &Node) -> Option<Range> {
+pub(crate) fn range(node: &Node) -> Option<Range> {
     let spec = node.spec.as_ref()?;
     spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).find_map(|cidr| {
         let (address, length) = cidr.split_once('/')?;

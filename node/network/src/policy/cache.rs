@@ -6,16 +6,20 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use corten_api::api::core::v1::{Namespace, Pod as ApiPod};
+use corten_api::api::core::v1::{Namespace, Node, Pod as ApiPod};
 use corten_api::api::networking::v1::NetworkPolicy;
 use corten_api::selector::Labels;
+use corten_api::well_known::ingress_ports;
 use corten_client::Key;
 
 use super::spec::Policy;
-use crate::{Protocol, dns};
+use crate::overlay::nodes::range;
+use crate::{Protocol, dns, ipam};
 
 /// Annotation of a mirror pod with the UID of its static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+/// The value of the label `k8s-app` that the ingress proxies have in `kube-system`, and the prefix of their UIDs.
+const INGRESS_PROXY: &str = "corten-ingress";
 
 /// The source of a local pod, which its UID shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +74,13 @@ pub(super) struct Pod {
     pub(super) labels: LabelSet,
     pub(super) ports: Box<[NamedPort]>,
     location: Location,
+}
+
+impl Pod {
+    /// Whether it stands for the ingress proxy of another node, and so has that node's gateway address.
+    pub(super) fn is_ingress_proxy(&self) -> bool {
+        self.uid.starts_with(INGRESS_PROXY)
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -161,6 +172,15 @@ impl Cache {
 
     pub(super) fn set_pod(&mut self, before: Option<&ApiPod>, after: Option<&ApiPod>) -> bool {
         let [before, after] = [before, after].map(|pod| read_pod(pod?, &self.node));
+        self.replace(before, after)
+    }
+
+    pub(super) fn set_node(&mut self, before: Option<&Node>, after: Option<&Node>) -> bool {
+        let [before, after] = [before, after].map(|node| read_ingress_proxy(node?, &self.node));
+        self.replace(before, after)
+    }
+
+    fn replace(&mut self, before: Option<Pod>, after: Option<Pod>) -> bool {
         if before == after {
             return false;
         }
@@ -227,6 +247,18 @@ impl View {
         };
         self.local.iter().filter_map(|(address, uid)| Some((uid.clone(), reason(address, uid)?))).collect()
     }
+}
+
+/// Describes the ingress proxy of another node as a pod. This node's own always reaches its pods.
+fn read_ingress_proxy(node: &Node, local_node: &str) -> Option<Pod> {
+    let name = node.metadata.name.as_deref().filter(|name| *name != local_node && ingress_ports(node).count() > 0)?;
+    Some(Pod {
+        uid: format!("{INGRESS_PROXY}/{name}").into(),
+        namespace: "kube-system".into(),
+        labels: LabelSet([("k8s-app".into(), INGRESS_PROXY.into())].into()),
+        ports: Box::default(),
+        location: Location::Remote { address: ipam::gateway(range(node)?)?, is_terminating: false },
+    })
 }
 
 /// Returns `None` for a pod that uses the host network, and for a pod of another node that has no current address.

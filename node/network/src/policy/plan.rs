@@ -89,7 +89,8 @@ impl Plan {
                 had_grants |= !before.is_empty();
             }
             let [before, after] = peers.map(|peer| peer.map(|peer| &peer.pod.uid));
-            if had_grants && before != after {
+            // A node's address outlasts its proxy, and has other connections.
+            if had_grants && before != after && !peers[0].is_some_and(|peer| peer.pod.is_ingress_proxy()) {
                 self.vacated.insert(address);
             }
         }

@@ -150,6 +150,10 @@ impl Profile {
     /// The grants for one pod.
     pub(super) fn pod_grants(&self, address: Ipv4Addr, peer: &Peer) -> BTreeSet<Grant> {
         let mut grants = BTreeSet::new();
+        // Egress to that address would reach every port of the node.
+        if self.selection.direction == Direction::Egress && peer.pod.is_ingress_proxy() {
+            return grants;
+        }
         for (rule, ports) in &self.rules {
             let is_selected = rule.selects(peer);
             if is_selected {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use corten_api::api::core::v1::{Namespace, Pod};
+use corten_api::api::core::v1::{Namespace, Node, Pod};
 use corten_api::api::networking::v1::NetworkPolicy;
 use corten_base::{blocking, try_blocking};
 use corten_client::{Informer, Informers, Kind};
@@ -82,9 +82,10 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
     let cache = Arc::new(Mutex::new(Cache::new(&state.config.node_name, state.config.dns_address)));
     let pods = feed::<Pod>(&informers, &cache, inputs, Cache::set_pod);
     let namespaces = feed::<Namespace>(&informers, &cache, inputs, Cache::set_namespace);
+    let nodes = feed::<Node>(&informers, &cache, inputs, Cache::set_node);
     loop {
         tokio::select! {
-            _ = async { tokio::join!(pods.synced(), namespaces.synced()) } => break,
+            _ = async { tokio::join!(pods.synced(), namespaces.synced(), nodes.synced()) } => break,
             () = inputs.changed.notified() => if inputs.policies.lock().is_empty() {
                 return Ok(());
             },

@@ -37,17 +37,17 @@ pub(super) async fn route(
         (resource_metrics::GROUP, _, _) => {
             resource_metrics::serve(storage, &*handlers.dialer, request, target, verb).await
         }
-        ("authentication.k8s.io" | "authorization.k8s.io", _, "create") => review(handlers, request, target),
+        ("authentication.k8s.io" | "authorization.k8s.io", _, "create") => review(handlers, request, target).await,
         _ => Err(Status::method_not_allowed()),
     }
 }
 
 /// Handles an authentication or authorization review: returns the request object with its status.
-fn review(handlers: &Handlers, request: &Request, target: &Target) -> Result<Response, Status> {
+async fn review(handlers: &Handlers, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept_no_table(request.header(ACCEPT))?;
     let (object, warnings) = decode::object(request, target.kind.names())?;
     let (names, namespace) = (target.kind.names(), target.namespace.as_deref());
-    let reviewed = reviews::review(handlers, &request.user, names, namespace, object)?;
+    let reviewed = reviews::review(handlers, &request.user, names, namespace, object).await?;
     let bytes = reviewed.to_string().into();
     request.warnings.extend(warnings);
     encode::object(handlers.pipeline.storage().clock(), request, format, &*target.kind, &bytes, StatusCode::CREATED)

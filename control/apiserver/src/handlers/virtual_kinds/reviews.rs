@@ -10,6 +10,7 @@ use corten_api::selector::{Fields, Labels};
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
+use crate::authn::jwt::ISSUER;
 use crate::authn::{Authenticator, Bearer};
 use crate::authz::rules::Rule;
 use crate::authz::{Attributes, Authorizer, AuthzTarget, NODE_FIELD, Node, Resource, VOLUME_NODE_LABEL};
@@ -19,16 +20,16 @@ use crate::meta;
 use crate::sessions::{self, Sessions};
 
 /// Evaluates a review that conforms to its schema.
-pub(crate) fn review(
+pub(crate) async fn review(
     Handlers { authenticator, authorizer, sessions, .. }: &Handlers,
     user: &Identity,
-    names: &Names,
+    names: &Names<'_>,
     namespace: Option<&str>,
     mut object: Value,
 ) -> Result<Value, Status> {
     let status = match names.kind {
         "SelfSubjectReview" => json!({"userInfo": user.to_json()}),
-        "TokenReview" => token(authenticator, sessions, &object["spec"])?,
+        "TokenReview" => Box::pin(token(authenticator, sessions, &object["spec"])).await?,
         "SelfSubjectRulesReview" => rules(authorizer, user, &object["spec"])?,
         "SelfSubjectAccessReview" => {
             validate(names, &object, None, false)?;
@@ -197,16 +198,21 @@ fn rules(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Result<Value
 }
 
 /// Authenticates the token of a TokenReview.
-fn token(authenticator: &Authenticator, sessions: &Sessions, spec: &Value) -> Result<Value, Status> {
+async fn token(authenticator: &Authenticator, sessions: &Sessions, spec: &Value) -> Result<Value, Status> {
     let token = text(&spec["token"]);
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
     let audiences = texts(&spec["audiences"]);
-    let result = match sessions::is_token(token) {
+    let mut result = match sessions::is_token(token) {
         true => sessions.review(token, &audiences),
         false => authenticator.bearer(token, &audiences),
     };
+    let is_for_this_server = audiences.is_empty() || audiences.iter().any(|audience| audience == ISSUER);
+    if let (Err(why), Some(oidc), true) = (&result, authenticator.oidc.get(), is_for_this_server) {
+        let verified = oidc.authenticate(token).await.map_err(|status| format!("[{why}, oidc: {}]", status.message));
+        result = verified.map(|(user, _)| Bearer { user, audiences: vec![ISSUER.to_owned()] });
+    }
     Ok(match result {
         Ok(Bearer { user, audiences }) => {
             json!({"audiences": audiences, "authenticated": true, "user": user.to_json()})

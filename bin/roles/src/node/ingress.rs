@@ -1,0 +1,35 @@
+//! Starts the supervisor of the ingress proxy, and connects its logs and metrics to the agent.
+
+use std::sync::Arc;
+
+use corten_agent::Agent;
+use corten_base::Tasks;
+use corten_client::Informers;
+use corten_ingress::{Config, PROXY_PROGRAM, Supervisor};
+use futures::FutureExt;
+
+use super::NodeConfig;
+
+pub(super) fn start(
+    config: &NodeConfig,
+    agent: &Arc<Agent>,
+    client: kube::Client,
+    informers: &Informers,
+    tasks: &Tasks,
+) {
+    let log_agent = Arc::clone(agent);
+    let config = Config {
+        node_name: config.network.node_name.clone(),
+        program: config.network.dns.program.clone(),
+        data_dir: config.ingress_dir.clone(),
+        run_dir: config.run_dir.clone(),
+        move_to_cgroup: Arc::clone(&config.network.dns.move_to_cgroup),
+        publish_logs: Box::new(move |directory| log_agent.add_system_logs(PROXY_PROGRAM, directory)),
+    };
+    let (supervisor, run) = Supervisor::new(config, client, informers);
+    tasks.spawn("ingress", tasks.cancelled().run_until_cancelled_owned(run).map(drop));
+    agent.set_extra_metrics(Box::new(move || {
+        let supervisor = supervisor.clone();
+        async move { supervisor.metrics().await }.boxed()
+    }));
+}

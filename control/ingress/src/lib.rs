@@ -1,0 +1,140 @@
+//! Compiles Ingresses and Gateway API objects into the routing table of the proxies.
+//!
+//! Architecture invariant: no table is published before all of its inputs are known, so a restart withdraws no route.
+
+mod acme;
+mod annotations;
+mod inputs;
+mod object;
+mod plan;
+mod publish;
+mod secret;
+mod sources;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corten_base::Clock;
+use corten_client::{Informers, Recorder};
+use corten_routes::Table;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use ipnet::IpNet;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+pub use acme::AcmeConfig;
+use plan::Plan;
+use sources::Sources;
+
+/// The namespace of the controller's own objects.
+const NAMESPACE: &str = "kube-system";
+/// Certificates expire without an event, and the events about problems expire too.
+const REFRESH_INTERVAL: Duration = Duration::from_mins(20);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// After a plan, changes wait this many times its duration, which bounds the CPU share of planning.
+const THROTTLE_FACTOR: u32 = 2;
+
+/// Configuration of the controller.
+#[derive(Clone, Debug, Default)]
+pub struct Config {
+    /// The certificate authority for automatic HTTPS, if that is enabled.
+    pub acme: Option<AcmeConfig>,
+    /// Load balancers in front of the nodes, whose statements about clients are believed.
+    pub trusted_proxies: Vec<IpNet>,
+    /// Whether LoadBalancer Services get addresses from a pool, and not the nodes' own.
+    pub has_address_pool: bool,
+    /// Ports of the control plane, which no Gateway may use.
+    pub reserved_ports: Vec<u16>,
+    /// A secret that all servers share. The keys of session cookies are derived from it.
+    pub cluster_secret: String,
+}
+
+/// The ingress controller of one server.
+pub struct Controller {
+    config: Config,
+    clock: Clock,
+    informers: Informers,
+    /// `None` until the inputs are known.
+    plans: watch::Sender<Option<Arc<Plan>>>,
+}
+
+impl Controller {
+    /// Creates an idle controller, which uses the client of `informers`.
+    #[must_use]
+    pub fn new(config: Config, informers: Informers, clock: Clock) -> Arc<Self> {
+        Arc::new(Self { config, clock, informers, plans: watch::Sender::new(None) })
+    }
+
+    /// Keeps the table up to date. Never returns.
+    #[must_use]
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let sources = Sources::new(self.informers.clone());
+            tokio::join!(sources.watch_routes(), self.keep_planning(&sources));
+        })
+    }
+
+    /// Writes statuses and events, and obtains certificates. Only one server may do so at a time. Never returns.
+    #[must_use]
+    pub fn lead(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let recorder = Recorder::new(self.informers.client().clone(), "ingress-controller", None);
+            tokio::join!(publish::run(&self, &recorder), acme::run(&self, &recorder));
+        })
+    }
+
+    /// Returns the updates of a node's table as lines of JSON. It stays empty unless the node runs the proxy, because it
+    /// holds private keys. `is_server` is for the node of this server.
+    #[must_use]
+    pub fn feed(&self, node: String, is_server: bool) -> BoxStream<'static, Bytes> {
+        Box::pin(stream::unfold(
+            (self.plans.subscribe(), None::<Table>, node),
+            move |(mut plans, sent, node)| async move {
+                loop {
+                    let table = plans.borrow_and_update().as_ref().map(|plan| plan.table_for(&node, is_server));
+                    if let Some(update) = table.as_ref().and_then(|table| table.changes_since(sent.as_ref())) {
+                        return Some((update.to_line().into(), (plans, table, node)));
+                    }
+                    plans.changed().await.ok()?;
+                }
+            },
+        ))
+    }
+
+    async fn keep_planning(&self, sources: &Arc<Sources>) {
+        let mut backends = None;
+        loop {
+            if sources.is_synced() {
+                let is_used = plan::is_used(&sources.inputs.lock());
+                backends = is_used.then(|| backends.take().unwrap_or_else(|| sources.watch_backends()));
+            }
+            if sources.is_synced() {
+                let (started, plan) = (Instant::now(), self.plan(sources, backends.is_some()));
+                let pause = started.elapsed() * THROTTLE_FACTOR;
+                if !plan.unknown_secrets.is_empty() {
+                    sources.fetch_secrets(&plan.unknown_secrets).await;
+                    continue;
+                }
+                self.plans.send_replace(Some(Arc::new(plan)));
+                sleep(pause).await;
+            }
+            let _ = timeout(REFRESH_INTERVAL, sources.changed.notified()).await;
+        }
+    }
+
+    fn plan(&self, sources: &Sources, is_used: bool) -> Plan {
+        let mut inputs = sources.inputs.lock();
+        if !is_used {
+            inputs.objects.remove(&object::Kind::ConfigMap);
+            inputs.cluster = inputs::Cluster::default();
+        }
+        let mut plan = plan::plan(&inputs, &self.config, self.clock.now());
+        if plan.unknown_secrets.is_empty() {
+            inputs.cluster.secrets.retain(|key, _| plan.used_secrets.contains(key));
+        }
+        inputs.cluster.used_services = std::mem::take(&mut plan.used_services);
+        plan
+    }
+}

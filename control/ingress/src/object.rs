@@ -1,0 +1,143 @@
+//! Routing objects. Those of Gateway API are custom resources, so all are read as JSON.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, OnceLock};
+
+use corten_api::api::core::v1::ObjectReference;
+use corten_base::Timestamp;
+use corten_client::Key;
+use kube::core::{ApiResource, GroupVersionKind};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::annotations::Options;
+
+pub(crate) const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+
+pub(crate) type Objects = BTreeMap<Key, Arc<Object>>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(crate) enum Kind {
+    #[default]
+    Ingress,
+    IngressClass,
+    GatewayClass,
+    Gateway,
+    HTTPRoute,
+    ReferenceGrant,
+    ConfigMap,
+}
+
+impl Kind {
+    pub(crate) fn resource(self) -> ApiResource {
+        let (group, version, plural) = match self {
+            Self::Ingress => ("networking.k8s.io", "v1", "ingresses"),
+            Self::IngressClass => ("networking.k8s.io", "v1", "ingressclasses"),
+            Self::GatewayClass => (GATEWAY_GROUP, "v1", "gatewayclasses"),
+            Self::Gateway => (GATEWAY_GROUP, "v1", "gateways"),
+            Self::HTTPRoute => (GATEWAY_GROUP, "v1", "httproutes"),
+            Self::ReferenceGrant => (GATEWAY_GROUP, "v1beta1", "referencegrants"),
+            Self::ConfigMap => ("", "v1", "configmaps"),
+        };
+        ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, &format!("{self:?}")), plural)
+    }
+}
+
+/// One version of an object, with the results that depend on nothing else.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Object {
+    pub(crate) kind: Kind,
+    pub(crate) metadata: Metadata,
+    /// Or the data of a ConfigMap.
+    #[serde(alias = "data")]
+    pub(crate) spec: Value,
+    pub(crate) status: Value,
+    #[serde(skip)]
+    options: OnceLock<Options>,
+    #[serde(skip)]
+    regexes: Mutex<HashMap<String, Result<(), String>>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Metadata {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) resource_version: String,
+    pub(crate) generation: i64,
+    pub(crate) creation_timestamp: Timestamp,
+    pub(crate) annotations: BTreeMap<String, String>,
+}
+
+impl Metadata {
+    pub(crate) fn key(&self) -> Key {
+        Key::new(&self.namespace, &self.name)
+    }
+}
+
+impl Object {
+    pub(crate) fn namespace(&self) -> &str {
+        &self.metadata.namespace
+    }
+
+    pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
+        self.metadata.annotations.get(key).map(String::as_str)
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        self.options.get_or_init(|| Options::parse(self.kind, &self.metadata))
+    }
+
+    /// Validates one of its regular expressions, in the largest form that the proxy compiles.
+    pub(crate) fn check_regex(&self, pattern: &str) -> Result<(), String> {
+        let compile = || corten_routes::regex(pattern).and(corten_routes::regex(&format!("(?i)^(?:{pattern})$")));
+        let check = || compile().map(drop).map_err(|why| format!("regular expression {pattern:?} is invalid: {why}"));
+        self.regexes.lock().entry(pattern.to_owned()).or_insert_with(check).clone()
+    }
+
+    pub(crate) fn reference(&self) -> ObjectReference {
+        let ApiResource { api_version, kind, .. } = self.kind.resource();
+        ObjectReference {
+            api_version: Some(api_version),
+            kind: Some(kind),
+            namespace: Some(self.metadata.namespace.clone()).filter(|namespace| !namespace.is_empty()),
+            name: Some(self.metadata.name.clone()),
+            uid: Some(self.metadata.uid.clone()),
+            ..ObjectReference::default()
+        }
+    }
+}
+
+/// Reads optional fields.
+pub(crate) trait Fields {
+    /// A list; empty if it is missing.
+    fn list(&self, name: &str) -> &[Value];
+    /// A string; `default` if it is missing.
+    fn text_or<'a>(&'a self, name: &str, default: &'a str) -> &'a str;
+    fn number<T: TryFrom<u64>>(&self, name: &str) -> Option<T>;
+
+    fn text(&self, name: &str) -> &str {
+        self.text_or(name, "")
+    }
+
+    fn texts(&self, name: &str) -> Vec<&str> {
+        self.list(name).iter().filter_map(Value::as_str).collect()
+    }
+}
+
+impl Fields for Value {
+    fn list(&self, name: &str) -> &[Value] {
+        self[name].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn text_or<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
+        self[name].as_str().unwrap_or(default)
+    }
+
+    fn number<T: TryFrom<u64>>(&self, name: &str) -> Option<T> {
+        self[name].as_u64()?.try_into().ok()
+    }
+}

@@ -1,0 +1,168 @@
+//! Computes the routing table, and the status and problems of each object. Pure.
+//!
+//! Invariant: an invalid object affects only the hosts and paths that it names. It keeps those, and refuses their
+//! requests, so that they do not reach a less protected route.
+
+mod conditions;
+mod exposure;
+mod gateways;
+mod hosts;
+mod http_routes;
+mod http_rules;
+mod ingress_classes;
+mod ingresses;
+mod references;
+mod sites;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_api::well_known::INGRESS_CLASS;
+use corten_base::Timestamp;
+use corten_client::Key;
+use corten_routes::Table;
+use serde_json::Value;
+
+use crate::Config;
+use crate::inputs::Inputs;
+use crate::object::{Kind, Object};
+use crate::secret::Secret;
+use exposure::Exposure;
+pub(crate) use exposure::POOL_SERVICE;
+use hosts::Hosts;
+pub(crate) use hosts::OWNERS_CONFIG_MAP;
+pub(crate) use references::is_object_name;
+use sites::Sites;
+
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
+#[derive(Default)]
+pub(crate) struct Plan {
+    pub(crate) table: Table,
+    /// The nodes that are not excluded.
+    nodes: BTreeMap<String, NodePlan>,
+    pub(crate) reports: Vec<Report>,
+    /// The certificates to obtain, by Secret.
+    pub(crate) orders: BTreeMap<Key, Order>,
+    /// Whether a proxy listens for ACME challenges.
+    pub(crate) answers_challenges: bool,
+    /// The new content of the record of host owners, if that has changed.
+    pub(crate) owners: Option<String>,
+    pub(crate) lacks_gateway_class: bool,
+    /// The nodes behind the pool address, if there is one.
+    pub(crate) pool_endpoints: Option<Vec<(String, IpAddr)>>,
+    pub(crate) lacks_pool_service: bool,
+    pub(crate) used_services: HashSet<Key>,
+    pub(crate) used_secrets: HashSet<Key>,
+    /// The plan is void unless this is empty.
+    pub(crate) unknown_secrets: HashSet<Key>,
+}
+
+struct NodePlan {
+    is_labelled: bool,
+    /// Ports that belong to a Service or a pod there.
+    withheld: Vec<u16>,
+}
+
+/// What to tell the owner of an object.
+pub(crate) struct Report {
+    pub(crate) object: Arc<Object>,
+    /// A merge patch for its status; null if that is not this controller's to write.
+    pub(crate) status: Value,
+    pub(crate) problems: Problems,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Problem {
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+pub(crate) type Problems = BTreeSet<Problem>;
+
+fn problem(reason: &'static str, message: impl Into<String>) -> Problem {
+    Problem { reason, message: message.into() }
+}
+
+/// A certificate that ACME provides.
+#[derive(Clone)]
+pub(crate) struct Order {
+    pub(crate) hosts: BTreeSet<String>,
+    /// The object that gets the events.
+    pub(crate) object: Arc<Object>,
+    pub(crate) current: Option<Arc<Secret>>,
+}
+
+/// A plan in progress.
+struct Planner<'a> {
+    inputs: &'a Inputs,
+    config: &'a Config,
+    now: Timestamp,
+    exposure: Exposure<'a>,
+    hosts: Hosts<'a>,
+    sites: Sites<'a>,
+    plan: Plan,
+}
+
+/// Whether any object may need the proxy.
+pub(crate) fn is_used(inputs: &Inputs) -> bool {
+    inputs.all(Kind::Ingress).any(|ingress| ingress_classes::select(inputs, ingress).is_some())
+        || inputs.all(Kind::Gateway).any(|gateway| gateways::is_ours(inputs, gateway))
+}
+
+pub(crate) fn plan(inputs: &Inputs, config: &Config, now: Timestamp) -> Plan {
+    let mut planner = Planner::run(inputs, config, now, Hosts::new(inputs));
+    // The owner of a contested host is known only after all claims have been seen.
+    if planner.hosts.settle() {
+        planner = Planner::run(inputs, config, now, planner.hosts);
+    }
+    planner.finish()
+}
+
+impl<'a> Planner<'a> {
+    fn run(inputs: &'a Inputs, config: &'a Config, now: Timestamp, hosts: Hosts<'a>) -> Self {
+        let exposure = Exposure::new(&inputs.cluster, config.has_address_pool);
+        let mut planner = Self { inputs, config, now, exposure, hosts, sites: Sites::default(), plan: Plan::default() };
+        ingresses::plan(&mut planner);
+        gateways::plan(&mut planner);
+        planner
+    }
+
+    fn report(&mut self, object: &Arc<Object>, status: Value, problems: Problems) {
+        self.plan.reports.push(Report { object: Arc::clone(object), status, problems });
+    }
+
+    fn finish(mut self) -> Plan {
+        if let Some(acme) = self.config.acme.as_ref().filter(|_| !self.plan.orders.is_empty()) {
+            let thumbprint = self.secret(&acme.account_secret()).and_then(|secret| secret.get("thumbprint"));
+            let settings = &mut self.plan.table.settings;
+            settings.acme_thumbprint = thumbprint;
+            settings.acme_hosts = self.plan.orders.values().flat_map(|order| order.hosts.clone()).collect();
+            settings.ports.insert(HTTP_PORT, false);
+            self.plan.answers_challenges = !self.exposure.of(&[HTTP_PORT]).addresses.is_empty();
+        }
+        let Self { inputs, config, exposure, hosts, sites, mut plan, .. } = self;
+        plan.table.sites = sites.finish();
+        plan.table.settings.trusted_proxies.clone_from(&config.trusted_proxies);
+        plan.owners = hosts.changed_record();
+        plan.lacks_gateway_class = inputs.objects.contains_key(&Kind::GatewayClass)
+            && inputs.get(Kind::GatewayClass, "", INGRESS_CLASS).is_none();
+        exposure.finish(&mut plan);
+        plan
+    }
+}
+
+impl Plan {
+    pub(crate) fn table_for(&self, node: &str, is_server: bool) -> Table {
+        let Some(node) = self.nodes.get(node).filter(|node| is_server || node.is_labelled) else {
+            return Table::default();
+        };
+        let mut table = self.table.clone();
+        table.settings.ports.retain(|port, _| !node.withheld.contains(port));
+        table
+    }
+}

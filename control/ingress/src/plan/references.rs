@@ -1,0 +1,198 @@
+//! Resolves references to Services and Secrets, and adds what they hold to the table.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use corten_client::Key;
+use corten_oidc::Remote;
+use corten_routes::{Backend, Protocol, Route};
+use ring::hmac;
+use serde_json::Value;
+
+use super::{Order, Planner, Problem, Problems, hosts, problem};
+use crate::inputs::Service;
+use crate::object::{Fields, GATEWAY_GROUP, Kind, Object};
+use crate::secret::Secret;
+
+/// Whether a name is safe in the path of a request to the API.
+pub(crate) fn is_object_name(name: &str) -> bool {
+    let is_letter = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+    name.len() <= 253 && name.starts_with(is_letter) && name.chars().all(|it| is_letter(it) || it == '-' || it == '.')
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn secret(&mut self, key: &Key) -> Option<&'a Arc<Secret>> {
+        let known = self.inputs.cluster.secrets.get(key);
+        if is_object_name(&key.namespace) && is_object_name(&key.name) {
+            self.plan.used_secrets.insert(key.clone());
+            self.plan.unknown_secrets.extend(known.is_none().then(|| key.clone()));
+        }
+        known?.as_ref()
+    }
+
+    fn service(&mut self, key: &Key) -> Option<&'a Service> {
+        self.plan.used_services.insert(key.clone());
+        self.inputs.cluster.services.get(key)
+    }
+
+    /// Resolves the name or number of a Service's port.
+    pub(super) fn backend(&mut self, object: &Object, key: &Key, port: &Value) -> Result<Backend, Problem> {
+        let missing = |why: &str| problem("BackendNotFound", format!("Service {key} {why}"));
+        let service = self.service(key).ok_or_else(|| missing("does not exist"))?;
+        if service.is_external_name {
+            return Err(missing("is of type ExternalName, which is not supported; give it an EndpointSlice instead"));
+        }
+        let found = service.ports.iter().find(|its| *port == its.number || *port == its.name);
+        let port = found.ok_or_else(|| missing(&format!("has no TCP port {port}")))?;
+        let name = format!("{key}:{}", port.number);
+        if !self.plan.table.endpoints.contains_key(&*name) {
+            self.plan.table.endpoints.insert(name.as_str().into(), Arc::new(self.endpoints(key, &port.name)));
+        }
+        let protocol = object.options().protocol.unwrap_or(Protocol {
+            http2: matches!(&*port.app_protocol, "kubernetes.io/h2c" | "grpc"),
+            tls: matches!(&*port.app_protocol, "kubernetes.io/wss" | "https"),
+        });
+        Ok(Backend { service: Some(name), weight: 1, protocol, ..Backend::default() })
+    }
+
+    /// Terminating endpoints are used only while none is ready.
+    fn endpoints(&self, service: &Key, port: &str) -> Vec<SocketAddr> {
+        let slices = self.inputs.cluster.slices.get(service).into_iter().flat_map(|slices| slices.values());
+        let slices = slices.filter_map(|slice| Some((&slice.endpoints, *slice.ports.get(port)?)));
+        let all =
+            slices.flat_map(|(all, port)| all.iter().map(move |(ip, ready)| (SocketAddr::new(*ip, port), *ready)));
+        let has_ready = all.clone().any(|(_, is_ready)| is_ready);
+        let usable = all.filter(|(_, is_ready)| *is_ready || !has_ready).map(|(address, _)| address);
+        BTreeSet::from_iter(usable).into_iter().collect()
+    }
+
+    /// Resolves a reference of Gateway API to a core kind. Another namespace must have granted it.
+    pub(super) fn granted(
+        &self,
+        from: &Object,
+        reference: &Value,
+        kind: &str,
+        wrong_kind: &'static str,
+    ) -> Result<Key, Problem> {
+        let key = Key::new(reference.text_or("namespace", from.namespace()), reference.text("name"));
+        if !reference.text("group").is_empty() || reference.text_or("kind", kind) != kind {
+            return Err(problem(wrong_kind, format!("{key} must be a {kind}")));
+        }
+        let is_source = |it: &Value| {
+            it["group"] == GATEWAY_GROUP
+                && it["namespace"] == from.namespace()
+                && it["kind"] == format!("{:?}", from.kind)
+        };
+        let is_target =
+            |it: &Value| it.text("group").is_empty() && it["kind"] == kind && it.text_or("name", &key.name) == key.name;
+        let mut grants = self.inputs.all(Kind::ReferenceGrant).filter(|grant| grant.namespace() == key.namespace);
+        if key.namespace == from.namespace()
+            || grants.any(|it| it.spec.list("from").iter().any(is_source) && it.spec.list("to").iter().any(is_target))
+        {
+            return Ok(key.clone());
+        }
+        Err(problem("RefNotPermitted", format!("{kind} {key} needs a ReferenceGrant in its namespace")))
+    }
+
+    /// Returns the key of a certificate in the table. One that clients will reject is served, with a warning.
+    pub(super) fn certificate(
+        &mut self,
+        key: &Key,
+        names: &[&str],
+        warnings: &mut Problems,
+    ) -> Result<String, Problem> {
+        let invalid = |why: &str| problem("InvalidCertificateRef", format!("cannot use TLS Secret {key}: {why}"));
+        let absence =
+            if self.plan.orders.contains_key(key) { "it has not been issued yet" } else { "it does not exist" };
+        let tls = self.secret(key).ok_or_else(|| invalid(absence))?.tls().map_err(|why| invalid(why))?;
+        if tls.not_after < self.now {
+            warnings.insert(problem("CertificateExpired", format!("TLS Secret {key} expired at {}", tls.not_after)));
+        }
+        let is_covered =
+            |name: &str| tls.names.iter().any(|its| its == name || Some(its) == hosts::wildcard(name).as_ref());
+        if let Some(name) = names.iter().find(|name| **name != hosts::ANY_HOST && !is_covered(name)) {
+            warnings.insert(problem("CertificateMismatch", format!("TLS Secret {key} is not valid for {name}")));
+        }
+        self.plan.table.certificates.insert(key.to_string().into(), Arc::clone(&tls.certificate));
+        Ok(key.to_string())
+    }
+
+    /// Adds a host to the certificate that ACME provides in a Secret.
+    pub(super) fn order(&mut self, object: &'a Arc<Object>, key: &Key, host: &'a str) -> Result<(), Problem> {
+        let refuse =
+            |why: &str| Err(problem("CertificateFailed", format!("cannot order a certificate for {host}: {why}")));
+        let current = self.secret(key).cloned();
+        if self.config.acme.is_none() {
+            return refuse("ACME is off; start the servers with --acme-email");
+        } else if host.starts_with('*') {
+            return refuse("HTTP-01 challenges need a host name without a wildcard");
+        } else if key.namespace != object.namespace() || !is_object_name(&key.name) {
+            return refuse("its Secret must have a valid name, and be in this namespace");
+        } else if current.as_ref().is_some_and(|secret| secret.acme_directory.is_none()) {
+            return refuse(&format!("Secret {key} has another source; delete it, or name another"));
+        }
+        self.hosts.claim(host, object)?;
+        let new = Order { hosts: BTreeSet::new(), object: Arc::clone(object), current };
+        self.plan.orders.entry(key.clone()).or_insert(new).hosts.insert(host.to_owned());
+        Ok(())
+    }
+
+    /// Returns the options of an object's annotations with their references resolved, or why it must not be served.
+    pub(super) fn route(&mut self, object: &Object, warnings: &mut Problems) -> Result<Arc<Route>, String> {
+        let options = object.options();
+        if !options.ignored.is_empty() {
+            let message =
+                format!("these annotations are not supported and have no effect: {}", options.ignored.join(", "));
+            warnings.insert(problem("AnnotationIgnored", message));
+        }
+        if !options.errors.is_empty() {
+            return Err(options.errors.join("; "));
+        }
+        let mut route = Arc::clone(&options.route);
+        if route.access.authentication.is_some() || route.access.forward.is_some() {
+            let access = &mut Arc::make_mut(&mut route).access;
+            if let Some(required) = &mut access.authentication {
+                let key = Key::new(object.namespace(), &required.provider);
+                let added = self.provider(&key, required.has_sessions);
+                added.map_err(|why| format!("cannot use the identity provider in Secret {key}: {why}"))?;
+                required.provider = key.to_string();
+            }
+            access.forward.iter_mut().try_for_each(|forward| self.locate(&mut forward.service, object.namespace()))?;
+        }
+        Ok(route)
+    }
+
+    fn provider(&mut self, key: &Key, has_sessions: bool) -> Result<(), String> {
+        let mut provider = self.secret(key).ok_or("it does not exist")?.provider(has_sessions)?;
+        // A change of any of these ends all sessions.
+        let client = &provider.registration;
+        let context =
+            ("ingress session", key.to_string(), &provider.issuer.url, &client.client_id, &client.client_secret);
+        let context = serde_json::to_vec(&(context, provider.session_seconds)).map_err(|error| error.to_string())?;
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.config.cluster_secret.as_bytes()), &context);
+        provider.session_key.copy_from_slice(derived.as_ref());
+        self.locate(&mut provider.issuer, &key.namespace)?;
+        self.plan.table.providers.insert(key.to_string().into(), Arc::new(provider));
+        Ok(())
+    }
+
+    /// Sets the address of a URL that names a Service, because the proxy has only the host's DNS.
+    fn locate(&mut self, remote: &mut Remote, namespace: &str) -> Result<(), String> {
+        let url = url::Url::parse(&remote.url).map_err(|error| error.to_string())?;
+        let Some(host) = url.domain() else { return Ok(()) };
+        let key = match Vec::from_iter(host.trim_end_matches('.').trim_end_matches(".cluster.local").split('.'))[..] {
+            [name] => Key::new(namespace, name),
+            [name, namespace, "svc"] => Key::new(namespace, name),
+            _ => return Ok(()),
+        };
+        let address = self.service(&key).and_then(|service| service.cluster_ip);
+        remote.address = Some(address.ok_or_else(|| format!("Service {key} does not exist or has no cluster IP"))?);
+        Ok(())
+    }
+}
+
+/// Returns the options of a route that is not served.
+pub(super) fn refused(object: &Object) -> Arc<Route> {
+    Arc::new(Route { name: object.options().route.name.clone(), ..Route::default() })
+}

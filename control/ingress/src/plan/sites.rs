@@ -1,0 +1,113 @@
+//! Collects the rules of each host and port, and puts them in their order of precedence.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use corten_routes::{PathMatch, Rule, Site};
+
+use super::{Problem, problem};
+use crate::object::Object;
+
+/// The share of the table that one namespace may fill.
+const MAX_NAMESPACE_BYTES: usize = 16 << 20;
+/// The encoded size of a rule without options.
+const RULE_BYTES: usize = 1024;
+/// What a regular expression is charged for its compiled form.
+const REGEX_BYTES: usize = 4096;
+
+#[derive(Default)]
+pub(super) struct Sites<'a> {
+    drafts: BTreeMap<(&'a str, u16), Draft>,
+    bytes: HashMap<&'a str, usize>,
+}
+
+#[derive(Default)]
+pub(super) struct Draft {
+    pub(super) is_deep_wildcard: bool,
+    pub(super) certificates: Vec<String>,
+    rules: Vec<Candidate>,
+    is_too_large: bool,
+}
+
+/// A rule, with what decides its precedence.
+#[derive(Clone, Default)]
+pub(super) struct Candidate {
+    pub(super) rule: Rule,
+    /// The specificity of the host that its object names; 0 for a default backend.
+    pub(super) host_rank: usize,
+    /// The length of the path as it was written.
+    pub(super) path_length: usize,
+    /// The size of its filters and conditions.
+    pub(super) bytes: usize,
+}
+
+impl<'a> Sites<'a> {
+    pub(super) fn site(&mut self, host: &'a str, port: u16) -> &mut Draft {
+        self.drafts.entry((host, port)).or_default()
+    }
+
+    /// Adds a rule. Among equals, the first has precedence.
+    pub(super) fn add(
+        &mut self,
+        host: &'a str,
+        port: u16,
+        object: &'a Object,
+        candidate: Candidate,
+    ) -> Result<(), Problem> {
+        let regex_bytes = if matches!(candidate.rule.matches.path, PathMatch::Regex(_)) { REGEX_BYTES } else { 0 };
+        let bytes = self.bytes.entry(object.namespace()).or_default();
+        *bytes += RULE_BYTES + regex_bytes + object.options().bytes + candidate.path_length + candidate.bytes;
+        if *bytes > MAX_NAMESPACE_BYTES {
+            self.site(host, port).is_too_large = true;
+            let limit = MAX_NAMESPACE_BYTES >> 20;
+            return Err(problem(
+                "TooManyRules",
+                format!("the rules of this namespace exceed {limit} MiB; remove some"),
+            ));
+        }
+        self.site(host, port).rules.push(candidate);
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> BTreeMap<Arc<str>, Arc<Site>> {
+        let site = |((host, port), draft): ((&str, u16), Draft)| {
+            let Draft { is_deep_wildcard, certificates, mut rules, is_too_large } = draft;
+            rules.sort_by_key(|Candidate { rule: Rule { matches, .. }, host_rank, path_length, .. }| {
+                let path = (matches!(matches.path, PathMatch::Exact(_)), *path_length);
+                Reverse((*host_rank, path, matches.method.is_some(), matches.headers.len(), matches.query.len()))
+            });
+            // A missing rule could be the one that protects a path.
+            let rules =
+                if is_too_large { vec![Rule::default()] } else { rules.into_iter().map(|it| it.rule).collect() };
+            let site = Site { port, host: host.to_owned(), is_deep_wildcard, certificates, rules };
+            (Site::key(host, port).into(), Arc::new(site))
+        };
+        self.drafts.into_iter().map(site).collect()
+    }
+}
+
+impl Draft {
+    pub(super) fn add_certificates(&mut self, keys: &[String]) {
+        for key in keys {
+            if !self.certificates.contains(key) {
+                self.certificates.push(key.clone());
+            }
+        }
+    }
+}
+
+/// Returns the match of a path prefix, and its length.
+pub(super) fn prefix(path: &str) -> (PathMatch, usize) {
+    let path = corten_routes::path::strict(path.trim_end_matches('/')).into_owned();
+    let length = path.len();
+    (PathMatch::Prefix(path), length)
+}
+
+/// Returns a match for everything that an invalid regular expression could have been meant for.
+pub(super) fn literal_start(pattern: &str) -> PathMatch {
+    let pattern = pattern.trim_start_matches('^');
+    let end = pattern.find(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it)).unwrap_or(pattern.len());
+    let is_last_optional = pattern[end..].starts_with(['?', '*', '{']);
+    PathMatch::Regex(format!("(?i)^{:.200}", &pattern[..end.saturating_sub(is_last_optional.into())]))
+}

@@ -1,0 +1,142 @@
+//! Plans the objects of each file in `testdata`, and compares a summary with the file of the same name.
+
+use std::fmt::Write;
+
+use corten_api::Typed;
+use corten_api::api::core::v1 as core;
+use corten_api::k8s_openapi::ByteString;
+use corten_routes::{Action, Match, Route, Rule};
+use expect_test::expect_file;
+use serde_json::json;
+
+use super::*;
+use crate::object::Fields;
+use crate::publish::is_applied;
+
+fn load(yaml: &str) -> Inputs {
+    fn typed<T: Typed>(mut value: Value) -> T {
+        value.as_object_mut().unwrap().remove("kind");
+        T::from_value(value).unwrap()
+    }
+    let mut inputs = Inputs::default();
+    let all: Vec<Value> = serde_saphyr::from_str(&format!("{}{yaml}", include_str!("testdata/cluster.yaml"))).unwrap();
+    for (age, mut object) in all.into_iter().enumerate() {
+        object["metadata"]["creationTimestamp"] = json!(Timestamp::from_second(age as i64).unwrap());
+        let cluster = &mut inputs.cluster;
+        match object.text("kind") {
+            "Service" => drop(cluster.set_service(None, Some(&typed(object)))),
+            "EndpointSlice" => drop(cluster.set_slice(None, Some(&typed(object)))),
+            "Node" => drop(cluster.set_node(None, Some(&typed(object)))),
+            "Pod" => drop(cluster.set_pod(None, Some(&typed(object)))),
+            "Namespace" => drop(cluster.set_namespace(None, Some(&typed(object)))),
+            "Secret" => cluster.secrets.extend([secret(typed(object))]),
+            _ => {
+                let object: Object = serde_json::from_value(object).unwrap();
+                inputs.objects.entry(object.kind).or_default().insert(object.metadata.key(), Arc::new(object));
+            }
+        }
+    }
+    inputs
+}
+
+/// Replaces the placeholders of certificates and keys.
+fn secret(mut secret: core::Secret) -> (Key, Option<Arc<Secret>>) {
+    let generated = rcgen::generate_simple_self_signed(["*.tls.test".to_owned()]).unwrap();
+    let expand = |value: String| match &*value {
+        "CERTIFICATE" => generated.cert.pem(),
+        "KEY" => generated.signing_key.serialize_pem(),
+        "OTHER_KEY" => rcgen::KeyPair::generate().unwrap().serialize_pem(),
+        _ => value,
+    };
+    let data = secret.string_data.take().into_iter().flatten();
+    secret.data = Some(data.map(|(key, value)| (key, ByteString(expand(value).into()))).collect());
+    (Key::from_object(&secret), Some(Arc::new(Secret::new(&secret))))
+}
+
+/// Returns the fields that differ from their defaults.
+fn without_defaults(value: &Value, default: &Value) -> Value {
+    let Some(fields) = value.as_object() else { return value.clone() };
+    let changed = fields.iter().filter(|(name, value)| **value != default[name]);
+    changed.map(|(name, value)| (name.clone(), without_defaults(value, &default[name]))).collect()
+}
+
+fn describe(Rule { matches, route, requires_tls, action }: &Rule) -> String {
+    let action = match action {
+        Action::Forward(all) => json!(Vec::from_iter(all.iter().map(|it| (&it.service, it.weight)))),
+        other => without_defaults(&json!(other), &Value::Null),
+    };
+    let matches = without_defaults(&json!(matches), &json!(Match::default()));
+    let route = without_defaults(&json!(route), &json!(Route::default()));
+    format!("{matches} {}{action} {route}", if *requires_tls { "https-only " } else { "" }).replace('"', "")
+}
+
+fn summarize_status(status: &Value) -> String {
+    let conditions = status.list("conditions").iter().filter(|it| it["reason"] != "NoConflicts");
+    let conditions = conditions.map(|it| match it["type"] == it["reason"] {
+        true => format!(" {}", it.text("type")),
+        false => format!(" {}={}/{}", it.text("type"), it.text("status"), it.text("reason")),
+    });
+    let fields = ["name", "parentRef", "attachedRoutes", "addresses", "loadBalancer"];
+    let fields = fields.into_iter().filter_map(|name| Some(format!(" {}", status.get(name)?).replace('"', "")));
+    let parts = status.list("listeners").iter().chain(status.list("parents"));
+    fields.chain(conditions).chain(parts.map(|part| format!("\n {}", summarize_status(part)))).collect()
+}
+
+/// Also verifies that the statuses are stable once they are written.
+fn summarize(yaml: &str) -> String {
+    let (mut inputs, mut text) = (load(yaml), String::new());
+    let first = plan(&inputs, &Config::default(), Timestamp::UNIX_EPOCH);
+    for node in ["server", "edge", "worker"] {
+        let table = first.table_for(node, node == "server");
+        writeln!(text, "{node}: ports {:?}, {} sites", table.settings.ports.keys(), table.sites.len()).unwrap();
+    }
+    writeln!(text, "endpoints: {:?}", first.table.endpoints).unwrap();
+    for (key, site) in &first.table.sites {
+        writeln!(text, "{key} {:?}", site.certificates).unwrap();
+        site.rules.iter().for_each(|rule| writeln!(text, "  {}", describe(rule)).unwrap());
+    }
+    for Report { object, status, problems } in first.reports {
+        let (kind, key) = (object.kind, object.metadata.key());
+        writeln!(text, "{kind:?} {key}{}", summarize_status(&status)).unwrap();
+        problems.iter().for_each(|it| writeln!(text, "  {}: {}", it.reason, it.message).unwrap());
+        drop(object);
+        Arc::get_mut(inputs.objects.get_mut(&kind).unwrap().get_mut(&key).unwrap()).unwrap().status = status;
+    }
+    for Report { object, status, .. } in plan(&inputs, &Config::default(), Timestamp::MAX).reports {
+        assert!(is_applied(&status, &object.status), "{status}");
+    }
+    text
+}
+
+#[test]
+fn ingresses() {
+    expect_file!["testdata/ingresses.txt"].assert_eq(&summarize(include_str!("testdata/ingresses.yaml")));
+}
+
+#[test]
+fn invalid_ingresses() {
+    expect_file!["testdata/invalid.txt"].assert_eq(&summarize(include_str!("testdata/invalid.yaml")));
+}
+
+#[test]
+fn contested_hosts_and_ports() {
+    expect_file!["testdata/conflicts.txt"].assert_eq(&summarize(include_str!("testdata/conflicts.yaml")));
+}
+
+#[test]
+fn gateways() {
+    expect_file!["testdata/gateways.txt"].assert_eq(&summarize(include_str!("testdata/gateways.yaml")));
+}
+
+#[test]
+fn a_namespace_with_too_many_rules_loses_only_its_own_host() {
+    let path = |n| json!({"path": format!("/{n}"), "backend": {"service": {"name": "web", "port": {"number": 80}}}});
+    let ingress = |namespace: &str, paths| {
+        let annotations = json!({"nginx.ingress.kubernetes.io/large": "x".repeat(200_000)});
+        let rules = json!([{"host": namespace, "http": {"paths": Value::from_iter((0..paths).map(path))}}]);
+        let metadata = json!({"namespace": namespace, "name": "i", "annotations": annotations});
+        format!("- {}\n", json!({"kind": "Ingress", "metadata": metadata, "spec": {"rules": rules}}))
+    };
+    let sites = plan(&load(&(ingress("a", 100) + &ingress("b", 2))), &Config::default(), Timestamp::MAX).table.sites;
+    assert_eq!((&sites["a:80"].rules[..], sites["b:80"].rules.len()), (&[Rule::default()][..], 2));
+}

@@ -1,0 +1,196 @@
+//! Writes what a plan has to say to the API: statuses, events, and the controller's own objects.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::well_known::{INGRESS_CLASS, INGRESS_CONTROLLER};
+use corten_base::Backoff;
+use corten_client::{Client, Recorder, error_message};
+use futures::future::join_all;
+use kube::Resource;
+use kube::api::{DynamicObject, Patch, PatchParams};
+use kube::core::{ApiResource, GroupVersionKind, Request};
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
+
+use crate::inputs::SERVICE_NAME_LABEL;
+use crate::object::{Fields, GATEWAY_GROUP, Kind, Object};
+use crate::plan::{OWNERS_CONFIG_MAP, POOL_SERVICE, Plan, Problems, Report};
+use crate::{Controller, NAMESPACE, REFRESH_INTERVAL, RETRY_DELAY};
+
+const FIELD_MANAGER: &str = "corten-ingress";
+const CONCURRENT_WRITES: usize = 8;
+const MAX_EVENTS: usize = 5;
+
+struct Publisher<'a> {
+    controller: &'a Controller,
+    recorder: &'a Recorder,
+    client: &'a Client,
+    /// The problems of each object, by UID, and when they were recorded.
+    recorded: HashMap<String, (Problems, Instant)>,
+    /// The Ingresses whose status this controller owns, by UID.
+    ingresses: HashMap<String, Arc<Object>>,
+    applied_pool: Option<[Value; 2]>,
+}
+
+pub(crate) async fn run(controller: &Controller, recorder: &Recorder) {
+    let (client, (recorded, ingresses, applied_pool)) = (controller.informers.client(), Default::default());
+    let mut publisher = Publisher { controller, recorder, client, recorded, ingresses, applied_pool };
+    let (mut plans, mut backoff) = (controller.plans.subscribe(), Backoff::new(RETRY_DELAY, 2, Duration::from_mins(1)));
+    loop {
+        let plan = plans.borrow_and_update().clone();
+        let mut delay = REFRESH_INTERVAL;
+        if let Some(plan) = plan {
+            publisher.record_events(&plan.reports);
+            // The owner of a host is recorded before its status says that it is served.
+            match publisher.write_objects(&plan).await.and(publisher.write_statuses(&plan.reports).await) {
+                Ok(()) => backoff.reset(),
+                Err(error) => {
+                    tracing::warn!(error = error_message(&error), "cannot publish the state of the ingress routes");
+                    delay = backoff.next_delay();
+                }
+            }
+        }
+        let _ = timeout(delay, plans.changed()).await;
+    }
+}
+
+impl Publisher<'_> {
+    /// Repeats a warning for as long as it holds, and says when none does any longer.
+    fn record_events(&mut self, reports: &[Report]) {
+        let (mut previous, clock) = (std::mem::take(&mut self.recorded), &self.controller.clock);
+        for Report { object, problems, .. } in reports {
+            let (known, since) = previous.remove(&object.metadata.uid).unzip();
+            if problems.is_empty() {
+                if known.is_some() {
+                    self.recorder.normal(clock, object.reference(), "Resolved", "the earlier problems are resolved");
+                }
+                continue;
+            }
+            let since = since.filter(|since| since.elapsed() < REFRESH_INTERVAL && known.as_ref() == Some(problems));
+            for problem in problems.iter().take(MAX_EVENTS).filter(|_| since.is_none()) {
+                self.recorder.warning(clock, object.reference(), problem.reason, format!("{:.1000}", problem.message));
+            }
+            self.recorded.insert(object.metadata.uid.clone(), (problems.clone(), since.unwrap_or_else(Instant::now)));
+        }
+    }
+
+    async fn write_statuses(&mut self, reports: &[Report]) -> kube::Result<()> {
+        let (mut released, mut patches) = (std::mem::take(&mut self.ingresses), Vec::new());
+        for Report { object, status, .. } in reports.iter().filter(|report| !report.status.is_null()) {
+            if object.kind == Kind::Ingress {
+                released.remove(&object.metadata.uid);
+                self.ingresses.insert(object.metadata.uid.clone(), Arc::clone(object));
+            }
+            if !is_applied(status, &object.status) {
+                let patch =
+                    json!({"metadata": {"resourceVersion": object.metadata.resource_version}, "status": status});
+                patches.push((object, Patch::Merge(patch)));
+            }
+        }
+        let mut result = Ok(());
+        for chunk in patches.chunks(CONCURRENT_WRITES) {
+            let writes = Vec::from_iter(chunk.iter().map(|(object, patch)| patch_status(self.client, object, patch)));
+            result = join_all(writes).await.into_iter().fold(result, Result::and);
+        }
+        for object in released.into_values() {
+            result = result.and(withdraw_addresses(self.client, &object).await);
+        }
+        result
+    }
+
+    async fn write_objects(&mut self, plan: &Plan) -> kube::Result<()> {
+        if let Some(owners) = &plan.owners {
+            let metadata = json!({"namespace": NAMESPACE, "name": OWNERS_CONFIG_MAP});
+            let map =
+                json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"owners": owners}});
+            apply(self.client, &map).await?;
+        }
+        let pool = pool_objects(plan);
+        if pool != self.applied_pool || plan.lacks_pool_service {
+            for object in pool.iter().flatten() {
+                apply(self.client, object).await?;
+            }
+            self.applied_pool = pool;
+        }
+        if plan.lacks_gateway_class {
+            let class = json!({
+                "apiVersion": format!("{GATEWAY_GROUP}/v1"), "kind": "GatewayClass",
+                "metadata": {"name": INGRESS_CLASS}, "spec": {"controllerName": INGRESS_CONTROLLER},
+            });
+            apply(self.client, &class).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the Service and the EndpointSlice of the pool address. They stay when the last route is deleted, so that
+/// DNS records remain valid.
+fn pool_objects(plan: &Plan) -> Option<[Value; 2]> {
+    let ports = &plan.table.settings.ports;
+    let nodes = plan.pool_endpoints.as_ref().filter(|_| !ports.is_empty())?;
+    let ports = Value::from_iter(ports.keys().map(|port| json!({"name": format!("tcp-{port}"), "port": port})));
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"namespace": NAMESPACE, "name": POOL_SERVICE},
+        "spec": {"type": "LoadBalancer", "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false, "ports": ports},
+    });
+    let labels = json!({SERVICE_NAME_LABEL: POOL_SERVICE, "endpointslice.kubernetes.io/managed-by": FIELD_MANAGER});
+    let endpoints =
+        nodes.iter().map(|(name, ip)| json!({"addresses": [ip], "nodeName": name, "conditions": {"ready": true}}));
+    let slice = json!({
+        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+        "metadata": {"namespace": NAMESPACE, "name": POOL_SERVICE, "labels": labels},
+        "addressType": "IPv4", "ports": ports, "endpoints": Value::from_iter(endpoints),
+    });
+    Some([service, slice])
+}
+
+/// Whether a merge patch would change nothing.
+pub(crate) fn is_applied(patch: &Value, current: &Value) -> bool {
+    match patch.as_object() {
+        Some(fields) => fields.iter().all(|(name, value)| is_applied(value, &current[name])),
+        None => patch == current,
+    }
+}
+
+/// Clears the status of an Ingress that has moved to another class, unless its new controller has written it.
+async fn withdraw_addresses(client: &Client, last: &Object) -> kube::Result<()> {
+    let request = collection(&last.kind.resource(), last.namespace()).get(&last.metadata.name, &Default::default());
+    let current = client.request::<Object>(request.map_err(kube::Error::BuildRequest)?).await.ok();
+    let Some(current) = current.filter(|it| it.metadata.uid == last.metadata.uid && it.status == last.status) else {
+        return Ok(());
+    };
+    let metadata = json!({"resourceVersion": current.metadata.resource_version});
+    let patch = Patch::Merge(json!({"metadata": metadata, "status": {"loadBalancer": {"ingress": null}}}));
+    patch_status(client, last, &patch).await
+}
+
+async fn patch_status(client: &Client, object: &Object, patch: &Patch<Value>) -> kube::Result<()> {
+    let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+    let request = collection(&object.kind.resource(), object.namespace()).patch_subresource(
+        "status",
+        &object.metadata.name,
+        &params,
+        patch,
+    );
+    match client.request_text(request.map_err(kube::Error::BuildRequest)?).await {
+        // The object has changed, which causes a new plan.
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+        result => result.map(drop),
+    }
+}
+
+async fn apply(client: &Client, object: &Value) -> kube::Result<()> {
+    let (api_version, metadata) = (object.text("apiVersion"), &object["metadata"]);
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, object.text("kind")));
+    let params = PatchParams::apply(FIELD_MANAGER).force();
+    let request =
+        collection(&resource, metadata.text("namespace")).patch(metadata.text("name"), &params, &Patch::Apply(object));
+    client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
+}
+
+fn collection(resource: &ApiResource, namespace: &str) -> Request {
+    Request::new(DynamicObject::url_path(resource, Some(namespace).filter(|namespace| !namespace.is_empty())))
+}

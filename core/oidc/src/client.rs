@@ -1,0 +1,160 @@
+//! An HTTP client for identity providers, ACME servers and authentication services.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use corten_base::chain;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use rustls::RootCertStore;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+use url::{Host, Url};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
+const LOCAL_ADDRESS: &str = "loopback and link-local addresses are not allowed";
+
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Arc::new(roots)
+});
+
+/// How to reach a server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Remote {
+    /// Its URL.
+    pub url: String,
+    /// PEM certificates to trust instead of the system's.
+    pub ca: Option<String>,
+    /// The address of the URL's host, if DNS is not to be asked.
+    pub address: Option<IpAddr>,
+}
+
+impl Remote {
+    /// Validates the certificates and the URL, which must have one of these schemes.
+    pub fn validate(&self, schemes: &[&str]) -> Result<Url, String> {
+        self.ca.as_deref().map(roots).transpose()?;
+        let url = Url::parse(&self.url).ok().filter(|url| {
+            schemes.contains(&url.scheme()) && url.username().is_empty() && self.url.parse::<http::Uri>().is_ok()
+        });
+        url.ok_or_else(|| format!("{:?} must be a URL that begins with {}://", self.url, schemes.join(":// or ")))
+    }
+}
+
+/// A client that follows no redirects and limits the size of responses. Clones share connections.
+#[derive(Clone)]
+pub struct HttpClient {
+    client: reqwest::Client,
+    is_restricted: bool,
+}
+
+impl HttpClient {
+    /// Creates a client for a server that the cluster's administrator chose. It uses the environment's proxy.
+    pub fn new(remote: &Remote) -> Result<Self, String> {
+        Self::build(reqwest::Client::builder(), remote, false)
+    }
+
+    /// Creates a client for a server that a user of a namespace chose. It reaches neither the host's loopback
+    /// interface nor link-local addresses, where clouds serve credentials.
+    pub fn restricted(remote: &Remote) -> Result<Self, String> {
+        Self::build(reqwest::Client::builder().no_proxy().dns_resolver(RestrictedResolver), remote, true)
+    }
+
+    fn build(mut builder: reqwest::ClientBuilder, remote: &Remote, is_restricted: bool) -> Result<Self, String> {
+        let url = remote.validate(&["https", "http"])?;
+        let roots = match &remote.ca {
+            Some(pem) => Arc::new(roots(pem)?),
+            None => Arc::clone(&SYSTEM_ROOTS),
+        };
+        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        if let (Some(host), Some(address)) = (url.host_str(), remote.address) {
+            builder = builder.resolve(host, SocketAddr::new(address, 0));
+        }
+        let client = builder
+            .tls_backend_preconfigured(tls)
+            .https_only(url.scheme() == "https")
+            .redirect(reqwest::redirect::Policy::none())
+            .timeout(TIMEOUT)
+            .pool_max_idle_per_host(64)
+            .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")))
+            .build();
+        Ok(Self { client: client.map_err(|error| chain(&error))?, is_restricted })
+    }
+
+    /// Sends a request and reads the whole response.
+    pub async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String> {
+        let request = reqwest::Request::try_from(request).map_err(|error| chain(&error))?;
+        // The rest of the URL can hold credentials.
+        let origin = request.url().origin().ascii_serialization();
+        if self.is_restricted && has_local_address(request.url()) {
+            return Err(format!("{origin}: {LOCAL_ADDRESS}"));
+        }
+        let describe = |error: reqwest::Error| format!("{origin}: {}", chain(&error.without_url()));
+        let mut received = self.client.execute(request).await.map_err(describe)?;
+        let mut body = BytesMut::new();
+        while let Some(chunk) = received.chunk().await.map_err(describe)? {
+            if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                return Err(format!("{origin}: the response is larger than {} KiB", MAX_RESPONSE_BYTES >> 10));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(http::Response::from(received).map(|_| body.freeze()))
+    }
+}
+
+fn roots(pem: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
+    if roots.is_empty() { Err("the CA bundle contains no PEM certificate".to_owned()) } else { Ok(roots) }
+}
+
+struct RestrictedResolver;
+
+impl Resolve for RestrictedResolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move {
+            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
+            let allowed: Vec<SocketAddr> = found.filter(|address| !is_local(address.ip())).collect();
+            if allowed.is_empty() { Err(LOCAL_ADDRESS.into()) } else { Ok(Box::new(allowed.into_iter()) as Addrs) }
+        })
+    }
+}
+
+fn has_local_address(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Ipv4(address)) => is_local(address.into()),
+        Some(Host::Ipv6(address)) => is_local(address.into()),
+        _ => false,
+    }
+}
+
+fn is_local(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        address if address.is_loopback() || address.is_unspecified() => true,
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_addresses_are_recognized_in_every_notation() {
+        let is_local = |host: &str| has_local_address(&format!("http://{host}/").parse().unwrap());
+        for host in ["127.0.0.1", "127.1", "0x7f000001", "0", "[::1]", "[::ffff:127.0.0.1]", "169.254.1.1", "[fe80::1]"]
+        {
+            assert!(is_local(host), "{host}");
+        }
+        assert!(!is_local("10.43.0.7") && !is_local("example.test"));
+    }
+}

@@ -1,0 +1,206 @@
+//! Verification of signed JSON Web Tokens. Pure.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::{Algorithm, DecodingKey};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{Error, reject};
+
+/// The supported signature algorithms.
+pub const ALGORITHMS: [&str; 9] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"];
+/// Seconds by which the issuer's clock may be ahead.
+const CLOCK_SKEW: i64 = 60;
+const MAX_TOKEN_BYTES: usize = 32 << 10;
+/// A token without a key ID is tried with each key.
+const MAX_KEYS: usize = 32;
+
+/// What a token must satisfy, besides its issuer's signature.
+#[derive(Clone, Copy)]
+pub struct Expected<'a> {
+    /// One of its audiences.
+    pub audience: &'a str,
+    /// The accepted algorithms; empty for all of [`ALGORITHMS`].
+    pub algorithms: &'a [String],
+    /// The current Unix time.
+    pub now: i64,
+}
+
+/// The claims of a token.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Claims(pub Map<String, Value>);
+
+impl Claims {
+    /// Returns a claim that is a string.
+    #[must_use]
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name)?.as_str()
+    }
+
+    /// Returns the elements of a list, or a claim's only value. Dots in a name that no claim has select nested claims.
+    #[must_use]
+    pub fn values(&self, name: &str) -> &[Value] {
+        let nested = || {
+            let (first, rest) = name.split_once('.')?;
+            rest.split('.').try_fold(self.0.get(first)?, |value, key| value.get(key))
+        };
+        match self.0.get(name).or_else(nested) {
+            Some(Value::Array(values)) => values,
+            Some(value) => std::slice::from_ref(value),
+            None => &[],
+        }
+    }
+
+    /// Whether the provider does not mark the address in `email` as unverified.
+    #[must_use]
+    pub fn is_email_trusted(&self) -> bool {
+        self.0.get("email_verified").is_none_or(|verified| *verified == true)
+    }
+
+    /// Returns the Unix time at which the token expires; 0 if it names none.
+    #[must_use]
+    pub fn expires(&self) -> i64 {
+        self.time("exp")
+    }
+
+    fn time(&self, name: &str) -> i64 {
+        self.0.get(name).and_then(Value::as_f64).unwrap_or_default() as i64
+    }
+}
+
+/// A public signing key.
+pub(crate) struct Key {
+    id: Option<String>,
+    algorithms: Vec<&'static str>,
+    key: DecodingKey,
+}
+
+/// Reads a key set. Keys of other types and purposes are skipped.
+pub(crate) fn parse_keys(set: &Value) -> Vec<Key> {
+    let parse = |key: &Value| {
+        let field = |name: &str| key[name].as_str();
+        let (algorithms, decoded): (&[&str], _) = match (field("kty")?, field("crv")) {
+            ("RSA", _) => (&ALGORITHMS[..6], DecodingKey::from_rsa_components(field("n")?, field("e")?)),
+            ("EC", Some("P-256")) => (&["ES256"], DecodingKey::from_ec_components(field("x")?, field("y")?)),
+            ("EC", Some("P-384")) => (&["ES384"], DecodingKey::from_ec_components(field("x")?, field("y")?)),
+            ("OKP", Some("Ed25519")) => (&["EdDSA"], DecodingKey::from_ed_components(field("x")?)),
+            _ => return None,
+        };
+        let algorithms = algorithms.iter().copied().filter(|name| field("alg").is_none_or(|only| only == *name));
+        let key = decoded.ok().filter(|_| field("use").is_none_or(|purpose| purpose == "sig"))?;
+        Some(Key { id: field("kid").map(str::to_owned), algorithms: algorithms.collect(), key })
+    };
+    set["keys"].as_array().into_iter().flatten().filter_map(parse).take(MAX_KEYS).collect()
+}
+
+/// A token whose claims are valid, and whose signature is yet to be verified.
+pub(crate) struct Token<'a> {
+    header: Claims,
+    claims: Claims,
+    message: &'a str,
+    signature: &'a str,
+}
+
+impl<'a> Token<'a> {
+    pub(crate) fn parse(text: &'a str, issuer: &str, expected: Expected<'_>) -> Result<Self, Error> {
+        let Some(token) = Self::decode(text) else { return reject("the token is not a signed JWT") };
+        let (claims, algorithm) = (&token.claims, token.algorithm());
+        let is_allowed = expected.algorithms.is_empty() || expected.algorithms.iter().any(|name| name == algorithm);
+        if claims.text("iss") != Some(issuer) {
+            reject("the token is from another issuer")
+        } else if !is_allowed || !ALGORITHMS.contains(&algorithm) || token.header.0.contains_key("crit") {
+            reject("the token's signature algorithm is not accepted")
+        } else if !claims.values("aud").iter().any(|audience| audience == expected.audience) {
+            reject("the token is for another audience")
+        } else if claims.expires() <= expected.now {
+            reject("the token has expired")
+        } else if claims.time("nbf") > expected.now + CLOCK_SKEW {
+            reject("the token is not valid yet")
+        } else {
+            Ok(token)
+        }
+    }
+
+    fn decode(text: &'a str) -> Option<Self> {
+        let (message, signature) = text.rsplit_once('.').filter(|_| text.len() <= MAX_TOKEN_BYTES)?;
+        let (header, claims) = message.split_once('.')?;
+        let decode = |part| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
+        Some(Self { header: decode(header)?, claims: decode(claims)?, message, signature })
+    }
+
+    fn algorithm(&self) -> &str {
+        self.header.text("alg").unwrap_or_default()
+    }
+
+    /// Returns the claims if one of the keys has signed them.
+    pub(crate) fn verify(&self, keys: &[Key]) -> Result<Claims, Error> {
+        let has_signed = |key: &Key| {
+            let verify = |algorithm: Algorithm| {
+                jsonwebtoken::crypto::verify(self.signature, self.message.as_bytes(), &key.key, algorithm)
+            };
+            self.header.text("kid").is_none_or(|id| key.id.as_deref() == Some(id))
+                && key.algorithms.contains(&self.algorithm())
+                && self.algorithm().parse().and_then(verify).unwrap_or(false)
+        };
+        if keys.iter().any(has_signed) { Ok(self.claims.clone()) } else { reject("the token's signature is invalid") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jsonwebtoken::EncodingKey;
+    use rcgen::KeyPair;
+    use serde_json::json;
+
+    use super::*;
+
+    fn sign(key: &KeyPair, header: &Value, claims: &Value) -> String {
+        let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let key = EncodingKey::from_ec_der(key.serialized_der());
+        format!("{message}.{}", jsonwebtoken::crypto::sign(message.as_bytes(), &key, Algorithm::ES256).unwrap())
+    }
+
+    #[test]
+    fn only_current_tokens_of_the_issuer_are_accepted() {
+        let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let [x, y] = [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&key.public_key_raw()[start..start + 32]));
+        let keys = parse_keys(&json!({"keys": [
+            {"kty": "oct", "k": "c2VjcmV0"},
+            {"kty": "EC", "crv": "P-256", "kid": "a", "x": x, "y": y},
+            {"kty": "EC", "crv": "P-256", "kid": "encryption", "use": "enc", "x": x, "y": y},
+        ]}));
+        let expected = Expected { audience: "shop", algorithms: &[], now: 1000 };
+        let check = |text: &str, expected| {
+            let result = Token::parse(text, "https://id.test", expected).and_then(|token| token.verify(&keys));
+            result.map_or_else(|error| error.to_string(), |_| "ok".to_owned())
+        };
+        let (header, claims) = (json!({"alg": "ES256"}), json!({"iss": "https://id.test", "aud": "shop", "exp": 1001}));
+        for (name, value, result) in [
+            ("kid", json!("a"), "ok"),
+            ("aud", json!(["other", "shop"]), "ok"),
+            ("nbf", json!(1060), "ok"),
+            ("nbf", json!(1061), "not valid yet"),
+            ("exp", json!(1000), "expired"),
+            ("exp", json!(null), "expired"),
+            ("aud", json!("shopping"), "another audience"),
+            ("aud", json!(null), "another audience"),
+            ("iss", json!("https://id.test/"), "another issuer"),
+            ("kid", json!("encryption"), "signature is invalid"),
+            ("alg", json!("RS256"), "signature is invalid"),
+            ("alg", json!("HS256"), "not accepted"),
+            ("alg", json!("none"), "not accepted"),
+            ("crit", json!(["b64"]), "not accepted"),
+        ] {
+            let (mut header, mut claims) = (header.clone(), claims.clone());
+            (header[name], claims[name]) = (value.clone(), value.clone());
+            let found = check(&sign(&key, &header, &claims), expected);
+            assert!(found.ends_with(result), "{name}={value}: {found}");
+        }
+        assert!(check(&sign(&other, &header, &claims), expected).ends_with("signature is invalid"));
+        let only_rsa = ["RS256".to_owned()];
+        let only_rsa = Expected { algorithms: &only_rsa, ..expected };
+        assert!(check(&sign(&key, &header, &claims), only_rsa).ends_with("not accepted"));
+        assert!(check("a.b", expected).ends_with("not a signed JWT"));
+    }
+}

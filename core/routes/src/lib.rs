@@ -1,0 +1,34 @@
+//! The routing table that the ingress controller sends to the proxies.
+//!
+//! Architecture invariant: a proxy never ignores a part of a rule, which could be its access control. Unknown fields
+//! are errors, and a change of the format needs a new version in [`FEED_PATH`].
+
+pub mod path;
+mod rule;
+mod table;
+
+pub use rule::{
+    Access, Action, Authentication, Backend, Condition, Cors, ForwardAuth, HeaderChanges, Limits, Match, PathMatch,
+    Protocol, Redirect, Rewrite, Route, Rule,
+};
+pub use table::{Certificate, IdentityProvider, Settings, Site, Table, Update};
+
+/// Where a node reads its [`Update`]s from the API server, one JSON document per line.
+pub const FEED_PATH: &str = "/corten/v1/ingress/1";
+/// Where an ACME server requests the responses to HTTP-01 challenges.
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
+/// Compiles a regular expression of a rule. Matching takes linear time and bounded memory.
+pub fn regex(pattern: &str) -> Result<regex::Regex, String> {
+    let built = regex::RegexBuilder::new(pattern).size_limit(256 << 10).dfa_size_limit(128 << 10).build();
+    built.map_err(|error| error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
+}
+
+/// Whether a header determines the framing or the connection of a message, so that no route may set it.
+#[must_use]
+pub fn is_connection_header(name: &http::HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection" | "content-length" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
+    )
+}

@@ -1,0 +1,157 @@
+//! Access control: client addresses, bearer tokens, sessions and authentication services.
+//!
+//! Invariant: every failure, including that of a provider, refuses the request.
+
+mod cookies;
+mod forward;
+mod sign_in;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_oidc::{Claims, Expected, HttpClient};
+use corten_routes::{Access, Authentication, IdentityProvider};
+use http::header::{AUTHORIZATION, ORIGIN};
+use http::{HeaderMap, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use serde_json::Value;
+
+use super::exchange::Exchange;
+use super::response::{Failure, Response};
+use super::router::{Router, Rule};
+use super::{cors, headers};
+use cookies::Jar;
+pub(super) use cookies::remove_cookies;
+pub(super) use sign_in::{PATH_PREFIX, serve};
+
+const USER_HEADER: &str = "x-auth-request-user";
+/// Headers for the backend, and their claims.
+const IDENTITY: [(&str, &str); 4] = [
+    (USER_HEADER, "sub"),
+    ("x-auth-request-email", "email"),
+    ("x-auth-request-groups", "groups"),
+    ("x-auth-request-preferred-username", "preferred_username"),
+];
+/// A comma would turn one group into two, and backends trim spaces.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b',').add(b' ');
+
+pub(super) struct Provider {
+    config: Arc<IdentityProvider>,
+    oidc: Arc<corten_oidc::Provider>,
+    jar: Jar,
+}
+
+impl Provider {
+    pub(super) fn new(config: &Arc<IdentityProvider>) -> Option<Self> {
+        let oidc = corten_oidc::Provider::new(config.issuer.url.clone(), HttpClient::restricted(&config.issuer).ok()?);
+        Some(Self { config: Arc::clone(config), oidc, jar: Jar::new(config) })
+    }
+}
+
+impl From<corten_oidc::Error> for Failure {
+    fn from(error: corten_oidc::Error) -> Self {
+        match error {
+            corten_oidc::Error::Rejected(why) => Self::new(401, why),
+            other => Self::new(503, "the identity provider is unavailable").because(other.to_string()),
+        }
+    }
+}
+
+pub(super) fn check_address(Access { allow, deny, .. }: &Access, client: IpAddr) -> Result<(), Failure> {
+    let is_allowed = (allow.is_empty() || headers::contains(allow, client)) && !headers::contains(deny, client);
+    if is_allowed { Ok(()) } else { Err(Failure::new(403, "your address may not use this route")) }
+}
+
+/// Authenticates and authorizes the user, and adds the identity to `headers`. Returns a response if the user must
+/// sign in first, or if the authentication service has sent one.
+pub(super) async fn check_user(
+    router: &Router,
+    rule: &Rule,
+    exchange: &mut Exchange,
+    headers: &mut HeaderMap,
+) -> Result<Option<Response>, Failure> {
+    if let Some(required) = &rule.route.access.authentication {
+        let provider = router.provider(&required.provider)?;
+        let Some(mut claims) = authenticate(provider, rule, exchange, headers).await? else {
+            return sign_in::challenge(provider, exchange, headers).await.map(Some);
+        };
+        if !claims.is_email_trusted() {
+            claims.0.remove("email");
+        }
+        add_identity(&claims, headers);
+        exchange.user = headers.get(USER_HEADER).cloned();
+        authorize(required, &claims)?;
+    }
+    match &rule.route.access.forward {
+        Some(service) => forward::ask(service, rule, exchange, headers).await,
+        None => Ok(None),
+    }
+}
+
+/// Returns `None` if the user can sign in and has not.
+async fn authenticate(
+    provider: &Provider,
+    rule: &Rule,
+    exchange: &Exchange,
+    headers: &HeaderMap,
+) -> Result<Option<Claims>, Failure> {
+    let has_sessions = rule.session_provider().is_some();
+    if headers.get_all(AUTHORIZATION).iter().count() > 1 {
+        return Err(Failure::new(400, "the request has several Authorization headers"));
+    }
+    // The session comes first: the application may use the Authorization header for tokens of its own.
+    if has_sessions && let Some(claims) = provider.jar.open(cookies::SESSION, exchange, headers) {
+        return check_origin(rule, exchange, headers).map(|()| Some(claims));
+    }
+    let credentials = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+    match credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) {
+        Some((_, token)) => {
+            let expected = Expected { audience: &provider.config.audience, algorithms: &[], now: exchange.now() };
+            Ok(Some(provider.oidc.verify(token.trim(), expected).await?))
+        }
+        None if has_sessions => Ok(None),
+        None => Err(Failure::new(401, "send a token in the header Authorization: Bearer")),
+    }
+}
+
+/// Refuses request forgery. `SameSite` does not prevent it between the hosts of one domain.
+fn check_origin(rule: &Rule, exchange: &Exchange, headers: &HeaderMap) -> Result<(), Failure> {
+    let is_trusted = |origin: &HeaderValue| {
+        origin.as_bytes().eq_ignore_ascii_case(exchange.origin().as_bytes())
+            || rule.route.cors.as_ref().is_some_and(|policy| policy.credentials && cors::lists(policy, origin))
+    };
+    let is_allowed = (exchange.method.is_safe() && !headers::is_websocket(headers))
+        || headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin")
+        || headers.get(ORIGIN).is_none_or(is_trusted);
+    if is_allowed { Ok(()) } else { Err(Failure::new(403, "another origin may not use your session")) }
+}
+
+fn authorize(required: &Authentication, claims: &Claims) -> Result<(), Failure> {
+    let has = |name: &str, accepted: &String| {
+        texts(claims, name).any(|value| match name {
+            "scope" | "scp" => value.split(' ').any(|scope| scope == accepted),
+            _ => value == *accepted,
+        })
+    };
+    match required.claims.iter().find(|(name, accepted)| !accepted.iter().any(|accepted| has(name, accepted))) {
+        Some((name, _)) => Err(Failure::new(403, format!("your account's claim {name:?} does not allow this route"))),
+        None => Ok(()),
+    }
+}
+
+fn add_identity(claims: &Claims, headers: &mut HeaderMap) {
+    for (header, claim) in IDENTITY {
+        let values = Vec::from_iter(texts(claims, claim).map(|value| utf8_percent_encode(&value, ESCAPED).to_string()));
+        if let (false, Ok(value)) = (values.is_empty(), values.join(",").try_into()) {
+            headers.insert(header, value);
+        }
+    }
+}
+
+fn texts(claims: &Claims, name: &str) -> impl Iterator<Item = String> {
+    claims.values(name).iter().filter_map(|value| match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        _ => None,
+    })
+}

@@ -1,0 +1,108 @@
+//! The stages of a request: validation, routing, access control, and the rule's action.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use corten_routes::{Action, CHALLENGE_PATH, Settings, path};
+use http::header::{CONNECTION, ORIGIN};
+use http::request::Parts;
+use http::{HeaderValue, StatusCode, Version};
+use hyper::body::Incoming;
+
+use super::body::ResponseBody;
+use super::connection::Connection;
+use super::exchange::Exchange;
+use super::response::{Failure, Response, redirect, text};
+use super::router::{Router, Rule};
+use super::{auth, cors, headers, rewrite, upstream};
+
+pub(super) async fn handle(
+    connection: Arc<Connection>,
+    request: http::Request<Incoming>,
+) -> Result<http::Response<ResponseBody>, Infallible> {
+    let (mut request, body) = request.into_parts();
+    let (mut exchange, origin) = (Exchange::begin(connection, &request), request.headers.get(ORIGIN).cloned());
+    let result = respond(&mut exchange, &mut request, body).await;
+    let mut closes = exchange.shared().is_draining.load(Ordering::Relaxed);
+    let mut response = result.unwrap_or_else(|failure| {
+        closes |= failure.closes_connection();
+        let response = failure.response();
+        exchange.error = Some(failure.cause.map_or(failure.message, Into::into));
+        response
+    });
+    if let Some(rule) = &exchange.rule {
+        rule.response_headers.apply(response.headers_mut());
+        rule.route.cors.iter().for_each(|policy| cors::apply(policy, origin.as_ref(), response.headers_mut()));
+    }
+    if closes && exchange.version != Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    exchange.status = response.status().as_u16();
+    exchange.set_waiting(false);
+    Ok(response.map(|content| ResponseBody { content, exchange }))
+}
+
+async fn respond(exchange: &mut Exchange, request: &mut Parts, body: Incoming) -> Result<Response, Failure> {
+    if request.version == Version::HTTP_2 {
+        let slot = exchange.shared().limiter.acquire(exchange.connection.peer);
+        exchange.slot = Some(slot.ok_or(Failure::new(503, "too many requests are in progress"))?);
+    }
+    let router = exchange.connection.worker.router();
+    headers::validate(exchange, request)?;
+    headers::sanitize(exchange, &mut request.headers, &router.settings.trusted_proxies);
+    if let Some(response) = answer_challenge(&router.settings, exchange) {
+        return Ok(response);
+    }
+    let site = router.site(exchange.connection.port, &exchange.host());
+    let site = site.ok_or(Failure::new(404, "no route matches this host"))?;
+    if exchange.uri.path().starts_with(auth::PATH_PREFIX) {
+        return Box::pin(auth::serve(&router, site, exchange, request)).await;
+    }
+    headers::remove_lookalikes(&mut request.headers, &site.identity_headers);
+    let rule = Arc::clone(site.route(&path::strict(exchange.uri.path()), request)?);
+    exchange.rule = Some(Arc::clone(&rule));
+    if rule.is_guarded()
+        && let Some(response) = Box::pin(admit(&router, &rule, exchange, request)).await?
+    {
+        return Ok(response);
+    }
+    // A long request must not keep an old table in memory.
+    drop(router);
+    match &rule.action {
+        _ if rule.requires_tls && !exchange.is_secure => rewrite::redirect_to_https(exchange),
+        Action::Refuse => Err(Failure::new(503, "the route's configuration is invalid; see its events")),
+        Action::RedirectTo(status, location) => redirect(*status, location),
+        Action::Redirect(target) => redirect(target.status, &rewrite::location(target, &rule.matcher, exchange)),
+        Action::Forward(_) => {
+            auth::remove_cookies(&mut request.headers);
+            upstream::forward(&rule, exchange, request, body).await
+        }
+    }
+}
+
+/// Applies access control. Returns a response if the request ends here.
+async fn admit(
+    router: &Router,
+    rule: &Rule,
+    exchange: &mut Exchange,
+    request: &mut Parts,
+) -> Result<Option<Response>, Failure> {
+    if !exchange.is_secure && (rule.requires_tls || rule.session_provider().is_some()) {
+        return rewrite::redirect_to_https(exchange).map(Some);
+    }
+    auth::check_address(&rule.route.access, exchange.client)?;
+    // A preflight request has no credentials, and never reaches the backend.
+    match rule.route.cors.as_ref().and_then(|policy| cors::preflight(policy, request)) {
+        Some(response) => Ok(Some(response)),
+        None => auth::check_user(router, rule, exchange, &mut request.headers).await,
+    }
+}
+
+/// Answers an ACME HTTP-01 challenge. The response proves control only for the cluster's own account.
+fn answer_challenge(settings: &Settings, exchange: &Exchange) -> Option<Response> {
+    let token = exchange.uri.path().strip_prefix(CHALLENGE_PATH)?;
+    let is_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+    let thumbprint = settings.acme_thumbprint.as_ref().filter(|_| settings.acme_hosts.contains(&*exchange.host()))?;
+    is_token.then(|| text(200, format!("{token}.{thumbprint}")))
+}

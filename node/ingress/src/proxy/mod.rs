@@ -1,0 +1,162 @@
+//! The proxy: accepts connections and hands each to one of its worker threads.
+//!
+//! A worker has its own runtime and its own connections to backends, so a request never crosses threads.
+
+mod access_log;
+mod auth;
+mod body;
+mod connection;
+mod cors;
+mod exchange;
+mod handler;
+mod headers;
+mod limiter;
+mod matcher;
+mod metrics;
+mod pool;
+mod response;
+mod rewrite;
+mod router;
+mod socket;
+mod upstream;
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use corten_base::{Clock, Random};
+use corten_routes::{Table, Update};
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+
+use access_log::AccessLog;
+use limiter::Limiter;
+use metrics::Metrics;
+use pool::Pool;
+use router::Router;
+
+const MAX_THREADS: usize = 16;
+/// Time for which a draining proxy still accepts a last request on an idle connection.
+const DRAIN_NOTICE: Duration = Duration::from_secs(5);
+/// Time for open requests and WebSockets to end after that.
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// A running proxy. Dropping it closes all connections.
+pub struct Proxy {
+    table: Table,
+    shared: Arc<Shared>,
+    workers: Arc<[(Handle, Arc<Worker>)]>,
+    listeners: Vec<Arc<TcpListener>>,
+    acceptors: JoinSet<()>,
+    _stop_workers: DropGuard,
+}
+
+/// The state of all workers.
+struct Shared {
+    clock: Clock,
+    random: Random,
+    limiter: Arc<Limiter>,
+    metrics: Metrics,
+    log: Option<Arc<AccessLog>>,
+    connections: TaskTracker,
+    /// Whether responses ask clients to reconnect.
+    is_draining: AtomicBool,
+    close_idle: CancellationToken,
+}
+
+/// The state of one thread.
+struct Worker {
+    shared: Arc<Shared>,
+    router: Mutex<Arc<Router>>,
+    pool: Arc<Pool>,
+}
+
+impl Worker {
+    fn router(&self) -> Arc<Router> {
+        Arc::clone(&self.router.lock())
+    }
+}
+
+impl Proxy {
+    /// Starts the worker threads, with an empty table. The access log is written to `log_directory`.
+    pub fn start(threads: usize, log_directory: Option<OwnedFd>, clock: Clock) -> io::Result<Self> {
+        let shared = Arc::new(Shared {
+            log: log_directory.map(|directory| AccessLog::start(directory, clock.clone())),
+            clock,
+            random: Random::system(),
+            limiter: Limiter::for_this_machine(),
+            metrics: Metrics::default(),
+            connections: TaskTracker::new(),
+            is_draining: AtomicBool::new(false),
+            close_idle: CancellationToken::new(),
+        });
+        let stop = CancellationToken::new().drop_guard();
+        let start_worker = |_| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(4).build()?;
+            let (handle, stopped) = (runtime.handle().clone(), stop.token().clone().cancelled_owned());
+            std::thread::Builder::new().spawn(move || runtime.block_on(stopped))?;
+            let worker = Worker { shared: Arc::clone(&shared), router: Mutex::default(), pool: Pool::new()? };
+            io::Result::Ok((handle, Arc::new(worker)))
+        };
+        let workers = (0..threads.clamp(1, MAX_THREADS)).map(start_worker).collect::<io::Result<_>>()?;
+        let (table, listeners, acceptors) = Default::default();
+        Ok(Self { table, shared, workers, listeners, acceptors, _stop_workers: stop })
+    }
+
+    /// Changes the table for all later requests, also on open connections.
+    pub fn update(&mut self, update: Update) {
+        self.table.apply(update);
+        let router = Arc::new(Router::new(&self.table, &self.workers[0].1.router(), &self.shared.metrics));
+        self.workers.iter().for_each(|(_, worker)| *worker.router.lock() = Arc::clone(&router));
+        self.shared.metrics.forget_unused();
+    }
+
+    /// Replaces the listening sockets. Open connections continue.
+    pub async fn listen(&mut self, sockets: Vec<std::net::TcpListener>) -> io::Result<()> {
+        self.acceptors.shutdown().await;
+        self.listeners.clear();
+        for socket in sockets {
+            socket.set_nonblocking(true)?;
+            let (port, listener) = (socket.local_addr()?.port(), Arc::new(TcpListener::from_std(socket)?));
+            self.listeners.push(Arc::clone(&listener));
+            let (workers, mut next) = (Arc::clone(&self.workers), 0);
+            let dispatch = move |stream: TcpStream| {
+                next = (next + 1) % workers.len();
+                let (runtime, worker) = &workers[next];
+                connection::spawn(runtime, worker, port, stream);
+            };
+            let never = CancellationToken::new();
+            self.acceptors.spawn(async move { corten_base::accept(&*listener, "the proxy", &never, dispatch).await });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn sockets(&self) -> Vec<BorrowedFd<'_>> {
+        self.listeners.iter().map(AsFd::as_fd).collect()
+    }
+
+    /// Returns the metrics in the Prometheus text format.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        metrics::render(&self.shared)
+    }
+
+    /// Stops accepting connections, and waits for the open ones to end.
+    pub async fn drain(mut self) {
+        let _ = self.listen(Vec::new()).await;
+        let Shared { connections, is_draining, close_idle, log, .. } = &*self.shared;
+        is_draining.store(true, Ordering::Relaxed);
+        connections.close();
+        let _ = timeout(DRAIN_NOTICE, connections.wait()).await;
+        close_idle.cancel();
+        let _ = timeout(DRAIN_TIMEOUT, connections.wait()).await;
+        log.iter().for_each(|log| log.flush());
+    }
+}

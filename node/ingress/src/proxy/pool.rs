@@ -1,0 +1,178 @@
+//! A worker's connections to backends.
+//!
+//! A connection carries one request at a time, also with HTTP/2, so that a slow client cannot fill a flow control
+//! window that others depend on.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_routes::Protocol;
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
+
+use super::body::RequestBody;
+use super::connection::BUFFER_BYTES;
+use super::socket::Stream;
+
+/// An idle connection is closed by the second sweep. That is before the 5 s of Node.js and Apache, so that a request
+/// rarely meets a backend that is just closing its connection.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_IDLE: usize = 512;
+/// Time for which other endpoints are preferred to one that could not be reached.
+const AVOID_TIME: Duration = Duration::from_secs(10);
+
+pub(super) type Request = http::Request<RequestBody>;
+
+pub(super) struct Pool {
+    state: Mutex<State>,
+    /// For HTTP/1.1 and HTTP/2.
+    tls: [TlsConnector; 2],
+}
+
+#[derive(Default)]
+struct State {
+    idle: BTreeMap<SocketAddr, Vec<Upstream>>,
+    idle_count: usize,
+    unreachable: BTreeMap<SocketAddr, Instant>,
+    is_sweeping: bool,
+}
+
+/// A connection to a backend.
+pub(super) struct Upstream {
+    address: SocketAddr,
+    protocol: Protocol,
+    sender: Sender,
+    /// Whether it was idle at the last sweep and ever since.
+    is_stale: bool,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<RequestBody>),
+    Http2(http2::SendRequest<RequestBody>),
+}
+
+impl Pool {
+    pub(super) fn new() -> io::Result<Arc<Self>> {
+        let tls = |protocol: &[u8]| corten_pki::unverified_tls(&[protocol]).map(Into::into).map_err(io::Error::other);
+        Ok(Arc::new(Self { state: Mutex::default(), tls: [tls(b"http/1.1")?, tls(b"h2")?] }))
+    }
+
+    pub(super) fn is_reachable(&self, address: SocketAddr) -> bool {
+        !self.state.lock().unreachable.contains_key(&address)
+    }
+
+    /// Returns the idle connection that was used last.
+    pub(super) fn take(&self, address: SocketAddr, protocol: Protocol) -> Option<Upstream> {
+        let State { idle, idle_count, .. } = &mut *self.state.lock();
+        let idle = idle.get_mut(&address)?;
+        let index = idle.iter().rposition(|upstream| upstream.protocol == protocol && upstream.is_ready())?;
+        *idle_count -= 1;
+        Some(idle.swap_remove(index))
+    }
+
+    pub(super) fn release(self: &Arc<Self>, mut upstream: Upstream) {
+        let mut state = self.state.lock();
+        if state.idle_count < MAX_IDLE && !upstream.is_closed() {
+            upstream.is_stale = false;
+            state.idle_count += 1;
+            state.idle.entry(upstream.address).or_default().push(upstream);
+            self.start_sweeping(&mut state);
+        }
+    }
+
+    pub(super) async fn connect(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        protocol: Protocol,
+        limit: Duration,
+    ) -> io::Result<Upstream> {
+        let opened = tokio::time::timeout(limit, self.open(address, protocol)).await;
+        let sender = opened.unwrap_or(Err(io::ErrorKind::TimedOut.into())).inspect_err(|_| {
+            let mut state = self.state.lock();
+            state.unreachable.insert(address, Instant::now());
+            self.start_sweeping(&mut state);
+        })?;
+        Ok(Upstream { address, protocol, sender, is_stale: false })
+    }
+
+    async fn open(&self, address: SocketAddr, protocol: Protocol) -> io::Result<Sender> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
+        let stream: Pin<Box<dyn Stream>> = match protocol.tls {
+            true => Box::pin(self.tls[usize::from(protocol.http2)].connect(address.ip().into(), stream).await?),
+            false => Box::pin(stream),
+        };
+        if protocol.http2 {
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            builder.initial_stream_window_size(BUFFER_BYTES).max_header_list_size(BUFFER_BYTES);
+            let handshake = builder.max_send_buf_size(BUFFER_BYTES as usize).handshake(TokioIo::new(stream));
+            let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+            tokio::spawn(connection);
+            return Ok(Sender::Http2(sender));
+        }
+        let mut builder = http1::Builder::new();
+        let handshake = builder.max_buf_size(BUFFER_BYTES as usize).handshake(TokioIo::new(stream));
+        let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Sender::Http1(sender))
+    }
+
+    /// Sweeps until the pool is empty, so that an idle proxy has no timers.
+    fn start_sweeping(self: &Arc<Self>, state: &mut State) {
+        if !std::mem::replace(&mut state.is_sweeping, true) {
+            let pool = Arc::clone(self);
+            tokio::spawn(async move {
+                while pool.state.lock().sweep() {
+                    tokio::time::sleep(SWEEP_INTERVAL).await;
+                }
+            });
+        }
+    }
+}
+
+impl State {
+    /// Returns whether anything is left.
+    fn sweep(&mut self) -> bool {
+        self.idle.retain(|_, idle| {
+            idle.retain_mut(|upstream| !std::mem::replace(&mut upstream.is_stale, true) && !upstream.is_closed());
+            !idle.is_empty()
+        });
+        self.idle_count = self.idle.values().map(Vec::len).sum();
+        self.unreachable.retain(|_, since| since.elapsed() < AVOID_TIME);
+        self.is_sweeping = self.idle_count > 0 || !self.unreachable.is_empty();
+        self.is_sweeping
+    }
+}
+
+impl Upstream {
+    pub(super) async fn send(&mut self, request: Request) -> Result<http::Response<Incoming>, TrySendError<Request>> {
+        match &mut self.sender {
+            Sender::Http1(sender) => sender.try_send_request(request).await,
+            Sender::Http2(sender) => sender.try_send_request(request).await,
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        match &self.sender {
+            Sender::Http1(sender) => sender.is_ready(),
+            Sender::Http2(sender) => sender.is_ready(),
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        match &self.sender {
+            Sender::Http1(sender) => sender.is_closed(),
+            Sender::Http2(sender) => sender.is_closed(),
+        }
+    }
+}

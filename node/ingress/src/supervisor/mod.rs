@@ -1,0 +1,178 @@
+//! Runs the proxy process while the routing table has ports, and keeps it up to date.
+
+mod feed;
+mod process;
+mod report;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use corten_client::{Client, Informers};
+use corten_routes::Table;
+use futures::future::BoxFuture;
+use tokio::net::TcpSocket;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::protocol::Request;
+use process::Process;
+pub use process::stop_proxy;
+use report::Report;
+
+/// The kernel has no event for a port that becomes free.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_millis(100);
+const BACKLOG: u32 = 4096;
+
+/// How to run the proxy process.
+pub struct Config {
+    /// The name of this node.
+    pub node_name: String,
+    /// This program, which calls [`crate::proxy_main`] when it is run as [`crate::PROXY_PROGRAM`].
+    pub program: PathBuf,
+    /// Directory for a copy of the program and for the access log. It is created when it is needed.
+    pub data_dir: PathBuf,
+    /// Directory of the control socket.
+    pub run_dir: PathBuf,
+    /// Moves a process, by PID, to a cgroup that outlives corten's.
+    pub move_to_cgroup: std::sync::Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>,
+    /// Receives the directory of the logs once it exists. That has the layout of a pod's.
+    pub publish_logs: Box<dyn Fn(&Path) + Send + Sync>,
+}
+
+/// A handle to the supervisor.
+#[derive(Clone)]
+pub struct Supervisor {
+    scrapes: mpsc::Sender<oneshot::Sender<String>>,
+}
+
+impl Supervisor {
+    /// Returns a handle, and the future that supervises. The future never ends, and the process outlives it.
+    #[must_use]
+    pub fn new(config: Config, client: Client, informers: &Informers) -> (Self, BoxFuture<'static, ()>) {
+        let ((scrapes, requested), nodes) = (mpsc::channel(1), informers.get());
+        let run = async move {
+            let (tables, reports) = (watch::Sender::new(None), watch::Sender::new(None));
+            let supervise = async { State::recover(&config).await.run(tables.subscribe(), &reports, requested).await };
+            let publish = report::publish(&client, nodes, &config.node_name, &reports);
+            tokio::join!(feed::follow(&client, &tables), supervise, publish);
+        };
+        (Self { scrapes }, Box::pin(run))
+    }
+
+    /// Returns the proxy's metrics; nothing if it does not run.
+    pub async fn metrics(&self) -> String {
+        let (sender, receiver) = oneshot::channel();
+        let _ = self.scrapes.send(sender).await;
+        receiver.await.unwrap_or_default()
+    }
+}
+
+struct State<'a> {
+    config: &'a Config,
+    /// Held here too, so that connections wait in them while a process is replaced.
+    sockets: BTreeMap<u16, TcpListener>,
+    process: Option<Process>,
+}
+
+impl<'a> State<'a> {
+    /// Adopts the process and the sockets of an earlier supervisor.
+    async fn recover(config: &'a Config) -> Self {
+        let (process, sockets) = Process::adopt(config).await.unzip();
+        let by_port = |socket: TcpListener| Some((socket.local_addr().ok()?.port(), socket));
+        // A port can be bound again if its socket is in another network namespace.
+        let sockets = sockets.into_iter().flatten().filter_map(by_port).filter(|(port, _)| bind(*port).is_err());
+        Self { config, sockets: sockets.collect(), process }
+    }
+
+    async fn run(
+        mut self,
+        mut tables: watch::Receiver<Option<Table>>,
+        reports: &watch::Sender<Option<Report>>,
+        mut scrapes: mpsc::Receiver<oneshot::Sender<String>>,
+    ) {
+        loop {
+            let (table, mut has_failed) = (tables.borrow_and_update().clone(), false);
+            if let Some(table) = table {
+                let report = self.reconcile(table).await;
+                has_failed = report.error.is_some();
+                reports.send_if_modified(|last| last.replace(report.clone()) != Some(report));
+            }
+            let exited = async { Some(self.process.as_mut()?.exited().await) };
+            tokio::select! {
+                _ = tables.changed() => {}
+                () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
+                Some(_) = exited => {
+                    tracing::warn!("the ingress proxy has exited; restarting it");
+                    self.process = None;
+                    tokio::time::sleep(RESTART_DELAY).await;
+                }
+                Some(scrape) = scrapes.recv() => {
+                    if let Some(process) = self.process.as_mut().filter(|process| process.is_current) {
+                        let _ = scrape.send(process.call(&Request::Metrics, &[]).await.unwrap_or_default().0);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn reconcile(&mut self, table: Table) -> Report {
+        let mut error = None;
+        self.sockets.retain(|port, _| table.settings.ports.contains_key(port));
+        for port in table.settings.ports.keys() {
+            match self.sockets.remove(port).map_or_else(|| bind(*port), Ok) {
+                Ok(socket) => drop(self.sockets.insert(*port, socket)),
+                Err(cause) if cause.kind() == io::ErrorKind::AddrInUse => {
+                    error =
+                        Some(format!("another program listens on port {port}; find it with `ss -ltnp` and stop it"));
+                }
+                Err(cause) => error = Some(format!("cannot listen on port {port}: {cause}")),
+            }
+        }
+        if let Err(cause) = self.configure(table).await {
+            error = Some(format!("the proxy process failed: {cause}"));
+            if self.process.is_none() {
+                self.sockets.clear();
+            }
+        }
+        Report { ports: self.sockets.keys().copied().collect(), error }
+    }
+
+    async fn configure(&mut self, table: Table) -> io::Result<()> {
+        if self.sockets.is_empty() {
+            if let Some(process) = self.process.take() {
+                process.retire(self.config).await;
+                tracing::info!("stopped the ingress proxy");
+            }
+            return Ok(());
+        }
+        let process = match &mut self.process {
+            Some(process) if process.is_current => process,
+            other => Process::replace(other, self.config, &table).await?,
+        };
+        process.update(table).await?;
+        if self.sockets.keys().ne(&process.ports) {
+            process.call(&Request::Listen, &Vec::from_iter(self.sockets.values().map(AsFd::as_fd))).await?;
+            process.ports = self.sockets.keys().copied().collect();
+            tracing::info!(ports = ?process.ports, "the ingress proxy is listening");
+        }
+        Ok(())
+    }
+}
+
+/// Listens on all IPv4 and IPv6 addresses.
+fn bind(port: u16) -> io::Result<TcpListener> {
+    let (socket, address) = match TcpSocket::new_v6() {
+        Ok(socket) => {
+            rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+            (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))
+        }
+        Err(_) => (TcpSocket::new_v4()?, SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)?.into_std()
+}

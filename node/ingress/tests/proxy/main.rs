@@ -1,0 +1,7 @@
+//! The proxy in this process, between real sockets on the loopback interface.
+
+mod access;
+mod backend;
+mod bad_input;
+mod fixture;
+mod traffic;

@@ -1,0 +1,116 @@
+//! Routing, protocols, retries and draining.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corten_routes::Certificate;
+use http_body_util::{BodyExt, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio_rustls::TlsConnector;
+
+use crate::fixture::{Fixture, assert_has, open_rule, read_all, rule, status};
+
+#[tokio::test]
+async fn requests_are_matched_rewritten_and_redirected() {
+    let changes = json!({"set": [["x-a", "set"]]});
+    let mut rewritten = rule(
+        "/old",
+        &json!({"rewrite_path": {"Prefix": "/new"}, "request_headers": changes, "response_headers": changes}),
+    );
+    rewritten["matches"]["query"] = json!([{"name": "q", "value": "^a.$", "is_regex": true}]);
+    rewritten["matches"]["headers"] = json!([{"name": "x-a", "value": "1"}]);
+    let mut proxy =
+        Fixture::start(&[rewritten, json!({"action": {"Redirect": {"status": 301, "scheme": "https"}}})]).await;
+    assert_has(&proxy.get("/old/x?q=ab", "X-A: 1\n").await, &["GET /new/x?q=ab ", "x-a=set\n", "x-a: set\n"]);
+    assert_eq!(status(&proxy.get("/old/x?q=ab", "").await), "301");
+    assert_eq!(status(&proxy.get("/old/x?q=b", "X-A: 1\n").await), "301");
+    assert_has(&proxy.get("//b.test/?q", "").await, &["location: https://a.test//b.test/?q\n"]);
+    proxy.serve("*.test", &[open_rule()]);
+    for (host, expected) in [("A.Test.:80", "301"), ("b.test", "200"), ("a.b.test", "404"), ("test", "404")] {
+        assert_eq!(status(&proxy.send(&format!("GET / HTTP/1.0\nHost: {host}\n\n")).await), expected, "{host}");
+    }
+}
+
+#[tokio::test]
+async fn weights_are_kept_and_backend_connections_are_reused() {
+    let backends = json!([{"service": "web", "weight": 9}, {"service": "off", "weight": 0}, {"weight": 1}]);
+    let (proxy, mut peers) = (Fixture::start(&[json!({"action": {"Forward": backends}})]).await, BTreeSet::new());
+    for _ in 0..100 {
+        peers.extend(proxy.get("/", "").await.lines().find(|line| line.starts_with("x-peer")).map(str::to_owned));
+    }
+    assert_eq!(peers.len(), 1);
+    assert_has(
+        &proxy.proxy.metrics(),
+        &[r#"{code="200",route="",service="web"} 90"#, r#"{code="500",route="",service=""} 10"#],
+    );
+}
+
+#[tokio::test]
+async fn only_safe_requests_are_repeated_at_another_endpoint() {
+    let mut proxy = Fixture::start(&[]).await;
+    let (refusing, closing) = (TcpSocket::new_v4().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let (refuses, closes) = (refusing.local_addr().unwrap(), closing.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = closing.accept().await {
+            let _ = stream.read_u8().await;
+        }
+    });
+    for (first, method, expected) in [(closes, "GET", "200"), (refuses, "POST", "200"), (closes, "POST", "502")] {
+        proxy.table.endpoints.insert("web".into(), Arc::new(vec![first, proxy.backend]));
+        proxy.serve("a.test", &[open_rule()]);
+        assert_eq!(status(&proxy.send(&format!("{method} / HTTP/1.0\nHost: a.test\n\n")).await), expected, "{method}");
+    }
+}
+
+#[tokio::test]
+async fn certificates_are_reloaded_and_http2_carries_trailers() {
+    let mut proxy = Fixture::start(&[]).await;
+    let (address, connector) = (proxy.https, TlsConnector::from(corten_pki::unverified_tls(&[b"h2"]).unwrap()));
+    let connect = async |name: &'static str| {
+        connector.connect(name.try_into().unwrap(), TcpStream::connect(address).await?).await
+    };
+    assert!(connect("a.test").await.unwrap_err().to_string().contains("UnrecognisedName"));
+    for (http2, expected) in
+        [(false, "POST /x HTTP/1.1 3000000 bytes"), (true, "POST http://a.test/x HTTP/2.0 3000000 bytes")]
+    {
+        let new = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();
+        let certificate = Certificate { chain: new.cert.pem(), key: new.signing_key.serialize_pem() };
+        proxy.table.certificates.insert("a.test".into(), Arc::new(certificate));
+        proxy.serve(
+            "a.test",
+            &[json!({"action": {"Forward": [{"service": "web", "weight": 1, "protocol": {"http2": http2}}]}})],
+        );
+        let stream = connect("a.test").await.unwrap();
+        assert_eq!(stream.get_ref().1.peer_certificates().unwrap()[0], *new.cert.der());
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        tokio::spawn(connection);
+        let request = http::Request::post("https://a.test/x").body(Full::<Bytes>::from(vec![0; 3_000_000])).unwrap();
+        let body = sender.send_request(request).await.unwrap().collect().await.unwrap();
+        assert_eq!(body.trailers().is_some_and(|trailers| trailers["grpc-status"] == "0"), http2);
+        assert_has(&String::from_utf8_lossy(&body.to_bytes()), &[expected, "proto=https\n"]);
+    }
+}
+
+#[tokio::test]
+async fn draining_waits_for_requests_and_websockets() {
+    let proxy = Fixture::start(&[open_rule()]).await;
+    let slow = proxy.open("GET /slow HTTP/1.1\nHost: a.test\n\n").await;
+    let mut socket = proxy.open("GET / HTTP/1.1\nHost: a.test\nConnection: Upgrade\nUpgrade: websocket\n\n").await;
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(socket.read_u8().await.unwrap().into());
+    }
+    assert_has(&head, &[" 101 ", "upgrade: websocket"]);
+    let drained = tokio::spawn(proxy.proxy.drain());
+    assert_has(&read_all(slow).await, &["200 OK", "GET /slow"]);
+    socket.write_u8(7).await.unwrap();
+    assert_eq!((socket.read_u8().await.unwrap(), drained.is_finished()), (7, false));
+    drop(socket);
+    drained.await.unwrap();
+}
