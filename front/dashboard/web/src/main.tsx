@@ -1,7 +1,7 @@
 // The entry point: applies the preferences, redeems a sign-in link, and renders the application.
 
 import { createRoot } from "react-dom/client";
-import { signInWithCode } from "./api/auth";
+import { returnFromProvider, signInWithCode } from "./api/auth";
 import { toError } from "./api/client";
 import { locale } from "./i18n";
 import { language, theme } from "./lib/preferences";
@@ -15,6 +15,7 @@ function applyPreferences(): void {
 }
 
 async function redeemLink(): Promise<void> {
+  await returnFromProvider().catch((error: unknown) => linkError.set(toError(error)));
   const code = new URLSearchParams(location.hash.slice(1)).get("code");
   if (code === null) return;
   history.replaceState(null, "", location.pathname + location.search);

@@ -9,6 +9,7 @@ import type { Resource } from "./resources";
 import { token } from "./session";
 
 const SESSION = "/ui/session";
+const PENDING_KEY = "corten.pending-sign-in";
 
 async function userName(bearer?: string): Promise<string> {
   const review = await request<{ status: { userInfo: { username: string } } }>(
@@ -33,6 +34,42 @@ export async function signInWithCode(code: string): Promise<void> {
   } catch (error) {
     throw errorCode(error) === 401 ? new Error(t("This sign-in link has expired or was already used.")) : error;
   }
+}
+
+/** The server's OpenID provider; null if it has none. */
+export function useIssuer(): string | null | undefined {
+  const queryFn = (): Promise<{ issuer: string | null }> => request(SESSION, { bearer: "" });
+  return useQuery({ queryKey: ["issuer"], queryFn, staleTime: Infinity }).data?.issuer;
+}
+
+interface Pending {
+  attempt: { state: string };
+  /** The page to return to. */
+  page: string;
+}
+
+/** Sends the browser to the provider. Only this tab can complete the sign-in. */
+export async function goToProvider(): Promise<void> {
+  const { url, attempt } = await request<{ url: string; attempt: Pending["attempt"] }>(SESSION, {
+    method: "POST",
+    body: { redirect: `${location.origin}/ui/` },
+    bearer: "",
+  });
+  sessionStorage.setItem(PENDING_KEY, JSON.stringify({ attempt, page: location.href }));
+  location.assign(url);
+}
+
+/** Completes a sign-in if the provider has just sent the browser back. */
+export async function returnFromProvider(): Promise<void> {
+  const query = new URLSearchParams(location.search);
+  const pending = JSON.parse(sessionStorage.getItem(PENDING_KEY) ?? "null") as Pending | null;
+  if (pending?.attempt.state !== query.get("state")) return;
+  sessionStorage.removeItem(PENDING_KEY);
+  history.replaceState(null, "", pending.page);
+  const body = { code: query.get("code"), attempt: pending.attempt };
+  if (body.code === null) throw new Error(query.get("error_description") ?? query.get("error") ?? "");
+  token.set((await request<{ token: string }>(SESSION, { method: "POST", body, bearer: "" })).token);
+  location.reload();
 }
 
 /** Signs in with a bearer token, or with a pasted link. */

@@ -179,6 +179,7 @@ export const zh = {
   "Show values": "显示值",
   "Showing the newest {count} lines": "仅显示最新的 {count} 行",
   "Sign in": "登录",
+  "Use single sign-on": "使用单点登录",
   "Sign in to Corten": "登录 Corten",
   "Sign out": "退出登录",
   Size: "大小",

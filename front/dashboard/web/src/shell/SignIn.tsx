@@ -2,7 +2,7 @@
 
 import { useMutation } from "@tanstack/react-query";
 import { useState, type ReactNode } from "react";
-import { signIn } from "../api/auth";
+import { goToProvider, signIn, useIssuer } from "../api/auth";
 import { ErrorNotice } from "../components/States";
 import { t } from "../i18n";
 import { Store, useStore } from "../lib/store";
@@ -16,6 +16,8 @@ export function SignInForm(): ReactNode {
   const [text, setText] = useState("");
   const attempt = useMutation({ mutationFn: signIn, onMutate: () => linkError.set(undefined) });
   const failedLink = useStore(linkError);
+  const issuer = useIssuer();
+  const redirect = useMutation({ mutationFn: goToProvider });
   return (
     <form
       onSubmit={(event) => {
@@ -23,6 +25,11 @@ export function SignInForm(): ReactNode {
         attempt.mutate(text);
       }}
     >
+      {issuer && (
+        <button type="button" className="primary" title={issuer} onClick={() => redirect.mutate()}>
+          {t("Use single sign-on")}
+        </button>
+      )}
       <p>{t("Run this command and open the link that it prints:")}</p>
       <pre className="command">corten dashboard</pre>
       <label className="field">
@@ -35,7 +42,7 @@ export function SignInForm(): ReactNode {
           onChange={(event) => setText(event.target.value)}
         />
       </label>
-      <ErrorNotice error={attempt.error ?? failedLink} />
+      <ErrorNotice error={attempt.error ?? redirect.error ?? failedLink} />
       <button type="submit" className="primary" disabled={attempt.isPending}>
         {t("Sign in")}
       </button>
