@@ -17,10 +17,11 @@ pub(crate) enum Kind {
     Job,
     Policy,
     Slice,
+    Ingress,
 }
 
 /// Name, API version and plural, in the order of the variants.
-const KINDS: [(Kind, &str, &str, &str); 13] = [
+const KINDS: [(Kind, &str, &str, &str); 14] = [
     (Kind::Namespace, "Namespace", "v1", "namespaces"),
     (Kind::Node, "Node", "v1", "nodes"),
     (Kind::Pod, "Pod", "v1", "pods"),
@@ -34,6 +35,7 @@ const KINDS: [(Kind, &str, &str, &str); 13] = [
     (Kind::Job, "Job", "batch/v1", "jobs"),
     (Kind::Policy, "NetworkPolicy", "networking.k8s.io/v1", "networkpolicies"),
     (Kind::Slice, "EndpointSlice", "discovery.k8s.io/v1", "endpointslices"),
+    (Kind::Ingress, "Ingress", "networking.k8s.io/v1", "ingresses"),
 ];
 
 impl Kind {

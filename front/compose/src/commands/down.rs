@@ -37,7 +37,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         cluster.delete_workloads(&group).await?;
         group.iter().for_each(|workload| eprintln!("{}: removed", name(workload)));
     }
-    for object in cluster.list(&[Kind::Pod, Kind::Service, Kind::Secret, Kind::ConfigMap]).await? {
+    for object in cluster.list(&[Kind::Pod, Kind::Ingress, Kind::Service, Kind::Secret, Kind::ConfigMap]).await? {
         cluster.delete(&object).await?;
     }
     cluster.wait_until_gone(Kind::Pod, |_| true).await?;

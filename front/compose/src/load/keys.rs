@@ -151,6 +151,7 @@ const SERVICE: Keys = &[
     ("volumes", List(MOUNT)),
     ("volumes_from", Unsupported("list the named volumes in both services")),
     ("working_dir", Text),
+    ("x-corten-ingress", Text),
 ];
 
 const BUILD: Keys = &[

@@ -208,7 +208,7 @@ fn the_key_table_matches_the_compose_schema() {
 /// Asserts that a table and a part of the schema have the same keys, down to the keys that are reported as a whole.
 fn compare(root: &Value, schema: &Value, keys: Keys, path: &str) {
     let properties = properties(root, schema).expect(path);
-    let listed: BTreeSet<&str> = keys.iter().map(|(key, _)| *key).collect();
+    let listed: BTreeSet<&str> = keys.iter().map(|(key, _)| *key).filter(|key| !key.starts_with("x-")).collect();
     assert_eq!(listed, properties.keys().map(String::as_str).collect(), "{path}");
     for (key, rule) in keys {
         if let Rule::Object(keys) | Rule::List(keys) | Rule::Named(keys) = rule {

@@ -5,7 +5,7 @@ use anyhow::bail;
 use super::keys::{Keys, ROOT, Rule};
 use super::node::{Node, Tag, Value};
 
-/// Rejects unknown keys and values of the wrong type, and removes `x-` extensions.
+/// Rejects unknown keys and values of the wrong type, and removes the `x-` extensions of other programs.
 pub(super) fn types(root: &mut Node) -> anyhow::Result<()> {
     object(root, ROOT, "")
 }
@@ -17,7 +17,7 @@ fn object(node: &mut Node, keys: Keys, path: &str) -> anyhow::Result<()> {
     let Some(map) = node.map_mut() else {
         return Err(node.error(format!("{} must be a mapping", if path.is_empty() { "the file" } else { path })));
     };
-    map.retain(|key, _| !key.starts_with("x-"));
+    map.retain(|key, _| !key.starts_with("x-") || find(keys, key).is_some());
     for (key, child) in map {
         let path = join(path, key);
         let Some(rule) = find(keys, key) else {

@@ -2,6 +2,7 @@
 
 mod container;
 mod health;
+mod ingress;
 mod mounts;
 pub(crate) mod names;
 mod network;

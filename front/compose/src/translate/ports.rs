@@ -127,7 +127,7 @@ impl Translator<'_> {
 }
 
 impl Ports {
-    fn declare(&mut self, port: u16, protocol: &str) {
+    pub(super) fn declare(&mut self, port: u16, protocol: &str) {
         let port = (port, protocol.to_owned());
         if !self.declared.contains(&port) {
             self.declared.push(port);

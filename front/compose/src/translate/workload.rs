@@ -81,7 +81,8 @@ impl Translator<'_> {
         if !is_job && matches!(restart, Restart::Never | Restart::OnFailure(_)) {
             self.warn(service, "restart", "the service runs as a Deployment, which restarts it whenever it exits");
         }
-        let (mounts, ports) = (self.mounts(service, replicas)?, self.ports(service)?);
+        let (mounts, mut ports) = (self.mounts(service, replicas)?, self.ports(service)?);
+        let ingress = self.ingress(service, &mut ports)?;
         let stops_first = match node.text("deploy.update_config.order") {
             _ if service.uses_host_network() => Some("it uses the host's network"),
             Some("stop-first") => Some("its update order is stop-first"),
@@ -107,7 +108,7 @@ impl Translator<'_> {
             placement::exclude_predecessor(service, &mut metadata, &mut spec);
         }
         let mut network = self.name_services(service, &ports, &mut metadata)?;
-        network.extend(ports.services.iter().cloned().chain(self.service_policies(service, &ports)));
+        network.extend(ports.services.iter().cloned().chain(self.service_policies(service, &ports)).chain(ingress));
         let template = clean(json!({"metadata": metadata, "spec": spec}));
         let revision = names::hash(template.to_string().as_bytes());
 
@@ -167,6 +168,7 @@ impl Translator<'_> {
         let has = |key: &str| !service.node.items(key).is_empty();
         let exposes = self.image_config(service)["ExposedPorts"].as_object().is_some_and(|ports| !ports.is_empty());
         has("ports")
+            || service.node.text(super::ingress::KEY).is_some()
             || has("expose")
             || (has_health_check && has("healthcheck.test"))
             || (!has("command") && !has("entrypoint") && (has_health_check || exposes))

@@ -12,7 +12,7 @@ pub(super) async fn remove_orphans(cluster: &Cluster, orphans: &[&Value]) -> any
         return Ok(());
     }
     cluster.delete_workloads(orphans).await?;
-    for object in cluster.list(&[Kind::Service, Kind::Policy]).await? {
+    for object in cluster.list(&[Kind::Ingress, Kind::Service, Kind::Policy]).await? {
         if orphans.iter().any(|orphan| name(orphan) == label(&object, names::SERVICE)) {
             cluster.delete(&object).await?;
         }
@@ -26,7 +26,7 @@ pub(super) async fn prune(cluster: &Cluster, manifests: &Manifests) -> anyhow::R
     let owners = cluster.list(&[Kind::Deployment, Kind::ReplicaSet, Kind::Job]).await?;
     let pods = cluster.list(&[Kind::Pod]).await?;
     let templates: Vec<&Value> = owners.iter().map(|owner| &owner["spec"]["template"]).collect();
-    for object in cluster.list(&[Kind::Service, Kind::Policy, Kind::Secret, Kind::ConfigMap]).await? {
+    for object in cluster.list(&[Kind::Ingress, Kind::Service, Kind::Policy, Kind::Secret, Kind::ConfigMap]).await? {
         let is_wanted =
             manifests.objects().any(|wanted| wanted["kind"] == object["kind"] && name(wanted) == name(&object));
         let is_used = match (label(&object, names::SERVICE), Kind::of(&object)) {

@@ -144,7 +144,7 @@ impl<'a> Rollout<'a> {
         let is_changed = live.as_ref().is_some_and(|live| revision(live) != workload.revision);
         let mut previous = Vec::new();
         if is_serving && is_changed {
-            let mut network = cluster.list(&[Kind::Service, Kind::Policy]).await?;
+            let mut network = cluster.list(&[Kind::Service, Kind::Policy, Kind::Ingress]).await?;
             network.retain(|object| label(object, names::SERVICE) == workload.id);
             previous.extend(live.iter().cloned().chain(network));
         }
