@@ -8,6 +8,7 @@ mod docker;
 mod extensions;
 mod fuzz;
 mod ha;
+mod ingress;
 mod lint;
 mod metadata;
 mod monitoring;
@@ -38,9 +39,12 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   vm [install | node | FILTER]
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
+  long [FILTER]   test workers, older versions of kubectl, and the API with generated requests
   ha [FILTER]     test several servers, external etcd, the etcd API, backup and repair
   monitoring [FILTER]
                   test the dashboard in Chromium, `why`, metrics history, log search and history
+  ingress [FILTER]
+                  test the ingress proxy, Gateway API, automatic HTTPS and sign-in
   differential [--show] [FILTER]
                   send the requests of tests/e2e/differential to kube-apiserver and to Corten, and compare the responses
   upgrade [FILTER]
@@ -72,8 +76,10 @@ fn main() -> Result<()> {
         ["test", filters @ ..] => test::run(filters, OnUnmet::Skip),
         ["vm", filters @ ..] => vm::test(filters),
         ["docker", filters @ ..] => docker::test(filters),
+        ["long", filters @ ..] => test::long(filters),
         ["ha", filters @ ..] => ha::test(filters),
         ["monitoring", filters @ ..] => monitoring::test(filters),
+        ["ingress", filters @ ..] => ingress::test(filters),
         ["differential", words @ ..] => extensions::differential(words),
         ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),

@@ -27,6 +27,17 @@ pub(crate) fn run(filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
         step("clippy");
         dashboard::cargo("clippy")?.args(["--workspace", "--all-targets", "--", "-D", "warnings"]).run()?;
     }
+    nextest("default", filters, unmet, on_unmet)
+}
+
+/// `cargo xtask long`: the end-to-end tests that are too slow for every run and have no suite of their own.
+pub(crate) fn long(filters: &[&str]) -> Result<()> {
+    setup::machine()?;
+    setup::cargo_tool("cargo-nextest")?;
+    nextest("long", filters, Vec::new(), OnUnmet::Skip)
+}
+
+fn nextest(profile: &str, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnUnmet) -> Result<()> {
     testbox::build()?;
     let mut tests = dashboard::cargo("nextest")?
         // The binary is built with the tests, because a test of bin/corten runs it. A separate build would select
@@ -60,7 +71,7 @@ pub(crate) fn run(filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
     reasons.iter().for_each(|reason| eprintln!("skipped: {reason}"));
     step("tests");
     let filter = requirements::filter_expression(&unmet);
-    tests.args(["run", "--workspace", "--run-ignored", "all", "-E", &filter]).args(filters).run()
+    tests.args(["run", "--workspace", "--profile", profile, "--run-ignored", "all", "-E", &filter]).args(filters).run()
 }
 
 /// `cargo xtask deny`: licences, sources and duplicates. No advisories: their database would have to be fetched.

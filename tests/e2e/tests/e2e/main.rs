@@ -11,6 +11,7 @@ mod extensions;
 mod hollow_nodes;
 mod host;
 mod images;
+mod ingress;
 mod interrupt;
 mod javascript;
 mod kube_rs;

@@ -1,0 +1,86 @@
+//! Automatic HTTPS against Pebble, the test server of Let's Encrypt.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use corten_testkit::{Background, Lan, Sandbox, eventually};
+use serde_json::json;
+
+use super::{TIMEOUT, check, create_certificates, curl, expect, expect_event, in_directory, run};
+
+/// Starts Pebble and a DNS server that has the server's address for every name. Writes Pebble's root to `root.crt`, and
+/// returns the options of `corten up`.
+pub(super) fn start_pebble(lan: &Lan, pebble: &Path, lifetime_seconds: u32) -> Result<([Background; 2], [String; 2])> {
+    let (outside, dir) = (&lan.outside, lan.server().dir());
+    create_certificates(lan)?;
+    let config = json!({"pebble": {
+        "listenAddress": ":14000", "managementListenAddress": ":15000", "httpPort": 80, "tlsPort": 443,
+        "certificate": "tls.crt", "privateKey": "tls.key", "certificateValidityPeriod": lifetime_seconds,
+        "domainBlocklist": ["blocked.example.com"],
+    }});
+    fs::write(dir.join("pebble.json"), config.to_string())?;
+    let dns = outside.inside([pebble.with_file_name("pebble-challtestsrv")]);
+    let dns = dns.args([
+        "-dns01=:53",
+        "-defaultIPv6=",
+        "-http01=",
+        "-https01=",
+        "-tlsalpn01=",
+        "-defaultIPv4",
+        lan.server().address(),
+    ]);
+    let acme =
+        outside.inside([pebble]).args(["-config=pebble.json", "-dnsserver=127.0.0.1:53"]).env("PEBBLE_VA_NOSLEEP", "1");
+    let servers = [
+        outside.in_background(&dns, &dir.join("dns.log"))?,
+        outside.in_background(&in_directory(lan.server(), acme), &dir.join("pebble.log"))?,
+    ];
+    expect(
+        &curl(lan, "127.0.0.1", "https://pebble:15000/roots/0").args(["-ko".into(), dir.join("root.crt")]),
+        "200\n",
+    )?;
+    let directory = format!("--acme-directory=https://{}:14000/dir", outside.address());
+    Ok((servers, [directory, format!("--acme-ca-file={}", dir.join("ca.crt").display())]))
+}
+
+#[test]
+fn a_compose_service_gets_a_certificate_that_is_renewed() {
+    let Some(pebble) = Sandbox::tool("CORTEN_PEBBLE") else { return };
+    check(1, |lan| {
+        let (server, (_pebble, [directory, ca])) = (lan.server(), start_pebble(lan, &pebble, 36)?);
+        lan.start(&["--acme-email=admin@example.com", &directory, &ca])?;
+        server.import("v1")?;
+        let file =
+            "name: shop\nservices: {web: {image: 'localhost/testbox:v1', x-corten-ingress: 'shop.example.com:8080'}}";
+        fs::write(server.dir().join("compose.yaml"), file)?;
+        let compose = |words: &str| {
+            in_directory(
+                server,
+                server.inside([server.program()]).args(["compose", "--data-dir=data"]).args(words.split(' ')),
+            )
+            .run()
+        };
+        compose("up -d --wait")?;
+        let get = curl(lan, server.address(), "http://shop.example.com/version").args(["-vL", "--cacert"]);
+        let get = get.args([server.dir().join("root.crt")]);
+        expect(&get, "v1\n200")?;
+        let expiry =
+            || anyhow::Ok(get.output()?.all().lines().find(|it| it.contains("expire date")).map(str::to_owned));
+        let first = expiry()?;
+
+        run(server, "create secret tls own --cert=tls.crt --key=tls.key")?;
+        let rules = "--rule=own.example.com/=web:80,tls=own --rule=blocked.example.com/=web:80,tls=blocked";
+        run(server, &format!("create ingress bad --annotation=ingress.corten.dev/acme=true {rules}"))?;
+        expect_event(server, "Secret default/own has another source")?;
+        expect_event(server, "cannot obtain a certificate for blocked.example.com")?;
+        eventually("the certificate is renewed", TIMEOUT, || {
+            let current = expiry()?;
+            ensure!(current.is_some() && current != first, "{current:?}");
+            Ok(())
+        })?;
+        compose("down")?;
+        expect(&get, "404 no route")?;
+        run(server, "get secret web-tls -n shop").map(drop)
+    });
+}

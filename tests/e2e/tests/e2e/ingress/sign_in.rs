@@ -1,0 +1,66 @@
+//! Sign-in at the edge, at the API server and in the dashboard, against oidc-provider and in Chromium.
+
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::time::Duration;
+
+use corten_testkit::Sandbox;
+
+use super::{apply, check, create_certificates, curl, example, expect, in_directory, run};
+
+const SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {ports: [{port: 80}]}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: web, labels: {kubernetes.io/service-name: web}}
+addressType: IPv4
+ports: [{port: 8080}]
+endpoints: [{addresses: [172.30.0.254]}]
+";
+
+#[test]
+fn one_provider_serves_routes_the_api_and_the_dashboard() {
+    let Some(packages) = Sandbox::tool("CORTEN_OIDC_PROVIDER") else { return };
+    check(1, |lan| {
+        let (server, issuer) = (lan.server(), "https://172.30.0.254:9443");
+        create_certificates(lan)?;
+        let options = format!(
+            "--oidc-issuer-url={issuer} --oidc-client-id=cluster --oidc-ca-file={}/ca.crt --oidc-username-claim=email \
+             --oidc-groups-claim=groups --oidc-groups-prefix=oidc:",
+            server.dir().display()
+        );
+        lan.start(&Vec::from_iter(options.split(' ')))?;
+        apply(server, SERVICE)?;
+        let provider = format!("--from-file=ca.crt --from-literal=issuer={issuer} --from-literal=client-id=shop");
+        let oidc = "--annotation=ingress.corten.dev/auth-oidc";
+        for command in [
+            "create clusterrolebinding admins --clusterrole=cluster-admin --group=oidc:admins",
+            "create secret tls tls --cert=tls.crt --key=tls.key",
+            &format!("create secret generic sign-in {provider} --from-literal=client-secret=s3cret+/%"),
+            &format!(
+                "create secret generic short {provider} --from-literal=client-secret=s3cret+/% --from-literal=session-lifetime=5s"
+            ),
+            "create ingress open --rule=shop.example.com/*=web:80,tls=tls",
+            &format!(
+                "create ingress app {oidc}=sign-in --rule=shop.example.com/app*=web:80 --rule=other.example.com/*=web:80,tls=tls"
+            ),
+            &format!("create ingress short {oidc}=short --rule=shop.example.com/short*=web:80"),
+            "create ingress api --annotation=ingress.corten.dev/auth-jwt=sign-in --rule=shop.example.com/api*=web:80",
+        ] {
+            run(server, command)?;
+        }
+        apply(server, &example("authentication.md", "auth-claims")?)?;
+        let admin = curl(lan, server.address(), "https://shop.example.com/admin").args(["-k"]);
+        expect(&admin, "503 the identity provider is unavailable")?;
+
+        symlink(packages.join("node_modules"), server.dir().join("node_modules"))?;
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("ingress/sign-in.mjs");
+        let node = lan.outside.inside([Path::new("node"), &script]).env("KUBECTL", server.kubectl_program());
+        println!("{}", in_directory(server, node).timeout(Duration::from_mins(3)).run()?);
+        Ok(())
+    });
+}
