@@ -212,7 +212,7 @@ async fn invalid_requests_are_refused_and_keep_the_code() {
         assert_eq!(cluster.api.raw(user, request).await.status(), expected, "in process");
     }
     let code = cluster.code(Some(&cluster.certificate("ann")), &[]).await.unwrap();
-    let (valid, large) = (json!({"code": code}).to_string(), json!({"code": "x".repeat(2000)}).to_string());
+    let (valid, large) = (json!({"code": code}).to_string(), json!({"code": "x".repeat(9000)}).to_string());
     for (target, headers, body, expected) in [
         (("POST", SESSION), &[("sec-fetch-site", "same-site")][..], &*valid, 403),
         (("POST", SESSION), &[("origin", "https://server:30080")], &valid, 403),
