@@ -26,7 +26,7 @@ pub(crate) struct Inputs {
     pub(crate) cluster: Cluster,
 }
 
-/// What routes refer to. It is watched only while there are any.
+/// The objects that routes refer to. They are watched only while a route exists.
 #[derive(Default)]
 pub(crate) struct Cluster {
     pub(crate) services: HashMap<Key, Service>,

@@ -16,7 +16,7 @@ const MAX_TOKEN_BYTES: usize = 32 << 10;
 /// A token without a key ID is tried with each key.
 const MAX_KEYS: usize = 32;
 
-/// What a token must satisfy, besides its issuer's signature.
+/// The requirements for a token, besides its issuer's signature.
 #[derive(Clone, Copy)]
 pub struct Expected<'a> {
     /// One of its audiences.

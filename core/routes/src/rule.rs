@@ -17,7 +17,7 @@ pub struct Rule {
     pub route: Arc<Route>,
     /// Whether requests without TLS are redirected to HTTPS, before anything else.
     pub requires_tls: bool,
-    /// What happens to a request that is allowed.
+    /// The action for allowed requests.
     pub action: Action,
 }
 
@@ -70,7 +70,7 @@ pub struct Condition {
 pub struct Route {
     /// `KIND/NAMESPACE/NAME`, for logs and metrics.
     pub name: String,
-    /// Who may send requests.
+    /// Access control.
     pub access: Access,
     /// Which other origins may send them from a browser.
     pub cors: Option<Cors>,
@@ -192,7 +192,7 @@ pub struct HeaderChanges {
     pub remove: Vec<String>,
 }
 
-/// What happens to a request.
+/// The action for a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// The route is invalid. The rule keeps its requests from reaching a less specific one.

@@ -20,7 +20,7 @@ type Changes<T> = BTreeMap<Arc<str>, Option<Arc<T>>>;
 /// Everything that a proxy serves. Clones share the entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
-    /// What applies to all sites.
+    /// Settings of all sites.
     pub settings: Settings,
     /// Sites by [`Site::key`].
     pub sites: Entries<Site>,
@@ -32,7 +32,7 @@ pub struct Table {
     pub providers: Entries<IdentityProvider>,
 }
 
-/// What applies to all sites.
+/// Settings of all sites.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {

@@ -19,7 +19,7 @@ use crate::object::{Fields, Kind, Object};
 
 /// The valid certificates of the hosts that have TLS, by namespace and host.
 type Certificates<'a> = HashMap<(&'a str, &'a str), Vec<String>>;
-/// What two rules must not have in common: the host, the path, and whether it is a default backend.
+/// The unique key of a rule: the host, the path, and whether it is a default backend.
 type Position<'a> = (&'a str, PathMatch, bool);
 
 struct Ingress<'a> {

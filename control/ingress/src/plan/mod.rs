@@ -68,7 +68,7 @@ struct NodePlan {
     withheld: Vec<u16>,
 }
 
-/// What to tell the owner of an object.
+/// The status and problems of an object.
 pub(crate) struct Report {
     pub(crate) object: Arc<Object>,
     /// A merge patch for its status; null if that is not this controller's to write.

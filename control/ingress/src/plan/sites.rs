@@ -13,7 +13,7 @@ use crate::object::Object;
 const MAX_NAMESPACE_BYTES: usize = 16 << 20;
 /// The encoded size of a rule without options.
 const RULE_BYTES: usize = 1024;
-/// What a regular expression is charged for its compiled form.
+/// The estimated size of a compiled regular expression.
 const REGEX_BYTES: usize = 4096;
 
 #[derive(Default)]
