@@ -2,8 +2,10 @@
 import js from "@eslint/js";
 import globals from "globals";
 
+const pages = ["examples/spa/src/**", "examples/shop/web/**"];
+
 export default [
   js.configs.recommended,
-  { ignores: ["examples/spa/src/**"], languageOptions: { globals: globals.node } },
-  { files: ["examples/spa/src/**"], languageOptions: { globals: globals.browser } },
+  { ignores: pages, languageOptions: { globals: globals.node } },
+  { files: pages, languageOptions: { globals: globals.browser } },
 ];

@@ -1,0 +1,6 @@
+FROM node:22
+WORKDIR /app
+COPY . .
+RUN npm install --omit=dev
+USER 1000
+CMD ["node", "server.js"]
