@@ -95,7 +95,7 @@ fn finish(report: Option<Report>, gaps: &BTreeSet<Need>, snapshot: &Snapshot) ->
             Need::Get { resource, namespace, .. } | Need::List { resource, namespace, .. } => {
                 (snapshot.resources[*resource].plural.as_str(), namespace)
             }
-            Need::Warnings { namespace } => ("events", namespace),
+            Need::Events { namespace, .. } => ("events", namespace),
             Need::Connect { namespace, .. } => ("pods/proxy", namespace),
             Need::Log(log) => ("pods/log", &log.namespace),
         };
@@ -127,7 +127,7 @@ impl Reader {
             Need::List { resource, namespace, selector } => {
                 self.list(&self.resources[*resource], namespace, selector).await
             }
-            Need::Warnings { namespace } => self.warnings(namespace).await,
+            Need::Events { namespace, selector } => self.events(namespace, selector).await,
             Need::Connect { namespace, pod, port } => self.connect(namespace, pod, *port).await,
             Need::Log(log) => {
                 timeout(LOG_TIMEOUT, self.log(log)).await.unwrap_or_else(|_| Err(failure("a node did not respond")))
@@ -159,14 +159,14 @@ impl Reader {
         Ok(Data::Objects(Listing::new(decoder.objects)))
     }
 
-    async fn warnings(&self, namespace: &str) -> Result<Data, Failure> {
+    async fn events(&self, namespace: &str, selector: &str) -> Result<Data, Failure> {
         #[derive(Deserialize)]
         struct Page {
             metadata: Value,
             items: Vec<Event>,
         }
 
-        let uri = format!("/api/v1/namespaces/{}/events?fieldSelector=type%3DWarning", encode(namespace));
+        let uri = format!("/api/v1/namespaces/{}/events?fieldSelector={}", encode(namespace), encode(selector));
         let mut events: HashMap<String, Vec<Event>> = HashMap::new();
         self.pages(&uri, JSON, |page| {
             let page: Page = serde_json::from_str(page).map_err(failure)?;

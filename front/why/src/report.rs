@@ -175,6 +175,8 @@ pub enum Cause {
     NetworkPolicyBlocked,
     LoadBalancerPending,
     IngressBackendMissing,
+    IngressNotServed,
+    IngressCertificateInvalid,
 
     PodSecurityDenied,
     AdmissionPolicyDenied,

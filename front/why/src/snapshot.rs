@@ -18,7 +18,7 @@ pub(crate) type Kind<'a> = (&'a str, &'a str);
 pub(crate) enum Need {
     Get { resource: usize, namespace: String, name: String },
     List { resource: usize, namespace: String, selector: String },
-    Warnings { namespace: String },
+    Events { namespace: String, selector: &'static str },
     Connect { namespace: String, pod: String, port: i64 },
     Log(Log),
 }
@@ -179,7 +179,12 @@ impl<'a> View<'a> {
 
     /// Returns the warning events of an object, newest first.
     pub(crate) fn warnings(&self, object: &Object) -> &'a [Event] {
-        match self.read(Need::Warnings { namespace: object.namespace.clone() }) {
+        self.events(object, "type=Warning")
+    }
+
+    /// Returns the events of an object that match a field selector, newest first.
+    pub(crate) fn events(&self, object: &Object, selector: &'static str) -> &'a [Event] {
+        match self.read(Need::Events { namespace: object.namespace.clone(), selector }) {
             Some(Data::Events(events)) => events.get(&object.uid).map_or(&[], Vec::as_slice),
             _ => &[],
         }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 const KINDS: &str = "/Pod/pods /Node/nodes /Namespace/namespaces /Service/services /Event/events \
     /PersistentVolumeClaim/persistentvolumeclaims apps/Deployment/deployments apps/ReplicaSet/replicasets \
     apps/StatefulSet/statefulsets batch/Job/jobs batch/CronJob/cronjobs \
-    networking.k8s.io/NetworkPolicy/networkpolicies example.com/Widget/widgets";
+    networking.k8s.io/NetworkPolicy/networkpolicies networking.k8s.io/Ingress/ingresses example.com/Widget/widgets";
 
 fn now() -> Timestamp {
     Timestamp::from_second(1_800_000_000).expect("a time")
@@ -355,4 +355,20 @@ async fn long_waits_without_an_error_are_reported_after_minutes() {
     check(&[leaving(60, "NamespaceContentRemaining")], "Progressing").await;
     check(&[leaving(310, "NamespaceContentRemaining")], "NamespaceTerminating").await;
     check(&[leaving(60, "NamespaceDeletionDiscoveryFailure")], "NamespaceTerminating").await;
+}
+
+#[tokio::test]
+async fn only_the_latest_report_of_the_ingress_controller_counts() {
+    for (events, expected) in [
+        (&[("RouteRefused", 60)][..], "IngressNotServed"),
+        (&[("RouteRefused", 3000)], "Healthy"),
+        (&[("RouteRefused", 60), ("Resolved", 30)], "Healthy"),
+        (&[("RouteRefused", 60), ("AnnotationIgnored", 30)], "Healthy"),
+        (&[("Resolved", 90), ("InvalidCertificateRef", 60), ("CertificateFailed", 30)], "IngressCertificateInvalid"),
+    ] {
+        let events = events.iter().map(|(reason, age)| {
+            format!("Event {reason} involvedObject: {{uid: web}}, reason: {reason}, message: m, lastTimestamp: ${age}")
+        });
+        check(&Vec::from_iter(["Ingress web spec: {}".to_owned()].into_iter().chain(events)), expected).await;
+    }
 }

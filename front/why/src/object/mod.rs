@@ -78,7 +78,7 @@ impl Object {
     }
 }
 
-/// A warning event.
+/// An event.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Event {

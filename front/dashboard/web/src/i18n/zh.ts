@@ -305,6 +305,8 @@ export const zh = {
   NetworkPolicyBlocked: "被网络策略阻止",
   LoadBalancerPending: "负载均衡器未就绪",
   IngressBackendMissing: "Ingress 后端不存在",
+  IngressNotServed: "Ingress 未生效",
+  IngressCertificateInvalid: "Ingress 证书无效",
   PodSecurityDenied: "被 Pod 安全策略拒绝",
   AdmissionPolicyDenied: "被准入策略拒绝",
   WebhookDenied: "被 Webhook 拒绝",
