@@ -33,6 +33,13 @@ pub(crate) struct Tls {
     pub(crate) not_after: Timestamp,
 }
 
+impl Tls {
+    /// The end of the second third of its lifetime.
+    pub(crate) fn renewal_time(&self) -> Timestamp {
+        self.not_after - self.not_after.duration_since(self.not_before) / 3
+    }
+}
+
 impl Secret {
     pub(crate) fn new(secret: &core::Secret) -> Self {
         let entries = secret.data.iter().flatten();

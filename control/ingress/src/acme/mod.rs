@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use crate::plan::Order;
+use crate::secret::Tls;
 use crate::{Controller, NAMESPACE, REFRESH_INTERVAL};
 use issue::Issuer;
 
@@ -95,10 +96,10 @@ pub(crate) async fn run(controller: &Controller, recorder: &Recorder) {
     }
 }
 
-/// A certificate is renewed after two thirds of its lifetime, and at once if it lacks a host or has another issuer.
+/// A certificate is renewed at once if it lacks a host or has another issuer.
 fn due(order: &Order, config: &AcmeConfig) -> Timestamp {
     let secret = order.current.as_ref().filter(|secret| secret.acme_directory.as_ref() == Some(&config.directory.url));
     let tls =
         secret.and_then(|secret| secret.tls().ok()).filter(|tls| order.hosts.iter().all(|it| tls.names.contains(it)));
-    tls.map_or(Timestamp::MIN, |tls| tls.not_after - tls.not_after.duration_since(tls.not_before) / 3)
+    tls.map_or(Timestamp::MIN, Tls::renewal_time)
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::{Order, Planner, Problem, Problems, hosts, problem};
 use crate::inputs::Service;
 use crate::object::{Fields, GATEWAY_GROUP, Kind, Object};
-use crate::secret::Secret;
+use crate::secret::{Secret, Tls};
 
 /// Whether a name is safe in the path of a request to the API.
 pub(crate) fn is_object_name(name: &str) -> bool {
@@ -109,9 +109,7 @@ impl<'a> Planner<'a> {
         if tls.not_after < self.now {
             warnings.insert(problem("CertificateExpired", format!("TLS Secret {key} expired at {}", tls.not_after)));
         }
-        let is_covered =
-            |name: &str| tls.names.iter().any(|its| its == name || Some(its) == hosts::wildcard(name).as_ref());
-        if let Some(name) = names.iter().find(|name| **name != hosts::ANY_HOST && !is_covered(name)) {
+        if let Some(name) = names.iter().find(|name| **name != hosts::ANY_HOST && !is_valid_for(tls, name)) {
             warnings.insert(problem("CertificateMismatch", format!("TLS Secret {key} is not valid for {name}")));
         }
         self.plan.table.certificates.insert(key.to_string().into(), Arc::clone(&tls.certificate));
@@ -123,13 +121,17 @@ impl<'a> Planner<'a> {
         let refuse =
             |why: &str| Err(problem("CertificateFailed", format!("cannot order a certificate for {host}: {why}")));
         let current = self.secret(key).cloned();
-        if self.config.acme.is_none() {
+        let users_own = current.as_ref().filter(|secret| secret.acme_directory.is_none());
+        let is_sufficient = |tls: &Tls| is_valid_for(tls, host) && self.now < tls.renewal_time();
+        if users_own.is_some_and(|secret| secret.tls().is_ok_and(is_sufficient)) {
+            return Ok(());
+        } else if self.config.acme.is_none() {
             return refuse("ACME is off; start the servers with --acme-email");
         } else if host.starts_with('*') {
             return refuse("HTTP-01 challenges need a host name without a wildcard");
         } else if key.namespace != object.namespace() || !is_object_name(&key.name) {
             return refuse("its Secret must have a valid name, and be in this namespace");
-        } else if current.as_ref().is_some_and(|secret| secret.acme_directory.is_none()) {
+        } else if users_own.is_some() {
             return refuse(&format!("Secret {key} has another source; delete it, or name another"));
         }
         self.hosts.claim(host, object)?;
@@ -195,4 +197,8 @@ impl<'a> Planner<'a> {
 /// Returns the options of a route that is not served.
 pub(super) fn refused(object: &Object) -> Arc<Route> {
     Arc::new(Route { name: object.options().route.name.clone(), ..Route::default() })
+}
+
+fn is_valid_for(tls: &Tls, host: &str) -> bool {
+    tls.names.iter().any(|name| name == host || Some(name) == hosts::wildcard(host).as_ref())
 }

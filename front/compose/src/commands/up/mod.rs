@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Invocation, logs, warn};
 use crate::cluster::{Cluster, Kind, Watcher, pods};
-use crate::json::{condition, items, label, name};
+use crate::json::{condition, items, label, name, text};
 use crate::load::is_enabled;
 use crate::translate::{HOSTNAME, Manifests, Target, names, translate};
 use rollout::Rollout;
@@ -110,13 +110,34 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
             cluster.apply(object).await?;
         }
         Rollout::start(&cluster, &manifests, &target).await?.run(arguments.wait, timeout).await?;
-        prune::prune(&cluster, &manifests).await
+        prune::prune(&cluster, &manifests).await?;
+        print_urls(&cluster, &manifests).await
     };
     if arguments.detach || arguments.wait {
         Box::pin(converge).await
     } else {
         foreground(&cluster, &manifests, Box::pin(converge)).await
     }
+}
+
+/// Prints the URL of each Ingress, with a hint if it has no certificate.
+async fn print_urls(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
+    for ingress in manifests.objects().filter(|object| Kind::of(object) == Kind::Ingress) {
+        let (host, secret) =
+            (text(&ingress["spec"]["rules"][0]["host"]), ingress["spec"]["tls"][0]["secretName"].as_str());
+        eprintln!("{}: {}://{host}", label(ingress, names::SERVICE), if secret.is_some() { "https" } else { "http" });
+        if let Some(secret) = secret
+            && cluster.get(Kind::Secret, secret).await?.is_none()
+        {
+            eprintln!(
+                "hint: it has no certificate yet, and gets one only if the servers run with --acme-email; \
+                 see `kubectl describe ingress {} -n {}`",
+                name(ingress),
+                cluster.namespace
+            );
+        }
+    }
+    Ok(())
 }
 
 fn internal_address(node: &Value) -> Option<String> {

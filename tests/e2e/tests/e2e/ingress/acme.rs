@@ -70,7 +70,7 @@ fn a_compose_service_gets_a_certificate_that_is_renewed() {
         let first = expiry()?;
 
         run(server, "create secret tls own --cert=tls.crt --key=tls.key")?;
-        let rules = "--rule=own.example.com/=web:80,tls=own --rule=blocked.example.com/=web:80,tls=blocked";
+        let rules = "--rule=own.example.org/=web:80,tls=own --rule=blocked.example.com/=web:80,tls=blocked";
         run(server, &format!("create ingress bad --annotation=ingress.corten.dev/acme=true {rules}"))?;
         expect_event(server, "Secret default/own has another source")?;
         expect_event(server, "cannot obtain a certificate for blocked.example.com")?;
