@@ -102,6 +102,9 @@ impl Oidc {
 fn identity(config: &OidcConfig, claims: &Claims) -> Result<Identity, String> {
     let name = claims.text(&config.username_claim).filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| format!("the token has no claim {:?}", config.username_claim))?;
+    if claims.0.get("sub").is_some_and(|subject| !subject.is_string() && !subject.is_null()) {
+        return Err("the token's subject is not a string".to_owned());
+    }
     if config.username_claim == "email" && !claims.is_email_trusted() {
         return Err("the token's email address is not verified".to_owned());
     }
@@ -112,8 +115,11 @@ fn identity(config: &OidcConfig, claims: &Claims) -> Result<Identity, String> {
     let groups: Option<Vec<_>> =
         groups.map(|group| Some(format!("{}{}", config.groups_prefix, group.as_str()?))).collect();
     let mut user = Identity::new(format!("{}{name}", config.username_prefix), &[]);
-    user.groups.splice(..0, groups.ok_or("the token's groups are not strings")?);
-    user.extra.extend(claims.text("jti").map(|id| (CREDENTIAL_ID_KEY.to_owned(), vec![format!("JTI={id}")])));
+    let groups = groups.ok_or("the token's groups are not strings")?;
+    user.groups.retain(|implied| !groups.contains(implied));
+    user.groups.splice(..0, groups);
+    let id = claims.text("jti").filter(|id| !id.is_empty());
+    user.extra.extend(id.map(|id| (CREDENTIAL_ID_KEY.to_owned(), vec![format!("JTI={id}")])));
     Ok(user)
 }
 
