@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::clients::configure;
+use crate::clients::{conda, configure};
 use crate::run::{output, run, step, target};
 
 /// The environment variable through which tests and the demo get the directory.
@@ -17,13 +17,26 @@ pub(crate) const VARIABLE: &str = "CORTEN_BASE_IMAGES";
 
 const SUITE: &str = "bookworm";
 const COMMON_PACKAGES: [&str; 3] = ["base-passwd", "coreutils", "dash"];
-/// Names of public images, the Debian package with the same major version, and the default command.
-const IMAGES: [(&str, &str, &[&str]); 4] = [
+/// The name of a public image, the Debian package with the same major version, and the default command.
+type Image = (&'static str, &'static str, &'static [&'static str]);
+const NGINX: Image = ("nginx:1.22", "nginx", &["nginx", "-g", "daemon off;"]);
+const IMAGES: [Image; 4] = [
     ("eclipse-temurin:17-jdk", "openjdk-17-jdk-headless", &["jshell"]),
     ("eclipse-temurin:17-jre", "openjdk-17-jre-headless", &["sh"]),
     ("node:18", "npm", &["node"]),
-    ("nginx:1.22", "nginx", &["nginx", "-g", "daemon off;"]),
+    NGINX,
 ];
+/// Debian lacks this version of Node.js, so conda-forge's is added.
+const NODE_22: Image = ("node:22", "libc6", &["node"]);
+const POSTGRES: Image = ("postgres:15", "postgresql-15", &["sh", "-euc", POSTGRES_COMMAND]);
+/// The part of the public image's entry point that the shop uses.
+const POSTGRES_COMMAND: &str = r#"PATH=/usr/lib/postgresql/15/bin:$PATH
+if [ ! -e "$PGDATA/PG_VERSION" ]; then
+    echo "$POSTGRES_PASSWORD" > /tmp/password
+    initdb --encoding=UTF8 --pwfile=/tmp/password
+    echo "host all all all scram-sha-256" >> "$PGDATA/pg_hba.conf"
+fi
+exec postgres -h '*' -k /tmp"#;
 /// A script that completes the root directory `$1`, and removes large files that the examples do not need.
 const SETUP: &str = r#"cd "$1"
 mkdir -p opt/java root run tmp
@@ -36,19 +49,34 @@ const PATH: &str = "PATH=/opt/java/openjdk/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns a directory with one unpacked docker archive for each image, making them if necessary.
 pub(crate) fn build() -> Result<PathBuf> {
-    let directory = target().join("base-images");
+    build_in(&target().join("base-images"), &IMAGES)
+}
+
+/// Like [`build`], for the images of examples/shop.
+pub(crate) fn build_for_shop() -> Result<PathBuf> {
+    build_in(&target().join("shop-images"), &[NGINX, NODE_22, POSTGRES])
+}
+
+fn build_in(directory: &Path, list: &[Image]) -> Result<PathBuf> {
     let (images, work, stamp) = (directory.join("images"), directory.join("work"), directory.join("recipe"));
-    let recipe = format!("{SUITE} {COMMON_PACKAGES:?} {IMAGES:?} {PATH}\n{SETUP}");
+    let recipe = format!("{SUITE} {COMMON_PACKAGES:?} {list:?} {PATH}\n{SETUP}");
     if fs::read_to_string(&stamp).is_ok_and(|made| made == recipe) {
         return Ok(images);
     }
     if directory.exists() {
-        fs::remove_dir_all(&directory)?;
+        fs::remove_dir_all(directory)?;
     }
-    for (name, package, command) in IMAGES {
+    for &(name, package, command) in list {
         step(format!("make the base image {name}"));
         let root = work.join(package);
         unpack_packages(&work.join("apt"), package, &root)?;
+        if name == NODE_22.0 {
+            let node = conda("nodejs=22", "node")?;
+            let prefix = node.ancestors().nth(2).context("a program is in a bin directory")?;
+            run(Command::new("cp").arg("-a").args([prefix.join("bin"), prefix.join("lib"), root.join("usr")]))?;
+        } else if name == POSTGRES.0 {
+            fs::write(root.join("etc/passwd"), "root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n")?;
+        }
         write_archive(&root, name, command, &images.join(package))?;
     }
     fs::remove_dir_all(work)?;

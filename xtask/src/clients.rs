@@ -114,7 +114,7 @@ pub(crate) const CLIENTS: &[Client] = &[
         variable: "CORTEN_TRAEFIK",
         description: "Traefik",
         tests: &[(E2E, "extensions::traefik::")],
-        fetch: || conda("traefik=3.7.1", "traefik"),
+        fetch: traefik,
     },
 ];
 
@@ -138,6 +138,10 @@ pub(crate) fn runtimes() -> Result<[(&'static str, PathBuf); 4]> {
         // Needed by crun.
         ("LD_LIBRARY_PATH", fetch("libyajl2", "usr/lib/x86_64-linux-gnu")?),
     ])
+}
+
+pub(crate) fn traefik() -> Result<PathBuf> {
+    conda("traefik=3.7.1", "traefik")
 }
 
 /// Returns the reference implementation of a registry.

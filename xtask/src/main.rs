@@ -50,7 +50,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   upgrade [FILTER]
                   build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
   bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network, docker, store,
-                  extensions, dashboard) with a release build and print its medians; the last three take
+                  extensions, dashboard, ingress) with a release build and print its medians; the last four take
                   `--baseline PATH`, another build
   chaos [--seconds N] [--seed S] [--stale-reads]
                   inject faults into three servers under load, and check that requests are linearizable and watches
@@ -119,6 +119,9 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     if let ("bench", Some(&"dashboard")) = (program, words.first()) {
         setup::programs(&[("rg", "ripgrep")])?;
         command.envs(dashboard::browser()?);
+    }
+    if let ("bench", Some(&"ingress")) = (program, words.first()) {
+        command.envs(ingress::peers()?);
     }
     if program == "demo" {
         command.env(base_images::VARIABLE, base_images::build()?);

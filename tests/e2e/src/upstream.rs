@@ -24,9 +24,13 @@ pub struct Upstream {
 impl Upstream {
     /// Starts both programs in a new sandbox, and waits until the API is ready.
     pub fn start() -> Result<Self> {
+        Self::start_in(Sandbox::new().context("kube-apiserver cannot run here")?, &[])
+    }
+
+    /// Like [`Upstream::start`], in this sandbox and with additional options.
+    pub fn start_in(sandbox: Sandbox, options: &[&str]) -> Result<Self> {
         let program = Sandbox::tool("CORTEN_KUBE_APISERVER").context("kube-apiserver is missing")?;
         let etcd = Sandbox::tool("CORTEN_ETCD").context("etcd is missing")?.join("etcd");
-        let sandbox = Sandbox::new().context("kube-apiserver cannot run here")?;
         let file = |name: &str| sandbox.dir().join(name);
         let etcd = sandbox.inside([etcd]).args(["--data-dir"]).args([file("etcd")]);
         let etcd = sandbox.in_background(&etcd, &file("etcd.log"))?;
@@ -34,7 +38,7 @@ impl Upstream {
         let pki = test_pki()?;
         let serving = pki.issue_server("kube-apiserver", &[], &[sandbox.address().parse()?], Clock::system().now())?;
         fs::write(sandbox.kubeconfig(), pki.admin_kubeconfig(&sandbox.url()))?;
-        let mut command = sandbox.inside([program]).env("NO_PROXY", "*").args([
+        let mut command = sandbox.inside([program]).env("NO_PROXY", "*").args(options).args([
             "--etcd-servers=http://127.0.0.1:2379",
             &format!("--advertise-address={}", sandbox.address()),
             "--authorization-mode=Node,RBAC",

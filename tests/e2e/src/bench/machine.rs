@@ -17,10 +17,14 @@ pub(super) fn pss(pid: u32) -> Result<f64> {
 
 /// Returns the PSS of a machine's cluster process and DNS server, MiB.
 pub(super) fn daemon_pss(sandbox: &Sandbox, pid: u32) -> Result<f64> {
-    let is_dns =
-        |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "corten-dns");
-    let dns = crate::cluster::processes(sandbox.name())?.into_iter().find(is_dns);
-    Ok(pss(pid)? + pss(u32::try_from(dns.context("the DNS server is not running")?)?)?)
+    Ok(pss(pid)? + pss(process_named(sandbox, "corten-dns")?)?)
+}
+
+/// Returns the PID of a machine's helper process.
+pub(super) fn process_named(sandbox: &Sandbox, name: &str) -> Result<u32> {
+    let has_name = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|its| its.trim() == name);
+    let pid = crate::cluster::processes(sandbox.name())?.into_iter().find(has_name);
+    Ok(u32::try_from(pid.with_context(|| format!("{name} is not running"))?)?)
 }
 
 /// Returns the CPU time used so far.

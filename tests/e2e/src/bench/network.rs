@@ -123,12 +123,12 @@ async fn measure(lan: &Lan, overlay: &str, figures: &mut Figures) -> Result<()> 
     services(&api, &client, &backends, figures).await
 }
 
-async fn send(api: &Client, method: http::Method, path: &str, body: &Value) -> Result<Value> {
+pub(super) async fn send(api: &Client, method: http::Method, path: &str, body: &Value) -> Result<Value> {
     let request = http::Request::builder().method(method).uri(path).header("content-type", "application/json");
     Ok(api.request(request.body(body.to_string().into_bytes())?).await?)
 }
 
-async fn create_all(api: &Client, path: &str, objects: impl Iterator<Item = Value>) -> Result<Vec<Value>> {
+pub(super) async fn create_all(api: &Client, path: &str, objects: impl Iterator<Item = Value>) -> Result<Vec<Value>> {
     let requests = objects.map(|object| async move { send(api, http::Method::POST, path, &object).await });
     stream::iter(requests).buffered(32).try_collect().await
 }

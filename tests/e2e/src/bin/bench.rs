@@ -86,6 +86,15 @@ enum Benchmark {
         #[arg(long, default_value_t = 3)]
         runs: usize,
     },
+    /// The ingress proxy beside nginx and Traefik: throughput, latency, route changes and rollouts
+    Ingress {
+        /// Number of runs; medians are printed
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
+        /// Another build, whose empty cluster is measured too
+        #[arg(long)]
+        baseline: Option<std::path::PathBuf>,
+    },
     /// Three members beside etcd: puts, failover and idle CPU; one server beside another build
     Store(StoreArgs),
     /// Custom resources, CRDs and unused admission, beside kube-apiserver
@@ -107,6 +116,7 @@ fn main() -> ExitCode {
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
         Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),
         Benchmark::Docker { runs } => bench::docker(runs),
+        Benchmark::Ingress { runs, baseline } => bench::ingress(runs, baseline.as_deref()),
         Benchmark::Store(args) => bench::store(&args),
         Benchmark::Extensions(args) => bench::extensions(&args),
         Benchmark::Dashboard(args) => bench::dashboard(&args),

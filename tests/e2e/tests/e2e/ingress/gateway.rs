@@ -5,6 +5,7 @@ use corten_e2e::reference::Reference;
 use corten_testkit::{Lan, Sandbox, eventually};
 use serde_json::json;
 
+use super::acme::start_pebble;
 use super::{TIMEOUT, apply, check, curl, deploy, example, expect, expect_event, run};
 
 /// Waits until this share of 100 requests, give or take two, goes to the new version. All must succeed.
@@ -16,6 +17,15 @@ fn expect_share(lan: &Lan, percent: usize) -> Result<()> {
         ensure!(old + new == 100 && new.abs_diff(percent) <= tolerance, "{old} and {new}: {output:.200}");
         Ok(())
     })
+}
+
+fn install_definitions(server: &Sandbox) -> Result<()> {
+    let mut definitions = Reference::load()?.context("no reference data")?.definitions;
+    definitions.retain(|definition| definition["spec"]["group"] == "gateway.networking.k8s.io");
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": definitions});
+    server.kubectl(["create", "-f", "-"]).input(list.to_string()).run()?;
+    run(server, "wait --for=condition=Established crd --all")?;
+    expect(&server.kubectl(["get", "gatewayclass", "corten"]), "True")
 }
 
 #[test]
@@ -33,12 +43,7 @@ fn canary_and_blue_green_releases() {
         expect_share(lan, 0)?;
         run(server, "delete ingress shop")?;
 
-        let mut definitions = Reference::load()?.context("no reference data")?.definitions;
-        definitions.retain(|definition| definition["spec"]["group"] == "gateway.networking.k8s.io");
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": definitions});
-        server.kubectl(["create", "-f", "-"]).input(list.to_string()).run()?;
-        run(server, "wait --for=condition=Established crd --all")?;
-        expect(&server.kubectl(["get", "gatewayclass", "corten"]), "True")?;
+        install_definitions(server)?;
         apply(server, &example("gateway.md", "kind: Gateway\n")?)?;
         run(server, "wait --for=condition=Programmed gateway/public")?;
         let route = example("gateway.md", "weight: 90")?;
@@ -57,9 +62,52 @@ fn canary_and_blue_green_releases() {
 
         run(server, "create ingress thief -n kube-public --rule=shop.example.com/version=web:80")?;
         expect_event(server, "host shop.example.com belongs to namespace default")?;
+        let why = server.inside([server.program()]).args(["why", "ingress/thief", "-n", "kube-public"]);
+        expect(&why.env("KUBECONFIG", server.kubeconfig()), "belongs to namespace default")?;
         expect(&get(), "v1\n200")?;
         run(server, "delete ingress thief -n kube-public")?;
         run(server, "delete crd --all")?;
         expect(&get(), "curl: (7)")
+    });
+}
+
+#[test]
+fn every_server_has_the_certificate_of_a_gateway_and_serves_without_a_quorum() {
+    const GATEWAY: &str = "
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: public, annotations: {ingress.corten.dev/acme: 'true'}}
+spec:
+  gatewayClassName: corten
+  listeners: [{name: https, port: 443, protocol: HTTPS, hostname: shop.example.com, tls: {certificateRefs: [{name: tls}]}}]
+";
+    let Some(pebble) = Sandbox::tool("CORTEN_PEBBLE") else { return };
+    check(3, |lan| {
+        let (first, last, (_pebble, [directory, ca])) =
+            (lan.server(), &lan.hosts[2], start_pebble(lan, &pebble, 3600)?);
+        lan.start_servers(1, &["--acme-email=admin@example.com", &directory, &ca])?;
+        for host in &lan.hosts[1..] {
+            host.join_as_server(first)?.args([&ca]).run()?;
+        }
+        run(first, "cordon node-1 node-2")?;
+        deploy(last, "web", "v1")?;
+        install_definitions(first)?;
+        apply(first, GATEWAY)?;
+        apply(first, &example("gateway.md", "weight: 90")?.replace("web-next", "web"))?;
+        let get = |host: &Sandbox| {
+            curl(lan, host.address(), "https://shop.example.com/version")
+                .args(["--cacert"])
+                .args([first.dir().join("root.crt")])
+        };
+        lan.hosts.iter().try_for_each(|host| expect(&get(host), "v1\n200"))?;
+
+        lan.isolate(0)?;
+        expect(&last.kubectl("create ingress later --rule=later/*=web:80".split(' ')), "later")?;
+        expect(&last.kubectl(["get", "ingress", "later"]), last.address())?;
+        expect(&curl(lan, last.address(), "http://later/version"), "v1\n200")?;
+        lan.isolate(1)?;
+        last.kubectl(["create", "namespace", "refused", "--request-timeout=5s"]).fail()?;
+        ensure!(get(last).run()?.contains("v1\n200"));
+        Ok(())
     });
 }

@@ -2,10 +2,13 @@
 
 mod acme;
 mod gateway;
+mod id_tokens;
 mod nodes;
+mod protocols;
 mod restarts;
 mod sign_in;
 mod smoke;
+mod tutorial;
 
 use std::time::Duration;
 
@@ -13,6 +16,21 @@ use anyhow::{Result, ensure};
 use corten_testkit::{Lan, Program, Sandbox, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A Service that leads to port 8080 of the outside machine.
+const OUTSIDE_SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {ports: [{port: 80}]}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: web, labels: {kubernetes.io/service-name: web}}
+addressType: IPv4
+ports: [{port: 8080}]
+endpoints: [{addresses: [172.30.0.254]}]
+";
 
 /// Runs a test on a network of machines, and panics if it fails.
 fn check(hosts: usize, test: impl FnOnce(&mut Lan) -> Result<()>) {
@@ -78,12 +96,13 @@ fn proxy_pids(host: &Sandbox) -> Vec<String> {
     host.leftovers().iter().filter_map(pid).collect()
 }
 
-/// Writes `ca.crt`, and `tls.crt` and `tls.key` for `*.example.com` and the outside machine, to the server's directory.
+/// Writes `ca.crt`, and `tls.crt` and `tls.key` for `*.example.com`, `localhost` and the outside machine, to the
+/// server's directory.
 fn create_certificates(lan: &Lan) -> Result<()> {
     let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1";
     let script = format!(
         "{new} -subj /CN=ca -keyout ca.key -out ca.crt && {new} -subj /CN=server -keyout tls.key -out tls.crt -CA ca.crt \
-         -CAkey ca.key -addext basicConstraints=CA:FALSE -addext 'subjectAltName=DNS:*.example.com,IP:{}'",
+         -CAkey ca.key -addext basicConstraints=CA:FALSE -addext 'subjectAltName=DNS:*.example.com,DNS:localhost,IP:{}'",
         lan.outside.address()
     );
     in_directory(lan.server(), Program::new(["sh", "-c", &script])).run().map(drop)

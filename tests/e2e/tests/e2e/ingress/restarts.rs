@@ -5,8 +5,9 @@ use std::{fs, thread};
 
 use anyhow::{Result, anyhow, ensure};
 use corten_testkit::{Lan, Program, eventually};
+use serde_json::json;
 
-use super::{TIMEOUT, check, curl, deploy, expect, expect_event, proxy_pids, run};
+use super::{TIMEOUT, apply, check, curl, deploy, expect, expect_event, proxy_pids, run};
 
 fn start(lan: &Lan) -> Result<()> {
     lan.start(&[])?;
@@ -84,6 +85,36 @@ fn no_request_fails_while_a_changed_configuration_rolls_out() {
         })?;
         let sets = run(server, "get replicasets -oname")?;
         ensure!(sets.lines().count() == 5, "the first, two for `set env`, and two for the changes: {sets}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_changed_configuration_restarts_stateful_sets_and_daemon_sets() {
+    check(1, |lan| {
+        let server = lan.server();
+        lan.start(&[])?;
+        server.import("v1")?;
+        run(server, "create configmap web")?;
+        for kind in ["StatefulSet", "DaemonSet"] {
+            let name = kind.to_lowercase();
+            let workload = json!({
+                "apiVersion": "apps/v1", "kind": kind,
+                "metadata": {"name": "web", "annotations": {"corten.dev/restart-on-config-change": "true"}},
+                "spec": {"selector": {"matchLabels": {"app": name}}, "template": {
+                    "metadata": {"labels": {"app": name}},
+                    "spec": {"containers": [{
+                        "name": "main", "image": "localhost/testbox:v1", "envFrom": [{"configMapRef": {"name": "web"}}],
+                    }]},
+                }},
+            });
+            apply(server, &workload.to_string())?;
+            run(server, &format!("rollout status {kind}/web"))?;
+            run(server, &format!("create service clusterip {name} --tcp=8080"))?;
+            run(server, &format!("patch configmap web -p {}", json!({"data": {"CHANGE": kind}})))?;
+            let env = format!("/api/v1/namespaces/default/services/{name}:8080/proxy/env");
+            expect(&server.kubectl(["get", "--raw", &env]), &format!("CHANGE={kind}"))?;
+        }
         Ok(())
     });
 }

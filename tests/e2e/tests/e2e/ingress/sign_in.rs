@@ -6,21 +6,7 @@ use std::time::Duration;
 
 use corten_testkit::Sandbox;
 
-use super::{apply, check, create_certificates, curl, example, expect, in_directory, run};
-
-const SERVICE: &str = "
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{port: 80}]}
----
-apiVersion: discovery.k8s.io/v1
-kind: EndpointSlice
-metadata: {name: web, labels: {kubernetes.io/service-name: web}}
-addressType: IPv4
-ports: [{port: 8080}]
-endpoints: [{addresses: [172.30.0.254]}]
-";
+use super::{OUTSIDE_SERVICE, apply, check, create_certificates, curl, example, expect, in_directory, run};
 
 #[test]
 fn one_provider_serves_routes_the_api_and_the_dashboard() {
@@ -34,7 +20,7 @@ fn one_provider_serves_routes_the_api_and_the_dashboard() {
             server.dir().display()
         );
         lan.start(&Vec::from_iter(options.split(' ')))?;
-        apply(server, SERVICE)?;
+        apply(server, OUTSIDE_SERVICE)?;
         let provider = format!("--from-file=ca.crt --from-literal=issuer={issuer} --from-literal=client-id=shop");
         let oidc = "--annotation=ingress.corten.dev/auth-oidc";
         for command in [

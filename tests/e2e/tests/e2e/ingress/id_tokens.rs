@@ -1,0 +1,31 @@
+//! Compares the `--oidc-*` options with those of kube-apiserver.
+
+use std::os::unix::fs::symlink;
+use std::time::Duration;
+
+use corten_e2e::upstream::Upstream;
+use corten_testkit::Sandbox;
+
+use super::{check, create_certificates, in_directory};
+
+#[test]
+fn a_token_is_the_same_user_as_at_kube_apiserver() {
+    let Some(packages) = Sandbox::tool("CORTEN_OIDC_PROVIDER") else { return };
+    for mapping in ["--oidc-groups-prefix=oidc:", "--oidc-username-claim=email"] {
+        check(2, |lan| {
+            create_certificates(lan)?;
+            let options = format!(
+                "--oidc-issuer-url=https://172.30.0.254:9443 --oidc-client-id=shop --oidc-ca-file={}/ca.crt \
+                 --oidc-groups-claim=groups --oidc-required-claim=team=a {mapping}",
+                lan.server().dir().display()
+            );
+            let options = Vec::from_iter(options.split(' '));
+            let (upstream, server) = (Upstream::start_in(lan.hosts.remove(1), &options)?, lan.server());
+            lan.start(&options)?;
+            symlink(packages.join("node_modules"), server.dir().join("node_modules"))?;
+            let script = concat!(env!("CARGO_MANIFEST_DIR"), "/ingress/id-tokens.mjs");
+            let node = lan.outside.inside(["node", script, &server.url(), &upstream.sandbox.url()]);
+            in_directory(server, node).timeout(Duration::from_mins(2)).run().map(drop)
+        });
+    }
+}
