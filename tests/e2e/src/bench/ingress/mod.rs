@@ -64,8 +64,10 @@ const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses
 pub fn ingress(runs: usize, baseline: Option<&Path>) -> Result<String> {
     let mut figures = Figures::default();
     if let Some(baseline) = baseline {
-        empty_cluster(None, UNUSED, &mut figures)?;
-        empty_cluster(Some(baseline), BASELINE, &mut figures)?;
+        for _ in 0..runs {
+            empty_cluster(None, UNUSED, &mut figures)?;
+            empty_cluster(Some(baseline), BASELINE, &mut figures)?;
+        }
     }
     let lan = Lan::new(1).context("the benchmark cannot run here")?;
     lan.start(&[])?;
@@ -79,6 +81,8 @@ fn empty_cluster(program: Option<&Path>, [memory, cpu]: [Figure; 2], figures: &m
     if let Some(program) = program {
         sandbox.set_program(program);
     }
+    // The number of mapped pages depends on how the file entered the page cache.
+    sandbox.copy_program()?;
     sandbox.start()?;
     std::thread::sleep(SETTLE_TIME);
     let pid = u32::try_from(sandbox.pid()?)?;
