@@ -13,7 +13,7 @@ const HISTORY_RETENTION: Duration = Duration::from_secs(5 * 60);
 /// Size limit of the history across all resource types. At hundreds of writes per second it should cover the time
 /// between a client's list and its watch; otherwise the watch fails with 410 and the client relists. An idle cluster
 /// does not use this much, because revisions also expire by age.
-const HISTORY_BYTES: usize = 64 << 20;
+const HISTORY_BYTES: usize = 32 << 20;
 /// The keys that are encrypted in an external etcd.
 pub const SECRETS_PREFIX: &str = "/registry/secrets/";
 /// The file in the PKI's directory that names the cluster: the UID of the namespace `kube-system`.

@@ -1,16 +1,22 @@
-//! Revision history: a ring of commits, and periodic snapshots from which older revisions are rebuilt.
+//! Revision history: a ring of commits. An older revision is rebuilt by undoing the commits after it.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::error::RevisionError;
 use crate::machine::Keys;
 use crate::model::{Event, Options, Revision};
-use crate::prefixes::TouchedPrefixes;
+use crate::topics::resource_prefix;
 
-/// Commits between snapshots. An old revision is rebuilt from the nearest earlier snapshot by replaying at most this
-/// many commits.
-const SNAPSHOT_INTERVAL: u64 = 256;
+/// Rebuilt revisions are cached for the next page of a list: this many, for this long after their last use.
+const MAX_REBUILT: usize = 8;
+const REBUILT_MILLIS: i64 = 10_000;
+/// The least size limit per key of the state, because a list of more objects takes longer.
+const BYTES_PER_KEY: usize = 256;
+/// Resources whose compaction is tracked separately.
+const MAX_RESOURCES: usize = 4096;
 
 /// Limits of the history.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,6 +28,14 @@ pub(crate) struct Retention {
 impl From<&Options> for Retention {
     fn from(options: &Options) -> Self {
         Self { millis: options.history.as_millis().try_into().unwrap_or(i64::MAX), bytes: options.history_bytes }
+    }
+}
+
+impl Retention {
+    /// Whether a history of this age and size is too large. A burst of writes is released early.
+    fn is_exceeded(self, millis: i64, bytes: usize, keys: usize) -> bool {
+        let limit = self.bytes.max(keys * BYTES_PER_KEY);
+        millis > self.millis || bytes > limit || (millis > self.millis / 4 && bytes > limit / 16)
     }
 }
 
@@ -39,20 +53,36 @@ struct Commit {
 pub(crate) struct History {
     /// The oldest revision that can be read.
     base: Revision,
-    base_keys: Keys,
     newest: Revision,
     commits: VecDeque<Commit>,
-    /// Number of commits ever pushed.
-    pushed: u64,
-    snapshots: VecDeque<(Revision, Keys)>,
     bytes: usize,
+    /// The latest compacted revision by resource prefix, and an upper bound for all other resources.
+    compacted: (HashMap<Box<[u8]>, Revision>, Revision),
+    /// With the time of their last use, the oldest first.
+    rebuilt: Mutex<VecDeque<(Revision, Keys, i64)>>,
     pub(crate) retention: Retention,
 }
 
+/// A state and the commits to undo, the oldest first.
+pub(crate) struct Rewind(Keys, Vec<Arc<[Event]>>);
+
+impl Rewind {
+    pub(crate) fn run(self) -> Keys {
+        let Self(mut keys, commits) = self;
+        for event in commits.iter().flat_map(|events| events.iter()).rev() {
+            match &event.previous {
+                Some(entry) => keys.insert(event.key.clone(), entry.clone()),
+                None => keys.remove(&event.key),
+            };
+        }
+        keys
+    }
+}
+
 impl History {
-    pub(crate) fn new(base: Revision, base_keys: Keys, retention: Retention) -> Self {
-        let (commits, snapshots) = (VecDeque::new(), VecDeque::new());
-        Self { base, base_keys, newest: base, commits, pushed: 0, snapshots, bytes: 0, retention }
+    pub(crate) fn new(base: Revision, retention: Retention) -> Self {
+        let (commits, rebuilt) = Default::default();
+        Self { base, newest: base, commits, bytes: 0, compacted: (HashMap::new(), base), rebuilt, retention }
     }
 
     /// The oldest revision that can be read.
@@ -60,65 +90,86 @@ impl History {
         self.base
     }
 
-    /// Appends a revision; `keys` is the resulting state. Compacts commits beyond the age or size limit.
+    /// Returns an upper bound on the revision of the latest compacted change under a prefix.
+    pub(crate) fn compacted(&self, prefix: &[u8]) -> Revision {
+        let (by_resource, others) = &self.compacted;
+        resource_prefix(prefix).map_or(self.base, |resource| *by_resource.get(resource).unwrap_or(others))
+    }
+
+    /// Appends a revision, and returns its events if there are any. Compacts commits beyond the age or size limit.
     pub(crate) fn push(
         &mut self,
         revision: Revision,
         events: Vec<Event>,
         keys: &Keys,
         at_millis: i64,
-        touched: &mut TouchedPrefixes,
-    ) {
+    ) -> Option<Arc<[Event]>> {
         self.newest = revision;
         if events.is_empty() {
-            return;
+            return None;
         }
-        touched.record_changed(&events);
-        let bytes = events.iter().map(size).sum();
+        let (bytes, events) = (events.iter().map(size).sum(), Arc::from(events));
         self.bytes += bytes;
-        self.commits.push_back(Commit { revision, at_millis, events: events.into(), bytes });
-        self.pushed += 1;
-        if self.pushed.is_multiple_of(SNAPSHOT_INTERVAL) {
-            self.snapshots.push_back((revision, keys.clone()));
-        }
-        let horizon = at_millis.saturating_sub(self.retention.millis);
-        while self.commits.front().is_some_and(|first| first.at_millis < horizon || self.bytes > self.retention.bytes)
-            && self.commits.len() > 1
+        self.commits.push_back(Commit { revision, at_millis, events: Arc::clone(&events), bytes });
+        while self.commits.len() > 1
+            && self.retention.is_exceeded(at_millis.saturating_sub(self.commits[0].at_millis), self.bytes, keys.len())
         {
-            self.compact_oldest(touched);
+            self.compact_oldest();
         }
+        if self.commits.len() < self.commits.capacity() / 4 {
+            self.commits.shrink_to(2 * self.commits.len());
+        }
+        self.rebuilt
+            .get_mut()
+            .retain(|(revision, _, used)| *revision >= self.base && at_millis - used < REBUILT_MILLIS);
+        Some(events)
     }
 
     /// Compacts history before `revision`.
-    pub(crate) fn compact(&mut self, revision: Revision, touched: &mut TouchedPrefixes) {
+    pub(crate) fn compact(&mut self, revision: Revision) {
         while self.commits.front().is_some_and(|first| first.revision <= revision) {
-            self.compact_oldest(touched);
+            self.compact_oldest();
         }
         self.base = self.base.max(revision.min(self.newest));
     }
 
-    fn compact_oldest(&mut self, touched: &mut TouchedPrefixes) {
+    fn compact_oldest(&mut self) {
         let Some(first) = self.commits.pop_front() else { return };
         self.bytes -= first.bytes;
         self.base = first.revision;
-        touched.record_compacted(&first.events, self.base);
-        match self.snapshots.pop_front_if(|(revision, _)| *revision == first.revision) {
-            Some((_, keys)) => self.base_keys = keys,
-            None => replay(&mut self.base_keys, &first.events),
+        for resource in first.events.iter().filter_map(|event| resource_prefix(&event.key)) {
+            match self.compacted.0.get_mut(resource) {
+                Some(revision) => *revision = self.base,
+                None => drop(self.compacted.0.insert(resource.into(), self.base)),
+            }
+        }
+        if self.compacted.0.len() > MAX_RESOURCES {
+            self.compacted = (HashMap::new(), self.base);
         }
     }
 
-    /// The state at `revision`, which must not be newer than the newest.
-    pub(crate) fn keys_at(&self, requested: Revision) -> Result<Keys, RevisionError> {
+    /// Prepares to rebuild a revision, which must not be newer than the newest. `current` is the newest state.
+    pub(crate) fn rewind(&self, requested: Revision, current: &Keys) -> Result<Rewind, RevisionError> {
         if requested < self.base {
             return Err(RevisionError::Compacted { requested, oldest: self.base });
         }
-        let snapshot = self.snapshots.iter().rev().find(|(revision, _)| *revision <= requested);
-        let (from, mut keys) =
-            snapshot.map_or_else(|| (self.base, self.base_keys.clone()), |(at, keys)| (*at, keys.clone()));
-        let range = self.index(from)..self.index(requested);
-        self.commits.range(range).for_each(|commit| replay(&mut keys, &commit.events));
-        Ok(keys)
+        let rebuilt = self.rebuilt.lock();
+        let nearest =
+            rebuilt.iter().filter(|(revision, ..)| *revision >= requested).min_by_key(|(revision, ..)| revision);
+        let (from, keys) = nearest.map_or((self.newest, current), |(revision, keys, _)| (*revision, keys));
+        let commits = self.commits.range(self.index(requested)..self.index(from));
+        Ok(Rewind(keys.clone(), commits.map(|commit| Arc::clone(&commit.events)).collect()))
+    }
+
+    /// Caches the result of a [`Rewind`].
+    pub(crate) fn remember(&self, revision: Revision, keys: Keys) {
+        let Some(last) = self.commits.back().filter(|_| (self.base..self.newest).contains(&revision)) else { return };
+        let mut rebuilt = self.rebuilt.lock();
+        rebuilt.retain(|(other, ..)| *other != revision);
+        if rebuilt.len() == MAX_REBUILT {
+            rebuilt.pop_front();
+        }
+        rebuilt.push_back((revision, keys, last.at_millis));
     }
 
     /// Returns the number of commits up to and including `revision`.
@@ -160,16 +211,8 @@ pub(crate) enum Next {
     Nothing(Revision),
 }
 
-fn replay(keys: &mut Keys, events: &[Event]) {
-    for event in events {
-        match &event.entry {
-            Some(entry) => keys.insert(event.key.clone(), entry.clone()),
-            None => keys.remove(&event.key),
-        };
-    }
-}
-
 /// Estimates the memory that only history retains for an event.
 fn size(event: &Event) -> usize {
-    128 + event.key.len() + event.previous.as_ref().map_or(0, |entry| entry.value.len())
+    const OVERHEAD: usize = size_of::<Event>() + 2 * size_of::<Commit>() + 64;
+    OVERHEAD + event.key.len() + event.previous.as_ref().map_or(0, |entry| entry.value.len())
 }

@@ -20,6 +20,7 @@ use crate::memory::InMemory;
 use crate::model::{Directory, LeaseId, Location, Options, Outcome, Revision, Txn};
 use crate::script::{Script, ScriptResult};
 use crate::snapshot::Snapshot;
+use crate::topics::Interest;
 use crate::view::View;
 use crate::watch::Watch;
 
@@ -125,7 +126,12 @@ impl Store {
 
     /// Watches keys that start with `prefix` for changes at revisions greater than `after`.
     pub fn watch(&self, prefix: Bytes, after: Revision) -> Result<Watch, RevisionError> {
-        Watch::new(Arc::clone(&self.shared.view), prefix, after)
+        self.watch_for(prefix, Interest::Prefix, after)
+    }
+
+    /// Like [`Self::watch`], but changes that are of no interest cost the watcher nothing while it keeps up.
+    pub fn watch_for(&self, prefix: Bytes, interest: Interest<'_>, after: Revision) -> Result<Watch, RevisionError> {
+        Watch::new(Arc::clone(&self.shared.view), prefix, interest, after)
     }
 
     /// Executes a transaction. Returns when it is durable and applied here.

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use crate::error::RevisionError;
 use crate::history::Next;
 use crate::model::{Event, Revision};
-use crate::prefixes::PrefixState;
+use crate::topics::{Interest, Topic};
 use crate::view::View;
 
-/// Maximum number of commits fetched from history at a time.
-const BATCH: usize = 64;
+/// Commits are fetched from history until they have this size. A stalled watcher retains them.
+const BATCH_BYTES: usize = 64 << 10;
 
 /// A stream of changes in order of revision, without gaps or repeats.
 ///
@@ -26,22 +26,30 @@ pub struct Watch {
     position: Revision,
     /// Fetched, but not returned yet.
     fetched: VecDeque<(Revision, Arc<[Event]>)>,
-    /// State of the tracked prefix that covers `prefix`.
-    prefix_state: Arc<PrefixState>,
-    /// Signals changes under the tracked prefix.
-    changes: tokio::sync::watch::Receiver<Revision>,
+    topic: Arc<Topic>,
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.view.topics.lock().unsubscribe(&self.topic);
+    }
 }
 
 impl Watch {
-    pub(crate) fn new(view: Arc<View>, prefix: Bytes, after: Revision) -> Result<Self, RevisionError> {
-        let prefix_state = view.prefix_state(&prefix);
-        // Compaction of other prefixes does not affect this watch.
-        if after < prefix_state.compacted() {
-            let oldest = view.read(|inner| inner.history.oldest());
-            return Err(RevisionError::Compacted { requested: after, oldest });
-        }
-        let changes = prefix_state.subscribe();
-        Ok(Self { view, prefix, position: after, fetched: VecDeque::new(), prefix_state, changes })
+    pub(crate) fn new(
+        view: Arc<View>,
+        prefix: Bytes,
+        interest: Interest<'_>,
+        after: Revision,
+    ) -> Result<Self, RevisionError> {
+        let topic = view.read(|inner| {
+            // Compaction of other resources does not affect this watch.
+            if after < inner.history.compacted(&prefix) {
+                return Err(RevisionError::Compacted { requested: after, oldest: inner.history.oldest() });
+            }
+            Ok(view.topics.lock().subscribe(&prefix, interest, inner.machine.revision))
+        })?;
+        Ok(Self { view, prefix, position: after, fetched: VecDeque::new(), topic })
     }
 
     /// Returns all matching changes of the next revision that has any. Cancel-safe.
@@ -50,11 +58,11 @@ impl Watch {
             if let Some((_, events)) = self.fetched.pop_front() {
                 return Ok(events);
             }
-            self.changes.borrow_and_update();
+            let topic = Arc::clone(&self.topic);
+            let changed = topic.changed.notified();
             self.fetch()?;
-            // The sender lives in the view that this watcher holds.
-            if self.fetched.is_empty() && self.changes.changed().await.is_err() {
-                std::future::pending::<()>().await;
+            if self.fetched.is_empty() {
+                changed.await;
             }
         }
     }
@@ -71,15 +79,18 @@ impl Watch {
 
     fn fetch(&mut self) -> Result<(), RevisionError> {
         self.view.read(|inner| {
-            // Watchers are not woken for other prefixes, so compaction may pass the cursor without losing any of its
-            // events.
-            if self.prefix_state.compacted() <= self.position {
-                self.position = self.position.max(inner.history.oldest());
+            // Compaction may pass the cursor without losing any of its events.
+            if self.position < inner.history.oldest() && inner.history.compacted(&self.prefix) <= self.position {
+                self.position = inner.history.oldest();
             }
-            while self.fetched.len() < BATCH {
+            let mut bytes = 0;
+            while bytes < BATCH_BYTES {
+                self.position = self.topic.unchanged_until(self.position, inner.machine.revision);
                 match inner.history.next(&self.prefix, self.position) {
                     Ok(Next::Events(revision, events)) => {
                         self.position = revision;
+                        let entries = events.iter().flat_map(|event| event.entry.iter().chain(&event.previous));
+                        bytes += size_of_val(&*events) + entries.map(|entry| entry.value.len()).sum::<usize>();
                         self.fetched.push_back((revision, events));
                     }
                     Ok(Next::Nothing(revision)) => {

@@ -14,7 +14,6 @@ use crate::error::{Damage, OpenError};
 use crate::history::Retention;
 use crate::keyring::Keyring;
 use crate::machine::StateMachine;
-use crate::prefixes::TouchedPrefixes;
 use crate::view::Inner;
 
 /// The contents of a directory.
@@ -141,7 +140,7 @@ impl Scan {
     /// Applies the entries up to `index`.
     pub(crate) fn commit(&mut self, index: u64) {
         while let Some((entry, _)) = self.tail.pop_front_if(|(entry, _)| entry.id.index <= index) {
-            self.state.apply(&entry, &mut TouchedPrefixes::default());
+            self.state.apply(&entry, &mut Vec::new());
         }
     }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::Clock;
-use corten_store::{Location, Op, Options, RevisionError, Store, StoreError, Txn};
+use corten_store::{Interest, Location, Op, Options, RevisionError, Store, StoreError, Txn};
+use futures::FutureExt;
 
 use crate::common::{delete, in_memory, on_disk, options, put, write};
 
@@ -150,5 +151,51 @@ async fn a_closed_store_refuses_writes() {
     for store in [in_memory().await, on_disk(dir.path()).await] {
         store.close().await;
         assert!(matches!(store.transact(Txn::default()).await, Err(StoreError::Closed)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_is_released_early() {
+    let clock = Clock::virtual_from("2026-01-01T00:00:00Z".parse().expect("a time"));
+    let options = Options { clock: clock.clone(), history_bytes: 160_000, ..options(Location::Memory) };
+    let store = Store::open(options).await.expect("opens");
+    for _ in 0..100 {
+        write(&store, put("a", &"x".repeat(1000))).await;
+    }
+    for (seconds, expected) in [(899, [true, true]), (2, [false, true])] {
+        clock.jump(seconds);
+        write(&store, put("b", "")).await;
+        assert_eq!([2, 98].map(|revision| store.snapshot_at(revision).is_ok()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_narrow_watch_skips_other_changes_and_outlives_their_compaction() {
+    let store = in_memory().await;
+    let watch = |prefix: &'static str, interest| store.watch_for(prefix.into(), interest, 1).expect("starts");
+    let mut watches = [
+        watch("/registry/pods/", Interest::Tag(|value| vec![value], b"mine")),
+        watch("/registry/pods/n/a", Interest::Key),
+        watch("/registry/pods/n/", Interest::Prefix),
+    ];
+    let other = || put("/registry/pods/m/a", "other");
+    store.compact(write(&store, other()).await).await.expect("compacts");
+    // The second round has more changes than a topic lists, so the watchers must scan.
+    for count in [1, 300] {
+        let mut expected = Vec::new();
+        for _ in 0..count {
+            expected.push(write(&store, put("/registry/pods/n/a", "mine")).await);
+            expected.push(write(&store, delete("/registry/pods/n/a")).await);
+        }
+        write(&store, other()).await;
+        for watch in &mut watches {
+            let seen = std::iter::from_fn(|| watch.next().now_or_never());
+            assert_eq!(seen.map(|events| events.expect("events")[0].revision).collect::<Vec<_>>(), expected);
+            assert_eq!(watch.progress(), store.revision());
+        }
+    }
+    store.compact(write(&store, put("/registry/pods/n/a", "mine")).await).await.expect("compacts");
+    for watch in &mut watches {
+        assert_eq!(watch.next().await.err(), Some(RevisionError::Slow));
     }
 }
