@@ -17,7 +17,7 @@ use crate::{AnyKind, ColumnHead, Deletion, Operation, ProxyTarget, Row, Subresou
 /// behavior.
 pub(crate) trait Kind: Send + Sync + 'static {
     /// The type of its objects.
-    type Object: Typed + Metadata<Ty = ObjectMeta>;
+    type Object: Typed + PartialEq + Metadata<Ty = ObjectMeta>;
 
     const NAMES: Names<'static>;
     const SCOPE: Scope = Scope::Namespaced;
@@ -136,9 +136,9 @@ pub(crate) fn selector_value(value: &Value) -> String {
 pub(crate) struct Erased<K>(pub(crate) K);
 
 impl<K: Kind> Erased<K> {
-    pub(crate) fn typed(value: Value) -> Result<K::Object, Status> {
+    pub(crate) fn typed(value: &Value) -> Result<K::Object, Status> {
         // The schema is already checked, so this fails only on values that the Rust type cannot hold.
-        K::Object::from_value(value).map_err(|error| {
+        K::Object::from_ref(value).map_err(|error| {
             let version = K::NAMES.version;
             let kind = K::NAMES.kind;
             Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {error}"))
@@ -146,13 +146,16 @@ impl<K: Kind> Erased<K> {
     }
 
     /// Serializes the object, incrementing its generation if the spec changed.
-    fn with_generation(object: &K::Object, old_object: &K::Object, old: &Value) -> Result<Value, Status> {
+    fn with_generation(mut object: K::Object, mut old_object: K::Object, old: &Value) -> Result<Value, Status> {
         let mut new = object.to_value().map_err(Status::internal)?;
         if K::GENERATION {
             let before = old_object.metadata().generation.unwrap_or(1);
-            let changed = spec_fields(&new).ne(spec_fields(old)) && {
-                let with_defaults = with_defaults::<K>(old)?;
-                spec_fields(&new).ne(spec_fields(&with_defaults))
+            *old_object.metadata_mut() = ObjectMeta::default();
+            *object.metadata_mut() = ObjectMeta::default();
+            let changed = object != old_object && spec_fields(&new).ne(spec_fields(old)) && {
+                // A newly added default does not count as a change by the client.
+                let old = with_defaults::<K>(old_object)?;
+                spec_fields(&new).ne(spec_fields(&old))
             };
             set_generation(&mut new, before + i64::from(changed));
         }
@@ -206,7 +209,7 @@ impl<K: Kind> AnyKind for Erased<K> {
     }
 
     fn defaulted(&self, object: &Value) -> Result<Value, Status> {
-        with_defaults::<K>(object)
+        with_defaults::<K>(Self::typed(object)?)
     }
 
     fn process(&self, new: Value, operation: Operation<'_>, cx: &WriteContext<'_>) -> Result<Value, Status> {
@@ -221,7 +224,7 @@ impl<K: Kind> AnyKind for Erased<K> {
                 {
                     map.shift_remove("status");
                 }
-                let mut object = Self::typed(new)?;
+                let mut object = Self::typed(&new)?;
                 K::default(&mut object);
                 if K::GENERATION {
                     object.metadata_mut().generation = Some(1);
@@ -238,7 +241,7 @@ impl<K: Kind> AnyKind for Erased<K> {
                 if has_status && let Some(map) = new.as_object_mut() {
                     put_or_remove(map, "status", old.get("status"));
                 }
-                let (mut object, old_object) = (Self::typed(new)?, Self::typed(old.clone())?);
+                let (mut object, old_object) = (Self::typed(&new)?, Self::typed(old)?);
                 K::default(&mut object);
                 K::prepare(&mut object, Some(&old_object), cx)?;
                 meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
@@ -246,10 +249,10 @@ impl<K: Kind> AnyKind for Erased<K> {
                 net::ratchet(&mut errs, |errs| K::validate(&old_object, None, errs));
                 Self::reject_if_invalid(&object, &errs)?;
                 cx.warnings.extend(K::warnings(&object, Some(&old_object)));
-                Self::with_generation(&object, &old_object, old)
+                Self::with_generation(object, old_object, old)
             }
             Operation::UpdateStatus { old } => {
-                let (mut object, old_object) = (Self::typed(with_status_of(old, &new))?, Self::typed(old.clone())?);
+                let (mut object, old_object) = (Self::typed(&with_status_of(old, &new))?, Self::typed(old)?);
                 K::prepare_status(&mut object, &old_object, cx)?;
                 meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
                 K::validate_status(&object, &old_object, &mut errs);
@@ -258,15 +261,15 @@ impl<K: Kind> AnyKind for Erased<K> {
                 object.to_value().map_err(Status::internal)
             }
             Operation::UpdateSubresource { old, subresource } => {
-                let (given, old_object) = (Self::typed(new.clone())?, Self::typed(old.clone())?);
+                let (given, old_object) = (Self::typed(&new)?, Self::typed(old)?);
                 let object = match K::prepare_subresource(subresource, &given, &old_object, cx)? {
                     Some(object) => object,
-                    None => Self::typed(with_status_of(old, &new))?,
+                    None => Self::typed(&with_status_of(old, &new))?,
                 };
                 meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
                 K::validate_subresource(subresource, &object, &old_object, &mut errs);
                 Self::reject_if_invalid(&object, &errs)?;
-                Self::with_generation(&object, &old_object, old)
+                Self::with_generation(object, old_object, old)
             }
         }
     }
@@ -356,9 +359,7 @@ fn with_status_of(old: &Value, new: &Value) -> Value {
     merged
 }
 
-/// Applies current defaults to a stored object, so that a newly added default does not count as a change by the client.
-fn with_defaults<K: Kind>(old: &Value) -> Result<Value, Status> {
-    let mut object = Erased::<K>::typed(old.clone())?;
+fn with_defaults<K: Kind>(mut object: K::Object) -> Result<Value, Status> {
     K::default(&mut object);
     object.to_value().map_err(Status::internal)
 }

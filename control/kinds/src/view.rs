@@ -116,7 +116,7 @@ impl<V: View> AnyKind for Viewed<V> {
                 return V::HUB.process(new, operation, cx);
             }
         };
-        let typed = |value: &Value| Erased::<V::Hub>::typed(value.clone());
+        let typed = Erased::<V::Hub>::typed;
         let (object, old) = (typed(&new)?, old.map(typed).transpose()?);
         let mut errs = FieldErrors::default();
         V::validate(&object, old.as_ref(), &mut errs);

@@ -93,8 +93,14 @@ impl fmt::Display for FieldError {
 pub struct FieldErrors(pub Vec<FieldError>);
 
 impl FieldErrors {
-    /// Adds an error.
+    /// Adds an error. At the limit it adds one that says so, which remains if a caller discards the others.
     pub fn push(&mut self, field: impl Into<String>, problem: Problem) {
+        const LIMIT: usize = 10_000;
+        let problem = match self.0.len() {
+            ..LIMIT => problem,
+            LIMIT => Problem::Forbidden(format!("the object has more than {LIMIT} errors")),
+            _ => return,
+        };
         self.0.push(FieldError { field: field.into(), problem });
     }
 

@@ -1,8 +1,9 @@
-//! Limiter for unauthenticated connections.
+//! Limiter for connections.
 //!
-//! Any client can open such connections, and each uses memory and a file descriptor of the process that also writes the
-//! store and runs the pods. Their number and lifetime are therefore bounded. At the limit, a connection of the address
-//! with the most connections is evicted, so a flood from one host does not lock out others.
+//! Each connection uses memory and a file descriptor of the process that also writes the store and runs the pods, so
+//! their number is bounded. Any client can open unauthenticated ones, which have a separate limit and a timeout. At a
+//! limit, a connection of the address with the most connections is evicted, so a flood from one host does not lock out
+//! others.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
@@ -18,13 +20,36 @@ const MAX_UNAUTHENTICATED: usize = 1024;
 /// Longer than the idle connection timeout of Go clients, so that the client closes first.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Limits the unauthenticated connections of one listener. Clones share state.
-#[derive(Clone, Default)]
-pub struct ConnectionLimiter(Arc<Mutex<Unauthenticated>>);
+/// Machine memory per authenticated connection.
+const MEMORY_PER_CONNECTION: usize = 512 << 10;
 
-#[derive(Default)]
-struct Unauthenticated {
+/// Limits the connections of one listener. Clones share state.
+#[derive(Clone)]
+pub struct ConnectionLimiter(Arc<Mutex<State>>);
+
+impl Default for ConnectionLimiter {
+    fn default() -> Self {
+        let descriptors =
+            getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
+        Self::new((machine_memory() / MEMORY_PER_CONNECTION).min(descriptors / 2))
+    }
+}
+
+/// Returns the machine's memory in bytes, from which limits are derived.
+#[must_use]
+pub fn machine_memory() -> usize {
+    let info = rustix::system::sysinfo();
+    (u128::from(info.totalram) * u128::from(info.mem_unit)).try_into().unwrap_or(usize::MAX)
+}
+
+struct State {
     last_id: u64,
+    unauthenticated: Pool,
+    authenticated: Pool,
+}
+
+struct Pool {
+    limit: usize,
     /// Eviction token of each connection, by peer address and connection ID.
     connections: HashMap<IpAddr, BTreeMap<u64, CancellationToken>>,
 }
@@ -39,6 +64,12 @@ pub struct ConnectionSlot {
 }
 
 impl ConnectionLimiter {
+    fn new(max_authenticated: usize) -> Self {
+        let [unauthenticated, authenticated] =
+            [MAX_UNAUTHENTICATED, max_authenticated].map(|limit| Pool { limit, connections: HashMap::new() });
+        Self(Arc::new(Mutex::new(State { last_id: 0, unauthenticated, authenticated })))
+    }
+
     /// Spawns a task that runs `serve` on the connection until it returns or the connection is evicted.
     pub fn spawn<F>(&self, stream: TcpStream, serve: impl FnOnce(TcpStream, Arc<ConnectionSlot>) -> F)
     where
@@ -58,21 +89,25 @@ impl ConnectionLimiter {
 
     fn register(&self, peer: IpAddr) -> ConnectionSlot {
         let mut state = self.lock();
-        if state.connections.values().map(BTreeMap::len).sum::<usize>() >= MAX_UNAUTHENTICATED {
-            state.evict_one();
-        }
         state.last_id += 1;
         let (id, evicted) = (state.last_id, CancellationToken::new());
-        state.connections.entry(peer).or_default().insert(id, evicted.clone());
+        state.unauthenticated.insert(peer, id, evicted.clone());
         ConnectionSlot { limiter: self.clone(), peer, id, evicted, authenticated: CancellationToken::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Unauthenticated> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
 }
 
-impl Unauthenticated {
+impl Pool {
+    fn insert(&mut self, peer: IpAddr, id: u64, evicted: CancellationToken) {
+        if self.connections.values().map(BTreeMap::len).sum::<usize>() >= self.limit {
+            self.evict_one();
+        }
+        self.connections.entry(peer).or_default().insert(id, evicted);
+    }
+
     /// Evicts the oldest connection among the addresses with the most connections.
     fn evict_one(&mut self) {
         let max_count = self.connections.values().map(BTreeMap::len).max();
@@ -100,27 +135,32 @@ impl ConnectionSlot {
         self.peer
     }
 
-    /// Marks the connection as authenticated, which exempts it from the limits.
+    /// Marks the connection as authenticated, which ends its timeout.
     pub fn mark_authenticated(&self) {
         if !self.authenticated.is_cancelled() {
             self.authenticated.cancel();
-            self.limiter.lock().remove(self.peer, self.id);
+            let mut state = self.limiter.lock();
+            if let Some(evicted) = state.unauthenticated.remove(self.peer, self.id) {
+                state.authenticated.insert(self.peer, self.id, evicted);
+            }
         }
     }
 
-    /// Completes when the connection is evicted or times out; never once it is authenticated.
+    /// Completes when the connection is evicted or times out.
     async fn wait_for_eviction(&self) {
         let expired = tokio::time::timeout(UNAUTHENTICATED_TIMEOUT, self.evicted.cancelled());
         self.authenticated.run_until_cancelled(expired).await;
         if self.authenticated.is_cancelled() {
-            std::future::pending::<()>().await;
+            self.evicted.cancelled().await;
         }
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.limiter.lock().remove(self.peer, self.id);
+        let mut state = self.limiter.lock();
+        state.unauthenticated.remove(self.peer, self.id);
+        state.authenticated.remove(self.peer, self.id);
     }
 }
 
@@ -144,6 +184,18 @@ mod tests {
         assert!(!stays_open(&other, 2 * UNAUTHENTICATED_TIMEOUT).await, "unauthenticated connections time out");
         assert!(stays_open(&authenticated, 2 * UNAUTHENTICATED_TIMEOUT).await);
         drop((other, flood));
-        assert!(limiter.lock().connections.is_empty());
+        assert!(limiter.lock().unauthenticated.connections.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn authenticated_connections_have_their_own_limit() {
+        let limiter = ConnectionLimiter::new(3);
+        let slots = [1, 2, 2, 3].map(|host| limiter.register(IpAddr::from([127, 0, 0, host])));
+        slots.iter().for_each(ConnectionSlot::mark_authenticated);
+        for (slot, expected) in slots.iter().zip([true, false, true, true]) {
+            assert_eq!(stays_open(slot, 2 * UNAUTHENTICATED_TIMEOUT).await, expected);
+        }
+        drop(slots);
+        assert!(limiter.lock().authenticated.connections.is_empty());
     }
 }

@@ -21,7 +21,7 @@ pub use atomic_file::{sync_dir, write_atomic, write_atomic_via};
 pub use backoff::Backoff;
 pub use blocking::{blocking, run_blocking_inline, try_blocking};
 pub use clock::Clock;
-pub use connection_limiter::{ConnectionLimiter, ConnectionSlot};
+pub use connection_limiter::{ConnectionLimiter, ConnectionSlot, machine_memory};
 pub use error::chain;
 pub use jiff::Timestamp;
 pub use keyed_mutex::KeyedMutex;

@@ -5,6 +5,7 @@
 //! (docs/adr/0007-compiled-once.md).
 
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use k8s_openapi::serde::de::Error;
 use serde_json::{Result, Value};
 
 /// An object, or a part of one, whose type is known at compile time.
@@ -21,7 +22,16 @@ pub trait Typed: Sized {
     /// # Errors
     ///
     /// If the value does not match this type.
-    fn from_value(value: Value) -> Result<Self>;
+    fn from_ref(value: &Value) -> Result<Self>;
+
+    /// Like [`Self::from_ref`], for an owned value.
+    ///
+    /// # Errors
+    ///
+    /// If the value does not match this type.
+    fn from_value(value: Value) -> Result<Self> {
+        Self::from_ref(&value)
+    }
 
     /// Serializes to JSON text.
     ///
@@ -43,12 +53,13 @@ macro_rules! typed {
         impl Typed for $type {
             #[inline(never)]
             fn from_json(text: &[u8]) -> Result<Self> {
-                serde_json::from_slice(text)
+                // One check of the whole text is faster than one for each string.
+                serde_json::from_str(str::from_utf8(text).map_err(<serde_json::Error as Error>::custom)?)
             }
 
             #[inline(never)]
-            fn from_value(value: Value) -> Result<Self> {
-                serde_json::from_value(value)
+            fn from_ref(value: &Value) -> Result<Self> {
+                k8s_openapi::serde::Deserialize::deserialize(value)
             }
 
             #[inline(never)]

@@ -44,7 +44,7 @@ impl Admission {
     /// Runs all phases for a request that does not go through the write pipeline: the options of a connection, or a
     /// POST to a subresource. Returns whether the object was mutated.
     pub(crate) async fn admit(&self, request: &AdmissionRequest<'_>, object: &mut Value) -> Result<bool, Status> {
-        let mutated = self.mutate(request, Some(&mut *object)).await?.is_some();
+        let mutated = self.mutate(request, Some(&mut *object), false).await?.is_some();
         self.authorize(request, Some(object))?;
         self.validate(request, Some(object), true).await?;
         Ok(mutated)
@@ -55,9 +55,10 @@ impl Admission {
         &self,
         request: &AdmissionRequest<'_>,
         mut object: Option<&mut Value>,
+        is_defaulted: bool,
     ) -> Result<Option<Value>, Status> {
         if let Some(object) = object.as_deref_mut().filter(|_| request.writes_spec()) {
-            self.run_mutating_plugins(request, object)?;
+            self.run_mutating_plugins(request, object, is_defaulted)?;
         }
         let mutated = dynamic::mutate(self, request, object.as_deref()).await?;
         Ok(object.zip(mutated).map(|(object, mutated)| std::mem::replace(object, mutated)))
@@ -67,12 +68,13 @@ impl Admission {
         &self,
         request: &AdmissionRequest<'_>,
         object: &mut Value,
+        is_defaulted: bool,
     ) -> Result<(), Status> {
         self.with_attempt(request, |attempt| {
             namespace_lifecycle::check_create(attempt, object)?;
             let names = attempt.names();
-            let mut plugins = PLUGINS.iter().filter(|plugin| plugin.mutates(names)).peekable();
-            if plugins.peek().is_some() {
+            let mut plugins = PLUGINS.iter().filter(|plugin| plugin.mutates(names));
+            if !is_defaulted && super::needs_defaults(names) {
                 *object = attempt.kind.defaulted(object)?;
             }
             plugins.try_for_each(|plugin| plugin.admit(attempt, object))

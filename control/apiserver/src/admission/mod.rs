@@ -56,6 +56,11 @@ static PLUGINS: &[&dyn Plugin] = &[
     &legacy_tokens::LegacyTokens,
 ];
 
+/// Whether built-in plugins mutate this kind. They receive it with its defaults.
+pub(crate) fn needs_defaults(names: &Names) -> bool {
+    PLUGINS.iter().any(|plugin| plugin.mutates(names))
+}
+
 /// A built-in mutating or validating admission plugin.
 trait Plugin: Sync {
     /// Returns whether the plugin mutates objects of this kind.

@@ -1,6 +1,7 @@
 //! NamespaceLifecycle: rejects creation in missing or terminating namespaces, and deletion of system namespaces.
 
 use corten_api::names::Scope;
+use corten_api::scan;
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
@@ -21,8 +22,6 @@ pub(super) fn check_delete(write: &Attempt<'_>, _new: Option<&Value>) -> Result<
     Ok(())
 }
 
-const DELETION_TIMESTAMP_KEY: &[u8] = b"\"deletionTimestamp\"";
-
 /// Rejects the creation of an object in a namespace that does not exist or is terminating.
 pub(super) fn check_create(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
     if !write.creates_object() {
@@ -35,8 +34,7 @@ pub(super) fn check_create(write: &Attempt<'_>, object: &Value) -> Result<(), St
         return Err(status);
     };
     // This runs for every namespaced create, so scan the raw bytes first and decode only on a match.
-    let maybe_terminating =
-        entry.value.windows(DELETION_TIMESTAMP_KEY.len()).any(|word| word == DELETION_TIMESTAMP_KEY);
+    let maybe_terminating = scan::contains(&entry.value, "deletionTimestamp");
     if !maybe_terminating || storage::decode(entry)?["metadata"]["deletionTimestamp"].is_null() {
         return Ok(());
     }

@@ -1,10 +1,12 @@
 //! Priority: resolves a pod's PriorityClass to a priority value, and allows at most one global default class.
 
 use corten_api::names::Names;
+use corten_api::scan;
 use corten_api::status::Status;
 use serde_json::Value;
 
 use super::{Attempt, Plugin, is_pod};
+use crate::storage;
 
 const CLASSES: &str = "priorityclasses";
 const PREEMPT: &str = "PreemptLowerPriority";
@@ -47,8 +49,10 @@ impl Plugin for Priority {
 
 /// Returns the global default class. If there are several, the lowest value wins, as upstream.
 fn global_default(write: &Attempt<'_>) -> Option<Value> {
-    let classes = write.all(CLASSES, None);
-    let defaults = classes.into_iter().filter(|class| class["globalDefault"] == true);
+    let prefix = storage::prefix(CLASSES, None);
+    let classes = write.snapshot.prefix(&prefix).filter(|(_, entry)| scan::contains(&entry.value, "globalDefault"));
+    let defaults =
+        classes.filter_map(|(_, entry)| storage::decode(entry).ok()).filter(|class| class["globalDefault"] == true);
     defaults.min_by_key(|class| class["value"].as_i64())
 }
 

@@ -162,7 +162,7 @@ impl Trace {
         } else if content_type.contains("yaml") {
             codec::yaml(body).ok()?.0
         } else {
-            serde_json::from_slice(body).ok()?
+            codec::json(body).ok()?.0
         };
         if self.decision.omit_managed_fields {
             remove_managed_fields(&mut object);

@@ -47,7 +47,12 @@ pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, St
             )));
         }
     };
-    result.map_err(|error| Status::bad_request(format!("{error} ({})", summary(&request.body))))
+    result.map_err(|error| refusal(error, |why| Status::bad_request(format!("{why} ({})", summary(&request.body)))))
+}
+
+/// Returns 413 for input that is over a size limit, and otherwise the result of `malformed`.
+pub(crate) fn refusal(error: codec::DecodeError, malformed: impl FnOnce(&str) -> Status) -> Status {
+    if error.is_too_large() { Status::failure(413, "RequestEntityTooLarge", error.0) } else { malformed(&error.0) }
 }
 
 /// Returns the start of a body, for error messages.
@@ -171,7 +176,7 @@ fn conform_to(
         (None, Some(root)) => codec::conform(Schema::shared(), root, &mut value, &mut findings),
         (None, None) => return Err(Status::no_such_path()),
     };
-    conformed.map_err(|error| decode_error(&error.0))?;
+    conformed.map_err(|error| refusal(error, decode_error))?;
     let warnings = field_warnings(query, &findings, |why| decode_error(&format!("strict decoding error: {why}")))?;
     Ok((value, warnings))
 }

@@ -52,7 +52,7 @@ pub(crate) fn list(
     head.push_str(",\"items\":");
     let item = |item: &Bytes| -> Result<Bytes, Status> {
         if format.representation == Representation::Metadata {
-            let mut partial = Vec::with_capacity(item.len() / 2);
+            let mut partial = Vec::new();
             write_partial(format, item, &mut partial)?;
             return Ok(Bytes::from(partial).slice(1..));
         }
@@ -85,7 +85,9 @@ fn protobuf_list(
     };
     let texts = items.iter().map(AsRef::as_ref);
     let chunks = Protobuf::shared().encode_list(version, kind, metadata.to_string().as_bytes(), texts);
-    let bytes = chunks.map_err(|error| Status::internal(corten_base::chain(&error)))?.concat();
+    let [head, mut bytes] = chunks.map_err(|error| Status::internal(corten_base::chain(&error)))?;
+    bytes.reserve_exact(head.len());
+    bytes.splice(..0, head);
     Ok(response::new(StatusCode::OK, PROTOBUF, response::full(bytes)))
 }
 
@@ -107,7 +109,7 @@ pub(crate) fn object(
             ))
         }
         Representation::Metadata => {
-            let mut partial = Vec::with_capacity(bytes.len() / 2);
+            let mut partial = Vec::new();
             write_partial(format, bytes, &mut partial)?;
             Ok(response::json(code, partial))
         }
@@ -133,6 +135,7 @@ pub(crate) fn write_partial(format: ResponseFormat, object: &[u8], out: &mut Vec
     out.extend_from_slice(format.version.as_bytes());
     out.extend_from_slice(b"\",\"metadata\":");
     if let Some(range) = layout::metadata(object) {
+        out.reserve(range.len() + 1);
         out.extend_from_slice(&object[range]);
     } else {
         let object: Value = serde_json::from_slice(object).map_err(Status::internal)?;

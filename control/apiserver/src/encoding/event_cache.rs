@@ -75,7 +75,7 @@ impl<W: PartialEq, V: Clone> RevisionCache<W, V> {
 impl<W, V> Inner<W, V> {
     fn add(&mut self, revision: Revision, size: usize, entry: CacheEntry<W, V>) {
         self.bytes += size;
-        let all = self.entries.entry(revision).or_default();
+        let all = self.entries.entry(revision).or_insert_with(|| Vec::with_capacity(1));
         if all.is_empty() {
             self.order.push_back((revision, size));
         } else if let Some((_, sum)) = self.order.iter_mut().rev().find(|(known, _)| *known == revision) {

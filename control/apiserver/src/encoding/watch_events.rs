@@ -6,7 +6,8 @@
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use corten_api::protobuf::Protobuf;
@@ -14,7 +15,9 @@ use corten_api::status::Status;
 use corten_base::Clock;
 use corten_kinds::KindRef;
 use corten_store::{Entry, Event, Revision};
+use parking_lot::Mutex;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::encoding::event_cache::RevisionCache;
 use crate::encoding::{encode, network_view, table};
@@ -30,17 +33,30 @@ const CHUNK_SIZE: usize = 32 << 10;
 /// Encodings and filter attributes of recent events.
 pub(crate) struct EventCache {
     encodings: RevisionCache<EncodingKey, Bytes>,
-    /// Number of watches that use `encodings`, which is cleared when the last one ends.
-    users: AtomicUsize,
     attributes: RevisionCache<KindId, Arc<ObjectAttributes>>,
+    /// When both were last cleared.
+    cleared: Mutex<Instant>,
 }
 
 impl Default for EventCache {
     fn default() -> Self {
         Self {
             encodings: RevisionCache::new(4 << 20),
-            users: AtomicUsize::new(0),
             attributes: RevisionCache::new(1 << 20),
+            cleared: Mutex::new(Instant::now()),
+        }
+    }
+}
+
+impl EventCache {
+    /// Watchers need an event within moments, so the entries of a past burst are dropped.
+    fn clear_if_due(&self) {
+        const INTERVAL: Duration = Duration::from_secs(10);
+        let mut cleared = self.cleared.lock();
+        if cleared.elapsed() > INTERVAL {
+            *cleared = Instant::now();
+            self.encodings.clear();
+            self.attributes.clear();
         }
     }
 }
@@ -87,15 +103,6 @@ pub(crate) struct EventWriter {
     buffer: BytesMut,
 }
 
-impl Drop for EventWriter {
-    fn drop(&mut self) {
-        let cache = &self.cache;
-        if !self.is_passthrough() && cache.users.fetch_sub(1, Ordering::Relaxed) == 1 {
-            cache.encodings.clear();
-        }
-    }
-}
-
 impl EventWriter {
     pub(crate) fn new(
         cache: &Arc<EventCache>,
@@ -105,7 +112,7 @@ impl EventWriter {
         format: ResponseFormat,
         include: Option<&str>,
     ) -> Self {
-        let events = Self {
+        Self {
             cache: Arc::clone(cache),
             clock: clock.clone(),
             kind: Arc::clone(&target.kind),
@@ -114,11 +121,7 @@ impl EventWriter {
             sent,
             columns_sent: false,
             buffer: BytesMut::new(),
-        };
-        if !events.is_passthrough() {
-            cache.users.fetch_add(1, Ordering::Relaxed);
         }
-        events
     }
 
     /// Whether the buffer should be flushed.
@@ -131,9 +134,10 @@ impl EventWriter {
         self.buffer.is_empty()
     }
 
-    /// Takes the buffered bytes.
+    /// Takes the buffered bytes. An idle watch keeps no buffer.
     pub(crate) fn take(&mut self) -> Option<Bytes> {
-        (!self.buffer.is_empty()).then(|| self.buffer.split().freeze())
+        self.cache.clear_if_due();
+        (!self.buffer.is_empty()).then(|| std::mem::take(&mut self.buffer).freeze())
     }
 
     /// Returns the attributes of an object that selectors match on.
@@ -170,7 +174,8 @@ impl EventWriter {
             previous: matches!(seen, EventObject::Previous(_)),
         };
         let cache = Arc::clone(&self.cache);
-        let make = || self.encode_object(&object);
+        // A copy has no spare capacity, which the cache could not count.
+        let make = || self.encode_object(&object).map(|body| Bytes::copy_from_slice(&body));
         let body = cache.encodings.get_or_compute(change.revision, &change.key, variant, Bytes::len, make)?;
         self.write(event, &body);
         Ok(())
@@ -228,7 +233,7 @@ impl EventWriter {
                 self.transcode(&meta(), "PartialObjectMetadata", object.clone())
             }
             Representation::Metadata => {
-                let mut partial = Vec::with_capacity(object.len() / 2);
+                let mut partial = Vec::new();
                 encode::write_partial(self.format, object, &mut partial)?;
                 Ok(partial.into())
             }

@@ -8,8 +8,10 @@
 //!
 //! Invariant: a request that finds a free seat costs one table lookup, one short lock and a few counter updates.
 
+pub(crate) mod budget;
 pub(crate) mod defaults;
 mod level;
+pub(crate) mod memory;
 pub(crate) mod metrics;
 pub(crate) mod parking;
 mod rules;

@@ -20,7 +20,7 @@ tokio::task_local! {
 
 /// The seat or budget that the current request holds until it ends.
 enum Holding {
-    Seat { _permit: Option<Permit>, budget: Arc<Semaphore> },
+    Seat { _permit: Option<Permit>, memory: Option<OwnedSemaphorePermit>, budget: Arc<Semaphore> },
     Parked { _charge: OwnedSemaphorePermit },
 }
 
@@ -34,24 +34,25 @@ impl Default for Parking {
 }
 
 impl Parking {
-    /// Runs a handler, which holds `permit` until it ends or calls [`park`].
+    /// Runs a handler, which holds `permit` and `memory` until it ends or calls [`park`].
     pub(crate) fn hold<F: Future>(
         &self,
         permit: Option<Permit>,
+        memory: Option<OwnedSemaphorePermit>,
         handler: F,
     ) -> impl Future<Output = F::Output> + use<F> {
-        CURRENT.scope(RefCell::new(Holding::Seat { _permit: permit, budget: Arc::clone(&self.0) }), handler)
+        CURRENT.scope(RefCell::new(Holding::Seat { _permit: permit, memory, budget: Arc::clone(&self.0) }), handler)
     }
 }
 
 /// Releases the seat of the current request, whose objects have `bytes` bytes, if the budget allows it.
 pub(crate) fn park(bytes: usize) {
-    let charge = u32::try_from(bytes.max(MIN_CHARGE)).unwrap_or(u32::MAX);
     // Outside a request there is no seat.
     let _ = CURRENT.try_with(|holding| {
         let mut holding = holding.borrow_mut();
-        if let Holding::Seat { budget, .. } = &*holding
-            && let Ok(charge) = Arc::clone(budget).try_acquire_many_owned(charge)
+        if let Holding::Seat { budget, memory, .. } = &*holding
+            && let bytes = memory.as_ref().map_or(MIN_CHARGE, OwnedSemaphorePermit::num_permits).max(bytes)
+            && let Ok(charge) = Arc::clone(budget).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX))
         {
             *holding = Holding::Parked { _charge: charge };
         }

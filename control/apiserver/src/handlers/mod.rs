@@ -27,6 +27,7 @@ use crate::authn::Authenticator;
 use crate::authz::Authorizer;
 use crate::discovery::{self, openapi, openid};
 use crate::flow_control::Flows;
+use crate::flow_control::memory::RequestMemory;
 use crate::flow_control::parking::Parking;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
@@ -60,13 +61,14 @@ pub(crate) struct Handlers {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) flows: Flows,
     pub(crate) parking: Parking,
+    pub(crate) memory: RequestMemory,
     pub(crate) log_searches: log_search::SearchLimiter,
     /// Where clients reach this server.
     pub(crate) address: SocketAddr,
 }
 
 impl Handlers {
-    /// Handles a request on a resource.
+    /// Handles a request on a resource. The handlers are boxed, because this future is moved several times.
     pub(crate) async fn resource(
         &self,
         request: Request,
@@ -89,21 +91,23 @@ impl Handlers {
             options::write(&request, verb)?;
         }
         if target.kind.is_virtual() {
-            return virtual_kinds::route(self, &request, &target, verb).await;
+            return Box::pin(virtual_kinds::route(self, &request, &target, verb)).await;
         }
         if target.subresource.is_some() {
-            return subresources::route(self, request, &target, verb).await;
+            return Box::pin(subresources::route(self, request, &target, verb)).await;
         }
         let (pipeline, authorizer) = (&*self.pipeline, &*self.authorizer);
         match verb {
             "get" => read::get(pipeline.storage(), &request, &target).await,
-            "list" => read::list(pipeline.storage(), &request, &target).await,
-            "watch" => watch::watch(&self.watches, &request, target).await,
-            "create" if target.name.is_none() => create::create(pipeline, &request, &target).await,
-            "update" if target.name.is_some() => update::update(pipeline, authorizer, &request, &target).await,
-            "patch" if target.name.is_some() => patch::patch(pipeline, authorizer, &request, &target).await,
-            "delete" => delete::delete(pipeline, authorizer, &request, &target).await,
-            "deletecollection" => delete::delete_collection(pipeline, &request, &target).await,
+            "list" => Box::pin(read::list(pipeline.storage(), &self.memory, &request, &target)).await,
+            "watch" => Box::pin(watch::watch(&self.watches, &request, target)).await,
+            "create" if target.name.is_none() => Box::pin(create::create(pipeline, &request, &target)).await,
+            "update" if target.name.is_some() => {
+                Box::pin(update::update(pipeline, authorizer, &request, &target)).await
+            }
+            "patch" if target.name.is_some() => Box::pin(patch::patch(pipeline, authorizer, &request, &target)).await,
+            "delete" => Box::pin(delete::delete(pipeline, authorizer, &request, &target)).await,
+            "deletecollection" => Box::pin(delete::delete_collection(pipeline, &request, &target)).await,
             _ => Err(Status::method_not_allowed()),
         }
     }

@@ -65,7 +65,8 @@ pub(crate) async fn session(
     match *request.method() {
         Method::GET => Ok(uncached(&json!({"issuer": handlers.authenticator.oidc.get().map(Oidc::issuer)}))),
         Method::POST => {
-            let body = read_with_timeout(Limited::new(request.into_body(), MAX_BODY_BYTES).boxed_unsync()).await?;
+            let body =
+                read_with_timeout(Limited::new(request.into_body(), MAX_BODY_BYTES).boxed_unsync(), |_| Ok(())).await?;
             let step = serde_json::from_slice(&body)
                 .map_err(|_| Status::bad_request(r#"the body must be JSON of the form {"code":"CODE"}"#))?;
             Ok(uncached(&sign_in(handlers, step).await?))

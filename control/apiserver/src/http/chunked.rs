@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt;
 
 use crate::http::response::Body;
 
@@ -68,6 +69,38 @@ impl http_body::Body for JsonList {
     }
 }
 
+/// Returns a body that keeps `guard` until the client has read nearly all of it.
+pub(crate) fn holding(body: Body, guard: impl Send + 'static) -> Body {
+    Holding { body, rest: Bytes::new(), _guard: Box::new(guard) }.boxed_unsync()
+}
+
+struct Holding {
+    body: Body,
+    /// A connection accepts a frame of any size at once, so large ones are split.
+    rest: Bytes,
+    _guard: Box<dyn Send>,
+}
+
+impl http_body::Body for Holding {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if self.rest.is_empty() {
+            let Some(Ok(frame)) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else { return Poll::Ready(None) };
+            self.rest = frame.into_data().unwrap_or_default();
+        }
+        let length = self.rest.len().min(CHUNK_SIZE);
+        // A slice would keep the whole buffer alive.
+        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&self.rest.split_to(length))))))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let size = self.body.size_hint().exact();
+        size.map(|size| SizeHint::with_exact(size + self.rest.len() as u64)).unwrap_or_default()
+    }
+}
+
 /// A body that is gzip-compressed as it streams.
 pub(crate) struct Gzip {
     body: Body,
@@ -114,7 +147,6 @@ mod tests {
     use std::io::Read;
 
     use http_body::Body as _;
-    use http_body_util::BodyExt;
 
     use super::*;
     use crate::http::response;
@@ -130,6 +162,16 @@ mod tests {
             let value: serde_json::Value = serde_json::from_slice(&bytes).expect("JSON");
             assert_eq!(value["items"].as_array().map(Vec::len), Some(count));
         }
+    }
+
+    #[tokio::test]
+    async fn a_guard_is_held_while_the_body_is_read() {
+        let guard = std::sync::Arc::new(());
+        let mut body = holding(response::full(vec![0; CHUNK_SIZE + 5]), guard.clone());
+        body.frame().await;
+        assert_eq!((body.size_hint().exact(), std::sync::Arc::strong_count(&guard)), (Some(5), 2));
+        assert_eq!(body.collect().await.expect("bytes").to_bytes().len(), 5);
+        assert_eq!(std::sync::Arc::strong_count(&guard), 1);
     }
 
     #[tokio::test]

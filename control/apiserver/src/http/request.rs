@@ -28,9 +28,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_REJECTED_DRAIN: usize = 256 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reads a body within the read timeout.
-pub(crate) async fn read_with_timeout(body: Incoming) -> Result<Bytes, Status> {
-    tokio::time::timeout(READ_TIMEOUT, read_body(body))
+/// Reads a body within the read timeout. `admit` receives its length so far, and can refuse it.
+pub(crate) async fn read_with_timeout(
+    body: Incoming,
+    admit: impl FnMut(usize) -> Result<(), Status>,
+) -> Result<Bytes, Status> {
+    tokio::time::timeout(READ_TIMEOUT, read_body(body, admit))
         .await
         .unwrap_or_else(|_| Err(super::timeout::exceeded("the request body is incomplete")))
 }
@@ -51,34 +54,25 @@ pub(crate) async fn drain_body(mut body: Incoming) {
 }
 
 /// Reads a body, up to the size limit.
-async fn read_body<B>(body: B) -> Result<Bytes, Status>
-where
-    B: http_body::Body<Data = Bytes>,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let mut body = std::pin::pin!(body);
-    let (mut bytes, mut length) = (BytesMut::new(), 0_usize);
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| {
-            let error: Box<dyn std::error::Error + Send + Sync> = error.into();
-            Status::bad_request(format!("cannot read the request: {error}"))
-        })?;
+async fn read_body(mut body: Incoming, mut admit: impl FnMut(usize) -> Result<(), Status>) -> Result<Bytes, Status> {
+    let (mut read, mut length) = (Ok(BytesMut::new()), 0_usize);
+    while length <= MAX_OVERSIZED_DRAIN
+        && let Some(frame) = body.frame().await
+    {
+        let frame = frame.map_err(|error| Status::bad_request(format!("cannot read the request: {error}")))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
-        if length <= MAX_BODY_BYTES {
+        if length > MAX_BODY_BYTES {
+            let message = format!("Request entity too large: limit is {MAX_BODY_BYTES}");
+            read = Err(Status::failure(413, "RequestEntityTooLarge", message));
+        }
+        read = read.and_then(|bytes| admit(length).map(|()| bytes));
+        if let Ok(bytes) = &mut read {
             bytes.extend_from_slice(&data);
-        } else if length > MAX_OVERSIZED_DRAIN {
-            break;
-        } else {
-            bytes = BytesMut::new();
         }
     }
-    if length > MAX_BODY_BYTES {
-        let message = format!("Request entity too large: limit is {MAX_BODY_BYTES}");
-        return Err(Status::failure(413, "RequestEntityTooLarge", message));
-    }
-    Ok(bytes.freeze())
+    read.map(BytesMut::freeze)
 }
 
 /// Request extension with the client's IP address.

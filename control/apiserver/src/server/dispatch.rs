@@ -121,9 +121,11 @@ impl Server {
     ) -> Result<Response, Status> {
         let proxied = route.as_ref().is_ok_and(Route::is_proxy);
         let accepted = self.run_filters(&mut request, flow).await;
+        let mut share = None;
         if !proxied && let Some(incoming) = request.take_incoming() {
+            let charge = |length| self.handlers.memory.charge_body(&mut share, &request.user.name, length);
             match accepted {
-                Ok(_) => request.body = read_with_timeout(incoming).await?,
+                Ok(_) => request.body = read_with_timeout(incoming, charge).await?,
                 Err(_) => drain_body(incoming).await,
             }
             if let Some(trace) = audit::current() {
@@ -134,9 +136,17 @@ impl Server {
         // Routing errors are reported after authorization, so that they reveal nothing about what is served.
         match route? {
             Route::Resource(target) => {
-                self.handlers.parking.hold(seat, self.handlers.resource(request, target, verb?)).await
+                let mut memory = None;
+                if !proxied && request.method != http::Method::GET {
+                    let stored =
+                        target.name.as_ref().and_then(|_| self.handlers.pipeline.storage().get_bytes(&target).ok());
+                    let content_type = request.header(CONTENT_TYPE).unwrap_or_default();
+                    memory =
+                        self.handlers.memory.reserve(content_type, &request.body, &stored.unwrap_or_default()).await?;
+                }
+                self.handlers.parking.hold(seat, memory, self.handlers.resource(request, target, verb?)).await
             }
-            Route::Other => self.handlers.non_resource(&request).await,
+            Route::Other => self.handlers.non_resource(&request).boxed().await,
         }
     }
 

@@ -34,6 +34,7 @@ use crate::authz::Authorizer;
 use crate::bootstrap;
 use crate::discovery::openapi;
 use crate::flow_control::Flows;
+use crate::flow_control::memory::RequestMemory;
 use crate::flow_control::parking::Parking;
 use crate::handlers::documents::{Documents, RouteRequest};
 use crate::handlers::health::Health;
@@ -181,6 +182,7 @@ impl Server {
             metrics,
             flows: Flows::default(),
             parking: Parking::default(),
+            memory: RequestMemory::default(),
             log_searches: crate::handlers::log_search::SearchLimiter::default(),
             address: SocketAddr::new(config.node_address, config.port),
         };

@@ -1,11 +1,12 @@
 //! The store transaction that writes one object together with its claims and quota charges.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_kinds::AnyKind;
-use corten_store::{Compare, Entry, LeaseId, Op, Outcome, Revision, Snapshot, Store, Txn};
+use corten_store::{Compare, Entry, Op, Outcome, Revision, Snapshot, Store, Txn};
 use serde_json::Value;
 
 use super::{Storage, check_size, claims, encode, unavailable};
@@ -18,7 +19,7 @@ pub(crate) struct Commit<'a> {
     pub(crate) old: Option<(&'a Value, Revision)>,
     /// The new object; `None` deletes.
     pub(crate) new: Option<&'a Value>,
-    pub(crate) lease: LeaseId,
+    pub(crate) time_to_live: Option<Duration>,
     /// Quota updates to write in the same transaction.
     pub(crate) charges: &'a Charges,
     /// The key and revision of a custom object's definition.
@@ -74,7 +75,7 @@ impl Fence {
 
 /// Commits a write together with the object's claims and quota charges.
 pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<CommitResult, Status> {
-    let Commit { kind, key, old, new, lease, charges, definition } = commit;
+    let Commit { kind, key, old, new, time_to_live, charges, definition } = commit;
     let held = |object: Option<&Value>| object.map_or_else(BTreeSet::new, |o| kind.claims(o).into_iter().collect());
     let (before, after): (BTreeSet<String>, BTreeSet<String>) = (held(old.map(|(value, _)| value)), held(new));
     let mut txn = Txn {
@@ -85,6 +86,10 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
         Some(object) => {
             let (value, stamp) = encode(object)?;
             check_size(object, value.len())?;
+            let lease = match time_to_live {
+                Some(time_to_live) => Box::pin(storage.lease(time_to_live, value.len())).await?,
+                None => 0,
+            };
             txn.then.push(Op::Put { key: key.clone(), value, stamp: Some(stamp), lease });
         }
         None => txn.then.push(Op::Delete { key: key.clone() }),

@@ -5,14 +5,17 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use corten_api::names::Scope;
+use corten_api::scan;
 use corten_api::selector::{Fields, Labels};
 use corten_api::status::Status;
 use corten_kinds::KindRef;
+use corten_store::Interest;
+use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::http::request::{Query, Request};
-use crate::storage::{layout, placeholder};
+use crate::storage::placeholder;
 
 /// The selectors of a request.
 pub(crate) struct Filter {
@@ -22,6 +25,8 @@ pub(crate) struct Filter {
     /// Whether the field selector uses more than name and namespace.
     deep: bool,
     hides_placeholder: bool,
+    /// Text that every matching object contains.
+    required: Option<Box<Finder<'static>>>,
 }
 
 /// The metadata fields that selectors read.
@@ -46,18 +51,10 @@ impl std::borrow::Borrow<str> for Text<'_> {
     }
 }
 
-#[derive(Deserialize)]
-struct Outer<'a> {
-    #[serde(borrow, default)]
-    metadata: Meta<'a>,
-}
-
 impl<'a> Meta<'a> {
     fn parse(object: &'a [u8]) -> Option<Self> {
-        match layout::metadata(object) {
-            Some(range) => serde_json::from_slice(&object[range]).ok(),
-            None => serde_json::from_slice::<Outer<'_>>(object).ok().map(|outer| outer.metadata),
-        }
+        let json = &object[scan::start_of(object, &["metadata"])?..];
+        Self::deserialize(&mut serde_json::Deserializer::from_slice(json)).ok()
     }
 }
 
@@ -116,7 +113,10 @@ impl Filter {
             return Err(Status::bad_request(kind.unknown_field(name)));
         }
         let deep = fields.terms.iter().any(|(name, ..)| !is_shallow(name));
-        Ok(Self { kind: kind.clone(), labels, fields, deep, hides_placeholder: false })
+        let values = fields.terms.iter().filter(|(.., equal)| *equal).map(|(_, value, _)| &**value);
+        let values = values.chain(labels.required().map(|(_, value)| value)).filter(|value| is_stored_verbatim(value));
+        let required = values.max_by_key(|value| value.len()).map(|value| Box::new(Finder::new(value).into_owned()));
+        Ok(Self { kind: kind.clone(), labels, fields, deep, required, hides_placeholder: false })
     }
 
     pub(crate) fn from_request(kind: &KindRef, request: &Request) -> Result<Self, Status> {
@@ -147,10 +147,30 @@ impl Filter {
         self.fields.exact("metadata.namespace")
     }
 
+    /// Returns the changes that a watch needs. Each node watches its own pods.
+    pub(crate) fn interest(&self) -> Interest<'_> {
+        match self
+            .fields
+            .exact("spec.nodeName")
+            .filter(|node| self.kind.storage() == "pods" && is_stored_verbatim(node))
+        {
+            Some(node) => Interest::Tag(|pod| scan::strings_of(pod, "\"nodeName\"").collect(), node.as_bytes()),
+            None => Interest::Prefix,
+        }
+    }
+
+    /// Whether an object can match, decided without parsing it.
+    pub(crate) fn may_match(&self, object: &[u8]) -> bool {
+        self.required.as_ref().is_none_or(|required| required.find(object).is_some() || has_escaped_text(object))
+    }
+
     /// Whether an object matches. Parses only as much as the selectors need.
     pub(crate) fn matches(&self, object: &[u8]) -> bool {
         if self.is_empty() {
             return true;
+        }
+        if !self.may_match(object) {
+            return false;
         }
         let Some(meta) = Meta::parse(object).filter(|_| !self.hides(object)) else { return false };
         let label = |key: &str| meta.labels.as_ref().and_then(|labels| labels.get(key)).map(|text| &*text.0);
@@ -185,8 +205,7 @@ impl Filter {
     }
 
     fn fields_of(&self, object: &[u8]) -> Vec<String> {
-        let object: Value = serde_json::from_slice(object).unwrap_or_default();
-        self.kind.fields(&object)
+        self.kind.fields(&without_lists(object, 0))
     }
 
     fn deep_match(&self, values: &[String], of_meta: impl Fn(&str) -> Option<String>) -> bool {
@@ -197,6 +216,27 @@ impl Filter {
             values.get(self.kind.field_names().iter().position(|field| *field == name)?).cloned()
         })
     }
+}
+
+/// Whether the JSON of an object contains a selected value as it is. Absent fields have the values `0` and `false`.
+fn is_stored_verbatim(value: &str) -> bool {
+    !["", "0", "false"].contains(&value)
+        && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte))
+}
+
+/// Whether JSON may have needless escapes. This server writes none, but an etcd client or a conversion webhook can.
+fn has_escaped_text(json: &[u8]) -> bool {
+    memchr::memchr_iter(b'\\', json).any(|at| matches!(json.get(at + 1), Some(b'u' | b'/')))
+}
+
+/// Decodes JSON without its lists, which are most of an object and have no selectable fields.
+fn without_lists(json: &[u8], depth: usize) -> Value {
+    const MAX_DEPTH: usize = 8;
+    if !json.starts_with(b"{") || depth == MAX_DEPTH {
+        return serde_json::from_slice(json).unwrap_or_default();
+    }
+    let members = scan::members(json, 0).filter(|(_, range)| json[range.start] != b'[');
+    members.map(|(key, range)| (String::from_utf8_lossy(key), without_lists(&json[range], depth + 1))).collect()
 }
 
 fn is_shallow(field: &str) -> bool {
@@ -252,6 +292,8 @@ mod tests {
                 ("fieldSelector=metadata.name%21%3Da", false),
                 ("fieldSelector=metadata.namespace%3Dm", false),
                 ("fieldSelector=spec.nodeName%3Dx", true),
+                ("fieldSelector=spec.hostNetwork%3Dfalse,status.podIP%3D", true),
+                ("fieldSelector=spec.nodeName%3Dother", false),
                 ("fieldSelector=spec.nodeName%3Dx,metadata.name%3Db", false),
                 ("fieldSelector=spec.nodeName%3Dx,status.phase%3DRunning,metadata.name%3Da", true),
                 ("fieldSelector=status.phase%21%3DRunning&labelSelector=app", false),

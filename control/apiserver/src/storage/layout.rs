@@ -15,7 +15,7 @@ pub(crate) fn body(object: &[u8]) -> Option<usize> {
 /// Returns the byte range of the metadata object.
 pub(crate) fn metadata(object: &[u8]) -> Option<Range<usize>> {
     let start = body(object)? + b"\"metadata\":".len();
-    Some(start..object_end(object, start)?)
+    Some(start..corten_api::scan::value_end(object, start)?)
 }
 
 /// Returns the resourceVersion, which must be the first metadata field.
@@ -44,34 +44,6 @@ fn skip_string(object: &[u8], at: usize, before: &[u8]) -> Option<usize> {
     object.get(at..)?.starts_with(before).then_some(())?;
     let length = object.get(start..)?.iter().position(|&byte| byte == b'"')?;
     (!object[start..start + length].contains(&b'\\')).then_some(start + length + 1)
-}
-
-/// Returns the offset after the JSON object that begins at `start`.
-fn object_end(json: &[u8], start: usize) -> Option<usize> {
-    let (mut at, mut depth) = (start, 0_usize);
-    loop {
-        match json.get(at)? {
-            b'{' | b'[' => depth += 1,
-            b'}' | b']' => {
-                depth = depth.checked_sub(1)?;
-                if depth == 0 {
-                    return Some(at + 1);
-                }
-            }
-            b'"' => {
-                at += 1;
-                loop {
-                    at += json.get(at..)?.iter().position(|byte| matches!(byte, b'"' | b'\\'))?;
-                    if json[at] == b'"' {
-                        break;
-                    }
-                    at += 2;
-                }
-            }
-            _ => {}
-        }
-        at += 1;
-    }
 }
 
 #[cfg(test)]

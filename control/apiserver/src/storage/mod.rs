@@ -3,6 +3,7 @@
 pub(crate) mod claims;
 pub(crate) mod commit;
 pub(crate) mod conversion;
+mod expiry;
 pub(crate) mod filter;
 pub(crate) mod kinds;
 pub(crate) mod layout;
@@ -10,13 +11,12 @@ pub(crate) mod placeholder;
 pub(crate) mod synced_index;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::Typed;
 use corten_api::status::Status;
 use corten_base::{Clock, Random};
-use corten_store::{Entry, LeaseId, Outcome, Revision, Snapshot, Store, StoreError, Txn};
+use corten_store::{Entry, Outcome, Revision, Snapshot, Store, StoreError, Txn};
 use serde_json::{Map, Value};
 
 use crate::http::route::Target;
@@ -31,8 +31,7 @@ pub(crate) struct Storage {
     random: Random,
     /// Whether Services can get IPv6 cluster IPs.
     dual_stack: bool,
-    /// The current minute and the lease that its expiring objects share.
-    shared_lease: tokio::sync::Mutex<Option<(i64, LeaseId)>>,
+    shared_lease: tokio::sync::Mutex<Option<expiry::SharedLease>>,
     kinds: SyncedIndex<KindIndex>,
     /// Calls conversion webhooks.
     outbound: Arc<Outbound>,
@@ -94,28 +93,12 @@ impl Storage {
         parse(&self.get_bytes(target)?)
     }
 
-    /// Returns the lease for an object with a TTL. Objects written in the same minute share one lease.
-    pub(crate) async fn lease(&self, time_to_live: Duration) -> Result<LeaseId, Status> {
-        const BUCKET_SECONDS: i64 = 60;
-        let minute = self.clock.now().as_second() / BUCKET_SECONDS;
-        let mut shared = self.shared_lease.lock().await;
-        if let Some((granted_in, lease)) = *shared
-            && granted_in == minute
-        {
-            return Ok(lease);
-        }
-        let time_to_live = time_to_live + Duration::from_secs(BUCKET_SECONDS.unsigned_abs());
-        let lease = self.store.grant(time_to_live).await.map_err(unavailable)?;
-        *shared = Some((minute, lease));
-        Ok(lease)
-    }
-
     /// Executes a transaction.
     pub(crate) async fn transact(&self, txn: Txn) -> Result<Outcome, Status> {
         let result = self.store.transact(txn).await;
         // The shared lease can end early, for example while the machine is suspended.
         if let Err(StoreError::LeaseNotFound(id)) = &result {
-            self.shared_lease.lock().await.take_if(|(_, lease)| lease == id);
+            self.shared_lease.lock().await.take_if(|lease| lease.id == *id);
         }
         result.map_err(unavailable)
     }
@@ -185,7 +168,7 @@ pub(crate) fn encode(object: &Value) -> Result<(Bytes, u32), Status> {
         }
     }
     text.push(b'}');
-    // The buffer lives as long as the stored object.
+    // Queues and logs count its length.
     text.shrink_to_fit();
     let offset = u32::try_from(offset).map_err(Status::internal)?;
     Ok((Bytes::from(text), offset))

@@ -33,7 +33,7 @@ struct State<I> {
 impl<I: Index> State<I> {
     /// Applies the changes committed since the last sync.
     fn catch_up(&mut self, store: &Store) {
-        let target = store.snapshot().revision();
+        let target = store.revision();
         if self.watches.is_empty() || self.drain_watches().is_err() {
             self.reload(store);
         } else {
@@ -75,7 +75,7 @@ impl<I: Index> SyncedIndex<I> {
 
     /// Brings the index up to date and passes it to the closure.
     pub(crate) fn read<R>(&self, look: impl FnOnce(&I) -> R) -> R {
-        let now = self.store.snapshot().revision();
+        let now = self.store.revision();
         let state = self.state.read();
         if state.revision >= now {
             return look(&state.index);

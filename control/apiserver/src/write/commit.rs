@@ -73,13 +73,10 @@ impl Pipeline {
             }
             let requested = change.new_object().map(|object| &*object);
             let new = converted.as_ref().or(requested);
-            let lease = match request.kind.time_to_live() {
-                Some(ttl) if new.is_some() && !matches!(intent, Intent::Delete(_)) => self.storage.lease(ttl).await?,
-                _ => 0,
-            };
+            let time_to_live = request.kind.time_to_live().filter(|_| !matches!(intent, Intent::Delete(_)));
             let old = request.old.map(|old| (old, revision));
             let (kind, definition) = (request.kind, definition.clone());
-            let transaction = Commit { kind, key: key.clone(), old, new, lease, charges: &charges, definition };
+            let transaction = Commit { kind, key: key.clone(), old, new, time_to_live, charges: &charges, definition };
             let mut record = self.begin_record(write, request, intent, stored, requested);
             let result = commit::commit(&self.storage, transaction).await;
             // After a 503 the transaction may still commit.

@@ -69,6 +69,7 @@ pub(crate) struct Write<'a> {
     /// The request, which names the field manager of a write that does not track fields.
     request: Option<&'a Request>,
     dry_run: bool,
+    shows_managers: bool,
     /// Receives the warnings of the last attempt, also if it fails.
     warnings: Option<&'a corten_kinds::Warnings>,
     pub(crate) converter: Converter<'a>,
@@ -83,6 +84,7 @@ impl<'a> Write<'a> {
             origin: Origin::Server,
             request: None,
             dry_run: false,
+            shows_managers: true,
             warnings: None,
             converter: Converter::new(&*target.kind),
         }
@@ -101,6 +103,11 @@ impl<'a> Write<'a> {
 
     pub(crate) fn dry_run(self, dry_run: bool) -> Self {
         Self { dry_run, ..self }
+    }
+
+    /// Sets whether the object passed to an [`UpdateFn`] has its `managedFields`, which are costly to copy.
+    pub(crate) fn shows_managers(self, shows_managers: bool) -> Self {
+        Self { shows_managers, ..self }
     }
 
     /// Returns the name of the field manager; empty if there is none.
@@ -229,7 +236,7 @@ impl Pipeline {
         intent: Intent<'_>,
         warnings: &corten_kinds::Warnings,
     ) -> Result<Outcome, Status> {
-        let Prepared { name, stored, mut object, managers } =
+        let Prepared { name, stored, mut object, is_defaulted, managers } =
             prepare::prepare(&self.storage, write, intent, warnings).await?;
         let origin = match (write.origin, intent) {
             (Origin::Client(_), Intent::Delete(options)) => Origin::Deletion(&options.as_given),
@@ -248,7 +255,9 @@ impl Pipeline {
         let mut unmutated = None;
         if let Some(admission) = admission {
             let managed_fields = managers.new.as_ref().or(managers.old.as_ref());
-            unmutated = admission.mutate(&AdmissionRequest { managed_fields, ..request }, object.as_mut()).await?;
+            unmutated = admission
+                .mutate(&AdmissionRequest { managed_fields, ..request }, object.as_mut(), is_defaulted)
+                .await?;
         }
         let mutated = object.as_ref().filter(|_| unmutated.is_some());
         let mutated_name = mutated.map(|object| metadata::mutated_name(write.target, object)).transpose()?;

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::managed_fields::{self, Tracking};
 use super::{Intent, UpdateFn, Write, metadata};
+use crate::admission;
 use crate::encoding::decode;
 use crate::http::route::Target;
 use crate::storage::{self, Storage, layout};
@@ -17,6 +18,7 @@ pub(super) struct Prepared {
     pub(super) stored: Option<Stored>,
     /// The new object without its `managedFields`; `None` for a delete.
     pub(super) object: Option<Value>,
+    pub(super) is_defaulted: bool,
     pub(super) managers: Managers,
 }
 
@@ -52,7 +54,13 @@ pub(super) async fn prepare(
             let converted = storage.entry_to_request_version(&*write.target.kind, &mut entry).await;
             let object = converted.and_then(|()| storage::decode(&entry));
             let stored = Some(Stored { entry, object, is_outdated: false });
-            Ok(Prepared { name: write.target.name().to_owned(), stored, object: None, managers: Managers::default() })
+            Ok(Prepared {
+                name: write.target.name().to_owned(),
+                stored,
+                object: None,
+                is_defaulted: false,
+                managers: Managers::default(),
+            })
         }
     }
 }
@@ -66,19 +74,25 @@ fn create(storage: &Storage, write: &Write<'_>, mut object: Value) -> Result<Pre
     let kind = &*write.target.kind;
     let given = managed_fields::take(&mut object);
     decode::omit_empty(kind, &mut object);
-    let object = metadata::for_create(storage, kind, write.target.namespace.as_deref(), object)?;
+    let mut object = metadata::for_create(storage, kind, write.target.namespace.as_deref(), object)?;
     // The client owns the defaults of its fields, but not what admission and the strategy add later.
+    let mut is_defaulted = false;
     let new = match write.tracking {
         Tracking::Update(_) => {
             // Custom objects are defaulted when they are decoded.
             let defaulted = kind.custom().is_none().then(|| kind.defaulted(&object)).transpose()?;
-            let defaulted = defaulted.as_ref().unwrap_or(&object);
-            managed_fields::for_create(storage.clock(), &write.converter, write.tracking, given.as_ref(), defaulted)
+            let tracked = defaulted.as_ref().unwrap_or(&object);
+            let new =
+                managed_fields::for_create(storage.clock(), &write.converter, write.tracking, given.as_ref(), tracked);
+            if let Some(defaulted) = defaulted.filter(|_| admission::needs_defaults(kind.stored())) {
+                (object, is_defaulted) = (defaulted, true);
+            }
+            new
         }
         Tracking::Untracked | Tracking::Precomputed => given,
     };
     let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    Ok(Prepared { name, stored: None, object: Some(object), managers: Managers { old: None, new } })
+    Ok(Prepared { name, stored: None, object: Some(object), is_defaulted, managers: Managers { old: None, new } })
 }
 
 async fn update(
@@ -96,6 +110,7 @@ async fn update(
         version != Some(kind.storage_version()) || (kind.is_storage_version() && entry.value != as_stored)
     });
     let mut old = storage::decode(&entry)?;
+    let hidden = if write.shows_managers { None } else { managed_fields::take(&mut old) };
     write.converter.prefetch(storage, || drop(compute(&old))).await?;
     let (mut new, decode_warnings) = compute(&old)?;
     warnings.extend(decode_warnings);
@@ -104,10 +119,11 @@ async fn update(
         return Err(Status::modified(target.kind.names(), target.name()));
     }
     metadata::for_update(target, &old, &mut new)?;
-    let managers = Managers { old: managed_fields::take(&mut old), new: managed_fields::take(&mut new) };
+    let managers =
+        Managers { old: hidden.or_else(|| managed_fields::take(&mut old)), new: managed_fields::take(&mut new) };
     // Empty fields that an earlier release stored, or that the client omits, are not a change.
     decode::settle_empty(kind, &mut old);
     decode::settle_empty(kind, &mut new);
     let stored = Some(Stored { entry, object: Ok(old), is_outdated });
-    Ok(Prepared { name: target.name().to_owned(), stored, object: Some(new), managers })
+    Ok(Prepared { name: target.name().to_owned(), stored, object: Some(new), is_defaulted: false, managers })
 }

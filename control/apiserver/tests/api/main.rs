@@ -22,6 +22,7 @@ mod flow_control;
 mod history;
 #[cfg(test)]
 mod lagging_replica;
+mod limits;
 mod nodes;
 mod non_resource_endpoints;
 mod permissions;

@@ -63,18 +63,19 @@ pub fn apply(
         _ => managers,
     };
     let live_or_blank = live.unwrap_or(&blank);
-    let run = |force| run(typed, reset, managers.clone(), author, live_or_blank, &config, force);
-    let applied = match run(force) {
-        Err(conflicts) if author.manager == KUBECTL => match client_side_applied_fields(typed, live_or_blank) {
+    let run = |managers, force| run(typed, reset, managers, author, live_or_blank, &config, force);
+    let for_retry = (author.manager == KUBECTL).then(|| managers.clone());
+    let applied = match (run(managers, force), for_retry) {
+        (Err(conflicts), Some(managers)) => match client_side_applied_fields(typed, live_or_blank) {
             // Conflicts on fields set by client-side apply are forced.
             Some(allowed) => {
                 let remaining: Vec<Conflict> =
                     conflicts.into_iter().filter(|conflict| !allowed.contains(&conflict.path)).collect();
-                if remaining.is_empty() { run(true) } else { Err(remaining) }
+                if remaining.is_empty() { run(managers, true) } else { Err(remaining) }
             }
             None => Err(conflicts),
         },
-        other => other,
+        (other, _) => other,
     };
     let mut applied = applied.map_err(ApplyError::Conflicts)?;
     if author.manager == KUBECTL && author.subresource.is_empty() {

@@ -36,6 +36,10 @@ fn object(set: &FieldSet, member: bool) -> Map<String, Value> {
 /// Decodes FieldsV1. Path elements of unknown types are skipped.
 pub(super) fn decode(value: &Value) -> Result<FieldSet, String> {
     let Value::Object(map) = value else { return Err("fieldsV1 must be an object".to_owned()) };
+    decode_map(map)
+}
+
+pub(super) fn decode_map(map: &Map<String, Value>) -> Result<FieldSet, String> {
     let mut set = FieldSet::default();
     for (key, below) in map {
         if key == "." {

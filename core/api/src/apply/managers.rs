@@ -99,7 +99,7 @@ impl Entry {
     pub(super) fn set(&self) -> FieldSet {
         match &self.fields {
             Fields::Set(set) => set.clone(),
-            Fields::Raw(map) => fields_v1::decode(&Value::Object(map.clone())).unwrap_or_default(),
+            Fields::Raw(map) => fields_v1::decode_map(map).unwrap_or_default(),
         }
     }
 
@@ -300,22 +300,12 @@ impl Managers {
     /// Whether two values of `metadata.managedFields` are equal, ignoring timestamps.
     #[must_use]
     pub fn equal_ignoring_time(left: Option<&Value>, right: Option<&Value>) -> bool {
-        let without_time = |value: Option<&Value>| -> Vec<String> {
-            let entries = value.and_then(Value::as_array).into_iter().flatten();
-            let mut lines: Vec<String> = entries
-                .map(|entry| {
-                    let mut entry = entry.clone();
-                    if let Some(map) = entry.as_object_mut() {
-                        map.shift_remove("time");
-                    }
-                    entry.to_string()
-                })
-                .collect();
-            // Entries are ordered by timestamp, so sort them again.
-            lines.sort_unstable();
-            lines
-        };
-        left == right || without_time(left) == without_time(right)
+        let [left, right] = [left, right].map(|list| list.and_then(Value::as_array).map_or(&[][..], Vec::as_slice));
+        let fields = ["manager", "operation", "apiVersion", "subresource", "fieldsV1"];
+        // The order depends on the timestamps. No two entries of a list are equal.
+        let has_equal =
+            |entry: &Value| right.iter().any(|other| fields.iter().all(|field| entry[field] == other[field]));
+        left.len() == right.len() && left.iter().all(has_equal)
     }
 
     /// Whether a client asks to clear managedFields: an empty list, or a single empty entry.

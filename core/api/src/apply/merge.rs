@@ -21,13 +21,13 @@ fn merged(node: Node<'_>, live: Option<&Value>, config: &Value) -> Value {
     match shape {
         Shape::Leaf => config.clone(),
         Shape::Set | Shape::Keyed(..) => {
-            let items = |value: Option<&Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
-            let (old, new) = (items(live), items(Some(config)));
+            let [old, new] =
+                [live, Some(config)].map(|list| list.and_then(Value::as_array).map_or(&[][..], Vec::as_slice));
             // Both are empty: use the configuration, which may distinguish null from an empty list.
             if old.is_empty() && new.is_empty() {
                 return config.clone();
             }
-            Value::Array(merge_lists(node, shape, &old, &new))
+            Value::Array(merge_lists(node, shape, old, new))
         }
         Shape::Struct(_) | Shape::Map(_) => {
             let empty = Map::new();
@@ -35,19 +35,18 @@ fn merged(node: Node<'_>, live: Option<&Value>, config: &Value) -> Value {
             if old.is_empty() && new.is_empty() {
                 return config.clone();
             }
-            let mut map = old.clone();
-            for (key, value) in new {
-                let inner = match shape {
-                    Shape::Struct(object) => match node.member(object, key) {
-                        Some(inner) => inner,
-                        None => continue,
-                    },
-                    Shape::Map(inner) => inner,
-                    _ => continue,
-                };
-                let value = merge(inner, old.get(key), value);
-                map.insert(key.clone(), value);
+            let merge_field = |key: &str, old: Option<&Value>, new: &Value| match shape {
+                Shape::Struct(object) => Some(merge(node.member(object, key)?, old, new)),
+                Shape::Map(inner) => Some(merge(inner, old, new)),
+                _ => None,
+            };
+            let mut map = Map::with_capacity(old.len().max(new.len()));
+            for (key, old) in old {
+                let merged = new.get(key).and_then(|new| merge_field(key, Some(old), new));
+                map.insert(key.clone(), merged.unwrap_or_else(|| old.clone()));
             }
+            let added = new.iter().filter(|(key, _)| !old.contains_key(*key));
+            map.extend(added.filter_map(|(key, new)| Some((key.clone(), merge_field(key, None, new)?))));
             Value::Object(map)
         }
     }

@@ -15,6 +15,9 @@ use crate::schema::{Field, Object, Scalar, Schema, Type, TypeRef};
 /// Maximum nesting depth of an object. Client parsers accept 128 levels, and lists and watch events add a few.
 const MAX_DEPTH: usize = 100;
 
+/// Maximum memory of the list items of a typed object. An item takes the space of all its fields, even if it is empty.
+const MAX_TYPED_BYTES: usize = 16 << 20;
+
 /// Go's zero time, meaning unset.
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 const ZERO_MICRO_TIME: &str = "0001-01-01T00:00:00.000000Z";
@@ -60,12 +63,23 @@ fn walk(
     if !is_within_depth(value, MAX_DEPTH) {
         return Err(DecodeError(format!("json: the value nests deeper than {MAX_DEPTH} levels")));
     }
-    let (path, go_path, holder) = (String::new(), String::new(), String::new());
+    let (path, go_path) = (String::with_capacity(128), String::with_capacity(128));
     let mut duplicates: HashMap<String, Vec<DuplicateKey>> = HashMap::new();
     for duplicate in std::mem::take(&mut errors.duplicates) {
         duplicates.entry(duplicate.object.clone()).or_default().push(duplicate);
     }
-    Walk { schema, errors, duplicates, is_whole, path, go_path, holder }.value(root, value)
+    Walk { schema, errors, duplicates, is_whole, path, go_path, holder: "", typed_bytes: 0 }.value(root, value)
+}
+
+/// Estimates the size of a type's Rust struct, which has its nested structs inline.
+fn typed_size(schema: &Schema, ty: TypeRef, depth: usize) -> usize {
+    match schema.get(ty) {
+        // The schemas of a CustomResourceDefinition are recursive, and never typed.
+        Type::Object(object) if depth < 8 && !object.name.ends_with(".JSONSchemaProps") => {
+            object.fields().iter().map(|field| typed_size(schema, field.ty, depth + 1)).sum()
+        }
+        _ => size_of::<String>(),
+    }
 }
 
 struct Walk<'a> {
@@ -80,7 +94,8 @@ struct Walk<'a> {
     /// Without indexes, as Go's decoder reports it: `spec.containers.image`.
     go_path: String,
     /// Name of the Go struct that contains the value.
-    holder: String,
+    holder: &'a str,
+    typed_bytes: usize,
 }
 
 impl Walk<'_> {
@@ -91,6 +106,7 @@ impl Walk<'_> {
             Type::Scalar(scalar) => self.scalar(*scalar, value),
             Type::List(item) => {
                 let Value::Array(items) = value else { return Err(self.wrong_type(ty, value)) };
+                self.charge(*item, items.len())?;
                 for (index, entry) in items.iter_mut().enumerate() {
                     let length = self.path.len();
                     let _ = write!(self.path, "[{index}]");
@@ -117,7 +133,7 @@ impl Walk<'_> {
             }
             Type::Object(object) => {
                 let Value::Object(map) = value else { return Err(self.wrong_type(ty, value)) };
-                let holder = std::mem::replace(&mut self.holder, object.go_name().to_owned());
+                let holder = std::mem::replace(&mut self.holder, object.go_name());
                 let mut duplicates = self.take_duplicates(|key| object.field(key).is_some());
                 let (mut failure, mut index) = (None, 0);
                 map.retain(|key, entry| {
@@ -146,6 +162,18 @@ impl Walk<'_> {
                 failure.map_or(Ok(()), Err)
             }
         }
+    }
+
+    /// Adds the items of a list to the size of the typed object.
+    fn charge(&mut self, item: TypeRef, count: usize) -> Result<(), DecodeError> {
+        self.typed_bytes += count * typed_size(self.schema, item, 0);
+        if self.typed_bytes <= MAX_TYPED_BYTES {
+            return Ok(());
+        }
+        let (path, limit) = (&self.path, MAX_TYPED_BYTES >> 20);
+        Err(DecodeError::too_large(&format!(
+            "with the {count} items of {path}, the decoded object exceeds {limit} MiB"
+        )))
     }
 
     /// Sets missing required times to Go's zero time.

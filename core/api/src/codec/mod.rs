@@ -9,6 +9,9 @@ pub(crate) use conform::conform_partial;
 pub use parse::json;
 pub use yaml::yaml;
 
+/// Maximum number of values in a document. A few bytes of input can take hundreds once decoded.
+pub const MAX_VALUES: usize = 200_000;
+
 /// Maximum number of strict decoding errors, as upstream; bounds the size of the response.
 const MAX_STRICT_ERRORS: usize = 100;
 
@@ -94,3 +97,22 @@ impl StrictErrors {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DecodeError(pub String);
+
+/// How the message of an exceeded size limit begins.
+const TOO_LARGE: &str = "Request entity too large: ";
+
+impl DecodeError {
+    pub(crate) fn too_large(why: &str) -> Self {
+        Self(format!("{TOO_LARGE}{why}; split it into several objects"))
+    }
+
+    pub(crate) fn too_many_values() -> Self {
+        Self::too_large(&format!("the object has more than {MAX_VALUES} values"))
+    }
+
+    /// Whether the input is over a size limit, rather than malformed.
+    #[must_use]
+    pub fn is_too_large(&self) -> bool {
+        self.0.starts_with(TOO_LARGE)
+    }
+}

@@ -1,12 +1,13 @@
 //! JSON parsing with duplicate key detection.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt::{self, Write};
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
-use super::{DecodeError, DuplicateKey, MAX_STRICT_ERRORS, StrictErrors};
+use super::{DecodeError, DuplicateKey, MAX_STRICT_ERRORS, MAX_VALUES, StrictErrors};
 
 /// Parses JSON and reports duplicate keys (the last one wins, as in Go). Nesting is limited to 128 levels; no input
 /// panics.
@@ -16,12 +17,16 @@ pub fn json(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
     let value = Node(&state)
         .deserialize(&mut deserializer)
         .and_then(|value| deserializer.end().map(|()| value))
-        .map_err(|error| DecodeError(format!("json parse error: {error}")))?;
+        .map_err(|error| match state.values.get() {
+            ..=MAX_VALUES => DecodeError(format!("json parse error: {error}")),
+            _ => DecodeError::too_many_values(),
+        })?;
     Ok((value, state.errors.into_inner()))
 }
 
 #[derive(Default)]
 struct State {
+    values: Cell<usize>,
     errors: RefCell<StrictErrors>,
     /// Path of the value that is being read.
     path: RefCell<String>,
@@ -58,6 +63,9 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        if self.0.values.replace(self.0.values.get() + 1) == MAX_VALUES {
+            return Err(D::Error::custom("too many values"));
+        }
         deserializer.deserialize_any(self)
     }
 }
@@ -115,10 +123,14 @@ impl<'de> Visitor<'de> for Node<'_> {
         let mut map = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
             let value = self.0.within(|path| append(path, &key), || entries.next_value_seed(Node(self.0)))?;
-            if map.contains_key(&key) {
-                self.0.record_duplicate(&key, map.len());
+            let distinct = map.len();
+            match map.entry(key) {
+                Entry::Vacant(entry) => drop(entry.insert(value)),
+                Entry::Occupied(mut entry) => {
+                    self.0.record_duplicate(entry.key(), distinct);
+                    entry.insert(value);
+                }
             }
-            map.insert(key, value);
         }
         Ok(Value::Object(map))
     }

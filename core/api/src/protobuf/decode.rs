@@ -8,14 +8,11 @@ use serde_json::{Map, Number, Value};
 
 use super::wire::{BYTES, FIXED64, Reader, VARINT};
 use super::{Field, Kind, MAGIC, Message, MessageRef, Or, Protobuf, Shape};
-use crate::codec::DecodeError;
+use crate::codec::{DecodeError, MAX_VALUES};
 use crate::{duration, quantity};
 
 /// Maximum message nesting depth, the same as for JSON.
 const MAX_DEPTH: usize = 100;
-/// Maximum number of values in an object. Two bytes of protobuf can expand to a large empty message; this bounds the
-/// expansion.
-const MAX_VALUES: usize = 500_000;
 
 pub(super) struct Decoder<'a> {
     protobuf: &'a Protobuf,
@@ -305,7 +302,8 @@ impl<'a> Decoder<'a> {
     fn count(&mut self) -> Result<(), DecodeError> {
         self.values += 1;
         if self.values > MAX_VALUES {
-            return Err(DecodeError(format!("proto: the object has more than {MAX_VALUES} values")));
+            self.located = true;
+            return Err(DecodeError::too_many_values());
         }
         Ok(())
     }

@@ -225,7 +225,8 @@ impl Message {
     }
 
     fn by_name(&self, name: &str) -> Option<usize> {
-        self.slots.binary_search_by(|slot| (*slot.field.name).cmp(name)).ok()
+        // Most names differ in length, which makes this faster than a binary search.
+        self.slots.iter().position(|slot| *slot.field.name == *name)
     }
 
     /// Looks up a field by JSON name, including fields of inlined messages.

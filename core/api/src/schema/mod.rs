@@ -214,6 +214,10 @@ impl Object {
     /// A field by its JSON name.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&Field> {
+        // Most names differ in length, which makes a scan faster than a binary search.
+        if self.fields.len() <= 64 {
+            return self.fields.iter().find(|field| *field.name == *name);
+        }
         let at = self.fields.binary_search_by(|field| (*field.name).cmp(name)).ok()?;
         self.fields.get(at)
     }

@@ -97,12 +97,12 @@ impl Labels {
     /// Returns the value that the selector requires for label `key`, if any.
     #[must_use]
     pub fn exact(&self, key: &str) -> Option<&str> {
-        self.requirements.iter().find(|requirement| requirement.key == key).and_then(|requirement| {
-            match (requirement.operator, requirement.values.as_slice()) {
-                (Operator::Equals | Operator::DoubleEquals | Operator::In, [value]) => Some(value.as_str()),
-                _ => None,
-            }
-        })
+        Some(self.requirements.iter().find(|requirement| requirement.key == key)?.exact()?.1)
+    }
+
+    /// Returns the labels that every selected object has.
+    pub fn required(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.requirements.iter().filter_map(Requirement::exact)
     }
 
     /// Whether an object with these labels is selected.
@@ -125,6 +125,13 @@ impl Labels {
 }
 
 impl Requirement {
+    fn exact(&self) -> Option<(&str, &str)> {
+        match (self.operator, self.values.as_slice()) {
+            (Operator::Equals | Operator::DoubleEquals | Operator::In, [value]) => Some((&self.key, value)),
+            _ => None,
+        }
+    }
+
     /// Creates a requirement, validating its key and values.
     pub(super) fn checked(key: &str, operator: Operator, mut values: Vec<String>) -> Result<Self, ParseSelectorError> {
         let mut problems = Vec::new();

@@ -81,7 +81,7 @@ pub(super) async fn mutate(
                 return Ok(subject.into_changed());
             }
             rounds.current = 1;
-            subject.edit(|object| admission.run_mutating_plugins(request, object))?;
+            subject.edit(|object| admission.run_mutating_plugins(request, object, false))?;
         }
     }
     .boxed()

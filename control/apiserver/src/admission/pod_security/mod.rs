@@ -9,12 +9,13 @@ mod restricted;
 use std::collections::BTreeMap;
 
 use corten_api::field::FieldErrors;
+use corten_api::scan;
 use corten_api::status::Status;
 use serde_json::Value;
 
 use self::check::{Check, Violation};
 use super::{Attempt, Plugin, is_pod};
-use crate::audit;
+use crate::{audit, storage};
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 /// Maximum number of existing pods checked when a namespace's enforce level becomes stricter.
@@ -106,6 +107,11 @@ impl Plugin for PodSecurity {
             return validate_namespace(write, object);
         }
         let Some(pod) = pod_to_check(write, object) else { return Ok(()) };
+        // Most namespaces have no policy, and need not be decoded.
+        let stored = write.snapshot.get(&storage::key("namespaces", None, write.namespace.unwrap_or_default()));
+        if !audit::is_audited() && !stored.is_some_and(|entry| scan::contains(&entry.value, "pod-security")) {
+            return Ok(());
+        }
         let Some(namespace) = write.find("namespaces", None, write.namespace.unwrap_or_default())? else {
             return Ok(());
         };

@@ -57,8 +57,15 @@ async fn try_recount(storage: &Storage, namespace: Option<&str>, name: &str) -> 
         let fence = namespace.filter(|_| hard_changed).map(|namespace| Fence::read(&snapshot, namespace, true));
         let charges = &Charges { list: Vec::new(), fence };
         let before = Some((&old, entry.mod_revision));
-        let commit =
-            Commit { kind, key: key.clone(), old: before, new: Some(&new), lease: 0, charges, definition: None };
+        let commit = Commit {
+            kind,
+            key: key.clone(),
+            old: before,
+            new: Some(&new),
+            time_to_live: None,
+            charges,
+            definition: None,
+        };
         let committed = commit::commit(storage, commit).await?;
         if matches!(committed, CommitResult::Done(..)) && !hard_changed {
             return Ok(());

@@ -94,7 +94,7 @@ pub(crate) async fn bind(
         new["status"]["conditions"] = others.chain([condition]).collect::<Vec<_>>().into();
         Ok((new, Warnings::new()))
     };
-    let write = Write::from_request(request, target, Tracking::Untracked);
+    let write = Write::from_request(request, target, Tracking::Untracked).shows_managers(false);
     pipeline.update_internal(&write, &change).await?;
     Ok(success())
 }

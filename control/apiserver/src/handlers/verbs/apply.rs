@@ -70,8 +70,8 @@ pub(crate) async fn apply_scale(
 
 /// Decodes the apply configuration in a body, with its warnings.
 fn configuration(request: &Request, names: &Names) -> Result<(Value, Warnings), Status> {
-    let (mut config, findings) =
-        codec::yaml(&request.body).map_err(|error| Status::bad_request(format!("error decoding YAML: {error}")))?;
+    let (mut config, findings) = codec::yaml(&request.body)
+        .map_err(|error| decode::refusal(error, |why| Status::bad_request(format!("error decoding YAML: {why}"))))?;
     let Value::Object(map) = &mut config else {
         return Err(Status::bad_request("error decoding YAML: the configuration is not an object"));
     };
@@ -171,7 +171,7 @@ fn finish(request: &Request, target: &Target, object: Value, managers: Managers)
 fn apply_error(problem: ApplyError, target: &Target, config: &Value) -> Status {
     match problem {
         ApplyError::Conflicts(list) => conflicts(&list),
-        ApplyError::Invalid(why) => {
+        ApplyError::Invalid(why) => decode::refusal(codec::DecodeError(why), |why| {
             let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
             let namespace = target.namespace.clone().unwrap_or_default();
             Status::bad_request(format!(
@@ -180,6 +180,6 @@ fn apply_error(problem: ApplyError, target: &Target, config: &Value) -> Status {
                 text(&config["apiVersion"]),
                 text(&config["kind"]),
             ))
-        }
+        }),
     }
 }

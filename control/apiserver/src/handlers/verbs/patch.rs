@@ -36,7 +36,8 @@ pub(crate) async fn patch(
     let format = negotiate::accept(request.header(ACCEPT))?;
     let manager = FieldManager::from_request(request, target);
     let patch = Patch::read(request, &*target.kind)?;
-    let write = Write::from_request(request, target, Tracking::Update(&manager));
+    let write =
+        Write::from_request(request, target, Tracking::Update(&manager)).shows_managers(patch.may_use_managers());
     let written = pipeline.update(&write, &|old| patch.apply(request, &*target.kind, old)).await?;
     let clock = pipeline.storage().clock();
     encode::object(clock, request, format, &*target.kind, &written.object, StatusCode::OK)
@@ -51,7 +52,7 @@ pub(crate) enum Patch {
 
 impl Patch {
     pub(crate) fn read(request: &Request, kind: &dyn AnyKind) -> Result<Self, Status> {
-        let bad = |error: codec::DecodeError| Status::bad_request(format!("error decoding patch: {error}"));
+        let bad = |error| decode::refusal(error, |why| Status::bad_request(format!("error decoding patch: {why}")));
         let parse = || codec::json(&request.body).map_err(bad);
         // Custom resources have no patch strategies.
         let strategic = if kind.custom().is_some() { "" } else { "application/strategic-merge-patch+json, " };
@@ -73,6 +74,13 @@ impl Patch {
             other => Err(Status::unsupported_media_type(format!(
                 "the body of the request was in an unknown format - accepted media types include: application/json-patch+json, application/merge-patch+json, {strategic}application/apply-patch+yaml (not {other:?})"
             ))),
+        }
+    }
+
+    fn may_use_managers(&self) -> bool {
+        match self {
+            Self::Json(_) => true,
+            Self::Merge(patch, _) | Self::Strategic(patch, _) => patch["metadata"].get("managedFields").is_some(),
         }
     }
 

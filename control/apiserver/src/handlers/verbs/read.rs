@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 
 use super::options;
 use crate::encoding::encode;
-use crate::http::negotiate::{self, Representation, ResponseFormat};
+use crate::flow_control::memory::RequestMemory;
+use crate::http::chunked::holding;
+use crate::http::negotiate::{self, Encoding, Representation, ResponseFormat};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
@@ -57,7 +59,12 @@ pub(super) struct Page {
     pub(super) metadata: Value,
 }
 
-pub(crate) async fn list(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
+pub(crate) async fn list(
+    storage: &Storage,
+    memory: &RequestMemory,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
     let format = negotiate::collection_format(request, target.kind.names())?;
     let page = match page(storage, request, target, format).await {
         Ok(page) => page,
@@ -71,7 +78,12 @@ pub(crate) async fn list(storage: &Storage, request: &Request, target: &Target) 
             return Ok(response::value(StatusCode::GONE, &body));
         }
     };
-    encode::list(storage.clock(), request, format, target, &page.items, &page.metadata)
+    let is_stored_form =
+        format.encoding == Encoding::Json && format.representation == Representation::Object && !target.kind.is_view();
+    let bytes = if is_stored_form || request.peer.is_none() { 0 } else { page.items.iter().map(Bytes::len).sum() };
+    let share = memory.charge_list(&request.user.name, bytes)?;
+    let list = encode::list(storage.clock(), request, format, target, &page.items, &page.metadata)?;
+    Ok(if share.is_some() { list.map(|body| holding(body, share)) } else { list })
 }
 
 /// Returns the objects that a request selects.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_kinds::KindRef;
-use corten_store::{Entry, Event, Revision, RevisionError, Watch};
+use corten_store::{Entry, Event, Interest, Revision, RevisionError, Watch};
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use http::{HeaderValue, StatusCode};
@@ -19,6 +19,7 @@ use super::options;
 use super::read::{key_prefix, needs_conversion, revision, revision_error, wait_for_revision};
 use super::watch_batching::{Activity, WatchBatching};
 use crate::encoding::watch_events::{EventCache, EventObject, EventWriter};
+use crate::flow_control::budget::{Budget, Share};
 use crate::http::negotiate::{self, Encoding};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
@@ -34,6 +35,8 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_TIMEOUT_SECONDS: u64 = 1800;
 /// Number of objects read at a time for initial events.
 const INITIAL_BATCH_SIZE: usize = 256;
+/// Machine memory per watch of a user.
+const MEMORY_PER_WATCH: usize = 64 << 10;
 /// Timer resolution.
 const TICK: Duration = Duration::from_millis(1);
 /// Caps `timeoutSeconds` at a year, so that the deadline cannot overflow.
@@ -49,12 +52,14 @@ pub(crate) struct Watches {
     remote: Mutex<CancellationToken>,
     cache: Arc<EventCache>,
     batching: WatchBatching,
+    limit: Arc<Budget>,
 }
 
 impl Watches {
     pub(crate) fn new(storage: Arc<Storage>, metrics: Arc<Metrics>, stopping: CancellationToken) -> Self {
         let remote = Mutex::new(stopping.child_token());
-        Self { storage, metrics, stopping, remote, cache: Arc::default(), batching: WatchBatching::default() }
+        let limit = Budget::new("watches", corten_base::machine_memory() / MEMORY_PER_WATCH);
+        Self { storage, metrics, stopping, remote, cache: Arc::default(), batching: WatchBatching::default(), limit }
     }
 
     /// Returns what a response that streams like a watch needs: the storage, and the token that ends it.
@@ -102,6 +107,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
     let converted_kind =
         target.kind.custom().filter(|_| needs_conversion(format, Some(&filter))).map(|_| Arc::clone(&target.kind));
     let mut stream = WatchStream {
+        _slot: request.peer.map(|_| watches.limit.take(&request.user.name, 1)).transpose()?,
         converted_kind,
         unconverted: Vec::new(),
         retired: target.kind.custom().map(|kind| storage.kinds().retirement(kind)),
@@ -142,7 +148,9 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
     } else {
         version
     };
-    match storage.store().watch(prefix, after) {
+    let is_one_object = range.names_are_unique && stream.filter.name().is_some();
+    let interest = if is_one_object { Interest::Key } else { stream.filter.interest() };
+    match storage.store().watch_for(prefix, interest, after) {
         Ok(watch) => stream.watch = Some(watch),
         // As upstream, the watch starts and then sends an ERROR event.
         Err(error) => stream.error(&revision_error(&error)),
@@ -162,6 +170,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
 /// One client's watch. It is pull-based and buffers at most one chunk: a slow client falls behind in the store's ring
 /// buffer, and gets an error once its position is overwritten.
 struct WatchStream {
+    _slot: Option<Share>,
     watches: Arc<Watches>,
     events: EventWriter,
     filter: Filter,
@@ -211,7 +220,9 @@ impl WatchStream {
         loop {
             self.send_initial_events().await;
             self.drain_ready();
-            if let Err(status) = self.convert_events().await {
+            if !self.unconverted.is_empty()
+                && let Err(status) = self.convert_events().boxed().await
+            {
                 self.error(&status);
             }
             if !self.events.is_empty() {
@@ -352,7 +363,8 @@ impl WatchStream {
     fn change(&mut self, event: &Event) -> Result<(), Status> {
         let is_selected = |entry: &&Entry| {
             self.filter.is_empty()
-                || self.filter.matches_attributes(&self.events.attributes(&event.key, entry), &entry.value)
+                || self.filter.may_match(&entry.value)
+                    && self.filter.matches_attributes(&self.events.attributes(&event.key, entry), &entry.value)
         };
         let before = event.previous.as_ref().filter(is_selected);
         let after = event.entry.as_ref().filter(is_selected);

@@ -11,7 +11,7 @@ use std::fmt::Display;
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{self as parser, Event, Parser, ScalarStyle, StrInput, Tag};
 
-use super::{DecodeError, MAX_STRICT_ERRORS, StrictErrors};
+use super::{DecodeError, MAX_STRICT_ERRORS, MAX_VALUES, StrictErrors};
 
 /// The same limit as for JSON.
 const MAX_DEPTH: usize = 127;
@@ -21,6 +21,14 @@ const MAX_COPIED_BYTES: usize = 32 << 20;
 /// Parses the first document of a UTF-8 or UTF-16 stream. Of duplicate keys the last one wins; they are reported, and
 /// so is a further document that has content. Aliases and nesting are bounded.
 pub fn yaml(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
+    // Most clients send JSON, which parses several times faster. Only floats and duplicate keys are read differently.
+    if bytes.starts_with(b"{") {
+        match super::json(bytes) {
+            Ok((value, findings)) if findings.is_empty() && !has_floats(&value) => return Ok((value, findings)),
+            Err(error) if error.is_too_large() => return Err(error),
+            _ => {}
+        }
+    }
     let text = decode_text(bytes)?;
     let options = parser::options! { block_scalar_eof_without_line_feed: true, emit_comments: false };
     let mut reader = Reader {
@@ -28,6 +36,7 @@ pub fn yaml(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
         line: 1,
         anchors: HashMap::new(),
         copied_bytes: 0,
+        values: 0,
         findings: Vec::new(),
     };
     let value = match reader.next_event()? {
@@ -44,6 +53,14 @@ pub fn yaml(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
         }
     };
     Ok((value, StrictErrors { yaml: reader.findings, ..StrictErrors::default() }))
+}
+
+fn has_floats(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_floats),
+        Value::Object(map) => map.values().any(has_floats),
+        scalar => scalar.is_f64(),
+    }
 }
 
 /// Decodes by the byte order mark. Without one, the text is UTF-8.
@@ -73,6 +90,7 @@ struct Reader<'a> {
     line: usize,
     anchors: HashMap<usize, Anchored>,
     copied_bytes: usize,
+    values: usize,
     findings: Vec<String>,
 }
 
@@ -124,6 +142,12 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
+    /// Reads and counts a value of a collection.
+    fn member(&mut self, event: Event<'a>, depth: usize) -> Result<Value, DecodeError> {
+        self.values += 1;
+        if self.values >= MAX_VALUES { Err(DecodeError::too_many_values()) } else { self.value(event, depth) }
+    }
+
     fn too_deep(&self) -> DecodeError {
         self.error(format_args!("exceeded max depth of {MAX_DEPTH}"))
     }
@@ -152,7 +176,7 @@ impl<'a> Reader<'a> {
         loop {
             match self.next_event()? {
                 Event::SequenceEnd => return Ok(Value::Array(items)),
-                event => items.push(self.value(event, depth)?),
+                event => items.push(self.member(event, depth)?),
             }
         }
     }
@@ -176,7 +200,7 @@ impl<'a> Reader<'a> {
             if map.contains_key(&key) && !merged.remove(&key) {
                 self.report_duplicate(&key, is_string);
             }
-            map.insert(key, self.value(event, depth)?);
+            map.insert(key, self.member(event, depth)?);
         }
     }
 
