@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 use crate::nodes::{is_out_of_service, is_ready};
 use crate::persistent_volumes::accessors::{claim_of, phase_of_claim, volume_of};
-use crate::pods::{claim_names, is_terminal};
+use crate::pods::{PODS_BY_CLAIM, claim_names, is_terminal};
 
 /// Time an unready node gets to unmount an unneeded volume before it is force-detached. Same as upstream.
 const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(6 * 60);
@@ -247,7 +247,7 @@ impl Caches {
         // Enqueues a claim's nodes when it becomes bound or its volume is detached elsewhere.
         let (claim_queue, pods) = (queue.clone(), self.pods.clone());
         let enqueue_users = move |namespace: &str, claim: &str| {
-            let users = pods.find_in(namespace, |pod| claim_names(pod).iter().any(|name| name == claim));
+            let users = pods.indexed(&PODS_BY_CLAIM, &format!("{namespace}/{claim}"));
             users.iter().filter_map(|pod| node_of(pod)).for_each(|node| claim_queue.add(Key::new("", node)));
         };
         let (changed, volumes) = (enqueue_users.clone(), self.volumes.clone());

@@ -3,6 +3,7 @@
 use std::fmt::{self, Display};
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_client::{Client, Informers, Key, Next, Queue, Recorder, run_controller};
 use tokio_util::sync::CancellationToken;
@@ -45,6 +46,18 @@ impl Context {
     {
         let (name, queue, cancel) = (self.name, self.queue.clone(), self.cancel.clone());
         run_controller(name, queue, workers, cancel, move |key| work(self.clone(), key)).await;
+    }
+}
+
+/// Ends a reconcile that read these objects. If they are many, it waits, so that the next one covers many changes.
+/// Otherwise each object's change would cause a read of all others.
+pub(crate) async fn pace<T>(objects: Vec<T>) {
+    const DELAY_PER_OBJECT: Duration = Duration::from_micros(200);
+    const MIN_OBJECTS: u32 = 50;
+    let count = objects.len().try_into().unwrap_or(u32::MAX);
+    drop(objects);
+    if count >= MIN_OBJECTS {
+        tokio::time::sleep(DELAY_PER_OBJECT * count).await;
     }
 }
 

@@ -66,8 +66,8 @@ impl<K: Resource> Claims<K> {
 }
 
 /// Returns the cached objects that an owner may claim; the input for `Claims`.
-pub(crate) fn candidates<K: Kind>(owner: &ObjectMeta, cache: &Informer<K>) -> Vec<Arc<K>> {
-    cache.claimable(owner.namespace.as_deref().unwrap_or_default(), owner.uid.as_slice())
+pub(crate) fn candidates<K: Kind>(owner: &ObjectMeta, selector: &Labels, cache: &Informer<K>) -> Vec<Arc<K>> {
+    cache.claimable(owner.namespace.as_deref().unwrap_or_default(), owner.uid.as_slice(), selector)
 }
 
 /// Checks with the API server that an owner exists and is not terminating. A stale cache may still show a deleted

@@ -15,7 +15,7 @@ use corten_api::meta::ObjectMeta;
 use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
 
-use crate::context::{Context, Error};
+use crate::context::{Context, Error, pace};
 use crate::managed_slices::{MANAGED_BY, ManagedSlices, Plan, SERVICE_NAME};
 use crate::owners;
 use crate::services::{
@@ -212,7 +212,9 @@ async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
         node.is_some_and(|node| nodes.get("", node).is_none())
     };
     // Retry if a node is missing, because its zone is not in the slices yet.
-    Ok(if pods.iter().any(has_missing_node) { Next::RequeueAfter(MISSING_NODE_RETRY) } else { Next::Wait })
+    let next = if pods.iter().any(has_missing_node) { Next::RequeueAfter(MISSING_NODE_RETRY) } else { Next::Wait };
+    pace(pods).await;
+    Ok(next)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use corten_client::{Api, Informer, Key, Next, Writes};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
 
-use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
+use crate::context::{Context, Error, ignore_already_exists, ignore_not_found, pace};
 use crate::endpoint_slices::HEADLESS;
 use crate::services::{Backend, backends, enqueue_services_on_change, selected_pods, set_trigger_time, trigger_time};
 
@@ -156,6 +156,7 @@ async fn sync(
         Some(_) => {}
     }
     writes.wait_for_caches().await;
+    pace(pods).await;
     Ok(Next::Wait)
 }
 

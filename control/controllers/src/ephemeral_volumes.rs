@@ -11,7 +11,7 @@ use kube::api::PostParams;
 
 use crate::context::{Context, Error, ignore_already_exists};
 use crate::owners;
-use crate::pods::{ephemeral_claim_name, is_active};
+use crate::pods::{claim_names, ephemeral_claim_name, is_active};
 
 /// Requeue delay while a PVC that the pod does not own has the required name.
 const NAME_CONFLICT_RETRY: std::time::Duration = std::time::Duration::from_secs(30);
@@ -89,7 +89,7 @@ async fn sync(
     key: Key,
 ) -> Result<Next, Error> {
     let Some(pod) = pods.by_key(&key) else { return Ok(Next::Wait) };
-    let existing = claims.list_in(&key.namespace);
+    let existing: Vec<_> = claim_names(&pod).iter().filter_map(|name| claims.get(&key.namespace, name)).collect();
     let find =
         |name: &str| existing.iter().find(|claim| claim.metadata.name.as_deref() == Some(name)).map(|claim| &**claim);
     let Plan { create, conflicts: foreign } = plan(&pod, find);

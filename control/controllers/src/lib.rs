@@ -154,6 +154,9 @@ pub fn run(client: Client, informers: Informers, config: Config, cancel: Cancell
         // Use the task set's token, so that it does not report an exit after shutdown as unexpected.
         let stop = tasks.cancelled();
         let informers = informers.until(stop.clone());
+        let pods = informers.get();
+        pods.add_index(&corten_client::PODS_BY_NODE);
+        pods.add_index(&pods::PODS_BY_CLAIM);
         for (name, controller) in
             CONTROLLERS.iter().filter(|(name, _)| !config.disabled.iter().any(|disabled| disabled == name))
         {

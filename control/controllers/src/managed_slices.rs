@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use corten_api::api::discovery::v1::EndpointSlice;
+use corten_api::selector::Labels;
 use corten_client::{Api, Informer, Key, Queue, Writes};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
@@ -55,10 +56,9 @@ impl ManagedSlices {
 
     /// Returns the slices of a Service.
     pub(crate) fn for_service(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
-        let is_match = |slice: &Arc<EndpointSlice>| {
-            is_managed_by(slice, self.manager) && slice.labels().get(SERVICE_NAME) == Some(&service.name)
-        };
-        self.all.list_in(&service.namespace).into_iter().filter(is_match).collect()
+        let labels =
+            [(MANAGED_BY.to_owned(), self.manager.to_owned()), (SERVICE_NAME.to_owned(), service.name.clone())];
+        self.all.labelled(&service.namespace, &Labels::from_map(&labels.into()))
     }
 
     /// Executes a plan and waits for the cache to reflect it.

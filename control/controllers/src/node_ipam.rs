@@ -13,11 +13,27 @@ use serde_json::json;
 
 use crate::context::{Context, Error, ignore_not_found};
 
+/// The pod CIDRs of all nodes, sorted.
+type Taken = Arc<Mutex<Vec<Ipv4Net>>>;
+
 pub(crate) async fn run(cx: Context) {
     let nodes = cx.informers.get::<Node>();
     let queue = cx.queue.clone();
     let waiting = Mutex::new(BTreeSet::new());
+    let taken = Taken::default();
+    let tracked = Arc::clone(&taken);
     nodes.on_change(move |old, new| {
+        let [before, after] = [old, new].map(|node| subnet(node?));
+        if before != after {
+            let mut taken = tracked.lock();
+            if let Some(Ok(at)) = before.map(|subnet| taken.binary_search(&subnet)) {
+                taken.remove(at);
+            }
+            if let Some(subnet) = after {
+                let at = taken.partition_point(|other| *other < subnet);
+                taken.insert(at, subnet);
+            }
+        }
         let Some(key) = new.or(old).map(Key::from_object) else { return };
         let mut waiting = waiting.lock();
         if new.is_some_and(|node| pod_cidr(node).is_none()) {
@@ -33,7 +49,7 @@ pub(crate) async fn run(cx: Context) {
     });
     nodes.synced().await;
     // A single worker, so that two nodes never get the same CIDR.
-    cx.run_workers(1, move |cx, key| sync(cx, nodes.clone(), key)).await;
+    cx.run_workers(1, move |cx, key| sync(cx, nodes.clone(), Arc::clone(&taken), key)).await;
 }
 
 fn pod_cidr(node: &Node) -> Option<&str> {
@@ -56,7 +72,14 @@ fn plan(cluster: Ipv4Net, size: u8, mut taken: Vec<Ipv4Net>) -> Option<Ipv4Net> 
 
 /// Returns the pod CIDR for one more node, or a message that says what to do without one.
 pub(crate) fn next_cidr(cluster: Ipv4Net, size: u8, nodes: &[Arc<Node>]) -> Result<Ipv4Net, String> {
-    let taken = nodes.iter().filter_map(|node| pod_cidr(node)?.parse().ok()).collect();
+    allocate(cluster, size, nodes.iter().filter_map(|node| subnet(node)).collect())
+}
+
+fn subnet(node: &Node) -> Option<Ipv4Net> {
+    pod_cidr(node)?.parse().ok()
+}
+
+fn allocate(cluster: Ipv4Net, size: u8, taken: Vec<Ipv4Net>) -> Result<Ipv4Net, String> {
     plan(cluster, size, taken).ok_or_else(|| {
         format!(
             "no pod CIDR available: {cluster} holds {} subnets of /{size}; delete a node, use smaller subnets for new \
@@ -66,9 +89,10 @@ pub(crate) fn next_cidr(cluster: Ipv4Net, size: u8, nodes: &[Arc<Node>]) -> Resu
     })
 }
 
-async fn sync(cx: Context, nodes: Informer<Node>, key: Key) -> Result<Next, Error> {
+async fn sync(cx: Context, nodes: Informer<Node>, taken: Taken, key: Key) -> Result<Next, Error> {
     let Some(node) = nodes.by_key(&key).filter(|node| pod_cidr(node).is_none()) else { return Ok(Next::Wait) };
-    let range = match next_cidr(cx.config.cluster_cidr, cx.config.node_cidr_mask_size, &nodes.list()) {
+    let taken = taken.lock().clone();
+    let range = match allocate(cx.config.cluster_cidr, cx.config.node_cidr_mask_size, taken) {
         Ok(range) => range,
         Err(message) => {
             tracing::error!(node = key.name, "{message}");

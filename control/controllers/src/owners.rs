@@ -1,7 +1,7 @@
 //! Owner reference helpers.
 
 use corten_api::meta::{ObjectMeta, OwnerReference};
-use corten_client::{Informer, Key, Kind, Queue};
+use corten_client::{Informer, Key, Kind, Queue, Selecting};
 use kube::{Resource, ResourceExt};
 
 /// Returns an object's controller reference.
@@ -27,7 +27,11 @@ pub(crate) fn reference<K: Resource<DynamicType = ()>>(owner: &K) -> OwnerRefere
 }
 
 /// Enqueues an owner when it changes, or when an object that it controls or may adopt changes.
-pub(crate) fn enqueue_on_change<O: Kind, K: Kind>(queue: &Queue, owners: &Informer<O>, objects: &Informer<K>) {
+pub(crate) fn enqueue_on_change<O: Kind + Selecting, K: Kind>(
+    queue: &Queue,
+    owners: &Informer<O>,
+    objects: &Informer<K>,
+) {
     let owner_queue = queue.clone();
     owners
         .on_change(move |old, new| new.or(old).into_iter().for_each(|owner| owner_queue.add(Key::from_object(owner))));
@@ -39,7 +43,7 @@ pub(crate) fn enqueue_on_change<O: Kind, K: Kind>(queue: &Queue, owners: &Inform
                 Some(owner) if owner.kind == O::kind(&()) => object_queue.add(Key::new(namespace, &*owner.name)),
                 Some(_) => {}
                 None => owner_cache
-                    .list_in(&namespace)
+                    .selecting(object.meta())
                     .iter()
                     .for_each(|owner| object_queue.add(Key::from_object(&**owner))),
             }

@@ -2,6 +2,7 @@
 
 use corten_api::api::core::v1::{Pod, PodCondition, Volume};
 use corten_base::Timestamp;
+use corten_client::Index;
 
 pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
@@ -90,3 +91,12 @@ pub(crate) fn claim_names(pod: &Pod) -> Vec<String> {
 pub(crate) fn ephemeral_claim_name(pod: &Pod, volume: &str) -> String {
     format!("{}-{volume}", pod.metadata.name.as_deref().unwrap_or_default())
 }
+
+/// Pods by the `NAMESPACE/NAME` of their PVCs.
+pub(crate) static PODS_BY_CLAIM: Index<Pod> = Index {
+    name: "claim",
+    values: |pod| {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        claim_names(pod).iter().map(|name| format!("{namespace}/{name}")).collect()
+    },
+};

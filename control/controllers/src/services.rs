@@ -6,9 +6,8 @@ use std::sync::Arc;
 use corten_api::IntOrString;
 use corten_api::api::core::v1::{ObjectReference, Pod, Service, ServicePort, ServiceSpec};
 use corten_api::meta::ObjectMeta;
-use corten_api::selector::Labels;
 use corten_base::Timestamp;
-use corten_client::{Informer, Key, Queue};
+use corten_client::{Informer, Key, Queue, Selecting};
 use kube::ResourceExt;
 
 use crate::pods::{is_active, is_ready, is_terminal, ready_transition_time};
@@ -43,13 +42,8 @@ pub(crate) fn enqueue_services_on_change(queue: &Queue, services: &Informer<Serv
         {
             return;
         }
-        let namespace = new.or(old).and_then(ResourceExt::namespace).unwrap_or_default();
-        for service in service_cache.list_in(&namespace) {
-            let selected = [old, new].into_iter().flatten().any(|pod| selects(&service, pod));
-            if selected {
-                pod_queue.add(Key::from_object(&*service));
-            }
-        }
+        let services = [old, new].into_iter().flatten().flat_map(|pod| service_cache.selecting(&pod.metadata));
+        services.for_each(|service| pod_queue.add(Key::from_object(&*service)));
     });
 }
 
@@ -65,29 +59,22 @@ fn endpoint_fields(pod: &Pod) -> impl PartialEq + use<> {
     )
 }
 
-fn selects(service: &Service, pod: &Pod) -> bool {
-    let selector =
-        service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
-    selector.is_some_and(|selector| Labels::from_map(selector).matches_optional(pod.metadata.labels.as_ref()))
-}
-
 /// Returns the pods that a Service selects.
 pub(crate) fn selected_pods(service: &Service, pods: &Informer<Pod>) -> Vec<Arc<Pod>> {
-    let selector =
-        service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
-    selector.map(|selector| pods.labelled(&service.namespace().unwrap_or_default(), selector)).unwrap_or_default()
+    let namespace = service.namespace().unwrap_or_default();
+    service.selector().map(|selector| pods.labelled(&namespace, &selector)).unwrap_or_default()
 }
 
 /// Returns the backends grouped by ports and sorted by address. `None` if the Service has no selector or is an
 /// ExternalName.
 pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<Vec<Port>, Vec<Backend>>> {
     let spec = service.spec.as_ref()?;
-    spec.selector.as_ref().filter(|selector| !selector.is_empty())?;
+    let selector = service.selector()?;
     if spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
     let mut groups: BTreeMap<Vec<Port>, Vec<Backend>> = BTreeMap::new();
-    for pod in pods.iter().filter(|pod| selects(service, pod) && !is_terminal(pod)) {
+    for pod in pods.iter().filter(|pod| selector.matches_optional(pod.metadata.labels.as_ref()) && !is_terminal(pod)) {
         if let Some(backend) = backend(spec, service, pod) {
             groups.entry(ports(spec, pod)).or_default().push(backend);
         }

@@ -6,54 +6,69 @@
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::VolumeAttributesClass;
 use corten_api::meta::ObjectMeta;
-use corten_client::{Api, Key, Kind, Next};
+use corten_client::{Api, Index, Informer, Key, Kind, Next};
 use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
-use crate::context::{Context, Error, ignore_not_found};
-use crate::pods::{claim_names, ephemeral_claim_name};
+use crate::context::{Context, Error, ignore_not_found, pace};
+use crate::pods::{PODS_BY_CLAIM, claim_names, ephemeral_claim_name};
 
 const PVC_FINALIZER: &str = "kubernetes.io/pvc-protection";
 const PV_FINALIZER: &str = "kubernetes.io/pv-protection";
 const VAC_FINALIZER: &str = "kubernetes.io/vac-protection";
 
-/// Protects a PVC while a scheduled pod uses it.
+/// The PVCs that wait for the removal of the finalizer, by namespace.
+static TERMINATING_CLAIMS: Index<PersistentVolumeClaim> = Index {
+    name: "terminating",
+    values: |claim| {
+        claim.namespace().filter(|_| is_deletion_candidate(&claim.metadata, PVC_FINALIZER)).into_iter().collect()
+    },
+};
+
+/// Protects a PVC while a scheduled pod uses it. The queue holds namespaces, so that one list of pods serves many PVCs.
 pub(crate) async fn run_pvc_protection(cx: Context) {
     let (claims, pods) = (cx.informers.get::<PersistentVolumeClaim>(), cx.informers.get::<Pod>());
     let queue = cx.queue.clone();
     claims.on_change(move |_, new| {
-        if let Some(claim) = new.filter(|claim| is_deletion_candidate(&claim.metadata, PVC_FINALIZER)) {
-            queue.add(Key::from_object(claim));
-        }
+        new.into_iter().flat_map(TERMINATING_CLAIMS.values).for_each(|namespace| queue.add(Key::new("", namespace)));
     });
     let queue = cx.queue.clone();
     pods.on_change(move |old, new| {
-        if let Some(pod) = old.filter(|_| new.is_none_or(is_shut_down)) {
-            let namespace = pod.namespace().unwrap_or_default();
-            claim_names(pod).into_iter().for_each(|claim| queue.add(Key::new(namespace.clone(), claim)));
+        if let Some(pod) = old.filter(|old| new.is_none_or(is_shut_down) && !claim_names(old).is_empty()) {
+            queue.add(Key::new("", pod.namespace().unwrap_or_default()));
         }
     });
     tokio::join!(claims.synced(), pods.synced());
-    cx.run_workers(1, move |cx, key| {
-        let (claims, pods) = (claims.clone(), pods.clone());
-        async move {
-            let claim = claims.by_key(&key).filter(|claim| is_deletion_candidate(&claim.metadata, PVC_FINALIZER));
-            let Some(claim) = claim else { return Ok(Next::Wait) };
-            if !pods.find_in(&key.namespace, |pod| uses_claim(pod, &key.name)).is_empty() {
-                return Ok(Next::Wait);
-            }
-            // The cache may miss a newly scheduled pod, and deleting the PVC can delete its data, so check with the API
-            // server.
-            let live = Api::<Pod>::namespaced(cx.client.clone(), &key.namespace).list(&ListParams::default()).await?;
-            if !live.iter().any(|pod| uses_claim(pod, &key.name)) {
-                let api = Api::<PersistentVolumeClaim>::namespaced(cx.client, &key.namespace);
-                remove_finalizer(&api, &claim.metadata, PVC_FINALIZER).await?;
-            }
-            Ok(Next::Wait)
+    cx.run_workers(2, move |cx, key| release_claims(cx, claims.clone(), pods.clone(), key.name)).await;
+}
+
+async fn release_claims(
+    cx: Context,
+    claims: Informer<PersistentVolumeClaim>,
+    pods: Informer<Pod>,
+    namespace: String,
+) -> Result<Next, Error> {
+    let terminating = claims.indexed_keys(&TERMINATING_CLAIMS, &namespace);
+    let is_used =
+        |key: &Key| pods.indexed(&PODS_BY_CLAIM, &key.to_string()).iter().any(|pod| uses_claim(pod, &key.name));
+    let unused: Vec<_> = terminating.iter().filter(|key| !is_used(key)).filter_map(|key| claims.by_key(key)).collect();
+    if unused.is_empty() {
+        pace(terminating).await;
+        return Ok(Next::Wait);
+    }
+    // The cache may miss a newly scheduled pod, and deleting the PVC can delete its data, so check with the API server.
+    let scheduled = ListParams::default().fields("spec.nodeName!=");
+    let live = Api::<Pod>::namespaced(cx.client.clone(), &namespace).list(&scheduled).await?;
+    let (api, mut result) = (Api::<PersistentVolumeClaim>::namespaced(cx.client, &namespace), Ok(()));
+    for claim in unused {
+        let name = claim.name_any();
+        if is_deletion_candidate(&claim.metadata, PVC_FINALIZER) && !live.iter().any(|pod| uses_claim(pod, &name)) {
+            result = result.and(remove_finalizer(&api, &claim.metadata, PVC_FINALIZER).await);
         }
-    })
-    .await;
+    }
+    pace(live).await;
+    result.map(|()| Next::Wait)
 }
 
 /// Protects a PV while it is bound.

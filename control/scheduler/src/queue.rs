@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::Timestamp;
-use corten_client::Key;
+use corten_client::{Key, shrink_if_sparse};
 
 use crate::cache::Cache;
 use crate::framework::ClusterEvent;
@@ -241,6 +241,8 @@ impl Queue {
     fn take(&mut self, key: &Key) -> Option<Entry> {
         let number = self.ids.remove(key)?;
         let entry = self.entries.remove(&number)?;
+        shrink_if_sparse(&mut self.ids);
+        shrink_if_sparse(&mut self.entries);
         match entry.state {
             QueueState::Active(since) => self.active.remove(&(Reverse(entry.pod.priority), since, number)),
             QueueState::Backoff(ends) => self.backoff.remove(&(ends, number)),

@@ -1,13 +1,12 @@
 //! Informers: shared object caches, each maintained by one watch.
 
 use std::any::{Any, TypeId};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::Typed;
-use corten_api::api::core::v1::Pod;
 use corten_base::chain;
 use futures::StreamExt;
 use kube::runtime::watcher::{self, Event};
@@ -17,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::raw::{Events, events};
-use crate::store::{Cached, IndexKeys, MAX_TYPED, Store, index_key, label_bits};
-use crate::trim::{strip_managed_fields, trim};
+use crate::raw::{Events, sized_events};
+use crate::store::Store;
+use crate::trim::{shrink_lists, trim};
 
 /// Minimum time between two warnings about the same failing watch.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -59,14 +58,14 @@ pub trait Kind: Resource<DynamicType = ()> + Typed + Clone + Debug + Send + Sync
 impl<K> Kind for K where K: Resource<DynamicType = ()> + Typed + Clone + Debug + Send + Sync + 'static {}
 
 /// Event handler; receives the old and the new object.
-type Listener<K> = Box<dyn Fn(Option<&K>, Option<&K>) + Send + Sync>;
+type Listener<K> = Box<dyn Fn(Option<&Arc<K>>, Option<&Arc<K>>) + Send + Sync>;
 
 /// The cache of one kind, shared by clones. Listeners added through this clone are dropped after its token is
 /// cancelled.
 ///
 /// Objects not used recently are compressed (`store.rs`), which adds a few microseconds to a read. To find a few
 /// objects among many, use a targeted query instead of listing all.
-pub struct Informer<K>(Arc<Shared<K>>, CancellationToken);
+pub struct Informer<K: 'static>(Arc<Shared<K>>, CancellationToken);
 
 impl<K> Clone for Informer<K> {
     fn clone(&self) -> Self {
@@ -74,7 +73,7 @@ impl<K> Clone for Informer<K> {
     }
 }
 
-struct Shared<K> {
+struct Shared<K: 'static> {
     objects: RwLock<Store<K>>,
     listeners: RwLock<Vec<(CancellationToken, Listener<K>)>>,
     progress: watch::Sender<Progress>,
@@ -93,92 +92,6 @@ struct Progress {
 }
 
 impl<K: Kind> Informer<K> {
-    /// Returns an object by namespace and name.
-    #[must_use]
-    pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        self.by_key(&Key::new(namespace, name))
-    }
-
-    /// Returns an object by key.
-    #[must_use]
-    pub fn by_key(&self, key: &Key) -> Option<Arc<K>> {
-        let cached = self.read().get(key)?;
-        match cached {
-            Cached::Typed(object) => Some(object),
-            Cached::Packed(_) => self.decode_matching(vec![(Some(key.clone()), cached)], |_| true).pop(),
-        }
-    }
-
-    /// Returns all objects, sorted by key.
-    #[must_use]
-    pub fn list(&self) -> Vec<Arc<K>> {
-        self.find(|_| true)
-    }
-
-    /// Returns all objects in a namespace, sorted by name.
-    #[must_use]
-    pub fn list_in(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.find_in(namespace, |_| true)
-    }
-
-    /// Returns the objects that match `predicate`, sorted by key. Scans every object.
-    #[must_use]
-    pub fn find(&self, predicate: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
-        self.search(None, |_| true, predicate)
-    }
-
-    /// Returns the objects in a namespace that match `predicate`, sorted by name. Scans the whole namespace.
-    #[must_use]
-    pub fn find_in(&self, namespace: &str, predicate: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
-        self.search(Some(namespace), |_| true, predicate)
-    }
-
-    /// Returns the objects in a namespace that one of these owners (by UID) controls, and the orphans they could adopt.
-    #[must_use]
-    pub fn claimable<T: AsRef<str>>(&self, namespace: &str, owners: &[T]) -> Vec<Arc<K>> {
-        let owners: Vec<u64> = owners.iter().map(|uid| index_key(uid.as_ref())).collect();
-        self.search(Some(namespace), |index| index.is_claimable(&owners), |_| true)
-    }
-
-    /// Returns the objects in a namespace that have all of these labels.
-    #[must_use]
-    pub fn labelled(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Arc<K>> {
-        let bits = label_bits(labels);
-        let has = |object: &K| {
-            let actual = object.meta().labels.as_ref();
-            labels.iter().all(|(key, value)| actual.and_then(|actual| actual.get(key)) == Some(value))
-        };
-        self.search(Some(namespace), |index| index.may_have_labels(bits), has)
-    }
-
-    fn search(
-        &self,
-        namespace: Option<&str>,
-        index_filter: impl Fn(&IndexKeys) -> bool,
-        predicate: impl Fn(&K) -> bool,
-    ) -> Vec<Arc<K>> {
-        let found = self.read().find(namespace, index_filter);
-        self.decode_matching(found, predicate)
-    }
-
-    /// Decodes the objects one at a time and returns those that match. Only matches stay decoded in the store.
-    fn decode_matching(&self, found: Vec<(Option<Key>, Cached<K>)>, predicate: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
-        let (mut objects, mut unpacked) = (Vec::new(), Vec::new());
-        for (key, cached) in found {
-            let Some(object) = cached.decode().filter(|object| predicate(object)) else { continue };
-            if let (Some(key), Cached::Packed(packed)) = (key, cached) {
-                unpacked.push((key, packed, Arc::clone(&object)));
-            }
-            objects.push(object);
-        }
-        // A large scan is unlikely to revisit its objects soon, so do not promote them.
-        if !unpacked.is_empty() && unpacked.len() <= MAX_TYPED / 2 {
-            let mut store = self.write();
-            unpacked.into_iter().for_each(|(key, packed, object)| store.promote(key, &packed, object));
-        }
-        objects
-    }
-
     /// Returns once the first list is complete.
     pub async fn synced(&self) {
         // `self` owns the sender, so waiting cannot fail.
@@ -197,22 +110,27 @@ impl<K: Kind> Informer<K> {
 
     /// Calls `listener` for every existing object, then for every change with the old and new object. It must be fast.
     pub fn on_change(&self, listener: impl Fn(Option<&K>, Option<&K>) + Send + Sync + 'static) {
+        self.on_shared_change(Box::new(move |old, new| listener(old.map(Arc::as_ref), new.map(Arc::as_ref))));
+    }
+
+    /// Like [`Self::on_change`], for a listener that keeps the objects.
+    pub fn on_shared_change(&self, listener: Listener<K>) {
         // Hold the lock so that no change is missed between the replay and the registration.
         let mut listeners = self.0.listeners.write();
-        let existing = self.read().find(None, |_| true);
+        let existing = self.read().all(None);
         for object in existing.iter().filter_map(|(_, cached)| cached.decode()) {
             listener(None, Some(&object));
         }
         // Drop the listeners of earlier leadership terms.
         listeners.retain(|(end, _)| !end.is_cancelled());
-        listeners.push((self.1.clone(), Box::new(listener)));
+        listeners.push((self.1.clone(), listener));
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Store<K>> {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Store<K>> {
         self.0.objects.read()
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Store<K>> {
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Store<K>> {
         self.0.objects.write()
     }
 
@@ -226,20 +144,20 @@ impl<K: Kind> Informer<K> {
     #[must_use]
     pub fn fixed(objects: Vec<K>) -> Self {
         let informer = Self::new();
-        let newest = objects.into_iter().map(|object| informer.set(object)).max();
+        let newest = objects.into_iter().map(|object| informer.set((object, 0))).max();
         informer.complete(newest.unwrap_or(0));
         informer
     }
 
-    /// Stores an object, notifies the listeners and returns its resourceVersion.
-    fn set(&self, object: K) -> u64 {
+    /// Stores an object with the length of its JSON, notifies the listeners and returns its resourceVersion.
+    fn set(&self, (object, length): (K, usize)) -> u64 {
         let version = version_of(&object);
         let (key, object) = (Key::from_object(&object), Arc::new(object));
         let listeners = self.0.listeners.read();
-        let before = self.write().insert(key, Arc::clone(&object));
+        let before = self.write().insert(key, Arc::clone(&object), length);
         if !listeners.is_empty() {
             let before = before.and_then(|cached| cached.decode());
-            listeners.iter().for_each(|(_, listener)| listener(before.as_deref(), Some(&object)));
+            listeners.iter().for_each(|(_, listener)| listener(before.as_ref(), Some(&object)));
         }
         version
     }
@@ -278,10 +196,10 @@ impl<K: Kind> Informer<K> {
         });
     }
 
-    async fn run(self, mut events: Events<Event<K>>, transform: fn(&mut K)) {
-        let transform = |mut object| {
+    async fn run(self, mut events: Events<Event<(K, usize)>>, transform: fn(&mut K)) {
+        let transform = |(mut object, length)| {
             transform(&mut object);
-            object
+            (object, length)
         };
         let (mut newest, mut last_warning) = (0, None::<Instant>);
         while let Some(event) = events.next().await {
@@ -296,7 +214,7 @@ impl<K: Kind> Informer<K> {
                 Ok(Event::InitApply(object)) => newest = newest.max(self.set(transform(object))),
                 Ok(Event::InitDone) => self.complete(newest),
                 Ok(Event::Apply(object)) => self.advance(self.set(transform(object))),
-                Ok(Event::Delete(object)) => {
+                Ok(Event::Delete((object, _))) => {
                     self.remove(&Key::from_object(&object));
                     self.advance(version_of(&object));
                 }
@@ -307,16 +225,6 @@ impl<K: Kind> Informer<K> {
                 }
             }
         }
-    }
-}
-
-impl Informer<Pod> {
-    /// Returns the pods bound to a node.
-    #[must_use]
-    pub fn on_node(&self, node: &str) -> Vec<Arc<Pod>> {
-        let is_on_node = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node);
-        let node_key = index_key(node);
-        self.search(None, |index| index.is_on_node(node_key), is_on_node)
     }
 }
 
@@ -387,9 +295,9 @@ impl Informers {
         let mut transform: fn(&mut K) = trim;
         if !fields.is_empty() {
             config = config.fields(fields);
-            transform = strip_managed_fields;
+            transform = shrink_lists;
         }
-        let events = events::<K>(self.client.clone(), config);
+        let events = sized_events::<K>(self.client.clone(), config);
         let (task, cancel) = (informer.clone().run(events, transform), self.cancel.clone());
         tokio::spawn(async move {
             tokio::select! {

@@ -12,6 +12,7 @@ use zstd::bulk::{Compressor, Decompressor};
 
 /// The fastest level; higher ones gain little with a dictionary.
 const LEVEL: i32 = 1;
+const MAX_SAMPLE_BYTES: usize = 4096;
 
 /// Compresses objects of one kind.
 pub(crate) struct Packer(Mutex<(Compressor<'static>, Decompressor<'static>)>);
@@ -30,7 +31,7 @@ impl Packer {
     pub(crate) fn from_samples<'a, K: Typed + 'a>(samples: impl Iterator<Item = &'a K>) -> io::Result<Arc<Self>> {
         let mut dictionary = Vec::new();
         for sample in samples {
-            dictionary.extend(sample.to_json()?);
+            dictionary.extend(sample.to_json()?.into_iter().take(MAX_SAMPLE_BYTES));
         }
         let contexts = (Compressor::with_dictionary(LEVEL, &dictionary)?, Decompressor::with_dictionary(&dictionary)?);
         Ok(Arc::new(Self(Mutex::new(contexts))))
@@ -46,9 +47,13 @@ impl Packer {
 
 impl Packed {
     pub(crate) fn unpack<K: Typed>(&self) -> io::Result<K> {
-        let length = usize::try_from(self.length).map_err(io::Error::other)?;
-        let text = self.packer.0.lock().1.decompress(&self.bytes, length)?;
+        let text = self.packer.0.lock().1.decompress(&self.bytes, self.length())?;
         Ok(K::from_json(&text)?)
+    }
+
+    /// Length of its JSON.
+    pub(crate) fn length(&self) -> usize {
+        self.length as usize
     }
 
     /// Whether both share the same allocation.

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use corten_api::Typed;
 use corten_api::meta::ObjectMeta;
+use corten_api::{Typed, scan};
 use corten_base::Backoff;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use kube::core::{ApiResource, DynamicResourceScope};
@@ -45,49 +45,59 @@ impl kube::runtime::utils::Backoff for WatchBackoff {
 
 /// An object as raw JSON. Only the resourceVersion is parsed, which a watch needs to resume.
 #[derive(Clone, Debug)]
-pub(crate) struct Raw {
+pub(crate) struct Raw<const ONLY_METADATA: bool = false> {
     text: Box<RawValue>,
     /// Parsed lazily; never needed for list items.
     metadata: OnceLock<ObjectMeta>,
 }
 
-impl Raw {
+impl<const ONLY_METADATA: bool> Raw<ONLY_METADATA> {
     /// Decodes the object.
     pub(crate) fn typed<K: Typed>(&self) -> serde_json::Result<K> {
         K::from_json(self.text.get().as_bytes())
     }
 
-    /// Decodes the object, or logs the error.
-    fn decode_or_log<K: Kind>(&self) -> Option<K> {
-        self.typed().inspect_err(|error| tracing::error!(kind = %K::kind(&()), %error, "cannot decode object")).ok()
+    /// Returns the JSON without `managedFields`, which nothing here reads and which is often half of an object. Writing
+    /// such an object back is safe: the server preserves `managedFields` when it is omitted.
+    fn without_managed_fields(&self) -> Cow<'_, [u8]> {
+        let json = self.text.get().as_bytes();
+        match scan::find(json, &["metadata", "managedFields"]) {
+            Some(range) => [&json[..range.start], b"null", &json[range.end..]].concat().into(),
+            None => json.into(),
+        }
+    }
+
+    /// Decodes the object without `managedFields`, and returns the length of that JSON too.
+    fn decode<K: Kind>(&self) -> serde_json::Result<(K, usize)> {
+        let json = self.without_managed_fields();
+        Ok((K::from_json(&json)?, json.len()))
+    }
+
+    fn decode_or_log<K: Kind>(&self) -> Option<(K, usize)> {
+        self.decode().inspect_err(|error| tracing::error!(kind = %K::kind(&()), %error, "cannot decode object")).ok()
     }
 
     fn parse_metadata(&self) -> ObjectMeta {
-        #[derive(Default, Deserialize)]
-        struct Object {
-            metadata: Metadata,
-        }
-
-        #[derive(Default, Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Metadata {
-            resource_version: Option<String>,
-        }
-
-        let object: Object = serde_json::from_str(self.text.get()).unwrap_or_default();
-        ObjectMeta { resource_version: object.metadata.resource_version, ..ObjectMeta::default() }
+        let json = self.text.get().as_bytes();
+        let range = scan::find(json, &["metadata", "resourceVersion"]);
+        let resource_version = range.and_then(|range| serde_json::from_slice(&json[range]).ok());
+        ObjectMeta { resource_version, ..ObjectMeta::default() }
     }
 }
 
-impl<'de> Deserialize<'de> for Raw {
+impl<'de, const ONLY_METADATA: bool> Deserialize<'de> for Raw<ONLY_METADATA> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Self { text: Box::deserialize(deserializer)?, metadata: OnceLock::new() })
     }
 }
 
-impl Resource for Raw {
+impl<const ONLY_METADATA: bool> Resource for Raw<ONLY_METADATA> {
     type DynamicType = ApiResource;
     type Scope = DynamicResourceScope;
+
+    fn metadata_api() -> bool {
+        ONLY_METADATA
+    }
 
     fn kind(kind: &ApiResource) -> Cow<'_, str> {
         Cow::Borrowed(&kind.kind)
@@ -118,12 +128,17 @@ impl Resource for Raw {
 /// A stream of watch events that restarts after an error and runs until dropped.
 pub type Events<T> = BoxStream<'static, Result<T, watcher::Error>>;
 
-/// Watches all objects of a kind that `config` selects.
+/// Watches all objects of a kind that `config` selects. They have no `managedFields`.
 ///
 /// A list with an undecodable object is an error, because skipping the object would make it look deleted. An
 /// undecodable watch event is skipped.
 #[must_use]
 pub fn events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<K>> {
+    decoded(sized_events(client, config), |(object, _)| Ok(object))
+}
+
+/// Like [`events`], with the length of each object's JSON.
+pub(crate) fn sized_events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<(K, usize)>> {
     let watch = Watch { client, kind: ApiResource::erase::<K>(&()), config, events: None, needs_relist: false };
     stream::unfold(watch, async |mut watch| Some((watch.next().await?, watch))).boxed()
 }
@@ -135,10 +150,28 @@ pub fn partial_events<T: serde::de::DeserializeOwned + 'static>(
     kind: &ApiResource,
     config: watcher::Config,
 ) -> Events<Event<T>> {
-    let decode = |object: Raw| {
-        let decoded = serde_json::from_str(object.text.get());
-        decoded.map_err(|error| watcher::Error::WatchFailed(kube::Error::SerdeError(error)))
-    };
+    let events = Watch { client, kind: kind.clone(), config, events: None, needs_relist: false }.start();
+    decoded(events, |object| serde_json::from_str(object.text.get()))
+}
+
+/// Watches the metadata of any resource, without `managedFields`.
+#[must_use]
+pub fn metadata_events(client: Client, kind: &ApiResource) -> Events<Event<ObjectMeta>> {
+    #[derive(Deserialize)]
+    struct Object {
+        #[serde(default)]
+        metadata: ObjectMeta,
+    }
+    let events = watcher(Api::<Raw<true>>::all_with(client, kind), watcher::Config::default()).default_backoff();
+    decoded(events.boxed(), |object| Ok(serde_json::from_slice::<Object>(&object.without_managed_fields())?.metadata))
+}
+
+fn decoded<T: 'static, U: 'static>(
+    events: Events<Event<T>>,
+    decode: fn(T) -> serde_json::Result<U>,
+) -> Events<Event<U>> {
+    let decode =
+        move |object| decode(object).map_err(|error| watcher::Error::WatchFailed(kube::Error::SerdeError(error)));
     let convert = move |event| match event? {
         Event::Init => Ok(Event::Init),
         Event::InitDone => Ok(Event::InitDone),
@@ -146,13 +179,13 @@ pub fn partial_events<T: serde::de::DeserializeOwned + 'static>(
         Event::Apply(object) => decode(object).map(Event::Apply),
         Event::Delete(object) => decode(object).map(Event::Delete),
     };
-    Watch { client, kind: kind.clone(), config, events: None, needs_relist: false }.start().map(convert).boxed()
+    events.map(convert).boxed()
 }
 
 /// Watches one object; yields `None` while it does not exist.
 pub(crate) fn object_events<K: Kind>(client: Client, namespace: &str, name: &str) -> Events<Option<K>> {
     let object = watch_one(client, &ApiResource::erase::<K>(&()), namespace, name);
-    object.map_ok(|object| object.as_ref().and_then(Raw::decode_or_log)).boxed()
+    object.map_ok(|object| Some(object?.decode_or_log()?.0)).boxed()
 }
 
 fn watch_one(client: Client, kind: &ApiResource, namespace: &str, name: &str) -> Events<Option<Raw>> {
@@ -176,7 +209,7 @@ impl Watch {
             .boxed()
     }
 
-    async fn next<K: Kind>(&mut self) -> Option<Result<Event<K>, watcher::Error>> {
+    async fn next<K: Kind>(&mut self) -> Option<Result<Event<(K, usize)>, watcher::Error>> {
         if std::mem::take(&mut self.needs_relist) {
             tokio::time::sleep(RELIST_DELAY).await;
             self.events = None;
@@ -193,7 +226,7 @@ impl Watch {
             let event = match event {
                 Event::Init => Some(Event::Init),
                 Event::InitDone => Some(Event::InitDone),
-                Event::InitApply(object) => match object.typed() {
+                Event::InitApply(object) => match object.decode() {
                     Ok(object) => Some(Event::InitApply(object)),
                     Err(error) => {
                         self.needs_relist = true;
@@ -219,6 +252,17 @@ mod tests {
 
     use super::*;
     use crate::testing::client;
+
+    #[test]
+    fn only_managed_fields_are_dropped() {
+        let kept = json!({"managedFields": "[]"});
+        let mut object =
+            json!({"data": kept, "metadata": {"labels": kept, "managedFields": [{}], "resourceVersion": "7"}});
+        let raw: Raw = serde_json::from_str(&object.to_string()).unwrap();
+        object["metadata"]["managedFields"].take();
+        assert_eq!(raw.decode::<ConfigMap>().unwrap().0, ConfigMap::from_value(object).unwrap());
+        assert_eq!(raw.meta().resource_version.as_deref(), Some("7"));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn undecodable_list_is_an_error_and_is_retried() {

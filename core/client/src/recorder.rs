@@ -1,6 +1,7 @@
 //! Event recorder.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +17,9 @@ use crate::api::Api;
 
 /// Maximum queued events. Further ones are dropped, so that recording never blocks.
 const QUEUE_CAPACITY: usize = 1024;
+const MAX_MESSAGE_BYTES: usize = 8 << 10;
 /// Number of distinct events cached, so that a repeat increments the count of the existing event.
-const CACHE_CAPACITY: usize = 4096;
+const CACHE_CAPACITY: usize = 3500;
 
 /// Number of names tried when an event name is already taken.
 const NAME_ATTEMPTS: i128 = 16;
@@ -30,7 +32,7 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(300);
 /// Records events as one component. Clones share a queue.
 #[derive(Clone, Debug)]
 pub struct Recorder {
-    sender: mpsc::Sender<PendingEvent>,
+    sender: mpsc::Sender<Box<PendingEvent>>,
 }
 
 #[derive(Clone, Debug)]
@@ -58,21 +60,21 @@ pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
 }
 
 /// Spawns the task that writes the events of one component and, optionally, host.
-fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<PendingEvent> {
-    let (sender, mut receiver) = mpsc::channel::<PendingEvent>(QUEUE_CAPACITY);
+fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<Box<PendingEvent>> {
+    let (sender, mut receiver) = mpsc::channel::<Box<PendingEvent>>(QUEUE_CAPACITY);
     let source = EventSource { component: Some(component.to_owned()), host };
     tokio::spawn(async move {
-        let mut recorded: HashMap<String, (String, i32)> = HashMap::new();
+        let mut recorded: HashMap<u64, (String, i32)> = HashMap::new();
         let mut last_stamp = 0;
-        let mut buckets: HashMap<String, TokenBucket> = HashMap::new();
+        let mut buckets: HashMap<u64, TokenBucket> = HashMap::new();
         while let Some(pending) = receiver.recv().await {
-            if recorded.len() > CACHE_CAPACITY {
+            if recorded.len() >= CACHE_CAPACITY {
                 recorded.clear();
             }
-            if buckets.len() > CACHE_CAPACITY {
+            if buckets.len() >= CACHE_CAPACITY {
                 buckets.clear();
             }
-            let uid = pending.object.uid.clone().unwrap_or_default();
+            let uid = hash(&pending.object.uid);
             if !buckets.entry(uid).or_insert_with(|| TokenBucket::full(pending.at.0)).take(pending.at.0) {
                 continue;
             }
@@ -84,6 +86,10 @@ fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<
         }
     });
     sender
+}
+
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 /// Per-object event rate limiter.
@@ -129,17 +135,19 @@ impl Recorder {
         self.record(clock, object, "Warning", reason, message.into());
     }
 
-    fn record(&self, clock: &Clock, object: ObjectReference, kind: &'static str, reason: &str, message: String) {
+    fn record(&self, clock: &Clock, object: ObjectReference, kind: &'static str, reason: &str, mut message: String) {
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
+        message.shrink_to_fit();
         let at = Time(clock.now());
         let pending = PendingEvent { object, kind, reason: reason.to_owned(), message, at, clock: clock.clone() };
-        let _ = self.sender.try_send(pending);
+        let _ = self.sender.try_send(Box::new(pending));
     }
 }
 
 async fn write(
     client: &Client,
     source: &EventSource,
-    recorded: &mut HashMap<String, (String, i32)>,
+    recorded: &mut HashMap<u64, (String, i32)>,
     pending: &PendingEvent,
     stamp: i128,
 ) -> Result<(), kube::Error> {
@@ -147,9 +155,7 @@ async fn write(
     let namespace =
         object.namespace.clone().filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| "default".to_owned());
     let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
-    let uid = object.uid.as_deref().unwrap_or_default();
-    let field = object.field_path.as_deref().unwrap_or_default();
-    let identity = format!("{uid} {field} {} {} {}", pending.kind, pending.reason, pending.message);
+    let identity = hash((&object.uid, &object.field_path, pending.kind, &pending.reason, &pending.message));
     if let Some((name, count)) = recorded.get_mut(&identity) {
         let change = json!({"count": *count + 1, "lastTimestamp": pending.at, "message": pending.message});
         match api.patch(name, &PatchParams::default(), &Patch::Merge(&change)).await {

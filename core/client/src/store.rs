@@ -1,30 +1,33 @@
 //! Informer store: recently used objects are held decoded, the rest compressed ("packed").
 //!
 //! A decoded pod is several times the size of its JSON. A small cluster holds all objects decoded, and a large one only
-//! its working set. Every other object costs a few hundred bytes, plus index keys to find it without unpacking.
+//! its working set. Every other object costs a few hundred bytes, plus index entries to find it without unpacking.
 
-use std::any::{Any, TypeId};
-use std::collections::{BTreeMap, VecDeque};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::any::TypeId;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use corten_api::api::core::v1::{Node, Pod};
+use corten_api::api::core::v1::Node;
 
+use crate::index::{Postings, Term};
 use crate::informer::{Key, Kind};
 use crate::packer::{Packed, Packer};
 
-/// Maximum number of decoded objects per kind. Nodes are exempt, because plans that read nodes read all of them.
-pub(crate) const MAX_TYPED: usize = 1024;
+/// Maximum size of the decoded objects of a kind, each counted as its JSON and its outermost struct. Nodes are exempt,
+/// because plans that read nodes read all of them.
+const MAX_TYPED_BYTES: usize = 6 << 20;
 
 /// Number of objects sampled for the compression dictionary.
 const SAMPLES: usize = 32;
 
 /// The objects of one kind, by key.
-pub(crate) struct Store<K> {
-    slots: BTreeMap<Key, Slot<K>>,
-    /// LRU queue: keys in order of insertion or unpacking, each with a sequence number. Only a key's last entry counts.
-    lru: VecDeque<(Key, u64)>,
+pub(crate) struct Store<K: 'static> {
+    slots: BTreeMap<Arc<Key>, Slot<K>>,
+    pub(crate) postings: Postings<K>,
+    /// The keys and sizes of the decoded objects, in order of insertion or unpacking.
+    lru: BTreeMap<u64, (Arc<Key>, usize)>,
+    typed_bytes: usize,
     sequence: u64,
     /// List generation. Objects missing from the latest list are removed.
     generation: u32,
@@ -34,8 +37,8 @@ pub(crate) struct Store<K> {
 
 struct Slot<K> {
     object: Cached<K>,
-    index: IndexKeys,
-    /// Sequence number of the last insertion or unpacking.
+    terms: Box<[Term]>,
+    /// Its position in `lru`, while it is decoded.
     last_used: u64,
     /// List generation in which the object was last stored.
     generation: u32,
@@ -47,14 +50,8 @@ pub(crate) enum Cached<K> {
     Packed(Packed),
 }
 
-impl<K> Clone for Cached<K> {
-    fn clone(&self) -> Self {
-        match self {
-            Self::Typed(object) => Self::Typed(Arc::clone(object)),
-            Self::Packed(packed) => Self::Packed(packed.clone()),
-        }
-    }
-}
+/// The result of a query, sorted by key.
+pub(crate) type Found<K> = Vec<(Arc<Key>, Cached<K>)>;
 
 impl<K: Kind> Cached<K> {
     /// Returns the object, decoding it if it is packed.
@@ -70,114 +67,84 @@ impl<K: Kind> Cached<K> {
     }
 }
 
-/// Index keys that can be checked without unpacking the object. All are hashes; 0 means none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct IndexKeys {
-    /// UID of the controller owner.
-    controller: u64,
-    /// Name of a pod's node.
-    node: u64,
-    /// Bloom filter with two bits per label key and value.
-    labels: u64,
-}
-
-impl IndexKeys {
-    pub(crate) fn from_object<K: Kind>(object: &K) -> Self {
-        let meta = object.meta();
-        let controller = meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true));
-        let pod = (object as &dyn Any).downcast_ref::<Pod>();
-        Self {
-            controller: controller.map_or(0, |owner| index_key(&owner.uid)),
-            node: pod.and_then(|pod| pod.spec.as_ref()?.node_name.as_deref()).map_or(0, index_key),
-            labels: meta.labels.as_ref().map_or(0, label_bits),
-        }
-    }
-
-    /// Whether the object is an orphan or is controlled by one of these owners.
-    pub(crate) fn is_claimable(&self, owners: &[u64]) -> bool {
-        self.controller == 0 || owners.contains(&self.controller)
-    }
-
-    pub(crate) fn is_on_node(&self, node: u64) -> bool {
-        self.node == node
-    }
-
-    /// Whether the object may have all of these labels. False positives are possible.
-    pub(crate) fn may_have_labels(&self, labels: u64) -> bool {
-        self.labels & labels == labels
-    }
-}
-
-/// Returns the index key of a UID or name; never 0.
-pub(crate) fn index_key(text: &str) -> u64 {
-    hash(text) | 1
-}
-
-/// Returns the Bloom filter bits of a label set.
-pub(crate) fn label_bits(labels: &BTreeMap<String, String>) -> u64 {
-    let bits_of = |label| {
-        let hash = hash(label);
-        1_u64 << (hash & 63) | 1_u64 << (hash >> 6 & 63)
-    };
-    labels.iter().map(bits_of).fold(0, |all, bits| all | bits)
-}
-
-fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
-}
-
 impl<K> Default for Store<K> {
     fn default() -> Self {
-        Self { slots: BTreeMap::new(), lru: VecDeque::new(), sequence: 0, generation: 0, packer: None }
+        let (slots, postings, lru) = Default::default();
+        Self { slots, postings, lru, typed_bytes: 0, sequence: 0, generation: 0, packer: None }
     }
 }
 
 impl<K: Kind> Store<K> {
-    pub(crate) fn get(&self, key: &Key) -> Option<Cached<K>> {
-        self.slots.get(key).map(|slot| slot.object.clone())
+    pub(crate) fn get(&self, key: &Key) -> Option<(Arc<Key>, Cached<K>)> {
+        self.slots.get_key_value(key).map(share)
     }
 
-    /// Returns the objects in one or all namespaces whose index keys match, sorted by key. Packed objects come with
-    /// their key.
-    pub(crate) fn find(
-        &self,
-        namespace: Option<&str>,
-        matches_index: impl Fn(&IndexKeys) -> bool,
-    ) -> Vec<(Option<Key>, Cached<K>)> {
-        let start = Key::new(namespace.unwrap_or_default(), "");
-        let in_namespace =
-            self.slots.range(start..).take_while(|(key, _)| namespace.is_none_or(|name| key.namespace == name));
-        in_namespace
-            .filter(|(_, slot)| matches_index(&slot.index))
-            .map(|(key, slot)| (matches!(slot.object, Cached::Packed(_)).then(|| key.clone()), slot.object.clone()))
-            .collect()
+    /// Returns the objects in one or all namespaces.
+    pub(crate) fn all(&self, namespace: Option<&str>) -> Found<K> {
+        let from = self.slots.range(Key::new(namespace.unwrap_or_default(), "")..);
+        from.take_while(|(key, _)| namespace.is_none_or(|name| key.namespace == name)).map(share).collect()
     }
 
-    /// Inserts an object and returns the previous one.
-    pub(crate) fn insert(&mut self, key: Key, object: Arc<K>) -> Option<Cached<K>> {
-        let index = IndexKeys::from_object(&*object);
-        let last_used = self.touch(key.clone());
-        let slot = Slot { object: Cached::Typed(object), index, last_used, generation: self.generation };
-        let before = self.slots.insert(key, slot).map(|slot| slot.object);
+    /// Returns the objects that have all terms of one of the alternatives.
+    pub(crate) fn find(&self, alternatives: &[Vec<Term>]) -> Found<K> {
+        let mut found = Vec::new();
+        for terms in alternatives {
+            let keys = self.postings.rarest(terms).into_iter().flat_map(|term| self.postings.keys(term));
+            let slots = keys.filter_map(|key| self.slots.get_key_value(key));
+            found.extend(slots.filter(|(_, slot)| terms.iter().all(|term| slot.terms.binary_search(term).is_ok())));
+        }
+        found.sort_by_key(|(key, _)| *key);
+        found.dedup_by_key(|(key, _)| Arc::as_ptr(key));
+        found.into_iter().map(share).collect()
+    }
+
+    /// Inserts an object whose JSON has this length, and returns the previous one.
+    pub(crate) fn insert(&mut self, key: Key, object: Arc<K>, length: usize) -> Option<Cached<K>> {
+        let (key, before) = match self.slots.get_key_value(&key) {
+            Some((key, slot)) => (Arc::clone(key), &*slot.terms),
+            None => (Arc::new(key), &[][..]),
+        };
+        let terms = self.postings.terms(&key.namespace, &object, before);
+        self.postings.update(&key, before, &terms);
+        let last_used = self.touch(Arc::clone(&key), length);
+        let slot = Slot { object: Cached::Typed(object), terms, last_used, generation: self.generation };
+        let before = self.slots.insert(key, slot).map(|slot| self.release(slot));
         self.pack_unused();
         before
     }
 
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Cached<K>> {
-        self.slots.remove(key).map(|slot| slot.object)
+        let (key, slot) = self.slots.remove_entry(key)?;
+        self.postings.update(&key, &slot.terms, &[]);
+        // Without packed objects, the dictionary and its tables are not needed.
+        self.packer.take_if(|_| self.slots.len() < SAMPLES && self.slots.len() <= self.lru.len());
+        Some(self.release(slot))
     }
 
-    /// Stores an unpacked object in decoded form, unless it has changed in the meantime.
-    pub(crate) fn promote(&mut self, key: Key, packed: &Packed, object: Arc<K>) {
-        let used = self.sequence + 1;
-        let Some(slot) = self.slots.get_mut(&key) else { return };
-        if matches!(&slot.object, Cached::Packed(current) if current.ptr_eq(packed)) {
-            (slot.object, slot.last_used) = (Cached::Typed(object), used);
-            self.touch(key);
-            self.pack_unused();
+    /// Recomputes the terms of all objects, after an index was added.
+    pub(crate) fn reindex(&mut self) {
+        for (key, slot) in &mut self.slots {
+            let Some(object) = slot.object.decode() else { continue };
+            let terms = self.postings.terms(&key.namespace, &object, &slot.terms);
+            self.postings.update(key, &slot.terms, &terms);
+            slot.terms = terms;
         }
+    }
+
+    /// Stores unpacked objects in decoded form, except those that have changed in the meantime.
+    pub(crate) fn promote(&mut self, unpacked: Vec<(Arc<Key>, Packed, Arc<K>)>) {
+        // A large scan is unlikely to revisit its objects soon.
+        if unpacked.iter().map(|(_, packed, _)| size_of::<K>() + packed.length()).sum::<usize>() > MAX_TYPED_BYTES / 2 {
+            return;
+        }
+        for (key, packed, object) in unpacked {
+            let Some(slot) = self.slots.get_mut(&key) else { continue };
+            if matches!(&slot.object, Cached::Packed(current) if current.ptr_eq(&packed)) {
+                (slot.object, slot.last_used) = (Cached::Typed(object), self.sequence + 1);
+                self.touch(key, packed.length());
+            }
+        }
+        self.pack_unused();
     }
 
     /// Starts a new list generation.
@@ -186,23 +153,27 @@ impl<K: Kind> Store<K> {
     }
 
     /// Returns the keys of the objects missing from the latest list.
-    pub(crate) fn stale_keys(&self) -> Vec<Key> {
+    pub(crate) fn stale_keys(&self) -> Vec<Arc<Key>> {
         self.slots.iter().filter(|(_, slot)| slot.generation != self.generation).map(|(key, _)| key.clone()).collect()
     }
 
-    fn touch(&mut self, key: Key) -> u64 {
+    fn touch(&mut self, key: Arc<Key>, length: usize) -> u64 {
         self.sequence += 1;
-        self.lru.push_back((key, self.sequence));
+        self.typed_bytes += size_of::<K>() + length;
+        self.lru.insert(self.sequence, (key, size_of::<K>() + length));
         self.sequence
     }
 
+    fn release(&mut self, slot: Slot<K>) -> Cached<K> {
+        self.typed_bytes -= self.lru.remove(&slot.last_used).map_or(0, |(_, bytes)| bytes);
+        slot.object
+    }
+
     fn pack_unused(&mut self) {
-        while self.lru.len() > MAX_TYPED {
-            let Some((key, used)) = self.lru.pop_front() else { return };
-            if TypeId::of::<K>() != TypeId::of::<Node>()
-                && self.slots.get(&key).is_some_and(|slot| slot.last_used == used)
-                && let Err(error) = self.pack(&key)
-            {
+        while self.typed_bytes > MAX_TYPED_BYTES && TypeId::of::<K>() != TypeId::of::<Node>() {
+            let Some((_, (key, bytes))) = self.lru.pop_first() else { return };
+            self.typed_bytes -= bytes;
+            if let Err(error) = self.pack(&key) {
                 // It stays decoded, which only costs memory.
                 tracing::error!(kind = %K::kind(&()), %key, %error, "cannot compress cached object");
             }
@@ -217,7 +188,7 @@ impl<K: Kind> Store<K> {
                     Cached::Typed(object) => Some(&**object),
                     Cached::Packed(_) => None,
                 });
-                Arc::clone(self.packer.insert(Packer::from_samples(typed.step_by(MAX_TYPED / SAMPLES))?))
+                Arc::clone(self.packer.insert(Packer::from_samples(typed.step_by(self.lru.len() / SAMPLES + 1))?))
             }
         };
         if let Some(slot) = self.slots.get_mut(key)
@@ -229,71 +200,62 @@ impl<K: Kind> Store<K> {
     }
 }
 
+fn share<K>((key, slot): (&Arc<Key>, &Slot<K>)) -> (Arc<Key>, Cached<K>) {
+    let object = match &slot.object {
+        Cached::Typed(object) => Cached::Typed(Arc::clone(object)),
+        Cached::Packed(packed) => Cached::Packed(packed.clone()),
+    };
+    (Arc::clone(key), object)
+}
+
 #[cfg(test)]
 mod tests {
     use corten_api::api::core::v1::ConfigMap;
-    use serde_json::json;
 
     use super::*;
 
-    fn map(name: &str, value: usize) -> Arc<ConfigMap> {
-        let object = json!({"metadata": {"name": name, "namespace": "a"}, "data": {"value": value.to_string()}});
-        Arc::new(serde_json::from_value(object).expect("a map"))
+    /// Three such objects fit.
+    const LENGTH: usize = MAX_TYPED_BYTES / 4;
+
+    fn map(value: &str) -> Arc<ConfigMap> {
+        Arc::new(ConfigMap { data: Some([("key".into(), value.repeat(LENGTH))].into()), ..ConfigMap::default() })
     }
 
-    fn is_typed(store: &Store<ConfigMap>, key: &Key) -> bool {
-        matches!(store.get(key), Some(Cached::Typed(_)))
+    fn filled() -> Store<ConfigMap> {
+        let mut store = Store::default();
+        for name in ["a", "b", "c", "d"] {
+            store.insert(Key::new("", name), map(name), LENGTH);
+        }
+        store
+    }
+
+    fn typed(store: &Store<ConfigMap>) -> String {
+        let all = store.all(None).into_iter();
+        all.filter(|(_, cached)| matches!(cached, Cached::Typed(_))).map(|(key, _)| key.name.clone()).collect()
     }
 
     #[test]
     fn least_recently_used_object_is_packed_losslessly() {
-        let mut store = Store::default();
-        let key = |number: usize| Key::new("a", format!("{number:05}"));
-        for number in 0..=MAX_TYPED {
-            store.insert(key(number), map(&key(number).name, number));
+        let mut store = filled();
+        let Some((key, Cached::Packed(packed))) = store.get(&Key::new("", "a")) else { panic!("it is still typed") };
+        assert!(packed.unpack::<ConfigMap>().unwrap() == *map("a"));
+        store.promote(vec![(key, packed, map("a"))]);
+        assert_eq!(typed(&store), "acd");
+        for _ in 0..10 {
+            store.insert(Key::new("", "d"), map("x"), LENGTH);
         }
-        let Some(Cached::Packed(packed)) = store.get(&key(0)) else { panic!("the first is still typed") };
-        assert!(is_typed(&store, &key(1)));
-        let decoded = store.get(&key(0)).and_then(|cached| cached.decode()).expect("it opens");
-        assert_eq!(decoded, map("00000", 0));
-        // Using it promotes it, and the next oldest is packed.
-        store.promote(key(0), &packed, decoded);
-        assert_eq!([0, 1, 2].map(|number| is_typed(&store, &key(number))), [true, false, true]);
-        // Repeated updates of one object do not grow the store.
-        for value in 0..3 * MAX_TYPED {
-            store.insert(key(2), map("00002", value));
-        }
-        assert!(is_typed(&store, &key(2)));
-        assert_eq!((store.slots.len(), store.lru.len()), (MAX_TYPED + 1, MAX_TYPED));
+        assert_eq!(typed(&store), "acd", "updates of one object displace no others");
+        ["a", "b", "c", "d"].iter().for_each(|name| drop(store.remove(&Key::new("", *name))));
+        assert_eq!((store.typed_bytes, store.lru.len(), store.packer.is_none()), (0, 0, true));
+        assert_eq!(store.postings.keys(Term::controller("", None)).count(), 0);
     }
 
     #[test]
     fn promoting_a_stale_read_does_not_undo_an_update() {
-        let mut store = Store::default();
-        let key = Key::new("a", "x");
-        store.insert(key.clone(), map("x", 1));
-        store.pack(&key).expect("it packs");
-        let Some(Cached::Packed(packed)) = store.get(&key) else { panic!("it is packed") };
-        store.insert(key.clone(), map("x", 2));
-        store.promote(key.clone(), &packed, map("x", 1));
-        assert_eq!(store.get(&key).and_then(|cached| cached.decode()), Some(map("x", 2)));
-    }
-
-    #[test]
-    fn index_keys_match_by_owner_node_and_labels() {
-        let pod: Pod = serde_json::from_value(json!({
-            "metadata": {"labels": {"app": "web", "tier": "front"}, "ownerReferences": [
-                {"apiVersion": "v1", "kind": "X", "name": "x", "uid": "other"},
-                {"apiVersion": "v1", "kind": "X", "name": "x", "uid": "me", "controller": true},
-            ]},
-            "spec": {"nodeName": "n1", "containers": []},
-        }))
-        .expect("a pod");
-        let index = IndexKeys::from_object(&pod);
-        assert_eq!(["me", "other"].map(|uid| index.is_claimable(&[index_key(uid)])), [true, false]);
-        assert_eq!(["n1", "n2"].map(|node| index.is_on_node(index_key(node))), [true, false]);
-        let has = |app: &str| index.may_have_labels(label_bits(&BTreeMap::from([("app".to_owned(), app.to_owned())])));
-        assert_eq!(["web", "db"].map(has), [true, false]);
-        assert!(IndexKeys::from_object(&Pod::default()).is_claimable(&[]));
+        let mut store = filled();
+        let Some((key, Cached::Packed(packed))) = store.get(&Key::new("", "a")) else { panic!("it is still typed") };
+        store.insert(Key::new("", "a"), map("2"), LENGTH);
+        store.promote(vec![(key.clone(), packed, map("a"))]);
+        assert!(store.get(&key).unwrap().1.decode() == Some(map("2")));
     }
 }

@@ -10,17 +10,23 @@ use kube::Resource;
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Drops `managedFields`, which nothing here reads and which is often more than half of an object. Writing the object
-/// back is safe: the server preserves `managedFields` when it is omitted.
-pub(crate) fn strip_managed_fields<K: Resource>(object: &mut K) {
-    object.meta_mut().managed_fields = None;
-}
-
 /// Drops the fields no plan reads.
 pub(crate) fn trim<K: Resource + Any>(object: &mut K) {
-    strip_managed_fields(object);
     if let Some(pod) = (object as &mut dyn Any).downcast_mut::<Pod>() {
         trim_pod(pod);
+        shrink_lists(pod);
+    }
+}
+
+/// Frees the spare capacity of a pod's lists, whose items take kilobytes each.
+pub(crate) fn shrink_lists<K: Any>(object: &mut K) {
+    let Some(pod) = (object as &mut dyn Any).downcast_mut::<Pod>() else { return };
+    if let Some(spec) = &mut pod.spec {
+        spec.init_containers.iter_mut().chain([&mut spec.containers]).for_each(Vec::shrink_to_fit);
+        spec.volumes.iter_mut().for_each(Vec::shrink_to_fit);
+    }
+    if let Some(status) = &mut pod.status {
+        status.container_statuses.iter_mut().chain(&mut status.init_container_statuses).for_each(Vec::shrink_to_fit);
     }
 }
 
@@ -30,7 +36,6 @@ fn trim_pod(pod: &mut Pod) {
     }
     if let Some(spec) = &mut pod.spec {
         spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(trim_container);
-        shrink(&mut spec.containers);
         spec.ephemeral_containers = None;
         spec.dns_config = None;
         spec.host_aliases = None;
@@ -38,7 +43,6 @@ fn trim_pod(pod: &mut Pod) {
         spec.image_pull_secrets = None;
         if let Some(volumes) = &mut spec.volumes {
             volumes.retain(is_relevant_volume);
-            shrink(volumes);
         }
         spec.volumes.take_if(|volumes| volumes.is_empty());
     }
@@ -78,10 +82,6 @@ fn trim_status(status: &mut ContainerStatus) {
     status.allocated_resources_status = None;
 }
 
-fn shrink<T>(list: &mut Vec<T>) {
-    list.shrink_to_fit();
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn trimmed_pod_keeps_the_fields_plans_read() {
         let mut pod: Pod = serde_json::from_value(serde_json::json!({
-            "metadata": {"name": "web", "annotations": {LAST_APPLIED: "{}", "kept": "yes"}, "managedFields": [{}]},
+            "metadata": {"name": "web", "annotations": {LAST_APPLIED: "{}", "kept": "yes"}},
             "spec": {
                 "nodeName": "a", "tolerations": [{"operator": "Exists"}],
                 "containers": [{

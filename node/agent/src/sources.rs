@@ -69,12 +69,9 @@ impl Sources {
         &self.client
     }
 
-    /// Lists all Services; if `wait_for_sync`, waits for the informer to sync first.
-    pub(crate) async fn services(&self, wait_for_sync: bool) -> Vec<Arc<Service>> {
-        if wait_for_sync {
-            self.services.synced().await;
-        }
-        self.services.list()
+    /// Returns the informer of all Services.
+    pub(crate) fn services(&self) -> &Informer<Service> {
+        &self.services
     }
 
     /// Watches every object that a pod references until the result is dropped.

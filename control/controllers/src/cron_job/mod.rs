@@ -34,8 +34,7 @@ pub(crate) async fn run(cx: Context) {
 
 async fn sync(cx: Context, crons: Informer<CronJob>, jobs: Informer<Job>, key: Key) -> Result<Next, Error> {
     let Some(cron) = crons.by_key(&key) else { return Ok(Next::Wait) };
-    let all = jobs.list_in(&key.namespace).into_iter();
-    let owned: Vec<_> = all.filter(|job| owners::is_controlled_by(&job.metadata, &cron.metadata)).collect();
+    let owned = jobs.controlled_by(&key.namespace, cron.metadata.uid.as_slice());
     let plan = plan(&cron, &owned, cx.config.clock.now());
     let requeue_after = plan.requeue_after;
     let mut writes = Writes::default();

@@ -89,10 +89,11 @@ async fn reconcile(
     if set.metadata.deletion_timestamp.is_some() {
         return Ok(None);
     }
-    let namespace = set.namespace().unwrap_or_default();
-    let pod_claims = Claims::new(&set.metadata, &selector, &controller_ref::candidates(&set.metadata, &caches.pods));
+    let pod_claims =
+        Claims::new(&set.metadata, &selector, &controller_ref::candidates(&set.metadata, &selector, &caches.pods));
     controller_ref::adopt_and_release(cx, set, &pod_claims, &[], &caches.pods, writes).await?;
-    let revision_claims = Claims::new(&set.metadata, &selector, &caches.revisions.list_in(&namespace));
+    let revision_claims =
+        Claims::new(&set.metadata, &selector, &controller_ref::candidates(&set.metadata, &selector, &caches.revisions));
     controller_ref::adopt_and_release(cx, set, &revision_claims, &[], &caches.revisions, writes).await?;
     let revisions = history::sorted(revision_claims.owned);
 

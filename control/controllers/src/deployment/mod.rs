@@ -75,11 +75,15 @@ async fn reconcile(
         return Ok(None);
     }
     let namespace = deployment.namespace().unwrap_or_default();
-    let set_claims = Claims::new(&deployment.metadata, &selector, &caches.sets.list_in(&namespace));
+    let set_claims = Claims::new(
+        &deployment.metadata,
+        &selector,
+        &controller_ref::candidates(&deployment.metadata, &selector, &caches.sets),
+    );
     controller_ref::adopt_and_release(cx, &**deployment, &set_claims, &[], &caches.sets, writes).await?;
     let sets: Vec<String> = set_claims.owned.iter().filter_map(|set| set.uid()).collect();
     // A rolling update needs only the ReplicaSets, so avoid reading the pods, which may be many.
-    let pods = if is_recreate(spec) { caches.pods.claimable(&namespace, &sets) } else { Vec::new() };
+    let pods = if is_recreate(spec) { caches.pods.claimable(&namespace, &sets, &selector) } else { Vec::new() };
     let view = View { sets: set_claims.owned, pods, deployment: Arc::clone(deployment) };
     let Plan { ops, requeue_after: again } = plan(&view, cx.config.clock.now());
     execute(cx, deployment, ops, caches, writes).await?;

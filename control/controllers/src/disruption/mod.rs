@@ -10,11 +10,9 @@ mod stale;
 
 use corten_api::api::core::v1::Pod;
 use corten_api::api::policy::v1::PodDisruptionBudget;
-use corten_api::selector::Labels;
-use corten_client::{Informer, Key, Next, Queue, Writes, reference};
-use kube::ResourceExt;
+use corten_client::{Informer, Key, Next, Queue, Selecting, Writes, reference};
 
-use crate::context::{Context, Error};
+use crate::context::{Context, Error, pace};
 use crate::statuses;
 use plan::{Plan, plan};
 use scales::ScaleFinder;
@@ -27,12 +25,8 @@ pub(crate) async fn run(cx: Context) {
     budgets.on_change(move |_, new| new.into_iter().for_each(|budget| queue.add(Key::from_object(budget))));
     let (queue, budget_cache, stale) = (cx.queue.clone(), budgets.clone(), stale_queue.clone());
     pods.on_change(move |old, new| {
-        let pod = new.or(old);
-        for budget in budget_cache.list_in(&pod.and_then(ResourceExt::namespace).unwrap_or_default()) {
-            if [old, new].into_iter().flatten().any(|pod| selects(&budget, pod)) {
-                queue.add(Key::from_object(&*budget));
-            }
-        }
+        let budgets = [old, new].into_iter().flatten().flat_map(|pod| budget_cache.selecting(&pod.metadata));
+        budgets.for_each(|budget| queue.add(Key::from_object(&*budget)));
         new.filter(|pod| stale::disruption_condition(pod).is_some())
             .into_iter()
             .for_each(|pod| stale.add(Key::from_object(pod)));
@@ -46,12 +40,6 @@ pub(crate) async fn run(cx: Context) {
     );
 }
 
-/// Whether a budget selects a pod. A budget without a selector selects none.
-fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
-    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(Labels::from_selector);
-    matches!(selector, Some(Ok(selector)) if selector.matches_optional(pod.metadata.labels.as_ref()))
-}
-
 async fn sync(
     cx: Context,
     budgets: Informer<PodDisruptionBudget>,
@@ -62,7 +50,7 @@ async fn sync(
     let Some(budget) = budgets.by_key(&key).filter(|budget| budget.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next::Wait);
     };
-    let selected = pods.find_in(&key.namespace, |pod| selects(&budget, pod));
+    let selected = budget.selector().map(|selector| pods.labelled(&key.namespace, &selector)).unwrap_or_default();
     let scale = if plan::needs_scale(&budget) { scales.expected_scale(&cx, &selected).await? } else { Ok(0) };
     let Plan { status, events, overdue, requeue_after: again } = plan(&budget, &selected, scale, cx.config.clock.now());
     let clock = &cx.config.clock;
@@ -85,5 +73,6 @@ async fn sync(
         statuses::update(&cx, &*budget, &before, &status, &budgets, &mut writes).await?;
     }
     writes.wait_for_caches().await;
+    pace(selected).await;
     Ok(again.map_or(Next::Wait, Next::RequeueAfter))
 }

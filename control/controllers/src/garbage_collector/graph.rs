@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use corten_api::meta::{ObjectMeta, OwnerReference};
+use corten_client::shrink_if_sparse;
 
 use super::FOREGROUND;
 use super::limiter::Limiter;
@@ -187,6 +188,8 @@ impl Graph {
     pub(super) fn forget(&mut self, uid: &str) -> Vec<String> {
         let mut work: Vec<String> = self.dependents.get(uid).into_iter().flatten().cloned().collect();
         self.unresolved.remove(uid);
+        [&mut self.nodes, &mut self.deleted_owners].into_iter().for_each(shrink_if_sparse);
+        shrink_if_sparse(&mut self.dependents);
         // Its owners may be waiting for it.
         for owner in self.nodes.remove(uid).iter().flat_map(|node| &node.owners) {
             self.unlink(uid, &owner.uid);

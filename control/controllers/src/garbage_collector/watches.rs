@@ -11,9 +11,6 @@ use corten_api::meta::ObjectMeta;
 use corten_client::{Key, Next};
 use futures::StreamExt;
 use futures::future::join_all;
-use kube::api::Api;
-use kube::core::{DynamicObject, PartialObjectMeta};
-use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -99,8 +96,7 @@ impl Collector {
 
     async fn watch(self: Arc<Self>, kind: Arc<Kind>, draining: CancellationToken) {
         let names = &kind.resource.names;
-        let api: Api<PartialObjectMeta<DynamicObject>> = Api::all_with(self.cx.client.clone(), names);
-        let mut events = Box::pin(watcher::watcher(api, watcher::Config::default()).default_backoff());
+        let mut events = corten_client::metadata_events(self.cx.client.clone(), names);
         let (mut listed, mut is_failing) = (HashSet::new(), false);
         loop {
             let event = tokio::select! {
@@ -120,13 +116,13 @@ impl Collector {
                 }
                 Some(Ok(Event::Init)) => listed.clear(),
                 Some(Ok(Event::InitApply(object))) => {
-                    listed.extend(object.metadata.uid.clone());
-                    self.on_apply(&kind, object.metadata);
+                    listed.extend(object.uid.clone());
+                    self.on_apply(&kind, object);
                 }
                 // Taking the set frees it.
                 Some(Ok(Event::InitDone)) => self.on_listed(&kind, &std::mem::take(&mut listed)),
-                Some(Ok(Event::Apply(object))) => self.on_apply(&kind, object.metadata),
-                Some(Ok(Event::Delete(object))) => self.on_delete(&object.metadata.uid.unwrap_or_default()),
+                Some(Ok(Event::Apply(object))) => self.on_apply(&kind, object),
+                Some(Ok(Event::Delete(object))) => self.on_delete(&object.uid.unwrap_or_default()),
             }
         }
     }

@@ -136,8 +136,7 @@ impl Scaler {
             Failure { reason: "InvalidSelector", message }
         })?;
         let namespace = autoscaler.namespace().unwrap_or_default();
-        let selected = |pod: &Pod| selector.matches_optional(pod.metadata.labels.as_ref());
-        let pods = self.pods.find_in(&namespace, selected);
+        let pods = self.pods.labelled(&namespace, &selector);
         let conflicting = self.conflicting_autoscalers(&Key::from_object(autoscaler), selector.clone(), &pods);
         if !conflicting.is_empty() {
             let (name, conflicting) = (autoscaler.name_any(), conflicting.join(", "));

@@ -22,8 +22,7 @@ use std::time::Duration;
 
 use corten_api::api::batch::v1::Job;
 use corten_api::api::core::v1::Pod;
-use corten_api::selector::Labels;
-use corten_client::{Api, Informer, Key, Next, Queue, Writes, reference};
+use corten_client::{Api, Informer, Key, Next, Queue, Selecting, Writes, reference};
 use futures::future::join_all;
 use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
@@ -50,11 +49,11 @@ pub(crate) async fn run(cx: Context) {
     jobs.on_change(move |old, new| {
         new.or(old).into_iter().for_each(|job| queue.add(Key::from_object(job)));
         let Some(deleted) = old.filter(|old| new.is_none_or(|new| new.uid() != old.uid())) else { return };
-        let namespace_pods = pod_cache.list_in(&deleted.namespace().unwrap_or_default());
-        let owned = namespace_pods
+        let owned = pod_cache.controlled_by(&deleted.namespace().unwrap_or_default(), deleted.metadata.uid.as_slice());
+        owned
             .iter()
-            .filter(|pod| has_tracking_finalizer(pod) && owners::is_controlled_by(&pod.metadata, &deleted.metadata));
-        owned.for_each(|pod| orphan_queue.add(Key::from_object(&**pod)));
+            .filter(|pod| has_tracking_finalizer(pod))
+            .for_each(|pod| orphan_queue.add(Key::from_object(&**pod)));
     });
     let (queue, orphan_queue, job_cache) = (cx.queue.clone(), orphans.clone(), jobs.clone());
     pods.on_change(move |old, new| {
@@ -65,8 +64,8 @@ pub(crate) async fn run(cx: Context) {
                 Some(_) => {}
                 // An orphan may be adopted.
                 None => {
-                    let all = job_cache.list_in(&namespace);
-                    let candidates = all.iter().filter(|job| finished_condition(job).is_none() && selects(job, pod));
+                    let all = job_cache.selecting(&pod.metadata);
+                    let candidates = all.iter().filter(|job| finished_condition(job).is_none());
                     candidates.for_each(|job| queue.add(Key::from_object(&**job)));
                 }
             }
@@ -118,14 +117,6 @@ impl Caches {
 
 fn version(job: &Job) -> u64 {
     job.resource_version().and_then(|version| version.parse().ok()).unwrap_or(0)
-}
-
-fn selector(job: &Job) -> Option<Labels> {
-    Labels::from_selector(job.spec.as_ref()?.selector.as_ref()?).ok()
-}
-
-fn selects(job: &Job, pod: &Pod) -> bool {
-    selector(job).is_some_and(|selector| selector.matches_optional(pod.metadata.labels.as_ref()))
 }
 
 async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
@@ -191,8 +182,8 @@ async fn claim_pods(
     pods: &Informer<Pod>,
     writes: &mut Writes,
 ) -> Result<Vec<Arc<Pod>>, Error> {
-    let Some(selector) = selector(job) else { return Ok(Vec::new()) };
-    let mut claims = Claims::new(&job.metadata, &selector, &controller_ref::candidates(&job.metadata, pods));
+    let Some(selector) = job.selector() else { return Ok(Vec::new()) };
+    let mut claims = Claims::new(&job.metadata, &selector, &controller_ref::candidates(&job.metadata, &selector, pods));
     // Adopt only active pods: a finished one may have been counted before it was orphaned.
     claims.adopt.retain(|pod| is_active(pod));
     claims.owned.retain(|pod| is_active(pod) || owners::is_controlled_by(&pod.metadata, &job.metadata));
@@ -299,7 +290,7 @@ async fn create(
             // A create may have succeeded with its response lost. Wait for such pods in the cache, or they would be
             // created twice.
             let params =
-                ListParams { label_selector: selector(job).map(|params| params.to_string()), ..ListParams::default() };
+                ListParams { label_selector: job.selector().map(|params| params.to_string()), ..ListParams::default() };
             api.list(&params).await.iter().flatten().for_each(|pod| writes.record(pods, pod));
         }
         if let Some(error) = failure {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Pod, Service, ServiceStatus};
 use corten_api::api::discovery::v1::{EndpointConditions, EndpointSlice};
 use corten_api::meta::{Condition, Time};
+use corten_api::selector::Labels;
 use corten_api::well_known::{POOL_ADDRESS_CONDITION as POOL_ADDRESS, ingress_ports};
 use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
@@ -103,7 +104,7 @@ impl Caches {
         let services = self.services.find(is_relevant);
         let slices = |service: &Key| {
             let label = BTreeMap::from([(SERVICE_NAME.to_owned(), service.name.clone())]);
-            self.slices.labelled(&service.namespace, &label)
+            self.slices.labelled(&service.namespace, &Labels::from_map(&label))
         };
         let local_services = services.iter().filter(|service| needs_load_balancer(service) && is_local(service));
         let backends = local_services.map(|service| {

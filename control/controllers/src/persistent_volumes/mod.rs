@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::StorageClass;
-use corten_client::{Api, Informer, Key, Next, Queue, Writes, reference};
+use corten_client::{Api, Index, Informer, Key, Next, Queue, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use parking_lot::{Mutex, MutexGuard};
@@ -108,6 +108,14 @@ impl ClaimUsers {
     }
 }
 
+/// Volumes by the `NAMESPACE/NAME` of their claim; those without one have the empty value.
+static VOLUMES_BY_CLAIM: Index<PersistentVolume> =
+    Index { name: "claim", values: |volume| vec![claim_of(volume).map(key_of).unwrap_or_default().to_string()] };
+static UNBOUND_BY_CLASS: Index<PersistentVolumeClaim> = Index {
+    name: "unbound",
+    values: |claim| is_unbound(claim).then(|| class_of_claim(claim).to_owned()).into_iter().collect(),
+};
+
 fn is_unbound(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, BIND_COMPLETED).is_none()
 }
@@ -127,10 +135,8 @@ impl Binder {
                 claim_queue.add(Key::new("", volume_of(claim)));
             } else if new.is_none() {
                 // Volumes may already be bound to the claim without its `volumeName` being set.
-                let bound = |volume: &&Arc<PersistentVolume>| {
-                    claim_of(volume).is_some_and(|reference| reference.uid == claim.metadata.uid)
-                };
-                volumes.list().iter().filter(bound).for_each(|volume| claim_queue.add(Key::from_object(&**volume)));
+                let bound = volumes.indexed_keys(&VOLUMES_BY_CLAIM, &Key::from_object(claim).to_string());
+                bound.into_iter().for_each(|volume| claim_queue.add(volume));
             }
         });
         let (volume_queue, claims) = (queue.clone(), self.claims.clone());
@@ -141,21 +147,15 @@ impl Binder {
                 volume_queue.add(key_of(reference));
             }
             if new.is_some_and(|volume| claim_of(volume).is_none() && phase_of_volume(volume) == "Available") {
-                // Any unbound claim may match it.
-                claims
-                    .list()
-                    .iter()
-                    .filter(|claim| is_unbound(claim))
-                    .for_each(|claim| volume_queue.add(Key::from_object(&**claim)));
+                let unbound = claims.indexed_keys(&UNBOUND_BY_CLASS, accessors::class_of_volume(volume));
+                unbound.into_iter().for_each(|claim| volume_queue.add(claim));
             }
         });
         let (class_queue, claims) = (queue.clone(), self.claims.clone());
         self.classes.on_change(move |old, new| {
             let name = new.or(old).map(ResourceExt::name_any).unwrap_or_default();
-            let is_affected = |claim: &&Arc<PersistentVolumeClaim>| {
-                is_unbound(claim) && (class_of_claim(claim) == name || class_of_claim(claim).is_empty())
-            };
-            claims.list().iter().filter(is_affected).for_each(|claim| class_queue.add(Key::from_object(&**claim)));
+            let affected = [&name, ""].map(|class| claims.indexed_keys(&UNBOUND_BY_CLASS, class));
+            affected.into_iter().flatten().for_each(|claim| class_queue.add(claim));
         });
         let (pod_queue, claims, users) = (queue.clone(), self.claims.clone(), Arc::clone(&self.users));
         pods.on_change(move |old, new| {
@@ -185,7 +185,7 @@ impl Binder {
         };
         let volume_name = volume_of(&claim);
         let volumes = if volume_name.is_empty() {
-            self.volumes.list()
+            [&key.to_string(), ""].map(|claim| self.volumes.indexed(&VOLUMES_BY_CLAIM, claim)).concat()
         } else {
             self.volume(cx, volume_name).await?.into_iter().collect()
         };

@@ -52,7 +52,7 @@ fn warning_event(reason: &'static str, message: impl Into<String>) -> Step {
 /// Observed state for planning a claim.
 pub(super) struct ClaimView<'a> {
     pub(super) claim: &'a PersistentVolumeClaim,
-    /// All volumes; for a claim that names one, that one is enough.
+    /// The volumes that are free or refer to this claim; for a claim that names one, that one is enough.
     pub(super) volumes: &'a [Arc<PersistentVolume>],
     pub(super) classes: &'a [Arc<StorageClass>],
     /// The node that was selected for the claim.

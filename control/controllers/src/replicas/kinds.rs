@@ -3,7 +3,7 @@
 use corten_api::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use corten_api::api::core::v1::{PodTemplateSpec, ReplicationController};
 use corten_api::selector::Labels;
-use corten_client::Kind;
+use corten_client::{Kind, Selecting};
 use kube::Resource;
 use kube::core::NamespaceResourceScope;
 
@@ -16,7 +16,7 @@ pub(crate) struct ReplicaSpec<'a> {
 }
 
 /// A kind that maintains a number of identical pods.
-pub(crate) trait Replicated: Kind + Resource<Scope = NamespaceResourceScope> {
+pub(crate) trait Replicated: Kind + Selecting + Resource<Scope = NamespaceResourceScope> {
     /// Whether its status has `terminatingReplicas`.
     const REPORTS_TERMINATING: bool;
 

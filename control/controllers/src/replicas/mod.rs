@@ -19,7 +19,7 @@ use corten_api::api::core::v1::{Pod, ReplicationController};
 use corten_client::{Informer, Key, Next, Writes};
 use kube::ResourceExt;
 
-use crate::context::{Context, Error};
+use crate::context::{Context, Error, pace};
 use crate::{controller_ref, owners, pod_control, statuses};
 use kinds::Replicated;
 use plan::{Plan, plan};
@@ -42,7 +42,7 @@ async fn run<K: Replicated>(cx: Context) {
     cx.run_workers(8, move |cx, key| sync(cx, Arc::clone(&caches), key)).await;
 }
 
-struct Caches<K> {
+struct Caches<K: 'static> {
     sets: Informer<K>,
     pods: Informer<Pod>,
 }
@@ -51,14 +51,18 @@ async fn sync<K: Replicated>(cx: Context, caches: Arc<Caches<K>>, key: Key) -> R
     let Some(set) = caches.sets.by_key(&key) else { return Ok(Next::Wait) };
     let related = related_sets(&*set, &caches.sets);
     let owners: Vec<String> = related.iter().cloned().chain(set.uid()).collect();
-    let pods = caches.pods.claimable(&key.namespace, &owners);
+    let pods = caches.pods.claimable(&key.namespace, &owners, &set.selector().unwrap_or_default());
     let plan = plan(&*set, &pods, &related, cx.config.clock.now());
     let requeue_after = plan.requeue_after;
+    let is_scaling = !plan.create.is_empty() || !plan.delete.is_empty();
     let mut writes = Writes::default();
     let result = execute(&cx, &*set, plan, &caches, &mut writes).await;
     // Even after a failure, the cache must reflect the writes before the next reconcile.
     writes.wait_for_caches().await;
     result?;
+    if !is_scaling {
+        pace(pods).await;
+    }
     Ok(requeue_after.map_or(Next::Wait, Next::RequeueAfter))
 }
 
@@ -66,10 +70,8 @@ async fn sync<K: Replicated>(cx: Context, caches: Arc<Caches<K>>, key: Key) -> R
 fn related_sets<K: Replicated>(set: &K, sets: &Informer<K>) -> Vec<String> {
     let uid = set.uid().unwrap_or_default();
     let Some(owner) = owners::controller(set.meta()) else { return vec![uid] };
-    let of_owner =
-        |other: &&Arc<K>| owners::controller(other.meta()).is_some_and(|controller| controller.uid == owner.uid);
     let namespace = set.namespace().unwrap_or_default();
-    sets.list_in(&namespace).iter().filter(of_owner).filter_map(|other| other.uid()).collect()
+    sets.controlled_by(&namespace, std::slice::from_ref(&owner.uid)).iter().filter_map(|other| other.uid()).collect()
 }
 
 async fn execute<K: Replicated>(

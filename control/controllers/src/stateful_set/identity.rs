@@ -87,10 +87,15 @@ pub(super) fn claim_names(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item
     set.spec.iter().flat_map(templates).map(move |template| claim_name(set, template, ordinal))
 }
 
-/// Whether a PVC name matches one of the set's claim templates.
-pub(super) fn is_claim_name(set: &StatefulSet, claim: &str) -> bool {
-    let Some((name, _)) = split(claim) else { return false };
-    set.spec.iter().flat_map(templates).any(|template| format!("{}-{}", template.name_any(), set.name_any()) == name)
+/// Returns the namespace and name of a PVC without its ordinal, if it has one.
+pub(super) fn claim_prefix(claim: &PersistentVolumeClaim) -> Option<String> {
+    Some(format!("{}/{}", claim.namespace()?, split(&claim.name_any())?.0))
+}
+
+/// Returns the [`claim_prefix`] of each of a set's claim templates.
+pub(super) fn claim_prefixes(set: &StatefulSet) -> Vec<String> {
+    let (namespace, name) = (set.namespace().unwrap_or_default(), set.name_any());
+    set.spec.iter().flat_map(templates).map(|template| format!("{namespace}/{}-{name}", template.name_any())).collect()
 }
 
 /// Builds the PVCs of an ordinal, without owners: volumes outlive pods and sets unless the retention policy says

@@ -19,7 +19,7 @@ use std::time::Duration;
 use corten_api::api::apps::v1::{ControllerRevision, StatefulSet};
 use corten_api::api::core::v1::{PersistentVolumeClaim, Pod};
 use corten_api::selector::Labels;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Api, Index, Informer, Key, Next, Writes, reference};
 use futures::future::join_all;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
@@ -34,6 +34,7 @@ use crate::history::{self, History};
 use crate::owners;
 use crate::pods::is_terminal;
 use crate::statuses;
+use identity::{claim_prefix, claim_prefixes};
 use plan::{DeletionReason, Plan, Revision, View, plan};
 
 /// Label that holds a revision's hash.
@@ -46,6 +47,10 @@ struct Caches {
     revisions: Informer<ControllerRevision>,
     backoff: FailedPodBackoff,
 }
+
+static SETS_BY_CLAIM_PREFIX: Index<StatefulSet> = Index { name: "claim-prefix", values: claim_prefixes };
+static CLAIMS_BY_PREFIX: Index<PersistentVolumeClaim> =
+    Index { name: "prefix", values: |claim| claim_prefix(claim).into_iter().collect() };
 
 pub(crate) async fn run(cx: Context) {
     let caches = Arc::new(Caches {
@@ -76,10 +81,9 @@ pub(crate) async fn run(cx: Context) {
     caches.claims.on_change(move |old, new| {
         // Pods may have been waiting for this claim to be deleted.
         if let (Some(claim), None) = (old, new) {
-            let (namespace, name) = (claim.namespace().unwrap_or_default(), claim.name_any());
-            let sets = set_cache.list_in(&namespace);
-            let matching = sets.iter().filter(|set| identity::is_claim_name(set, &name));
-            matching.for_each(|set| queue.add(Key::from_object(&**set)));
+            let sets =
+                claim_prefix(claim).into_iter().flat_map(|it| set_cache.indexed_keys(&SETS_BY_CLAIM_PREFIX, &it));
+            sets.for_each(|set| queue.add(set));
         }
     });
     let Caches { sets, pods, claims, revisions, .. } = &*caches;
@@ -104,12 +108,12 @@ async fn reconcile(
 ) -> Result<Option<Duration>, Error> {
     let Some(spec) = &set.spec else { return Ok(None) };
     let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(None) };
-    let namespace = set.namespace().unwrap_or_default();
-    let all = controller_ref::candidates(&set.metadata, &caches.pods);
+    let all = controller_ref::candidates(&set.metadata, &selector, &caches.pods);
     let has_name = |pod: &Pod| identity::ordinal(set, &pod.name_any()).is_some();
     let pod_claims = Claims::with_filter(&set.metadata, &selector, &all, has_name);
     controller_ref::adopt_and_release(cx, set, &pod_claims, &[], &caches.pods, writes).await?;
-    let mut revision_claims = Claims::new(&set.metadata, &selector, &caches.revisions.list_in(&namespace));
+    let mut revision_claims =
+        Claims::new(&set.metadata, &selector, &controller_ref::candidates(&set.metadata, &selector, &caches.revisions));
     revision_claims.release.clear();
     controller_ref::adopt_and_release(cx, set, &revision_claims, &[], &caches.revisions, writes).await?;
     let revisions = history::sorted(revision_claims.owned);
@@ -185,12 +189,8 @@ fn claims_of(
     set: &StatefulSet,
     claims: &Informer<PersistentVolumeClaim>,
 ) -> BTreeMap<String, Arc<PersistentVolumeClaim>> {
-    let templates = set.spec.as_ref().and_then(|spec| spec.volume_claim_templates.as_ref());
-    if templates.is_none_or(Vec::is_empty) {
-        return BTreeMap::new();
-    }
-    let all = claims.list_in(&set.namespace().unwrap_or_default()).into_iter();
-    all.map(|claim| (claim.name_any(), claim)).filter(|(name, _)| identity::is_claim_name(set, name)).collect()
+    let all = claim_prefixes(set).into_iter().flat_map(|prefix| claims.indexed(&CLAIMS_BY_PREFIX, &prefix));
+    all.map(|claim| (claim.name_any(), claim)).collect()
 }
 
 async fn execute(

@@ -20,7 +20,7 @@ use std::cell::RefCell;
 use std::collections::HashMap as StdHashMap;
 use std::sync::Arc;
 
-use corten_client::Key;
+use corten_client::{Key, shrink_if_sparse};
 
 use crate::model::{HashMap, Labels, NodeAttributes, NodeInfo, PodInfo};
 
@@ -185,6 +185,7 @@ impl Cache {
     /// Removes a pod that was deleted or has terminated.
     pub(crate) fn remove_pod(&mut self, key: &Key) -> Option<Arc<PodInfo>> {
         let AssignedPod { pod, slot, .. } = self.pods.remove(key)?;
+        shrink_if_sparse(&mut self.pods);
         self.nodes.at_mut(slot).remove(&pod);
         self.count(&pod, slot, false);
         self.nodes.release(slot);

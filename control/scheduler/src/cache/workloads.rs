@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap as StdHashMap};
 
-use corten_client::Key;
+use corten_client::{Key, shrink_if_sparse};
 
 use crate::model::{HashMap, PodInfo, Selector, hashed};
 
@@ -37,6 +37,7 @@ impl Workloads {
             Some(selector) => drop(self.owners.insert((kind, key), selector)),
             None => drop(self.owners.remove(&(kind, key))),
         }
+        shrink_if_sparse(&mut self.owners);
     }
 
     /// Returns the default selector for a pod's peers, from its services and controller; `None` if there is none.

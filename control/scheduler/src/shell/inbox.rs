@@ -43,9 +43,7 @@ impl Inbox {
     }
 
     pub(super) fn drain(&self) -> Vec<Id> {
-        let mut changed = self.changed.lock();
-        changed.1.clear();
-        std::mem::take(&mut changed.0)
+        std::mem::take(&mut *self.changed.lock()).0
     }
 
     /// Waits until an object has changed since the last drain.

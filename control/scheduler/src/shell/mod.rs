@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::{Clock, Random};
-use corten_client::{Client, Informers, Key, Recorder};
+use corten_client::{Client, Informers, Key, Recorder, shrink_if_sparse};
 use futures::future::{BoxFuture, FutureExt};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -215,6 +215,7 @@ impl Shell {
             }
             Ok(WriteResult::StatusWritten(key)) => {
                 let next = self.status_in_flight.remove(&key).unwrap_or_default();
+                shrink_if_sparse(&mut self.status_in_flight);
                 if let Some(placement) = next.bind {
                     self.bind(placement);
                 } else if let Some(update) = next.status {

@@ -23,6 +23,8 @@ use metrics::{Counters, Registration};
 const BASE_BACKOFF: Duration = Duration::from_millis(5);
 /// Cap on a requeue delay: user-supplied times could overflow `Instant`.
 const MAX_REQUEUE_DELAY: Duration = Duration::from_secs(30 * 86_400);
+/// An empty queue keeps room for this many keys.
+const IDLE_CAPACITY: usize = 64;
 const MAX_BACKOFF: Duration = Duration::from_secs(1000);
 /// Maximum reconciles of one key per [`THROTTLE_PERIOD`], even if they succeed: two controllers that undo each other's
 /// changes never fail.
@@ -90,6 +92,7 @@ impl Queue {
                 let due = state.delayed.get(&key) == Some(&at);
                 if due {
                     state.delayed.remove(&key);
+                    crate::shrink_if_sparse(&mut state.delayed);
                 }
                 due
             };
@@ -115,6 +118,10 @@ impl Queue {
                     state.processing.insert(key.clone());
                 }
                 let more = !state.waiting.is_empty();
+                if key.is_none() {
+                    state.waiting.shrink_to(IDLE_CAPACITY);
+                    state.queued.shrink_to(IDLE_CAPACITY);
+                }
                 drop(state);
                 // One notification may cover several keys.
                 if key.is_some() && more {

@@ -17,6 +17,7 @@ use indexed::Variables;
 pub(crate) use expand::expand;
 pub(crate) use files::Files;
 
+pub(crate) use self::services::visible_services;
 use crate::node_info::NodeInfo;
 use crate::ports::PortError;
 use crate::sources::Objects;
@@ -31,7 +32,7 @@ pub(crate) struct EnvInputs<'a> {
     pub(crate) node: &'a NodeInfo,
     /// The referenced ConfigMaps and Secrets that exist.
     pub(crate) objects: &'a Objects,
-    /// All services.
+    /// The Services that the pod can see.
     pub(crate) services: &'a [Arc<Service>],
     /// The files in its volumes that the container's variables refer to.
     pub(crate) files: &'a Files,
@@ -40,8 +41,7 @@ pub(crate) struct EnvInputs<'a> {
 /// Resolves a container's environment variables, excluding those of its image.
 pub(crate) fn environment(container: &Container, inputs: &EnvInputs<'_>) -> Result<Vec<(String, String)>, PortError> {
     let namespace = inputs.pod.metadata.namespace.as_deref().unwrap_or_default();
-    let links = inputs.pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
-    let services = services::variables(inputs.services, namespace, links);
+    let services = services::variables(inputs.services, namespace, services::has_links(inputs.pod));
     let mut variables = Variables::default();
     add_env_from(container, inputs, &mut variables)?;
     for variable in container.env.iter().flatten() {

@@ -3,10 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corten_api::api::core::v1::Service;
+use corten_api::api::core::v1::{Pod, Service};
+use corten_client::Informer;
 
 /// The API server's Service, visible to pods in all namespaces.
 const MASTER: (&str, &str) = ("default", "kubernetes");
+
+/// Returns the Services that [`variables`] needs for a pod.
+pub(crate) fn visible_services(pod: &Pod, all: &Informer<Service>) -> Vec<Arc<Service>> {
+    let linked = pod.metadata.namespace.iter().filter(|_| has_links(pod)).flat_map(|namespace| all.list_in(namespace));
+    linked.chain(all.get(MASTER.0, MASTER.1)).collect()
+}
+
+pub(super) fn has_links(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true)
+}
 
 /// Returns the service variables for a pod in `namespace`. With `links`, includes all Services of that namespace.
 pub(crate) fn variables(services: &[Arc<Service>], namespace: &str, links: bool) -> BTreeMap<String, String> {

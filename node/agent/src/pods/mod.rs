@@ -448,8 +448,6 @@ async fn next(changes: &mut Option<mpsc::UnboundedReceiver<Change>>) -> Option<C
 /// Streams an informer's changes, starting with its current content.
 fn watch_changes(informer: &Informer<Pod>) -> mpsc::UnboundedReceiver<Change> {
     let (sender, receiver) = mpsc::unbounded_channel();
-    informer.on_change(move |before, after| {
-        let _ = sender.send((before.cloned().map(Arc::new), after.cloned().map(Arc::new)));
-    });
+    informer.on_shared_change(Box::new(move |before, after| drop(sender.send((before.cloned(), after.cloned())))));
     receiver
 }

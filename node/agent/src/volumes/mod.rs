@@ -372,10 +372,13 @@ impl PodVolumes {
         &self.node
     }
 
-    /// Returns all services. A static pod uses the current cache and does not wait for the API server.
+    /// Returns the Services in the environment of the pod. A static pod does not wait for the API server.
     pub(crate) async fn services(&self) -> Vec<Arc<Service>> {
-        let waits = !is_static_pod(&self.pod.borrow());
-        self.sources.services(waits).await
+        let pod = Arc::clone(&self.pod.borrow());
+        if !is_static_pod(&pod) {
+            self.sources.services().synced().await;
+        }
+        crate::env::visible_services(&pod, self.sources.services())
     }
 
     /// Propagates changes to the pod's labels, annotations or resources to its downward API volumes.
