@@ -19,8 +19,8 @@ const PROGRAMS: [(&str, &str); 9] = [
     ("systemctl", "systemd"),
     ("update-ca-certificates", "ca-certificates"),
 ];
-/// Files that builds need. gcc alone only recommends the C library's headers.
-const FILES: [(&str, &str); 1] = [("/usr/include/stdlib.h", "libc6-dev")];
+/// Files that builds need. gcc alone only recommends the C library's headers, and jemalloc is built with make.
+const FILES: [(&str, &str); 2] = [("/usr/include/stdlib.h", "libc6-dev"), ("/usr/bin/make", "make")];
 /// Needed for Python virtual environments, which Debian's python3 package does not include.
 const PYTHON: (&str, &str) = ("python3", "python3-venv");
 

@@ -13,6 +13,7 @@ macro_rules! say {
 }
 
 mod address;
+mod allocator;
 mod cluster;
 mod cluster_config;
 mod cluster_files;
@@ -49,9 +50,11 @@ fn main() -> ExitCode {
         return corten_cri::cni::plugin();
     }
     if std::env::args_os().next().is_some_and(|name| name == corten_network::DNS_PROGRAM) {
+        allocator::release_in_background();
         return corten_network::dns_main();
     }
     if std::env::args_os().next().is_some_and(|name| name == corten_ingress::PROXY_PROGRAM) {
+        allocator::release_in_background();
         return corten_ingress::proxy_main();
     }
     let result = if commands::oci::is_invoked_as_runc(std::env::args_os().next().as_deref()) {

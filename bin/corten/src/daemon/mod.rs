@@ -64,6 +64,7 @@ pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<(
     std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     logging::start(&configuration.options.log, mode.background.then(|| logging::file(&settings.run_dir)))?;
     descriptors::raise_limit();
+    crate::allocator::release_in_background();
     // Registry clients use the process's default provider. Installing it fails only the second time.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let workers = std::thread::available_parallelism().map_or(2, usize::from).min(MAX_WORKERS);

@@ -40,8 +40,7 @@ impl Executable {
     /// A command for this program, with the environment that the cluster process needs.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(if self.0.exists() { &self.0 } else { Path::new("/proc/self/exe") });
-        // Each blocking thread would otherwise get a malloc arena of its own and keep it.
-        command.arg0("corten").env("MALLOC_ARENA_MAX", "2").env("PATH", search_path());
+        command.arg0("corten").env("PATH", search_path());
         command
     }
 
