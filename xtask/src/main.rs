@@ -49,9 +49,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   send the requests of tests/e2e/differential to kube-apiserver and to Corten, and compare the responses
   upgrade [FILTER]
                   build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
-  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network, docker, store,
-                  extensions, dashboard, ingress) with a release build and print its medians; the last four take
-                  `--baseline PATH`, another build
+  bench NAME      run a benchmark with a release build and print its medians; `bench --help` lists them
+  soak [--minutes N]
+                  churn pods, Services, custom resources and builds with corten limited to 256 MiB, and check that its
+                  memory, descriptors and disk use stay flat
   chaos [--seconds N] [--seed S] [--stale-reads]
                   inject faults into three servers under load, and check that requests are linearizable and watches
                   complete; with --stale-reads, bypass the read barrier and expect a violation
@@ -83,6 +84,7 @@ fn main() -> Result<()> {
         ["differential", words @ ..] => extensions::differential(words),
         ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
+        ["soak", ..] => end_to_end("bench", &words),
         ["chaos", words @ ..] => end_to_end("chaos", words),
         ["storm", words @ ..] => end_to_end("storm", words),
         ["fuzz", words @ ..] => fuzz::run(words),
@@ -113,7 +115,7 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     if let ("bench", Some(&"store")) = (program, words.first()) {
         command.env(ha::ETCD.variable, ha::etcd()?);
     }
-    if let ("bench", Some(&"extensions")) = (program, words.first()) {
+    if let ("bench", Some(&("api" | "scheduler" | "workloads" | "extensions"))) = (program, words.first()) {
         command.envs(extensions::upstream()?);
     }
     if let ("bench", Some(&"dashboard")) = (program, words.first()) {

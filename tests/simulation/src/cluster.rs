@@ -63,7 +63,7 @@ impl Cluster {
     pub(crate) async fn start() -> Result<Self> {
         let epoch: Timestamp = EPOCH.parse()?;
         let random = Random::seeded(1);
-        let plane = Arc::new(ControlPlane::start(None, Clock::virtual_from(epoch), random.clone()).await?);
+        let plane = Arc::new(ControlPlane::start(Clock::virtual_from(epoch), random.clone()).await?);
         let observer = Observer::start(plane.store())?;
         let links = [Link::default(), Link::default()];
         let api = Arc::clone(&plane);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,17 +41,9 @@ impl Cluster {
     /// Starts a cluster with `nodes` Ready hollow nodes, named from `node-1`.
     pub async fn in_process(nodes: u8) -> Result<Self> {
         let clock = Clock::virtual_from(EPOCH.parse::<Timestamp>()?);
-        Self::with_nodes(ControlPlane::start(None, clock, Random::seeded(1)).await?, nodes).await
-    }
-
-    /// Like [`Cluster::in_process`], but in real time and with the store's log in this directory. For benchmarks.
-    pub async fn persistent(dir: &Path, nodes: u8) -> Result<Self> {
-        let plane = ControlPlane::start(Some(dir.to_owned()), Clock::system(), Random::system()).await?;
-        Self::with_nodes(plane, nodes).await
-    }
-
-    async fn with_nodes(plane: ControlPlane, nodes: u8) -> Result<Self> {
-        let cluster = Self::from_control_plane(plane);
+        let (plane, cancel) =
+            (Arc::new(ControlPlane::start(clock, Random::seeded(1)).await?), CancellationToken::new());
+        let cluster = Self { plane, cancel: cancel.clone(), nodes: Mutex::default(), _stop: cancel.drop_guard() };
         let (client, informers) = (cluster.client_as(Identity::controller_manager()), cluster.informers());
         cluster.plane.start_controllers(client, informers.clone(), cluster.cancel.clone());
         cluster.start_scheduler(informers);
@@ -62,19 +53,6 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts only an API server, in real time and with the store's log in this directory. For benchmarks.
-    pub async fn api_server_only(dir: &Path) -> Result<Self> {
-        Ok(Self::from_control_plane(
-            ControlPlane::start(Some(dir.to_owned()), Clock::system(), Random::system()).await?,
-        ))
-    }
-
-    fn from_control_plane(plane: ControlPlane) -> Self {
-        let cancel = CancellationToken::new();
-        let stop = cancel.clone().drop_guard();
-        Self { plane: Arc::new(plane), cancel, nodes: Mutex::default(), _stop: stop }
-    }
-
     /// Returns a new set of shared informers.
     #[must_use]
     pub fn informers(&self) -> Informers {
@@ -82,7 +60,7 @@ impl Cluster {
     }
 
     /// Starts the scheduler.
-    pub fn start_scheduler(&self, informers: Informers) {
+    fn start_scheduler(&self, informers: Informers) {
         self.plane.start_scheduler(self.client_as(Identity::scheduler()), informers, self.cancel.clone());
     }
 

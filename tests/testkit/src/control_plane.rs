@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use corten_base::{Clock, Random};
 use corten_client::{Client, Informers};
 use corten_controllers::{CertificateOrder, Signer};
 use corten_pki::{Pki, PkiOptions, SigningParams};
-use corten_store::{Directory, Location, Options, Store};
+use corten_store::{Location, Options, Store};
 use parking_lot::RwLock;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -38,11 +37,10 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts an API server with a store in `dir`, or in memory.
-    pub async fn start(dir: Option<PathBuf>, clock: Clock, random: Random) -> Result<Self> {
+    /// Starts an API server with a store in memory.
+    pub async fn start(clock: Clock, random: Random) -> Result<Self> {
         corten_base::run_blocking_inline();
-        let on_disk = |dir: PathBuf| Directory { key_file: dir.join("keys"), path: dir, must_exist: false };
-        let location = dir.map(on_disk).map_or(Location::Memory, Location::Disk);
+        let location = Location::Memory;
         let options =
             Options { location, history: Duration::from_secs(3600), history_bytes: 16 << 20, clock: clock.clone() };
         let names = PkiOptions {

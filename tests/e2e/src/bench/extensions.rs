@@ -1,23 +1,24 @@
 //! Custom resources, CRDs and unused admission, beside kube-apiserver.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use corten_testkit::Sandbox;
 use futures::future::try_join_all;
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use super::api::{config_map, fill};
+use super::clients::fill;
+use super::comparison::alternate;
+use super::control_plane::Server;
 use super::figures::{Figure, Figures, percentile};
-use super::first_light::{milliseconds, wait_for_api};
-use super::load::{Connection, Protocol, Target};
+use super::first_light::milliseconds;
+use super::load::{Connection, JSON, Target};
 use super::machine;
+use super::objects::config_map;
 use crate::reference::Reference;
-use crate::upstream::Upstream;
 
 const CREATE: [Figure; 3] = [
     Figure::without_goal(0, "create of 1 KiB custom resources, 64 clients", "/s"),
@@ -49,7 +50,6 @@ const BASELINE_RATIO: Figure = Figure::at_least(16, "ConfigMap rate relative to 
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const WIDGETS: &str = "/apis/bench.corten.dev/v1/namespaces/default/widgets";
-const JSON: &str = "application/json";
 const LISTS: usize = 9;
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Time for background work to end. kube-apiserver also delays creates during a CRD's first five seconds.
@@ -69,14 +69,6 @@ pub struct ExtensionsArgs {
     baseline: Option<PathBuf>,
 }
 
-/// The server to measure.
-#[derive(Clone, Copy)]
-enum Server<'a> {
-    Corten,
-    Baseline(&'a Path),
-    Upstream,
-}
-
 /// Runs the benchmark, each measurement on a fresh server. Returns a Markdown table.
 pub fn extensions(args: &ExtensionsArgs) -> Result<String> {
     let reference = Reference::load()?;
@@ -88,12 +80,13 @@ pub fn extensions(args: &ExtensionsArgs) -> Result<String> {
         let mut add = |rows: [Figure; 3], values: [f64; 3]| {
             rows.into_iter().zip(values).for_each(|(figure, value)| figures.add(figure, value));
         };
-        let [[create, list], [upstream_create, upstream_list]] =
-            alternate(run, |server| measure(server, async |target, _| custom_resources(target, args.objects).await))?;
+        let [[create, list], [upstream_create, upstream_list]] = alternate(run, Server::UpstreamApi, |server| {
+            measure(server, async |target, _| custom_resources(target, args.objects).await)
+        })?;
         add(CREATE, [create, upstream_create, create / upstream_create]);
         add(LIST, [list, upstream_list, upstream_list / list]);
         if let Some(reference) = &reference {
-            let [[time, memory], [upstream_time, upstream_memory]] = alternate(run, |server| {
+            let [[time, memory], [upstream_time, upstream_memory]] = alternate(run, Server::UpstreamApi, |server| {
                 measure(server, async |target, pid| public_definitions(target, pid, &reference.definitions).await)
             })?;
             add(ESTABLISH, [time, upstream_time, time / upstream_time * 100.0]);
@@ -101,10 +94,10 @@ pub fn extensions(args: &ExtensionsArgs) -> Result<String> {
         }
         let config_maps = |server| {
             measure(server, async |target, _| {
-                Ok(fill(target, "/api/v1/namespaces/default/configmaps", args.objects, config_map).await?.rate())
+                fill(target, "/api/v1/namespaces/default/configmaps", args.objects, config_map).await
             })
         };
-        let [rate, upstream_rate] = alternate(run, config_maps)?;
+        let [rate, upstream_rate] = alternate(run, Server::UpstreamApi, config_maps)?;
         add(CONFIG_MAPS, [rate, upstream_rate, rate / upstream_rate]);
         if let Some(program) = &args.baseline {
             let baseline = config_maps(Server::Baseline(program))?;
@@ -116,60 +109,38 @@ pub fn extensions(args: &ExtensionsArgs) -> Result<String> {
     Ok(figures.table())
 }
 
-/// Returns the results of Corten and kube-apiserver. The one that goes first changes with each run.
-fn alternate<'a, T>(run: usize, measure: impl Fn(Server<'a>) -> Result<T>) -> Result<[T; 2]> {
-    if run.is_multiple_of(2) {
-        let upstream = measure(Server::Upstream)?;
-        return Ok([measure(Server::Corten)?, upstream]);
-    }
-    Ok([measure(Server::Corten)?, measure(Server::Upstream)?])
-}
-
 /// Starts a server, and runs `work` with its address and process ID.
 fn measure<T: Send>(server: Server<'_>, work: impl AsyncFnOnce(&Target, u32) -> Result<T> + Send) -> Result<T> {
-    let run = |sandbox: &Sandbox, pid: u32| {
-        sandbox.enter(|| {
-            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(async {
-                wait_for_api(sandbox).await?;
-                tokio::time::sleep(SETTLE).await;
-                work(&Target::from_sandbox(sandbox, Protocol::Http2).await?, pid).await
-            })
-        })
-    };
-    if let Server::Upstream = server {
-        let upstream = Upstream::start()?;
-        return run(&upstream.sandbox, upstream.apiserver.pid()).context("kube-apiserver");
-    }
-    let mut sandbox = Sandbox::new().context("the benchmark cannot run here")?;
-    if let Server::Baseline(program) = server {
-        sandbox.set_program(&program.canonicalize().with_context(|| format!("cannot find {}", program.display()))?);
-    }
-    let process = sandbox.start_in_foreground()?;
-    run(&sandbox, process.pid())
-        .with_context(|| std::fs::read_to_string(sandbox.dir().join("run.log")).unwrap_or_default())
+    server.run(&[], async |plane| {
+        tokio::time::sleep(SETTLE).await;
+        work(&plane.target, plane.pids[0]).await
+    })
+}
+
+pub(super) async fn define_widgets(target: &Target) -> Result<()> {
+    let definition = serde_saphyr::from_str(include_str!("../../manifests/extensions/bench-crd.yaml"))?;
+    establish(target, &[definition]).await.map(drop)
 }
 
 /// Returns the create rate and the median time of a list.
 async fn custom_resources(target: &Target, count: usize) -> Result<[f64; 2]> {
-    let definition = serde_saphyr::from_str(include_str!("../../manifests/extensions/bench-crd.yaml"))?;
-    establish(target, &[definition]).await?;
+    define_widgets(target).await?;
     tokio::time::sleep(SETTLE).await;
-    let rate = fill(target, WIDGETS, count, widget).await?.rate();
+    let rate = fill(target, WIDGETS, count, widget).await?;
     let (mut connection, mut times) = (target.connect().await?, Vec::new());
     for _ in 0..LISTS {
         let start = Instant::now();
         let size = connection.fetch(Method::GET, WIDGETS, JSON, Bytes::new()).await?;
         times.push(milliseconds(start, Instant::now()));
-        ensure!(size > count * widget(0).len(), "the list has only {size} bytes");
+        ensure!(size > count * widget(0).to_string().len(), "the list has only {size} bytes");
     }
     Ok([rate, percentile(&times, 50)])
 }
 
-fn widget(number: usize) -> String {
+fn widget(number: usize) -> Value {
     let ports: Vec<Value> = (0..4).map(|index| json!({"name": format!("port-{index}"), "port": 80 + index})).collect();
     json!({"apiVersion": "bench.corten.dev/v1", "kind": "Widget", "metadata": {"name": format!("object-{number}")},
         "spec": {"replicas": 3, "ports": ports, "settings": {"a": "1", "b": "2"}, "text": "x".repeat(700)}})
-    .to_string()
 }
 
 /// Returns the time until all are established, and the added memory.

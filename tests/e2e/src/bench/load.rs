@@ -16,17 +16,20 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kube::Config;
 use kube::client::ConfigExt;
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use serde_json::Value;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+pub(super) const JSON: &str = "application/json";
+pub(super) const PROTOBUF: &str = corten_api::protobuf::MEDIA_TYPE;
 /// Read buffer size in bytes.
 const READ_BUFFER_SIZE: usize = 64 << 10;
 
 /// HTTP version of the load clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Protocol {
+pub(super) enum Protocol {
     /// HTTP/1.1, one request at a time per connection.
     Http1,
     /// HTTP/2, as used by client-go.
@@ -109,17 +112,24 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Sends a request and returns the response body. Fails unless the status is 2xx.
+    /// Sends a request and returns the response body. Fails unless the status is 2xx. A patch is an apply if it
+    /// names a field manager, and otherwise a merge patch.
     pub(super) async fn send(&mut self, method: Method, path: &str, accept: &str, body: Bytes) -> Result<Incoming> {
         let uri = match self.protocol {
             Protocol::Http1 => path.to_owned(),
             Protocol::Http2 => format!("https://{}{path}", self.authority),
         };
+        let content_type = match (&method, accept) {
+            (&Method::PATCH, _) if path.contains("fieldManager=") => "application/apply-patch+yaml",
+            (&Method::PATCH, _) => "application/merge-patch+json",
+            (_, PROTOBUF) => PROTOBUF,
+            _ => JSON,
+        };
         let mut request = Request::builder().method(method).uri(uri).header(ACCEPT, accept);
         if self.protocol == Protocol::Http1 {
             request = request.header(HOST, &self.authority);
         }
-        let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(body))?;
+        let request = request.header(CONTENT_TYPE, content_type).body(Full::new(body))?;
         let response = match &mut self.sender {
             Sender::Http1(sender) => {
                 sender.ready().await?;
@@ -133,6 +143,12 @@ impl Connection {
             anyhow::bail!("{path}: {status}: {}", String::from_utf8_lossy(&text));
         }
         Ok(response.into_body())
+    }
+
+    /// Sends a request, without a body if that is null, and decodes the response.
+    pub(super) async fn json(&mut self, method: Method, path: &str, body: &Value) -> Result<Value> {
+        let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
+        Ok(serde_json::from_slice(&self.send(method, path, JSON, body).await?.collect().await?.to_bytes())?)
     }
 
     /// Sends a request, reads the whole response body and returns its size.

@@ -8,10 +8,18 @@ use corten_testkit::Sandbox;
 
 /// Proportional set size, MiB.
 pub(super) fn pss(pid: u32) -> Result<f64> {
-    let path = format!("/proc/{pid}/smaps_rollup");
-    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    let line = text.lines().find_map(|line| line.strip_prefix("Pss:")).context("no Pss line")?;
-    let kib: f64 = line.trim().trim_end_matches(" kB").parse().context("invalid Pss value")?;
+    mebibytes(&format!("/proc/{pid}/smaps_rollup"), "Pss")
+}
+
+/// Returns a field of `/proc/PID/status`, such as `RssAnon`, in MiB.
+pub(super) fn memory(pid: u32, field: &str) -> Result<f64> {
+    mebibytes(&format!("/proc/{pid}/status"), field)
+}
+
+fn mebibytes(path: &str, field: &str) -> Result<f64> {
+    let text = fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
+    let value = |line: &str| line.strip_prefix(field)?.strip_prefix(':')?.trim_end_matches(" kB").trim().parse().ok();
+    let kib: f64 = text.lines().find_map(value).with_context(|| format!("{path} has no {field}"))?;
     Ok(kib / 1024.0)
 }
 

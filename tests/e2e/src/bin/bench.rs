@@ -3,7 +3,10 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use corten_e2e::bench::{self, DashboardArgs, ExtensionsArgs, LifecycleArgs, Protocol, StoreArgs};
+use corten_e2e::bench::{
+    self, ApiArgs, DashboardArgs, ExtensionsArgs, Footprint, GrowthArgs, LifecycleArgs, ScaleArgs, SchedulerArgs,
+    StoreArgs, WorkloadsArgs,
+};
 
 /// Benchmarks of Corten.
 #[derive(Parser)]
@@ -20,41 +23,30 @@ enum Benchmark {
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
-    /// Concurrent writes, reads, lists and watches, and memory per object
-    Api {
+    /// Creates, gets, lists, applies and watches, beside upstream
+    Api(ApiArgs),
+    /// Scheduling throughput and latency, beside upstream
+    Scheduler(SchedulerArgs),
+    /// A large Deployment and garbage collection, beside upstream
+    Workloads(WorkloadsArgs),
+    /// CPU time per object of each common kind, at two cluster sizes
+    Growth(GrowthArgs),
+    /// Thousands of hollow nodes with their pods
+    Scale(ScaleArgs),
+    /// Memory when idle, under large requests, and after load
+    Footprint {
         /// Number of runs; medians are printed
-        #[arg(long, default_value_t = 5)]
+        #[arg(long, default_value_t = 1)]
         runs: usize,
-        /// Number of pods for the memory measurement; 0 skips it
-        #[arg(long, default_value_t = 100_000)]
-        pods: usize,
-        /// HTTP version of the clients
-        #[arg(long, value_enum, default_value_t = Protocol::Http2)]
-        protocol: Protocol,
+        /// The measurements to run
+        #[arg(value_enum, default_values_t = <Footprint as clap::ValueEnum>::value_variants().to_vec())]
+        parts: Vec<Footprint>,
     },
-    /// Scheduling throughput and latency, with nodes that are API objects only
-    Scheduler {
-        /// Number of runs; medians are printed
-        #[arg(long, default_value_t = 5)]
-        runs: usize,
-        /// Number of nodes
-        #[arg(long, default_value_t = 5000)]
-        nodes: usize,
-        /// Number of pods
-        #[arg(long, default_value_t = 30_000)]
-        pods: usize,
-    },
-    /// Rollout of a large Deployment, and garbage collection of many dependents
-    Workloads {
-        /// Number of runs; medians are printed
-        #[arg(long, default_value_t = 5)]
-        runs: usize,
-        /// Replicas of the Deployment
-        #[arg(long, default_value_t = 1000)]
-        replicas: usize,
-        /// Number of dependents of the deleted owner
-        #[arg(long, default_value_t = 10_000)]
-        dependants: usize,
+    /// Churn under a memory limit; fails if memory, descriptors or disk use grow
+    Soak {
+        /// Duration; the first third must cover the warm-up of about five minutes
+        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+        minutes: u64,
     },
     /// Container lifecycle time of Corten's runtime, runc and crun
     Runtime {
@@ -109,9 +101,13 @@ enum Benchmark {
 fn main() -> ExitCode {
     let table = match Arguments::parse().benchmark {
         Benchmark::FirstLight { runs } => bench::first_light(runs),
-        Benchmark::Scheduler { runs, nodes, pods } => bench::scheduler(runs, nodes, pods),
-        Benchmark::Workloads { runs, replicas, dependants } => bench::workloads(runs, replicas, dependants),
-        Benchmark::Api { runs, pods, protocol } => bench::api(runs, pods, protocol),
+        Benchmark::Api(args) => bench::api(&args),
+        Benchmark::Scheduler(args) => bench::scheduler(&args),
+        Benchmark::Workloads(args) => bench::workloads(&args),
+        Benchmark::Growth(args) => bench::growth(&args),
+        Benchmark::Scale(args) => bench::scale(&args),
+        Benchmark::Footprint { runs, parts } => bench::footprint(runs, &parts),
+        Benchmark::Soak { minutes } => bench::soak(minutes),
         Benchmark::Runtime { runs } => bench::runtime(runs),
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
         Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),

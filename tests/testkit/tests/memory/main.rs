@@ -7,9 +7,10 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use corten_api::api::core::v1::Pod;
+use corten_api::api::core::v1::{ConfigMap, Pod};
 use corten_testkit::Cluster;
 use futures::future::try_join_all;
+use kube::api::PostParams;
 use serde_json::{Value, json};
 
 /// Bytes currently allocated.
@@ -76,4 +77,19 @@ async fn caches_use_at_most_three_times_the_json_size() {
         println!("{count} pods: {} bytes of JSON each, {} outside the store", encoded / count, overhead / count);
         assert!(overhead <= max_factor * encoded, "{overhead} bytes in caches for {encoded} bytes of JSON");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rewriting_a_large_object_takes_no_more_memory_once_the_history_is_full() {
+    let cluster = Cluster::in_process(0).await.expect("a cluster");
+    cluster.advance(Duration::from_secs(60)).await;
+    let mut map: ConfigMap = cluster.create("default", json!({"metadata": {"name": "large"}})).await.expect("created");
+    let (api, mut used) = (cluster.api::<ConfigMap>("default"), Vec::new());
+    for number in 0..50 {
+        map.data = Some([("key".into(), format!("{number:010}").repeat(100_000))].into());
+        map = api.replace("large", &PostParams::default(), &map).await.expect("replaced");
+        cluster.advance(Duration::from_millis(10)).await;
+        used.push(USED.load(Ordering::Relaxed) >> 20);
+    }
+    assert!(used[49] <= used[20] + 2, "{used:?} MiB");
 }

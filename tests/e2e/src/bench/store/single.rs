@@ -6,10 +6,11 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use corten_testkit::Sandbox;
 
-use crate::bench::api::{config_map, fill};
+use crate::bench::clients::fill;
 use crate::bench::figures::{Figure, Figures};
 use crate::bench::first_light::{milliseconds, wait_for_api};
 use crate::bench::load::{Protocol, Target};
+use crate::bench::objects::config_map;
 
 /// For each measurement: this build, the baseline, and their ratio.
 const FIGURES: [[Figure; 3]; 3] = [
@@ -60,7 +61,7 @@ fn measure_build(program: Option<&Path>, creates: usize) -> Result<[f64; 3]> {
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(async {
             let (process, first_start) = start().await?;
             let target = Target::from_sandbox(&sandbox, Protocol::Http2).await?;
-            let rate = fill(&target, "/api/v1/namespaces/default/configmaps", creates, config_map).await?.rate();
+            let rate = fill(&target, "/api/v1/namespaces/default/configmaps", creates, config_map).await?;
             drop(process);
             Ok([first_start, rate, start().await?.1])
         })

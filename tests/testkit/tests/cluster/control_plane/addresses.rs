@@ -95,7 +95,7 @@ async fn additional_service_cidr_allocates_and_is_protected_while_in_use() -> Re
 #[tokio::test(start_paused = true)]
 async fn a_server_starts_while_its_range_is_being_deleted() -> Result<()> {
     let clock = Clock::virtual_from("2026-01-01T00:00:00Z".parse::<Timestamp>()?);
-    let plane = ControlPlane::start(None, clock, Random::seeded(1)).await?;
+    let plane = ControlPlane::start(clock, Random::seeded(1)).await?;
     let ranges = Api::<ServiceCIDR>::all(plane.client(Identity::admin()));
     let held = json!({"metadata": {"finalizers": ["networking.k8s.io/service-cidr-finalizer"]}});
     ranges.patch("kubernetes", &PatchParams::default(), &Patch::Merge(held)).await?;

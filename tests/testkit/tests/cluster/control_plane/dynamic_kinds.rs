@@ -39,7 +39,7 @@ struct Traffic {
 
 impl Fixture {
     async fn new() -> Result<Self> {
-        let plane = ControlPlane::start(None, Clock::virtual_from("2026-01-01T00:00:00Z".parse()?), Random::seeded(1));
+        let plane = ControlPlane::start(Clock::virtual_from("2026-01-01T00:00:00Z".parse()?), Random::seeded(1));
         let (plane, traffic) = (plane.await?, Arc::new(Mutex::new(Traffic::default())));
         let (service, shared) = (plane.service(Identity::controller_manager()), Arc::clone(&traffic));
         let recording = tower::service_fn(move |request: Request<Body>| {
