@@ -33,8 +33,10 @@ pub(crate) fn enqueue_on_change<O: Kind + Selecting, K: Kind>(
     objects: &Informer<K>,
 ) {
     let owner_queue = queue.clone();
-    owners
-        .on_change(move |old, new| new.or(old).into_iter().for_each(|owner| owner_queue.add(Key::from_object(owner))));
+    owners.on_change(move |old, new| match new {
+        Some(owner) => owner_queue.add(Key::from_object(owner)),
+        None => old.into_iter().for_each(|owner| owner_queue.add_now(Key::from_object(owner))),
+    });
     let (object_queue, owner_cache) = (queue.clone(), owners.clone());
     objects.on_change(move |old, new| {
         for object in [old, new].into_iter().flatten() {

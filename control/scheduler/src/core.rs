@@ -22,7 +22,7 @@ pub(crate) struct Core {
     pub(crate) queue: Queue,
     interner: SpecInterner,
     profiles: Vec<Arc<Profile>>,
-    decisions: Decisions,
+    pub(crate) decisions: Decisions,
     /// Index of the node at which the next search starts.
     start: usize,
     /// Pods that are being bound.

@@ -1,7 +1,7 @@
 //! Explanations of recent scheduling decisions: filter results and plugin scores per node.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use corten_base::Timestamp;
@@ -17,6 +17,8 @@ use crate::schedule::{NodeRejection, Scores};
 /// Maximum number of retained decisions, and of node results across them. The oldest are evicted first.
 const MAX_DECISIONS: usize = 2048;
 const MAX_NODES: usize = 50_000;
+/// Decisions are kept for at least this many deleted pods, and for at most twice as many.
+const DELETED_PODS: usize = 50;
 /// Maximum node results per decision: the best feasible nodes, and rejected nodes, for which up to half is reserved.
 const MAX_NODES_PER_DECISION: usize = 100;
 
@@ -29,6 +31,8 @@ struct Store {
     by_pod: HashMap<Key, Arc<Record>>,
     /// Records in insertion order, including superseded ones.
     by_age: VecDeque<Arc<Record>>,
+    /// The UIDs of the deleted pods that still have records, the oldest first.
+    deleted: VecDeque<String>,
     nodes: usize,
 }
 
@@ -144,6 +148,17 @@ impl Decisions {
             }
         }
     }
+
+    pub(crate) fn pod_deleted(&self, key: &Key) {
+        let Store { by_pod, by_age, deleted, nodes } = &mut *self.0.lock();
+        deleted.extend(by_pod.get(key).map(|record| record.uid.clone()));
+        if deleted.len() > 2 * DELETED_PODS {
+            let expired: HashSet<String> = deleted.drain(..DELETED_PODS).collect();
+            by_pod.retain(|_, record| !expired.contains(&record.uid));
+            by_age.retain(|record| !expired.contains(&record.uid));
+            *nodes = by_age.iter().map(|record| record.results.len()).sum();
+        }
+    }
 }
 
 impl NodeResults {
@@ -224,5 +239,22 @@ impl Record {
             evaluated_nodes: self.evaluated_nodes,
             nodes: self.results.to_results(self.node.as_ref()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_latest_deleted_pods_keep_their_decisions() {
+        let (decisions, key) = (Decisions::default(), |number: usize| Key::new("a", number.to_string()));
+        (0..500).for_each(|number| {
+            decisions.record(Record { key: key(number), uid: number.to_string(), ..Record::default() });
+        });
+        (1..500).for_each(|number| decisions.pod_deleted(&key(number)));
+        let store = decisions.0.lock();
+        assert_eq!([0, 399, 450].map(|number| store.by_pod.contains_key(&key(number))), [true, false, true]);
+        assert_eq!(store.by_age.len(), store.by_pod.len());
     }
 }

@@ -31,14 +31,6 @@ impl From<&Options> for Retention {
     }
 }
 
-impl Retention {
-    /// Whether a history of this age and size is too large. A burst of writes is released early.
-    fn is_exceeded(self, millis: i64, bytes: usize, keys: usize) -> bool {
-        let limit = self.bytes.max(keys * BYTES_PER_KEY);
-        millis > self.millis || bytes > limit || (millis > self.millis / 4 && bytes > limit / 16)
-    }
-}
-
 /// The changes of one revision.
 #[derive(Clone, Debug)]
 struct Commit {
@@ -56,6 +48,8 @@ pub(crate) struct History {
     newest: Revision,
     commits: VecDeque<Commit>,
     bytes: usize,
+    /// The latest revision at which the history was large. Commits up to it are released early.
+    burst_end: Revision,
     /// The latest compacted revision by resource prefix, and an upper bound for all other resources.
     compacted: (HashMap<Box<[u8]>, Revision>, Revision),
     /// With the time of their last use, the oldest first.
@@ -82,7 +76,16 @@ impl Rewind {
 impl History {
     pub(crate) fn new(base: Revision, retention: Retention) -> Self {
         let (commits, rebuilt) = Default::default();
-        Self { base, newest: base, commits, bytes: 0, compacted: (HashMap::new(), base), rebuilt, retention }
+        Self {
+            base,
+            newest: base,
+            commits,
+            bytes: 0,
+            burst_end: 0,
+            compacted: (HashMap::new(), base),
+            rebuilt,
+            retention,
+        }
     }
 
     /// The oldest revision that can be read.
@@ -111,9 +114,15 @@ impl History {
         let (bytes, events) = (events.iter().map(size).sum(), Arc::from(events));
         self.bytes += bytes;
         self.commits.push_back(Commit { revision, at_millis, events: Arc::clone(&events), bytes });
-        while self.commits.len() > 1
-            && self.retention.is_exceeded(at_millis.saturating_sub(self.commits[0].at_millis), self.bytes, keys.len())
-        {
+        let limit = self.retention.bytes.max(keys.len() * BYTES_PER_KEY);
+        if self.bytes > limit / 16 {
+            self.burst_end = revision;
+        }
+        while let Some(first) = self.commits.front().filter(|_| self.commits.len() > 1) {
+            let max_age = self.retention.millis / if first.revision <= self.burst_end { 4 } else { 1 };
+            if self.bytes <= limit && at_millis.saturating_sub(first.at_millis) <= max_age {
+                break;
+            }
             self.compact_oldest();
         }
         if self.commits.len() < self.commits.capacity() / 4 {

@@ -22,7 +22,7 @@ pub struct Options {
     /// How long history stays readable.
     pub history: Duration,
     /// Maximum bytes of superseded values in history before it is compacted early.
-    /// After a quarter of `history`, revisions remain only within a sixteenth of this. It is at least 256 per key.
+    /// Beyond a sixteenth of this, revisions are kept for only a quarter of `history`. It is at least 256 per key.
     pub history_bytes: usize,
     /// The clock for history expiry. Leases follow tokio's time.
     pub clock: corten_base::Clock,

@@ -22,7 +22,7 @@ const MAX_MESSAGE_BYTES: usize = 8 << 10;
 const CACHE_CAPACITY: usize = 3500;
 
 /// Number of names tried when an event name is already taken.
-const NAME_ATTEMPTS: i128 = 16;
+const NAME_ATTEMPTS: i64 = 16;
 
 /// Burst size and refill interval of the per-object rate limit, as in client-go. Repeated failures must not flood the
 /// store.
@@ -64,7 +64,7 @@ fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<
     let (sender, mut receiver) = mpsc::channel::<Box<PendingEvent>>(QUEUE_CAPACITY);
     let source = EventSource { component: Some(component.to_owned()), host };
     tokio::spawn(async move {
-        let mut recorded: HashMap<u64, (String, i32)> = HashMap::new();
+        let mut recorded: HashMap<u64, (i64, i32)> = HashMap::new();
         let mut last_stamp = 0;
         let mut buckets: HashMap<u64, TokenBucket> = HashMap::new();
         while let Some(pending) = receiver.recv().await {
@@ -79,7 +79,7 @@ fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<
                 continue;
             }
             // Event names contain a timestamp, which must be unique.
-            last_stamp = pending.clock.now().as_nanosecond().max(last_stamp + 1);
+            last_stamp = i64::try_from(pending.clock.now().as_nanosecond()).unwrap_or(0).max(last_stamp + 1);
             if let Err(error) = write(&client, &source, &mut recorded, &pending, last_stamp).await {
                 tracing::debug!(reason = pending.reason, error = chain(&error), "cannot record event");
             }
@@ -147,18 +147,19 @@ impl Recorder {
 async fn write(
     client: &Client,
     source: &EventSource,
-    recorded: &mut HashMap<u64, (String, i32)>,
+    recorded: &mut HashMap<u64, (i64, i32)>,
     pending: &PendingEvent,
-    stamp: i128,
+    stamp: i64,
 ) -> Result<(), kube::Error> {
     let object = &pending.object;
     let namespace =
         object.namespace.clone().filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| "default".to_owned());
     let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
     let identity = hash((&object.uid, &object.field_path, pending.kind, &pending.reason, &pending.message));
-    if let Some((name, count)) = recorded.get_mut(&identity) {
+    let name = |stamp: i64| format!("{}.{stamp:x}", object.name.as_deref().unwrap_or_default());
+    if let Some((stamp, count)) = recorded.get_mut(&identity) {
         let change = json!({"count": *count + 1, "lastTimestamp": pending.at, "message": pending.message});
-        match api.patch(name, &PatchParams::default(), &Patch::Merge(&change)).await {
+        match api.patch(&name(*stamp), &PatchParams::default(), &Patch::Merge(&change)).await {
             Ok(_) => {
                 *count += 1;
                 return Ok(());
@@ -168,7 +169,6 @@ async fn write(
             Err(error) => return Err(error),
         }
     }
-    let name = object.name.as_deref().unwrap_or_default();
     let mut event = Event {
         metadata: ObjectMeta { namespace: Some(namespace), ..ObjectMeta::default() },
         involved_object: object.clone(),
@@ -185,13 +185,12 @@ async fn write(
     };
     // Another component may have recorded an event for the same object with the same timestamp.
     for stamp in stamp..stamp + NAME_ATTEMPTS {
-        let event_name = format!("{name}.{stamp:x}");
-        event.metadata.name = Some(event_name.clone());
+        event.metadata.name = Some(name(stamp));
         match api.create(&PostParams::default(), &event).await {
             Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {}
             result => {
                 result?;
-                recorded.insert(identity, (event_name, 1));
+                recorded.insert(identity, (stamp, 1));
                 break;
             }
         }

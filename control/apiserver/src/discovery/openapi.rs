@@ -59,7 +59,10 @@ impl Document {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         // Writing to memory does not fail.
         let _ = encoder.write_all(bytes);
-        Self { compressed: encoder.finish().unwrap_or_default().into(), hash: hex::encode_upper(Sha256::digest(bytes)) }
+        Self {
+            compressed: encoder.finish().unwrap_or_default().into_boxed_slice().into(),
+            hash: hex::encode_upper(Sha256::digest(bytes)),
+        }
     }
 
     fn bytes(&self) -> Result<Bytes, Status> {

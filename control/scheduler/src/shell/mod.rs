@@ -141,9 +141,10 @@ impl Shell {
         for id in writer.feed.drain() {
             let now = writer.clock.now();
             writer.feed.apply(&mut self.core, &id, now);
-            if let inbox::Id::Pod(key) = id
-                && let Some(update) = writer.gated_status(&self.core, &key)
-            {
+            let inbox::Id::Pod(key) = id else { continue };
+            if writer.feed.pods.by_key(&key).is_none() {
+                self.core.decisions.pod_deleted(&key);
+            } else if let Some(update) = writer.gated_status(&self.core, &key) {
                 self.enqueue_status(key, update);
             }
         }

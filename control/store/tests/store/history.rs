@@ -165,7 +165,7 @@ async fn a_burst_is_released_early() {
     for (seconds, expected) in [(899, [true, true]), (2, [false, true])] {
         clock.jump(seconds);
         write(&store, put("b", "")).await;
-        assert_eq!([2, 98].map(|revision| store.snapshot_at(revision).is_ok()), expected);
+        assert_eq!([100, 101].map(|revision| store.snapshot_at(revision).is_ok()), expected);
     }
 }
 

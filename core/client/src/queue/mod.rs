@@ -6,6 +6,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt::Display;
 use std::future::Future;
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::Key;
+use crate::{Key, shrink_if_sparse};
 pub use metrics::queue_metrics;
 use metrics::{Counters, Registration};
 
@@ -49,10 +51,10 @@ struct State {
     queued: HashMap<Key, Instant>,
     processing: HashSet<Key>,
     failures: HashMap<Key, u32>,
-    /// Deadlines of delayed keys.
-    delayed: HashMap<Key, Instant>,
-    /// End of the current throttle period, and the reconcile count of each key in it.
-    throttle: Option<(Instant, HashMap<Key, u32>)>,
+    /// Deadlines and timers of delayed keys.
+    delayed: HashMap<Key, (Instant, AbortOnDropHandle<()>)>,
+    /// End of the current throttle period, and the reconcile count of each key in it, by hash.
+    throttle: Option<(Instant, HashMap<u64, u32>)>,
     counters: Counters,
 }
 
@@ -79,27 +81,25 @@ impl Queue {
         }
         // With a longer delay the key is reconciled early and requeued again.
         let at = Instant::now() + delay.min(MAX_REQUEUE_DELAY);
-        if self.state().delayed.get(&key).is_some_and(|sooner| *sooner <= at) {
+        let mut state = self.state();
+        if state.delayed.get(&key).is_some_and(|(sooner, _)| *sooner <= at) {
             return;
         }
-        self.state().delayed.insert(key.clone(), at);
-        let queue = self.clone();
-        tokio::spawn(async move {
+        let (queue, due) = (self.clone(), key.clone());
+        let timer = tokio::spawn(async move {
             tokio::time::sleep_until(at).await;
-            let due = {
-                let mut state = queue.state();
-                // A different deadline means that a later call set a sooner one.
-                let due = state.delayed.get(&key) == Some(&at);
-                if due {
-                    state.delayed.remove(&key);
-                    crate::shrink_if_sparse(&mut state.delayed);
-                }
-                due
-            };
-            if due {
-                queue.add(key);
-            }
+            queue.add_now(due);
         });
+        state.delayed.insert(key, (at, AbortOnDropHandle::new(timer)));
+    }
+
+    /// Adds a key and cancels its deadline, such as when its object is deleted.
+    pub fn add_now(&self, key: Key) {
+        let mut state = self.state();
+        state.delayed.remove(&key);
+        shrink_if_sparse(&mut state.delayed);
+        drop(state);
+        self.add(key);
     }
 
     fn state(&self) -> parking_lot::MutexGuard<'_, State> {
@@ -151,7 +151,7 @@ impl Queue {
         let (mut state, now) = (self.state(), Instant::now());
         state.throttle.take_if(|(end, _)| *end <= now);
         let (end, counts) = state.throttle.get_or_insert_with(|| (now + THROTTLE_PERIOD, HashMap::new()));
-        let count = counts.entry(key.clone()).or_default();
+        let count = counts.entry(counts.hasher().hash_one(key)).or_default();
         *count += 1;
         if *count < MAX_RECONCILES_PER_PERIOD { Duration::ZERO } else { *end - now }
     }
@@ -166,7 +166,9 @@ impl Queue {
     }
 
     fn reset_backoff(&self, key: &Key) {
-        self.state().failures.remove(key);
+        let failures = &mut self.state().failures;
+        failures.remove(key);
+        shrink_if_sparse(failures);
     }
 }
 

@@ -17,8 +17,8 @@ use cgroup::MemoryLimit;
 
 const MIB: f64 = 1_048_576.0;
 const MEMORY_LIMIT: u64 = 256 << 20;
-/// The default sizes would take days to fill.
-const OPTIONS: [&str; 4] = ["--detach", "--history-size=1Mi", "--log-archive-size=1Mi", "--metrics-history-size=1Mi"];
+/// Small limits for the files that grow by design. The defaults would take days to fill.
+const OPTIONS: [&str; 4] = ["--detach", "--history-size=16Mi", "--log-archive-size=1Mi", "--metrics-history-size=1Mi"];
 
 /// A resource that is sampled after each round.
 struct Gauge {
