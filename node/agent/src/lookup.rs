@@ -189,6 +189,7 @@ impl Lookup {
         if pods.get(&key).is_some_and(|view| view.uid == uid) {
             pods.remove(&key);
         }
+        self.probes().retain(|uid| pods.values().any(|view| view.uid == uid));
         drop(pods);
         self.changed.send_modify(|version| *version += 1);
     }

@@ -33,10 +33,14 @@ impl ProbeMetrics {
         self.0.lock().entry(series).or_default()[result] += 1;
     }
 
-    /// Renders the counters in Prometheus text format, after dropping those of removed pods.
-    pub(crate) fn exposition(&self, pod_exists: impl Fn(&str) -> bool) -> String {
-        let mut counts = self.0.lock();
-        counts.retain(|(uid, ..), _| pod_exists(uid));
+    /// Drops the counters of removed pods.
+    pub(crate) fn retain(&self, pod_exists: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|(uid, ..), _| pod_exists(uid));
+    }
+
+    /// Renders the counters in Prometheus text format.
+    pub(crate) fn exposition(&self) -> String {
+        let counts = self.0.lock();
         let mut out = Exposition::default();
         out.family("prober_probe_total", MetricType::Counter, "Results of a container's probes");
         for ((uid, container, kind, namespace, pod), results) in &*counts {
@@ -71,7 +75,8 @@ mod tests {
         counts.record(&pod("u"), "c", ProbeKind::Liveness, &ProbeResult::Healthy);
         counts.record(&pod("u"), "c", ProbeKind::Liveness, &ProbeResult::Healthy);
         counts.record(&pod("gone"), "c", ProbeKind::Liveness, &ProbeResult::Healthy);
-        let text = counts.exposition(|uid| uid == "u");
+        counts.retain(|uid| uid == "u");
+        let text = counts.exposition();
         let labels = r#"container="c",namespace="n",pod="p",pod_uid="u",probe_type="Liveness",result="successful""#;
         assert_eq!(text.lines().nth(2), Some(format!("prober_probe_total{{{labels}}} 2").as_str()));
         assert_eq!(text.lines().count(), 3);

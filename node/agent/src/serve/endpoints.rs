@@ -1,6 +1,5 @@
 //! Non-streaming kubelet endpoints: health, configuration, pods, stats and metrics.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use corten_api::Typed;
@@ -38,10 +37,7 @@ pub(crate) async fn handle(node: &Node, path: &[&str], query: &Query) -> Option<
         }
         ["metrics", "resource"] => resource_metrics(node).await,
         ["metrics", "cadvisor"] => cadvisor_metrics(node).await,
-        ["metrics", "probes"] => {
-            let pod_uids: HashSet<String> = node.lookup.pods().iter().map(|view| view.uid.clone()).collect();
-            Ok(metrics_response(&node.lookup.probes().exposition(|uid| pod_uids.contains(uid))))
-        }
+        ["metrics", "probes"] => Ok(metrics_response(&node.lookup.probes().exposition())),
         _ => return None,
     };
     Some(response.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.message)))
