@@ -50,6 +50,8 @@ impl Cluster {
         for number in 1..=nodes {
             cluster.add_node(number).await?;
         }
+        // Virtual time passes only once the controllers are idle, so the default ServiceAccount exists afterwards.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         Ok(cluster)
     }
 

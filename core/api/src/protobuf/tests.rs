@@ -295,7 +295,7 @@ fn depth_and_size_are_bounded() {
     let mut body = b"k8s\0".to_vec();
     wire::field(&mut body, 2, &spec);
     let error = PROTOBUF.decode(&body, Some(("v1", "Pod"))).expect_err("too much").to_string();
-    assert!(error.contains("more than 500000 values"), "{error}");
+    assert!(error.contains("more than 200000 values"), "{error}");
 }
 
 proptest! {
