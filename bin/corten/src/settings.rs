@@ -119,6 +119,9 @@ pub(crate) struct Settings {
     /// Name or ID of the group that may use `docker_socket`.
     #[serde(default)]
     pub(crate) docker_group: Option<String>,
+    /// Size limit of the build cache, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) build_cache_size: Option<u64>,
     /// Registry configuration in the format of k3s's registries.yaml, if `--private-registry` names one.
     #[serde(default)]
     pub(crate) private_registry: Option<PathBuf>,
@@ -335,6 +338,7 @@ impl Settings {
             mount_dir: self.run_dir.join("docker-volumes"),
             engine: self.engine().nested("docker"),
             build_engine: self.engine().nested("build"),
+            build_cache_size: self.build_cache_size,
         }
     }
 
@@ -449,6 +453,7 @@ impl Settings {
             cri_socket: None,
             docker_socket: None,
             docker_group: None,
+            build_cache_size: None,
             private_registry: None,
             disable_firewall_rules: false,
             disable_image_sharing: false,

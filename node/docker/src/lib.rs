@@ -47,6 +47,8 @@ pub struct Config {
     pub engine: EngineConfig,
     /// The engine for build steps.
     pub build_engine: EngineConfig,
+    /// Size limit of the build cache, unless it is the default.
+    pub build_cache_size: Option<u64>,
     /// The engines that run pods, whose images must not be removed.
     pub pod_engines: Vec<EngineConfig>,
     /// The node's image store.

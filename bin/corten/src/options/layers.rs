@@ -16,7 +16,7 @@ pub(super) fn saved() -> impl Iterator<Item = &'static str> {
     SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS).chain(super::edge_options())
 }
 
-const SAVED: [&str; 21] = [
+const SAVED: [&str; 22] = [
     "history-size",
     "config",
     "node-name",
@@ -36,6 +36,7 @@ const SAVED: [&str; 21] = [
     "private-registry",
     "docker-socket",
     "docker-group",
+    "build-cache-size",
     "disable-firewall-rules",
     "disable-image-sharing",
 ];

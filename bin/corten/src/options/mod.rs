@@ -162,6 +162,9 @@ pub(crate) struct Options {
     /// Let the members of this group use --docker-socket, which amounts to root access
     #[arg(long, value_name = "GROUP")]
     docker_group: Option<String>,
+    /// Disk space for the build cache [default: a tenth of the file system, at most 20Gi]
+    #[arg(long, value_name = "QUANTITY", value_parser = node::parse_size)]
+    build_cache_size: Option<u64>,
     /// Registry mirrors, credentials and TLS settings [default: /etc/corten/registries.yaml, if it exists]
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
@@ -247,6 +250,7 @@ impl Configuration {
             cri_socket: options.cri_socket.clone(),
             docker_socket: options.docker_socket.clone(),
             docker_group: options.docker_group.clone(),
+            build_cache_size: options.build_cache_size,
             private_registry: options.private_registry.clone(),
             disable_firewall_rules: options.disable_firewall_rules,
             disable_image_sharing: options.disable_image_sharing,

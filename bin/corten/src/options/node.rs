@@ -73,7 +73,7 @@ pub(super) struct NodeArguments {
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = settings::parse_duration)]
     minimum_image_ttl_duration: Duration,
     /// Maximum size of a container log file before it is rotated
-    #[arg(long, value_name = "QUANTITY", default_value = "10Mi", value_parser = parse_log_size)]
+    #[arg(long, value_name = "QUANTITY", default_value = "10Mi", value_parser = parse_size)]
     container_log_max_size: u64,
     /// Maximum number of log files per container
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..))]
@@ -109,8 +109,8 @@ fn factor(text: &str) -> Result<f64, String> {
     factor.ok_or_else(|| "it must be more than 0 and at most 1".to_owned())
 }
 
-fn parse_log_size(text: &str) -> Result<u64, String> {
-    // With a smaller limit, every long line would start a new file.
+pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+    // With a smaller limit, every long log line would start a new file.
     const MIN_BYTES: u64 = 64 << 10;
     let size: Quantity = text.parse().map_err(|error: corten_api::quantity::ParseQuantityError| error.to_string())?;
     let size = u64::try_from(size.units()).ok().filter(|size| *size >= MIN_BYTES);
@@ -125,7 +125,7 @@ fn parse_metrics_history_size(text: &str) -> Result<u64, String> {
 }
 
 fn parse_archive_size(text: &str) -> Result<u64, String> {
-    if text == "0" { Ok(0) } else { parse_log_size(text).map_err(|why| format!("{why}; 0 disables the archive")) }
+    if text == "0" { Ok(0) } else { parse_size(text).map_err(|why| format!("{why}; 0 disables the archive")) }
 }
 
 impl NodeArguments {

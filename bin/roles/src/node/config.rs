@@ -101,6 +101,8 @@ pub struct DockerConfig {
     pub engine: EngineConfig,
     /// The engine for build steps.
     pub build_engine: EngineConfig,
+    /// Size limit of the build cache, unless it is the default.
+    pub build_cache_size: Option<u64>,
 }
 
 /// Everything that a node uses of the control plane.

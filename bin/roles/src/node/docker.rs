@@ -21,7 +21,8 @@ pub(super) fn serve(
     network: Arc<Network>,
     tasks: &Tasks,
 ) -> Option<Arc<Server>> {
-    let DockerConfig { socket, public_socket, group, data_dir, mount_dir, engine, build_engine } = &builtin.docker;
+    let DockerConfig { socket, public_socket, group, data_dir, mount_dir, engine, build_engine, build_cache_size } =
+        &builtin.docker;
     let failed = |error: &anyhow::Error| tracing::warn!(error = format!("{error:#}"), "cannot serve a Docker socket");
     let listener = sockets::bind(socket).inspect_err(failed).ok()?;
     let config = Config {
@@ -29,6 +30,7 @@ pub(super) fn serve(
         mount_dir: mount_dir.clone(),
         engine: engine.clone(),
         build_engine: build_engine.clone(),
+        build_cache_size: *build_cache_size,
         pod_engines: vec![builtin.engine.clone(), builtin.cri_engine.clone()],
         store,
         load_registries: Arc::clone(&builtin.load_registries),

@@ -33,7 +33,7 @@ use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
-/// The build cache may use a tenth of its file system, up to this size.
+/// By default, the build cache may use a tenth of its file system, up to this size.
 const MAX_CACHE_BYTES: u64 = 20 << 30;
 const CACHE_DIR: &str = "build";
 
@@ -99,7 +99,7 @@ async fn open(daemon: &Daemon) -> Result<Backend> {
         store: config.store.clone(),
         engine: corten_runtime::Engine::open(config.build_engine.clone()).await?,
         network: Arc::new(network),
-        cache_limit_bytes: MAX_CACHE_BYTES.min(size / 10),
+        cache_limit_bytes: config.build_cache_size.unwrap_or(MAX_CACHE_BYTES.min(size / 10)),
     });
     Ok(Backend { builder: builder.await?, workspaces })
 }

@@ -14,8 +14,6 @@ const DOCKERFILE: &str = r#"FROM localhost/testbox:v1
 COPY content /content
 RUN ["/testbox", "write", "/built", "yes"]
 "#;
-/// Number of distinct build contexts. The build cache keeps each one until it has a tenth of the disk.
-const CONTEXTS: usize = 5;
 const SERVICES: usize = 10;
 const WIDGETS: usize = 20;
 
@@ -33,8 +31,8 @@ pub(super) fn round(sandbox: &Sandbox, number: usize) -> Result<()> {
     let (name, context) = (format!("round-{number}"), sandbox.dir().join("context"));
     let (image, group) = (format!("localhost/soak:{name}"), format!("{name}.corten.dev"));
     let kubectl = |command: &str| sandbox.kubectl(["-n", &name]).args(command.split(' '));
-    fs::write(context.join("content"), (number % CONTEXTS).to_string().repeat(200_000))?;
-    sandbox.corten("build", ["--quiet", "--no-cache", "-t", &image]).args([context]).run()?;
+    fs::write(context.join("content"), format!("{number:010}").repeat(20_000))?;
+    sandbox.corten("build", ["--quiet", "-t", &image]).args([context]).run()?;
 
     kubectl("create -f -").input(DEFINITION.replace("bench.corten.dev", &group)).run()?;
     kubectl(&format!("wait --for=condition=Established crd/widgets.{group}")).run()?;

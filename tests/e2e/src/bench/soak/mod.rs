@@ -18,7 +18,8 @@ use cgroup::MemoryLimit;
 const MIB: f64 = 1_048_576.0;
 const MEMORY_LIMIT: u64 = 256 << 20;
 /// Small limits for the files that grow by design. The defaults would take days to fill.
-const OPTIONS: [&str; 4] = ["--detach", "--history-size=16Mi", "--log-archive-size=1Mi", "--metrics-history-size=1Mi"];
+const OPTIONS: [&str; 4] =
+    ["--build-cache-size=8Mi", "--history-size=16Mi", "--log-archive-size=1Mi", "--metrics-history-size=1Mi"];
 
 /// A resource that is sampled after each round.
 struct Gauge {
@@ -28,7 +29,7 @@ struct Gauge {
     read: fn(&Sandbox, u32) -> Result<f64>,
 }
 
-const GAUGES: [Gauge; 8] = [
+const GAUGES: [Gauge; 9] = [
     Gauge { name: "anonymous memory, MiB", tolerance: 3.0, read: |_, pid| machine::memory(pid, "RssAnon") },
     Gauge {
         name: "the same of the DNS server",
@@ -51,14 +52,16 @@ const GAUGES: [Gauge; 8] = [
     Gauge {
         name: "disk of the store, MiB",
         tolerance: 9.0,
-        read: |sandbox, _| Ok(usage(&sandbox.data_dir().join("store")).0),
+        read: |sandbox, _| Ok(usage(&sandbox.data_dir().join("store"), &[]).0),
     },
+    // Even the smallest journal takes an hour to fill.
     Gauge {
-        name: "other disk space, MiB",
-        tolerance: 2.0,
-        read: |sandbox, _| Ok(usage(&sandbox.dir()).0 - usage(&sandbox.data_dir().join("store")).0),
+        name: "journal beyond its 16 MiB",
+        tolerance: 0.0,
+        read: |sandbox, _| Ok((usage(&sandbox.data_dir().join("journal"), &[]).0 - 16.0).max(0.0)),
     },
-    Gauge { name: "files", tolerance: 30.0, read: |sandbox, _| Ok(usage(&sandbox.dir()).1) },
+    Gauge { name: "other disk space, MiB", tolerance: 1.0, read: |sandbox, _| Ok(other_files(sandbox).0) },
+    Gauge { name: "other files", tolerance: 30.0, read: |sandbox, _| Ok(other_files(sandbox).1) },
 ];
 
 /// Runs the test, and returns a Markdown table. Fails if a request fails, the server ends or a resource grows.
@@ -67,7 +70,7 @@ pub fn soak(minutes: u64) -> Result<String> {
     let mut sandbox = Sandbox::new().context("the soak test cannot run here")?;
     sandbox.import("v1")?;
     let program = sandbox.set_program(&limit.wrap(sandbox.program())?);
-    sandbox.up().args(OPTIONS).run()?;
+    sandbox.up().args(OPTIONS).args(["--detach"]).run()?;
     sandbox.set_program(&program);
     let (pid, start) = (sandbox.pid()?.try_into()?, Instant::now());
     churn::prepare(&sandbox)?;
@@ -106,13 +109,19 @@ fn entries(directory: &str) -> Result<f64> {
     Ok(fs::read_dir(directory)?.count() as f64)
 }
 
+/// Measures all files but those with a gauge of their own, and kubectl's cache.
+fn other_files(sandbox: &Sandbox) -> (f64, f64) {
+    usage(&sandbox.dir(), &["store", "journal", ".kube"])
+}
+
 /// Returns the MiB and the number of the files below a directory. Files may vanish meanwhile.
-fn usage(directory: &Path) -> (f64, f64) {
+fn usage(directory: &Path, skipped: &[&str]) -> (f64, f64) {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = entries.filter(|entry| skipped.iter().all(|name| entry.file_name() != *name));
     entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?))).fold(
         (0.0, 0.0),
         |total, (path, metadata)| {
-            let below = if metadata.is_dir() { usage(&path) } else { (0.0, 0.0) };
+            let below = if metadata.is_dir() { usage(&path, skipped) } else { (0.0, 0.0) };
             (total.0 + below.0 + metadata.blocks() as f64 * 512.0 / MIB, total.1 + below.1 + 1.0)
         },
     )
