@@ -31,15 +31,8 @@ impl Default for ConnectionLimiter {
     fn default() -> Self {
         let descriptors =
             getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
-        Self::new((machine_memory() / MEMORY_PER_CONNECTION).min(descriptors / 2))
+        Self::new((crate::memory_limit() / MEMORY_PER_CONNECTION).min(descriptors / 2))
     }
-}
-
-/// Returns the machine's memory in bytes, from which limits are derived.
-#[must_use]
-pub fn machine_memory() -> usize {
-    let info = rustix::system::sysinfo();
-    (u128::from(info.totalram) * u128::from(info.mem_unit)).try_into().unwrap_or(usize::MAX)
 }
 
 struct State {

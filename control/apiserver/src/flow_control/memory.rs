@@ -14,7 +14,7 @@ use super::budget::{Budget, Share};
 /// Total size of a user's bodies, without the first `FREE_BODY_BYTES` of each.
 const BODY_BYTES: usize = 32 << 20;
 const FREE_BODY_BYTES: usize = 32 << 10;
-/// The part of the machine's memory for a user's re-encoded lists above `FREE_LIST_BYTES`.
+/// The part of the memory limit for a user's re-encoded lists above `FREE_LIST_BYTES`.
 const LIST_DIVISOR: usize = 16;
 const FREE_LIST_BYTES: usize = 256 << 10;
 /// Total estimate for the decoded objects of the requests above `FREE_DECODED_BYTES`.
@@ -38,7 +38,7 @@ impl Default for RequestMemory {
     fn default() -> Self {
         Self {
             bodies: Budget::new("bytes of request bodies in flight", BODY_BYTES),
-            lists: Budget::new("bytes of lists in flight", corten_base::machine_memory() / LIST_DIVISOR),
+            lists: Budget::new("bytes of lists in flight", corten_base::memory_limit() / LIST_DIVISOR),
             decoded: Arc::new(Semaphore::new(DECODED_BYTES)),
         }
     }

@@ -31,8 +31,7 @@ pub(super) struct Slot(Arc<Limiter>, IpAddr);
 
 impl Limiter {
     pub(super) fn for_this_machine() -> Arc<Self> {
-        let machine = rustix::system::sysinfo();
-        let by_memory = machine.totalram * u64::from(machine.mem_unit) / BYTES_PER_SLOT;
+        let by_memory = corten_base::memory_limit() as u64 / BYTES_PER_SLOT;
         let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
         Self::new(by_memory.min(descriptors / DESCRIPTORS_PER_SLOT) as usize)
     }

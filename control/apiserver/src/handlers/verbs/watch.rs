@@ -35,7 +35,7 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_TIMEOUT_SECONDS: u64 = 1800;
 /// Number of objects read at a time for initial events.
 const INITIAL_BATCH_SIZE: usize = 256;
-/// Machine memory per watch of a user.
+/// Available memory per watch of a user.
 const MEMORY_PER_WATCH: usize = 64 << 10;
 /// Timer resolution.
 const TICK: Duration = Duration::from_millis(1);
@@ -58,7 +58,7 @@ pub(crate) struct Watches {
 impl Watches {
     pub(crate) fn new(storage: Arc<Storage>, metrics: Arc<Metrics>, stopping: CancellationToken) -> Self {
         let remote = Mutex::new(stopping.child_token());
-        let limit = Budget::new("watches", corten_base::machine_memory() / MEMORY_PER_WATCH);
+        let limit = Budget::new("watches", corten_base::memory_limit() / MEMORY_PER_WATCH);
         Self { storage, metrics, stopping, remote, cache: Arc::default(), batching: WatchBatching::default(), limit }
     }
 
