@@ -2,7 +2,7 @@
 //!
 //! Workers publish, the HTTPS server reads. A view is an immutable snapshot.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -189,7 +189,8 @@ impl Lookup {
         if pods.get(&key).is_some_and(|view| view.uid == uid) {
             pods.remove(&key);
         }
-        self.probes().retain(|uid| pods.values().any(|view| view.uid == uid));
+        let uids: HashSet<&str> = pods.values().map(|view| &*view.uid).collect();
+        self.probes().retain(|uid| uids.contains(uid));
         drop(pods);
         self.changed.send_modify(|version| *version += 1);
     }

@@ -359,8 +359,9 @@ impl PodManager {
         }
         let worker = Worker::new(Arc::clone(&self.shared), pod, (found, rejection), (sender.downgrade(), inbox));
         self.workers.insert(uid.clone(), sender);
+        let run = Box::pin(worker.run());
         self.tasks.spawn(async move {
-            if AssertUnwindSafe(worker.run()).catch_unwind().await.is_ok() {
+            if AssertUnwindSafe(run).catch_unwind().await.is_ok() {
                 return WorkerExit::Finished(uid);
             }
             tracing::error!(pod = uid, "pod worker panicked");

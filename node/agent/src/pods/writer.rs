@@ -102,9 +102,8 @@ async fn run(target: Target, mut seen: watch::Receiver<ServerStatus>, mut desire
     let mut written = seen.borrow_and_update().clone();
     loop {
         let now_desired = desired.borrow_and_update().clone();
-        let now_seen = seen.borrow_and_update().clone();
-        if now_seen.version > written.version {
-            written = now_seen;
+        if seen.borrow_and_update().version > written.version {
+            written = seen.borrow().clone();
         }
         let Some(Desired { status, delete }) = now_desired else {
             if desired.changed().await.is_err() {
@@ -112,7 +111,10 @@ async fn run(target: Target, mut seen: watch::Receiver<ServerStatus>, mut desire
             }
             continue;
         };
-        match target.write(&status, &mut written, delete).await {
+        // Boxed, so that an idle pod does not keep the memory of the requests.
+        let result = Box::pin(target.write(&status, &mut written, delete)).await;
+        drop(status);
+        match result {
             Ok(()) if delete => return,
             Ok(()) => {
                 backoff.reset();
@@ -123,7 +125,7 @@ async fn run(target: Target, mut seen: watch::Receiver<ServerStatus>, mut desire
             }
             Err(error) => {
                 // The pod was deleted or replaced by one of the same name.
-                if target.is_deleted(&error).await {
+                if Box::pin(target.is_deleted(&error)).await {
                     return;
                 }
                 let delay = backoff.next_delay();

@@ -76,7 +76,7 @@ impl Updater {
                 }
                 () = sleep(wait) => {}
             }
-            failed = self.update().await;
+            failed = Box::pin(self.update()).await;
             if !failed {
                 backoff.reset();
             }

@@ -200,7 +200,7 @@ impl Worker {
             let performed = if self.observed.stop.is_some() { "kill" } else { performed };
             self.shared.lookup.metrics().observe_sync(performed, began.elapsed());
             if finished {
-                return self.finish().await;
+                return Box::pin(self.finish()).await;
             }
             self.publish();
             let phase = self.last_status.as_ref().and_then(|status| status.phase.as_deref());
