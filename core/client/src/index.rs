@@ -1,8 +1,8 @@
 //! The inverted index of an informer, which finds objects without decoding any others.
 
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::Arc;
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::sync::{Arc, LazyLock};
 
 use corten_api::selector::Labels;
 
@@ -46,9 +46,9 @@ impl Term {
     }
 
     fn new(property: impl Hash) -> Self {
-        let mut hasher = DefaultHasher::new();
-        property.hash(&mut hasher);
-        Self(hasher.finish())
+        // Equal hashes are taken for equal properties, so users must not be able to compute them.
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Self(HASHER.hash_one(property))
     }
 }
 
