@@ -53,11 +53,12 @@ impl Context {
 /// Otherwise each object's change would cause a read of all others.
 pub(crate) async fn pace<T>(objects: Vec<T>) {
     const DELAY_PER_OBJECT: Duration = Duration::from_micros(200);
+    const MAX_DELAY: Duration = Duration::from_secs(2);
     const MIN_OBJECTS: u32 = 50;
     let count = objects.len().try_into().unwrap_or(u32::MAX);
     drop(objects);
     if count >= MIN_OBJECTS {
-        tokio::time::sleep(DELAY_PER_OBJECT * count).await;
+        tokio::time::sleep(MAX_DELAY.min(DELAY_PER_OBJECT * count)).await;
     }
 }
 
