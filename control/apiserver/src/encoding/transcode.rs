@@ -20,15 +20,6 @@ const MAX_DECODED_BYTES: usize = 256 << 10;
 const YAML: HeaderValue = HeaderValue::from_static("application/yaml");
 pub(crate) const PROTOBUF: HeaderValue = HeaderValue::from_static(protobuf::MEDIA_TYPE);
 
-/// The API version and kind of an object.
-#[derive(Deserialize)]
-struct TypeMeta<'a> {
-    #[serde(rename = "apiVersion", borrow, default)]
-    api_version: std::borrow::Cow<'a, str>,
-    #[serde(borrow, default)]
-    kind: std::borrow::Cow<'a, str>,
-}
-
 /// Transcodes an object response. Other responses, and objects that cannot be transcoded, are returned unchanged.
 pub(crate) async fn transcode(format: OutputFormat, mut response: Response) -> Response {
     if (format.encoding == Encoding::Json && !format.pretty) || response.extensions_mut().remove::<Object>().is_none() {
@@ -80,12 +71,13 @@ fn yaml(json: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn to_protobuf(json: &[u8]) -> Option<Vec<u8>> {
-    let names: TypeMeta<'_> = serde_json::from_slice(json).ok()?;
-    match Protobuf::shared().encode(&names.api_version, &names.kind, json) {
+    let field = |name| serde_json::from_slice::<String>(&json[scan::find(json, &[name])?]).ok();
+    let kind = field("kind")?;
+    match Protobuf::shared().encode(&field("apiVersion")?, &kind, json) {
         Ok(bytes) => Some(bytes),
         Err(error) => {
             let error = corten_base::chain(&error);
-            tracing::warn!(error, kind = &*names.kind, "cannot encode response as protobuf; falling back to JSON");
+            tracing::warn!(error, kind, "cannot encode response as protobuf; falling back to JSON");
             None
         }
     }
