@@ -36,6 +36,9 @@ unsafe impl GlobalAlloc for CountingAllocator {
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
+/// Held by each test, because `cargo test` runs them in one process.
+static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// Returns a typical Deployment pod, with a scheduling gate so that it is never scheduled.
 fn pod(number: usize) -> Value {
     let settings: Vec<Value> =
@@ -67,6 +70,7 @@ async fn create_pods(cluster: &Cluster, numbers: std::ops::Range<usize>) -> (usi
 /// cache here.
 #[tokio::test(start_paused = true)]
 async fn caches_use_at_most_three_times_the_json_size() {
+    let _alone = ALONE.lock().await;
     let cluster = Cluster::in_process(1).await.expect("a cluster");
     cluster.advance(Duration::from_secs(60)).await;
     // First as many pods as the caches keep decoded, then more, each of which costs less.
@@ -81,6 +85,7 @@ async fn caches_use_at_most_three_times_the_json_size() {
 
 #[tokio::test(start_paused = true)]
 async fn rewriting_a_large_object_takes_no_more_memory_once_the_history_is_full() {
+    let _alone = ALONE.lock().await;
     let cluster = Cluster::in_process(0).await.expect("a cluster");
     cluster.advance(Duration::from_secs(60)).await;
     let mut map: ConfigMap = cluster.create("default", json!({"metadata": {"name": "large"}})).await.expect("created");
