@@ -73,7 +73,7 @@ fn yaml(json: &[u8]) -> Option<Vec<u8>> {
 fn to_protobuf(json: &[u8]) -> Option<Vec<u8>> {
     let field = |name| serde_json::from_slice::<String>(&json[scan::find(json, &[name])?]).ok();
     let kind = field("kind")?;
-    match Protobuf::shared().encode(&field("apiVersion")?, &kind, json) {
+    match Protobuf::shared().encode(&field("apiVersion").unwrap_or_default(), &kind, json) {
         Ok(bytes) => Some(bytes),
         Err(error) => {
             let error = corten_base::chain(&error);
