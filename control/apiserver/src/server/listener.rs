@@ -56,7 +56,8 @@ impl Server {
         let peer = Arc::new(Peer::new(stream.get_ref().1.peer_certificates().unwrap_or_default()));
         let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
             let (server, peer, visit) = (Arc::clone(&self), Arc::clone(&peer), Arc::clone(&visit));
-            async move { Ok::<_, Infallible>(server.respond(&peer, &visit, request).await) }
+            // Boxed, because a watch would keep this future's memory until it ends.
+            async move { Ok::<_, Infallible>(server.respond(&peer, &visit, request).await) }.boxed()
         });
         let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
         builder.http2().max_concurrent_streams(250);

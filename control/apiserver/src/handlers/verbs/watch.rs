@@ -155,7 +155,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
         // As upstream, the watch starts and then sends an ERROR event.
         Err(error) => stream.error(&revision_error(&error)),
     }
-    let chunks = futures::stream::unfold(stream, |mut stream| async move {
+    let chunks = futures::stream::unfold(Box::new(stream), |mut stream| async move {
         let chunk = stream.next().await?;
         Some((chunk, stream))
     });
