@@ -13,7 +13,7 @@ use crate::machine::{Machine, Options};
 
 /// Number of nodes that register concurrently.
 const START_CONCURRENCY: usize = 32;
-/// Number of nodes per client. Each keeps a few watches open, and HTTP/2 allows a few hundred streams per connection.
+/// Number of nodes per client.
 const NODES_PER_CLIENT: u32 = 16;
 /// Address of the first node, in the IPv4 range reserved for network benchmarks (RFC 2544).
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
@@ -44,7 +44,7 @@ pub struct Fleet {
 
 impl Fleet {
     /// Starts the nodes and waits until all are Ready. `connect` is called several times; each client has its own
-    /// connection.
+    /// connections.
     pub async fn start(
         config: FleetConfig,
         mut connect: impl FnMut() -> anyhow::Result<Client>,

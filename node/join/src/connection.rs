@@ -36,8 +36,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests share the result of a failed connection attempt for this long.
 const FAILURE_TTL: Duration = Duration::from_millis(300);
-/// Below the server's limit, at which new requests would wait for a watch to end.
-const MAX_STREAMS: usize = 200;
+/// Streams per connection. It is below the server's limit, at which new requests would wait for a watch to end.
+pub const MAX_STREAMS: usize = 200;
 const MAX_DOCUMENT_BYTES: usize = 64 << 10;
 
 /// The state of the connection, from the latest attempt or response.

@@ -14,6 +14,7 @@ mod worker;
 use serde::{Deserialize, Serialize};
 
 pub use bootstrap::Bootstrap;
+pub use connection::MAX_STREAMS;
 pub use token::JoinToken;
 pub use url::ServerUrl;
 pub use worker::Worker;

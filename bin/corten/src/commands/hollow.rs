@@ -8,12 +8,17 @@ use anyhow::{Context, bail};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 use corten_hollow::{Fleet, FleetConfig};
+use http_body_util::BodyExt;
+use http_body_util::combinators::BoxBody;
+use hyper::body::Bytes;
+use hyper::{Request, Response};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use kube::client::{Body, ConfigExt};
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{descriptors, logging};
@@ -99,8 +104,7 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates a client with a dedicated HTTP/2 connection. With HTTP/1.1, each of a node's watches would need a
-/// connection.
+/// Creates a client with its own HTTP/2 connections. With HTTP/1.1, each watch would need a connection.
 fn connect(config: &kube::Config) -> anyhow::Result<kube::Client> {
     let mut tls = config.rustls_client_config().context("cannot use the kubeconfig's keys")?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
@@ -108,11 +112,33 @@ fn connect(config: &kube::Config) -> anyhow::Result<kube::Client> {
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     let connector = HttpsConnector::from((tcp, Arc::new(tls)));
-    let http = Client::builder(TokioExecutor::new()).http2_only(true).build::<_, Body>(connector);
+    // Each open stream holds a reference to its connection.
+    let pool = Arc::new(Mutex::new(Vec::new()));
+    let http = tower::service_fn(move |request| {
+        let mut pool = pool.lock();
+        let free = pool.iter().position(|connection| Arc::strong_count(connection) <= corten_join::MAX_STREAMS);
+        let index = free.unwrap_or_else(|| {
+            pool.push(Arc::new(Client::builder(TokioExecutor::new()).http2_only(true).build(connector.clone())));
+            pool.len() - 1
+        });
+        send(Arc::clone(&pool[index]), request)
+    });
     let service = tower::ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer().context("cannot use the kubeconfig's credentials")?)
         .map_err(tower::BoxError::from)
         .service(http);
     Ok(kube::Client::new(service, "default"))
+}
+
+async fn send(
+    connection: Arc<Client<HttpsConnector<HttpConnector>, Body>>,
+    request: Request<Body>,
+) -> Result<Response<BoxBody<Bytes, hyper::Error>>, hyper_util::client::legacy::Error> {
+    let response = connection.request(request).await?;
+    let hold = move |frame| {
+        let _open = &connection;
+        frame
+    };
+    Ok(response.map(|body| body.map_frame(hold).boxed()))
 }

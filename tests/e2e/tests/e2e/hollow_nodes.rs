@@ -36,6 +36,14 @@ fn join(sandbox: &Sandbox) -> Result<()> {
     }});
     sandbox.kubectl(["apply", "-f", "-"]).input(deployment.to_string()).run()?;
     sandbox.kubectl(["rollout", "status", "deployment/web", "--timeout=60s"]).timeout(TIMEOUT * 2).run()?;
+    // The node watches each of these Secrets, which takes more streams than one connection has.
+    let secret = |number| json!({"secretRef": {"name": format!("secret-{number}"), "optional": true}});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "many"}, "spec": {
+        "nodeSelector": {"corten.dev/hollow": "true"},
+        "containers": [{"name": "c", "image": "does-not-matter", "envFrom": (0..300).map(secret).collect::<Vec<_>>()}],
+    }});
+    sandbox.kubectl(["create", "-f", "-"]).input(pod.to_string()).run()?;
+    sandbox.kubectl(["wait", "--for=condition=Ready", "pod/many", "--timeout=60s"]).timeout(TIMEOUT * 2).run()?;
     ensure!(fleet.is_running()?, "{}", std::fs::read_to_string(&output)?);
     Ok(())
 }
