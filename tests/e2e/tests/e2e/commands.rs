@@ -226,7 +226,8 @@ fn image_import_reports_a_full_disk() {
         let small = sandbox.dir().join("small");
         fs::create_dir_all(&small)?;
         let script = "mount -t tmpfs -o size=$1 none \"$2\" && exec \"$3\" image import --data-dir \"$2\" \"$4\"";
-        for (size, expected) in [("64k", "cannot write "), ("2m", "cannot unpack a layer into ")] {
+        let room_for_one_copy = (fs::metadata(sandbox.image("v1"))?.len() * 3 / 2).to_string();
+        for (size, expected) in [("64k", "cannot write "), (&room_for_one_copy, "cannot unpack a layer into ")] {
             let output = sandbox
                 .inside(["unshare", "--mount", "sh", "-c", script, "sh", size])
                 .args([small.as_os_str(), sandbox.program().as_os_str(), sandbox.image("v1").as_os_str()])
