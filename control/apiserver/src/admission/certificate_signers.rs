@@ -85,7 +85,7 @@ mod tests {
         };
         let then = vec![put("clusterroles/r", &role), put("clusterrolebindings/r", &binding)];
         store.transact(Txn { compare: vec![], then }).await.expect("written");
-        Authorizer::new(store)
+        Authorizer::new(store.clone(), crate::storage::synced_index::SyncedIndex::new(store).into())
     }
 
     #[tokio::test]

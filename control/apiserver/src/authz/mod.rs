@@ -13,7 +13,7 @@ mod node;
 mod policy;
 pub(crate) mod rules;
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use corten_api::status::Status;
 use corten_store::Store;
@@ -26,8 +26,9 @@ pub(crate) use attributes::{Attributes, AuthzTarget, NODE_FIELD, Resource, VOLUM
 pub(crate) use node::{MIRROR_ANNOTATION, Node, References};
 pub(crate) use policy::{Decision, Policy, RoleRef};
 
+use crate::storage::pods_by_node::PodsByNode;
 use crate::storage::synced_index::SyncedIndex;
-use node::{NodeAuthorizer, PodsByNode};
+use node::NodeAuthorizer;
 
 /// The superuser group, whose members bypass authorization.
 pub(crate) const MASTERS: &str = "system:masters";
@@ -36,12 +37,12 @@ pub(crate) const MASTERS: &str = "system:masters";
 pub(crate) struct Authorizer {
     store: Store,
     policy: SyncedIndex<Policy>,
-    pods: SyncedIndex<PodsByNode>,
+    pods: Arc<SyncedIndex<PodsByNode>>,
 }
 
 impl Authorizer {
-    pub(crate) fn new(store: Store) -> Self {
-        Self { policy: SyncedIndex::new(store.clone()), pods: SyncedIndex::new(store.clone()), store }
+    pub(crate) fn new(store: Store, pods: Arc<SyncedIndex<PodsByNode>>) -> Self {
+        Self { policy: SyncedIndex::new(store.clone()), pods, store }
     }
 
     /// Calls `read` with the current policy.

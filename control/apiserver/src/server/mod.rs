@@ -143,7 +143,7 @@ impl Server {
         let outbound = Arc::new(Outbound::new(store.clone(), Arc::clone(&dialer)));
         let dual_stack = config.second_service_range.is_some();
         let storage = Arc::new(Storage::new(store.clone(), clock, random, dual_stack, Arc::clone(&outbound)));
-        let authorizer = Arc::new(Authorizer::new(store.clone()));
+        let authorizer = Arc::new(Authorizer::new(store.clone(), Arc::clone(&storage.pods)));
         let admission = Admission::new(
             Arc::clone(&storage),
             Arc::clone(&authorizer),

@@ -147,13 +147,14 @@ impl Filter {
         self.fields.exact("metadata.namespace")
     }
 
+    /// Returns the node, if only the pods of one node can match.
+    pub(super) fn node(&self) -> Option<&str> {
+        self.fields.exact("spec.nodeName").filter(|node| self.kind.storage() == "pods" && is_stored_verbatim(node))
+    }
+
     /// Returns the changes that a watch needs. Each node watches its own pods.
     pub(crate) fn interest(&self) -> Interest<'_> {
-        match self
-            .fields
-            .exact("spec.nodeName")
-            .filter(|node| self.kind.storage() == "pods" && is_stored_verbatim(node))
-        {
+        match self.node() {
             Some(node) => Interest::Tag(|pod| scan::strings_of(pod, "\"nodeName\"").collect(), node.as_bytes()),
             None => Interest::Prefix,
         }

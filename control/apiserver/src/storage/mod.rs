@@ -8,6 +8,7 @@ pub(crate) mod filter;
 pub(crate) mod kinds;
 pub(crate) mod layout;
 pub(crate) mod placeholder;
+pub(crate) mod pods_by_node;
 pub(crate) mod synced_index;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use serde_json::{Map, Value};
 use crate::http::route::Target;
 use crate::outbound::Outbound;
 use kinds::{KindIndex, Kinds};
+use pods_by_node::PodsByNode;
 use synced_index::SyncedIndex;
 
 /// The store, with the clock and the random source that go into stored objects.
@@ -33,14 +35,15 @@ pub(crate) struct Storage {
     dual_stack: bool,
     shared_lease: tokio::sync::Mutex<Option<expiry::SharedLease>>,
     kinds: SyncedIndex<KindIndex>,
+    pub(crate) pods: Arc<SyncedIndex<PodsByNode>>,
     /// Calls conversion webhooks.
     outbound: Arc<Outbound>,
 }
 
 impl Storage {
     pub(crate) fn new(store: Store, clock: Clock, random: Random, dual_stack: bool, outbound: Arc<Outbound>) -> Self {
-        let kinds = SyncedIndex::new(store.clone());
-        Self { store, clock, random, dual_stack, shared_lease: tokio::sync::Mutex::default(), kinds, outbound }
+        let (kinds, pods) = (SyncedIndex::new(store.clone()), Arc::new(SyncedIndex::new(store.clone())));
+        Self { store, clock, random, dual_stack, shared_lease: tokio::sync::Mutex::default(), kinds, pods, outbound }
     }
 
     /// Returns the kinds as of the latest revision. The `Arc` is the same until a definition changes.

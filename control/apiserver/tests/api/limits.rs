@@ -92,3 +92,48 @@ async fn the_watch_of_a_node_sees_its_pods_come_and_go() {
     let watch = api.watch_events("/api/v1/pods?watch=true&fieldSelector=spec.nodeName%3Dn1", 2);
     assert_eq!(futures::future::join(watch, changes).await.0, ["ADDED own", "DELETED own"]);
 }
+
+#[tokio::test]
+async fn a_watch_resumes_after_its_timeout_although_the_history_is_compacted() {
+    let api = Api::new().await;
+    let watch = |version: &str| {
+        format!("{MAPS}?watch=1&timeoutSeconds=1&fieldSelector=metadata.name%3Down&resourceVersion={version}")
+    };
+    let first = watch(&api.store.revision().to_string());
+    api.post(MAPS, &json!({"metadata": {"name": "other"}})).await;
+    assert_eq!(api.get(&first).await.1, "", "bookmarks are sent only on request");
+    let (_, bookmark) = api.get(&format!("{first}&allowWatchBookmarks=true")).await;
+    api.store.compact(api.store.revision()).await.unwrap();
+    api.post(MAPS, &json!({"metadata": {"name": "own"}})).await;
+    let version = bookmark["object"]["metadata"]["resourceVersion"].as_str().unwrap();
+    assert_eq!(api.watch_events(&watch(version), 1).await, ["ADDED own"]);
+    assert_eq!(api.watch_events(&first, 1).await, ["ERROR "]);
+}
+
+#[tokio::test]
+async fn the_pages_of_a_nodes_pods_are_of_one_revision() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    const LIST: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1";
+    let api = Api::new().await;
+    api.post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
+    let create = async |name: &str, node: &str| {
+        let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "web"}]});
+        assert_eq!(api.post(PODS, &json!({"metadata": {"name": name}, "spec": spec})).await.0, 201);
+    };
+    let list = async |query: &str| {
+        let (_, page) = api.get(&format!("{LIST}{query}")).await;
+        let names = page["items"].as_array().unwrap().iter().map(|pod| pod["metadata"]["name"].as_str().unwrap());
+        (names.collect::<String>(), page["metadata"]["continue"].as_str().map(str::to_owned))
+    };
+    for (name, node) in [("a", "n1"), ("b", "n1"), ("c", "n10"), ("d", "n1")] {
+        create(name, node).await;
+    }
+    let (first, token) = list("&limit=1").await;
+    for (name, node) in [("b", "n10"), ("c", "n1"), ("e", "n1")] {
+        api.delete(&format!("{PODS}/{name}?gracePeriodSeconds=0")).await;
+        create(name, node).await;
+    }
+    assert_eq!([first, list(&format!("&continue={}", token.unwrap())).await.0], ["a", "bd"]);
+    assert_eq!(list("").await, ("acde".into(), None));
+    assert_eq!(api.watch_events(&format!("{LIST}&watch=1"), 4).await, ["ADDED a", "ADDED c", "ADDED d", "ADDED e"]);
+}

@@ -1,12 +1,10 @@
 //! Node authorizer: limits a node to the objects that its pods need.
 //!
-//! `pods` indexes pods by node, and `references` lists the objects that a pod uses. This module decides what RBAC rules
-//! cannot express (a node's own object, pods bound to it); `admission::node_restriction` restricts the contents of
-//! writes.
+//! `references` lists the objects that a pod uses. This module decides what RBAC rules cannot express (a node's own
+//! object, pods bound to it); `admission::node_restriction` restricts the contents of writes.
 //!
 //! Behaviour and wording: plugin/pkg/auth/authorizer/node of Kubernetes v1.36.
 
-mod pods;
 mod references;
 
 use corten_store::{Snapshot, Store};
@@ -16,9 +14,9 @@ use super::attributes::{Attributes, AuthzTarget, Resource, VOLUME_NODE_LABEL};
 use super::rules::Rule;
 use crate::identity::Identity;
 use crate::storage;
+use crate::storage::pods_by_node::PodsByNode;
 use crate::storage::synced_index::SyncedIndex;
 
-pub(super) use pods::PodsByNode;
 pub(crate) use references::{MIRROR_ANNOTATION, References};
 
 /// The group of all nodes.

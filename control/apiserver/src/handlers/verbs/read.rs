@@ -114,7 +114,7 @@ pub(super) async fn page(
     let prefix = prefix.bytes;
     let known_left = from.as_ref().and_then(|from| from.left);
     let start = from.map_or_else(|| prefix.clone(), |from| Bytes::from([&*prefix, from.start.as_bytes()].concat()));
-    let range = |start: Bytes| snapshot.range(start..).take_while(|(key, _)| key.starts_with(&prefix));
+    let range = |start: Bytes| storage.candidates(&snapshot, &filter, &prefix, start);
     let (mut items, mut next, mut metadata) = (Vec::new(), Some(start), metadata);
     // The fields of a custom object can be selected only after its conversion, which can leave a page short.
     let filters_late = kind.custom().is_some() && filter.is_deep();

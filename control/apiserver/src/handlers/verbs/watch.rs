@@ -211,6 +211,7 @@ struct InitialEvents {
 enum Wakeup {
     Events(Arc<[Event]>),
     End(Option<RevisionError>),
+    Timeout,
     Bookmark,
 }
 
@@ -236,19 +237,27 @@ impl WatchStream {
                 () = self.stopping.cancelled() => Wakeup::End(None),
                 events = watch.next() => events.map_or_else(|error| Wakeup::End(Some(error)), Wakeup::Events),
                 Some(()) = retired => Wakeup::End(None),
-                () = tokio::time::sleep_until(self.end) => Wakeup::End(None),
+                () = tokio::time::sleep_until(self.end) => Wakeup::Timeout,
                 () = tokio::time::sleep_until(self.next_bookmark), if self.bookmarks => Wakeup::Bookmark,
             };
             match wakeup {
                 Wakeup::Events(events) => self.changes(&events),
                 Wakeup::End(None) => self.watch = None,
                 Wakeup::End(Some(error)) => self.error(&revision_error(&error)),
+                Wakeup::Timeout => self.time_out(),
                 Wakeup::Bookmark => {
                     let progress = watch.progress();
                     self.next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
                     self.events.bookmark(progress, false);
                 }
             }
+        }
+    }
+
+    /// Ends the watch with a bookmark. A busy store has compacted the previous one, so the client would have to relist.
+    fn time_out(&mut self) {
+        if let Some(mut watch) = self.watch.take().filter(|_| self.bookmarks) {
+            self.events.bookmark(watch.progress(), false);
         }
     }
 
@@ -274,8 +283,11 @@ impl WatchStream {
     /// Buffers the events that are ready, up to one chunk.
     fn drain_ready(&mut self) {
         while self.initial.is_none() && self.unconverted.is_empty() && !self.events.is_full() {
-            if self.stopping.is_cancelled() || Instant::now() >= self.end {
+            if self.stopping.is_cancelled() {
                 return self.watch = None;
+            }
+            if Instant::now() >= self.end {
+                return self.time_out();
             }
             let Some(watch) = &mut self.watch else { return };
             match watch.next().now_or_never() {
@@ -304,8 +316,7 @@ impl WatchStream {
             } else if let Some(start) = state.next.take() {
                 let snapshot =
                     self.watches.storage.store().snapshot_at(state.revision).map_err(|error| revision_error(&error))?;
-                let here = snapshot.range(start..).take_while(|(key, _)| key.starts_with(&state.prefix));
-                for (key, entry) in here {
+                for (key, entry) in self.watches.storage.candidates(&snapshot, &self.filter, &state.prefix, start) {
                     if state.buffered.len() == INITIAL_BATCH_SIZE {
                         state.next = Some(key.clone());
                         break;

@@ -1,4 +1,4 @@
-//! Index of pods by node.
+//! Index of pods by node, for the Node authorizer and for the list with which each node starts.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
@@ -6,10 +6,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corten_store::{Entry, Revision};
+use corten_store::{Entry, Revision, Snapshot};
+use futures::FutureExt;
 use serde::Deserialize;
 
-use crate::storage::synced_index::Index;
+use super::Storage;
+use super::filter::Filter;
+use super::synced_index::Index;
 
 /// Store keys of pods, indexed by the node that they are bound to.
 ///
@@ -67,15 +70,43 @@ impl PodsByNode {
     }
 
     /// The node of a pod.
-    pub(super) fn node_of(&self, key: &Bytes) -> Option<&str> {
+    pub(crate) fn node_of(&self, key: &Bytes) -> Option<&str> {
         self.by_pod.get(key).map(|(node, _)| &**node)
     }
 
     /// Returns the keys of a node's pods that start with `prefix`.
-    pub(super) fn keys_on_node(&self, node: &str, prefix: &Bytes) -> Vec<Bytes> {
+    pub(crate) fn keys_on_node(&self, node: &str, prefix: &Bytes) -> Vec<Bytes> {
         let Some(keys) = self.by_node.get(node) else { return Vec::new() };
         let from = keys.range((Bound::Included(prefix.clone()), Bound::Unbounded));
         from.take_while(|key| key.starts_with(prefix)).cloned().collect()
+    }
+}
+
+impl Storage {
+    /// Returns the entries under `prefix` that may match a filter, in key order from `start`.
+    pub(crate) fn candidates<'a>(
+        &self,
+        snapshot: &'a Snapshot,
+        filter: &Filter,
+        prefix: &'a Bytes,
+        start: Bytes,
+    ) -> Box<dyn Iterator<Item = (&'a Bytes, &'a Entry)> + 'a> {
+        let Some(mut keys) = filter.node().and_then(|node| self.keys_on_node_since(node, prefix, snapshot.revision()))
+        else {
+            return Box::new(snapshot.range(start..).take_while(move |(key, _)| key.starts_with(prefix)));
+        };
+        Box::new(keys.split_off(&start).into_iter().flat_map(move |key| snapshot.range(key.clone()..=key)))
+    }
+
+    /// Returns a superset of the keys of a node's pods at a revision; `None` if that is compacted.
+    fn keys_on_node_since(&self, node: &str, prefix: &Bytes, revision: Revision) -> Option<BTreeSet<Bytes>> {
+        let mut keys = BTreeSet::from_iter(self.pods.read(|pods| pods.keys_on_node(node, prefix)));
+        // The index is at the latest revision, so it lacks the pods that were deleted since.
+        let mut changes = self.store.watch(prefix.clone(), revision).ok()?;
+        while let Some(events) = changes.next().now_or_never() {
+            keys.extend(events.ok()?.iter().filter(|event| event.entry.is_none()).map(|event| event.key.clone()));
+        }
+        Some(keys)
     }
 }
 
