@@ -76,6 +76,8 @@ pub(super) struct Watcher {
     connection: Connection,
     /// The request, up to the resource version.
     path: String,
+    /// Where the current response began.
+    version: String,
     body: Incoming,
     /// `None` for JSON, which has an event per line.
     frames: Option<Frames>,
@@ -87,20 +89,22 @@ impl Watcher {
     pub(super) async fn open(target: &Target, collection: &str, query: &str, media_type: &str) -> Result<Self> {
         let mut connection = target.connect().await?;
         let list = connection.json(Method::GET, &format!("{collection}?limit=1"), &Value::Null).await?;
-        let version = list["metadata"]["resourceVersion"].as_str().context("the list has no version")?;
+        let version = list["metadata"]["resourceVersion"].as_str().context("the list has no version")?.to_owned();
         let path = format!("{collection}?watch=true&{query}&resourceVersion=");
         let body = connection.send(Method::GET, &format!("{path}{version}"), media_type, Bytes::new()).await?;
-        Ok(Self { connection, path, body, frames: (media_type == PROTOBUF).then(Frames::default), seen: 0 })
+        Ok(Self { connection, path, version, body, frames: (media_type == PROTOBUF).then(Frames::default), seen: 0 })
     }
 
     /// Continues after the last event. Upstream ends the watches that it cannot serve fast enough.
     async fn resume(&mut self) -> Result<()> {
         let event = self.frames.replace(Frames::default()).context("the watch ended")?.last.concat();
-        let start = memchr::memmem::find(&event, MAGIC).context("the watch ended without an event")?;
-        let object = Protobuf::shared().decode(&event[start..], None)?.value;
-        let version = object["metadata"]["resourceVersion"].as_str().with_context(|| object.to_string())?;
-        self.body =
-            self.connection.send(Method::GET, &format!("{}{version}", self.path), PROTOBUF, Bytes::new()).await?;
+        // A watch can end before its first event.
+        if let Some(start) = memchr::memmem::find(&event, MAGIC) {
+            let object = Protobuf::shared().decode(&event[start..], None)?.value;
+            self.version = object["metadata"]["resourceVersion"].as_str().with_context(|| object.to_string())?.into();
+        }
+        let path = format!("{}{}", self.path, self.version);
+        self.body = self.connection.send(Method::GET, &path, PROTOBUF, Bytes::new()).await?;
         Ok(())
     }
 

@@ -32,6 +32,9 @@ pub struct ScaleArgs {
     /// Number of pods; rounded up to a multiple of 1,500
     #[arg(long, default_value_t = 150_000)]
     pods: usize,
+    /// Mount no service account tokens, so that the hollow nodes need less memory
+    #[arg(long)]
+    no_tokens: bool,
 }
 
 /// Runs the benchmark once. Returns a Markdown table.
@@ -53,7 +56,7 @@ pub fn scale(args: &ScaleArgs) -> Result<String> {
 
         let (start, mut latencies) = (Instant::now(), Vec::new());
         tokio::select! {
-            result = roll_out(plane, args.pods) => result?,
+            result = roll_out(plane, args) => result?,
             result = probe(plane, &mut latencies) => result?,
         }
         figures.add(PODS_READY, start.elapsed().as_secs_f64());
@@ -68,13 +71,17 @@ pub fn scale(args: &ScaleArgs) -> Result<String> {
     })
 }
 
-async fn roll_out(plane: &ControlPlane<'_>, pods: usize) -> Result<()> {
+async fn roll_out(plane: &ControlPlane<'_>, args: &ScaleArgs) -> Result<()> {
     let (mut connection, batch) = (plane.target.connect().await?, DEPLOYMENTS * REPLICAS);
-    for index in 1..=pods.div_ceil(batch) {
+    for index in 1..=args.pods.div_ceil(batch) {
         let (path, start) = (format!("/apis/apps/v1/namespaces/team-{index}/deployments"), Instant::now());
         plane.create_namespace(&format!("team-{index}")).await?;
         for number in 0..DEPLOYMENTS {
-            connection.json(Method::POST, &path, &deployment(&format!("web-{number}"), REPLICAS)).await?;
+            let mut deployment = deployment(&format!("web-{number}"), REPLICAS);
+            if args.no_tokens {
+                deployment["spec"]["template"]["spec"]["automountServiceAccountToken"] = false.into();
+            }
+            connection.json(Method::POST, &path, &deployment).await?;
         }
         while ready_replicas(plane, &path).await? < batch {
             ensure!(start.elapsed() < TIMEOUT, "the pods of team-{index} do not become Ready");
