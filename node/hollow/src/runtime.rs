@@ -46,6 +46,8 @@ struct State {
     imageless: BTreeSet<String>,
     /// Containers whose next start panics.
     panic_on_start: BTreeSet<String>,
+    /// Pods whose shim crashes, without an event, just before they are next created.
+    crash_on_create: BTreeSet<String>,
     /// Executed commands, as `web/c` followed by the arguments.
     commands: Vec<String>,
     /// Injected error for resource updates.
@@ -184,6 +186,16 @@ impl FakeRuntime {
         Ok(())
     }
 
+    /// Makes a pod's shim crash without an event, just before the next call that creates the pod.
+    pub fn crash_shim_on_next_create(&self, pod: &str) {
+        self.state.lock().crash_on_create.insert(pod.to_owned());
+    }
+
+    /// Reports a pod as lost although it runs, like a late event for its previous sandbox.
+    pub fn report_lost(&self, pod_uid: String) {
+        self.state.lock().emit(RuntimeEvent::PodLost { pod_uid });
+    }
+
     /// Sets the memory usage of each container of a pod, in bytes. The machine has 8 GiB.
     pub fn set_memory(&self, pod: &str, bytes: u64) {
         self.state.lock().memory.insert(pod.to_owned(), bytes);
@@ -295,7 +307,8 @@ fn pod_state(pod: &Pod) -> PodState {
 impl Runtime for FakeRuntime {
     async fn create_pod(&self, spec: PodSpec) -> Result<PodState, PortError> {
         let mut state = self.state.lock();
-        if let Some(pod) = state.pods.get(&spec.uid).filter(|pod| !pod.broken) {
+        let crashed = state.crash_on_create.remove(&spec.name);
+        if let Some(pod) = state.pods.get(&spec.uid).filter(|pod| !pod.broken && !crashed) {
             return Ok(pod_state(pod));
         }
         state.record(self.clock.now(), format!("create {}", spec.name));

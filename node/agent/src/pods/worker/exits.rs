@@ -7,9 +7,10 @@ use kube::ResourceExt;
 use super::{SIGKILL, UNKNOWN_EXIT_CODE, Worker};
 use crate::files;
 use crate::lookup::ContainerKind;
-use crate::pods::model::{Sandbox, container_named, containers, restarts_all};
+use crate::pods::adopt::adopt_missed;
+use crate::pods::model::{ContainerSlot, Sandbox, container_named, containers, restarts_all};
 use crate::pods::termination;
-use crate::ports::Exit;
+use crate::ports::{Exit, PodState, PortError};
 
 impl Worker {
     pub(super) fn on_exit(&mut self, id: &str, exit: Exit) {
@@ -74,6 +75,22 @@ impl Worker {
         self.observed.limits = None;
         self.reattach_network = true;
         self.events.normal(None, "SandboxChanged", "Pod sandbox changed, it will be killed and re-created.");
+    }
+
+    /// Makes the worker and the runtime agree on what runs in a sandbox. Creating a sandbox replaces a lost one, and the
+    /// event of that loss may then come late or never.
+    pub(super) async fn reconcile_containers(&mut self, sandbox: &PodState) -> Result<(), PortError> {
+        if sandbox.containers.is_empty() && self.observed.slots.values().any(ContainerSlot::is_running) {
+            self.on_sandbox_lost();
+        }
+        adopt_missed(&mut self.observed, &self.pod, sandbox, self.shared.config.clock.now());
+        for container in sandbox.containers.iter().filter(|container| container.exit.is_none()) {
+            // It would hold the ports of its replacement.
+            if self.observed.slots.get(&container.name).is_some_and(|slot| slot.exit().is_some()) {
+                self.shared.config.runtime.kill(&self.uid, &container.id).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Marks all containers, which have exited, for a restart regardless of their restart policies.

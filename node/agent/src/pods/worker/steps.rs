@@ -8,7 +8,6 @@ use corten_base::{Timestamp, chain};
 use corten_streams::log_files;
 
 use super::super::admission::host_ports;
-use super::super::adopt::adopt_missed;
 use super::super::images::{self, ImageFailure};
 use super::super::model::{
     ContainerSlot, ImageState, PostStart, Sandbox, StopStage, Stopping, TerminationInfo, WaitingReason, container_named,
@@ -81,7 +80,8 @@ impl Worker {
         spec.handler = handler;
         self.shared.cpus.apply_to(&mut spec.resources, &self.uid, None);
         let state = config.runtime.create_pod(spec).await.map_err(failed("cannot create namespaces"))?;
-        adopt_missed(&mut self.observed, &self.pod, &state, config.clock.now());
+        self.reconcile_containers(&state).await.map_err(failed("cannot kill a lost container"))?;
+        let config = &self.shared.config;
         self.observed.ips = match &state.netns {
             Some(netns) => {
                 if std::mem::take(&mut self.reattach_network) {

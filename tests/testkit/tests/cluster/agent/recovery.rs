@@ -88,6 +88,32 @@ async fn lost_sandbox_is_recreated_and_init_containers_run_again() -> Result<()>
 }
 
 #[tokio::test(start_paused = true)]
+async fn sandbox_lost_during_adoption_gets_its_containers_again() -> Result<()> {
+    let (cluster, machine) = one_machine().await?;
+    create(&cluster, running("serve")).await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    machine.runtime.crash_shim_on_next_create("web");
+    machine.stop_agent().await;
+    machine.start_agent().await;
+    wait_for_pod(&cluster, "Running c=running+/1").await?;
+    assert_eq!(machine.runtime.container("web", "c")?.exit, None);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_loss_of_an_earlier_sandbox_does_not_run_a_container_twice() -> Result<()> {
+    let (cluster, machine) = one_machine().await?;
+    create(&cluster, running("serve")).await?;
+    let pod_uid = wait_for_pod(&cluster, "Running c=running+/0").await?.metadata.uid.unwrap();
+    machine.runtime.report_lost(pod_uid);
+    wait_for_pod(&cluster, "Running c=running+/1").await?;
+    let containers = machine.runtime.pods().remove(0).containers;
+    let running = containers.iter().filter(|container| container.exit.is_none());
+    assert_eq!(running.map(|container| container.attempt).collect::<Vec<_>>(), [1]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn reboot_restarts_only_containers_that_should_run() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let mut spec = running("serve");
