@@ -34,8 +34,7 @@ spec:
 /// Maximum delay between two kills, and between killing corten and restarting it.
 const MAX_KILL_INTERVAL_MS: usize = 900;
 const MAX_RESTART_DELAY_MS: usize = 400;
-/// Covers the maximum restart backoff of five minutes.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(330);
+const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Kind of process to kill.
@@ -70,7 +69,7 @@ pub fn run_storm(sandbox: &Sandbox, kills: usize, seed: u64) -> Result<String> {
         .context("cannot write a manifest")?;
     eventually("the pods run", TIMEOUT, || check_pods_healthy(sandbox))?;
 
-    let mut killed = Vec::new();
+    let (mut killed, first_kill) = (Vec::new(), Instant::now());
     for number in 1..=kills {
         sleep(Duration::from_millis(random.below(MAX_KILL_INTERVAL_MS) as u64));
         corten.check()?;
@@ -95,9 +94,15 @@ pub fn run_storm(sandbox: &Sandbox, kills: usize, seed: u64) -> Result<String> {
     let start = Instant::now();
     // Give the cluster time to notice the last kill.
     sleep(Duration::from_secs(1));
-    eventually("the pods recover after the last kill", RECOVERY_TIMEOUT, || {
+    // A backoff doubles, so it is about as long as all earlier ones together.
+    let timeout = first_kill.elapsed().min(MAX_RESTART_BACKOFF) + TIMEOUT;
+    eventually("the pods recover after the last kill", timeout, || {
         corten.check()?;
         check_pods_healthy(sandbox)
+    })
+    .with_context(|| {
+        let events = sandbox.kubectl(["-n", NAMESPACE, "events", "--types=Warning"]).run().unwrap_or_default();
+        format!("killed {killed:?}\n{events}\n{}", corten.log())
     })?;
     let took = start.elapsed().as_secs_f64();
     fs::remove_dir_all(&static_pod_dir).context("cannot remove a manifest")?;
@@ -136,9 +141,12 @@ impl Corten {
     }
 
     fn check(&self) -> Result<()> {
-        let log = || fs::read_to_string(&self.log).unwrap_or_default();
-        ensure!(self.process.is_running()?, "corten exited unexpectedly:\n{}", log());
+        ensure!(self.process.is_running()?, "corten exited unexpectedly:\n{}", self.log());
         Ok(())
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
 

@@ -11,8 +11,6 @@ const KILLS: usize = 20;
 fn cluster_recovers_from_random_kills_without_leaks() {
     let Some(sandbox) = Sandbox::new() else { return };
     let seed = Random::system().below(1 << 32) as u64;
-    match run_storm(&sandbox, KILLS, seed) {
-        Ok(summary) => println!("seed {seed}: {summary}"),
-        Err(error) => panic!("seed {seed}: {error:?}"),
-    }
+    println!("seed {seed}");
+    println!("{}", run_storm(&sandbox, KILLS, seed).unwrap());
 }
