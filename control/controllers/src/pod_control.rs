@@ -11,6 +11,7 @@ use futures::future::join_all;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
+use tokio::task::JoinSet;
 
 use crate::context::{Context, Error, ignore_not_found, is_namespace_terminating};
 use crate::{controller_ref, owners};
@@ -33,6 +34,18 @@ pub(crate) fn from_template<O: Resource<DynamicType = ()>>(owner: &O, template: 
     }
 }
 
+/// Creates pods concurrently and returns the results in order. Each request gets a task, because the in-process API
+/// server runs in its caller's task and would use only one core.
+pub(crate) async fn create_batch(api: &Api<Pod>, pods: impl Iterator<Item = Pod>) -> Vec<kube::Result<Pod>> {
+    let create = |(index, pod)| {
+        let api = api.clone();
+        async move { (index, api.create(&PostParams::default(), &pod).await) }
+    };
+    let mut results = pods.enumerate().map(create).collect::<JoinSet<_>>().join_all().await;
+    results.sort_unstable_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
 /// Creates pods with slow start: batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a
 /// hundred times. Stops without an error if the owner or the namespace is terminating.
 pub(crate) async fn create<O>(
@@ -49,12 +62,12 @@ where
         return Ok(());
     }
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &owner.namespace().unwrap_or_default());
-    let (params, clock) = (PostParams::default(), &cx.config.clock);
+    let clock = &cx.config.clock;
     let (mut remaining, mut size) = (&*pods, 1);
     while !remaining.is_empty() {
         let (batch, rest) = remaining.split_at(size.min(remaining.len()));
         let mut failure = None;
-        for result in join_all(batch.iter().map(|pod| api.create(&params, pod))).await {
+        for result in create_batch(&api, batch.iter().cloned()).await {
             match result {
                 Ok(pod) => {
                     writes.record(cache, &pod);

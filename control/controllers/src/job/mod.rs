@@ -25,7 +25,7 @@ use corten_api::api::core::v1::Pod;
 use corten_client::{Api, Informer, Key, Next, Queue, Selecting, Writes, reference};
 use futures::future::join_all;
 use kube::ResourceExt;
-use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::api::{ListParams, Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -265,12 +265,9 @@ async fn create(
     let (mut remaining, mut batch) = (plan.create.as_slice(), 1);
     while !remaining.is_empty() {
         let (current, rest) = remaining.split_at(batch.min(remaining.len()));
-        let new = |identity: &Identity| {
-            let (api, pod) = (api.clone(), template::pod(job, spec, identity));
-            async move { api.create(&PostParams::default(), &pod).await }
-        };
+        let new = |identity: &Identity| template::pod(job, spec, identity);
         let (mut refused, mut failure, mut is_unsure) = (0, None, false);
-        for result in join_all(current.iter().map(new)).await {
+        for result in pod_control::create_batch(&api, current.iter().map(new)).await {
             match result {
                 Ok(pod) => {
                     writes.record(pods, &pod);

@@ -20,7 +20,6 @@ use corten_api::api::apps::v1::{ControllerRevision, StatefulSet};
 use corten_api::api::core::v1::{PersistentVolumeClaim, Pod};
 use corten_api::selector::Labels;
 use corten_client::{Api, Index, Informer, Key, Next, Writes, reference};
-use futures::future::join_all;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
@@ -31,9 +30,8 @@ use crate::context::{Context, Error, ignore_already_exists, ignore_not_found, is
 use crate::controller_ref::{self, Claims};
 use crate::failed_pod_backoff::FailedPodBackoff;
 use crate::history::{self, History};
-use crate::owners;
 use crate::pods::is_terminal;
-use crate::statuses;
+use crate::{owners, pod_control, statuses};
 use identity::{claim_prefix, claim_prefixes};
 use plan::{DeletionReason, Plan, Revision, View, plan};
 
@@ -272,12 +270,12 @@ async fn create_pods(
         return Ok(());
     }
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
-    let (clock, params, name) = (&cx.config.clock, PostParams::default(), set.name_any());
+    let (clock, name) = (&cx.config.clock, set.name_any());
     let (mut remaining, mut size) = (&*pods, 1);
     while !remaining.is_empty() {
         let (batch, rest) = remaining.split_at(size.min(remaining.len()));
         let mut failure = None;
-        for (pod, result) in batch.iter().zip(join_all(batch.iter().map(|pod| api.create(&params, pod))).await) {
+        for (pod, result) in batch.iter().zip(pod_control::create_batch(&api, batch.iter().cloned()).await) {
             match result {
                 Ok(pod) => {
                     writes.record(cache, &pod);
