@@ -17,6 +17,8 @@ use cgroup::MemoryLimit;
 
 const MIB: f64 = 1_048_576.0;
 const MEMORY_LIMIT: u64 = 256 << 20;
+/// Memory follows the rate of the rounds, which therefore must not follow the machine's speed.
+const ROUND_PERIOD: Duration = Duration::from_secs(7);
 /// Small limits for the files that grow by design. The defaults would take days to fill.
 const OPTIONS: [&str; 4] =
     ["--build-cache-size=8Mi", "--history-size=16Mi", "--log-archive-size=1Mi", "--metrics-history-size=1Mi"];
@@ -76,6 +78,7 @@ pub fn soak(minutes: u64) -> Result<String> {
     churn::prepare(&sandbox)?;
     let mut rounds: Vec<Vec<f64>> = Vec::new();
     while start.elapsed() < Duration::from_mins(minutes) || rounds.len() < 3 {
+        let round_start = Instant::now();
         let round = churn::round(&sandbox, rounds.len());
         limit
             .check(pid)
@@ -86,6 +89,7 @@ pub fn soak(minutes: u64) -> Result<String> {
             eprintln!("round {} after {:.0?}: {values:.1?}", rounds.len(), start.elapsed());
         }
         rounds.push(values);
+        std::thread::sleep(ROUND_PERIOD.saturating_sub(round_start.elapsed()));
     }
     let (table, is_flat) = report(&rounds);
     ensure!(is_flat, "a resource grows:\n{table}");
