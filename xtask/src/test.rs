@@ -56,12 +56,17 @@ fn nextest(profile: &str, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
     } else {
         unmet.push(Unmet::root());
     }
+    // On a fresh machine, the downloads take minutes but little CPU time.
+    step("build the tests and fetch their clients");
+    let build = dashboard::cargo("nextest")?.args(["run", "--workspace", "--no-run"]);
+    let build = std::thread::spawn(|| build.run());
     for client in needed {
         match (client.fetch)() {
             Ok(path) => tests = tests.env(client.variable, path),
             Err(error) => unmet.push(Unmet::client(client, &error)),
         }
     }
+    build.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     let reasons: Vec<&str> = unmet.iter().map(|unmet| unmet.reason.as_str()).collect();
     ensure!(
         reasons.is_empty() || on_unmet == OnUnmet::Skip,
