@@ -13,6 +13,7 @@ fn version_shows_corten_and_kubernetes_versions() {
     assert!(output.status.success());
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(text.starts_with(concat!("corten ", env!("CARGO_PKG_VERSION"), ", Kubernetes v1.")), "{text}");
+    assert!(text.ends_with(concat!(" (commit ", env!("CORTEN_BUILD_COMMIT"), ")\n")), "{text}");
 }
 
 #[test]

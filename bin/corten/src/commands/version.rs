@@ -15,9 +15,10 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (corten, kubernetes) = (env!("CARGO_PKG_VERSION"), corten_apiserver::KUBERNETES_VERSION);
+    let commit = env!("CORTEN_BUILD_COMMIT");
     match arguments.output {
-        Output::Text => say!("corten {corten}, Kubernetes {kubernetes}"),
-        Output::Json => say!("{}", json!({"version": corten, "kubernetesVersion": kubernetes})),
+        Output::Text => say!("corten {corten}, Kubernetes {kubernetes} (commit {commit})"),
+        Output::Json => say!("{}", json!({"version": corten, "kubernetesVersion": kubernetes, "commit": commit})),
     }
     Ok(ExitCode::SUCCESS)
 }
