@@ -45,7 +45,7 @@ struct Tail {
 impl Tail {
     /// Returns the number of entries before `index`.
     fn position(&self, index: u64) -> usize {
-        usize::try_from(index.saturating_sub(self.purged.index + 1)).unwrap_or(usize::MAX).min(self.entries.len())
+        self.entries.partition_point(|entry| entry.id.index < index)
     }
 
     fn range(&self, range: impl RangeBounds<u64>) -> impl Iterator<Item = &LogEntry> {

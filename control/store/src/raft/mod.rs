@@ -13,6 +13,8 @@ mod protocol;
 mod requests;
 mod server;
 mod state_machine;
+#[cfg(test)]
+mod storage_suite;
 mod types;
 
 use std::collections::VecDeque;
@@ -330,7 +332,8 @@ fn raft_config() -> io::Result<Arc<openraft::Config>> {
         quorum_loss_probe_interval: Some(2 * ELECTION_MILLIS.1),
         // A restarted leader may not know all that it had committed.
         enable_leader_restore: Some(false),
-        // Otherwise a member that is started from an old copy of its disk stops the leader.
+        // Lets the leader refill a member that was started from an old copy of its disk, as the next leader would.
+        // Without it, that member would stay behind and still vote. See docs/adr/0015-replication.md.
         allow_log_reversion: Some(true),
         // Purging follows bytes instead of entries: see `LogStore`.
         snapshot_policy: SnapshotPolicy::Never,
