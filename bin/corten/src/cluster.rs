@@ -8,7 +8,7 @@ use anyhow::Context;
 use corten_apiserver::Identity;
 use corten_base::{Clock, Random, Tasks};
 use corten_client::Informers;
-use corten_join::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, ServerUrl, Worker};
+use corten_join::{CLUSTER_CONFIG, KnownEpoch, ServerUrl, Worker};
 use corten_pki::NodePki;
 use corten_roles::{ControlPlane, Node, NodeConnection, sockets};
 use corten_store::Role as StoreRole;
@@ -58,13 +58,15 @@ impl Cluster {
             }
         };
         let (client, informers) = (connection.client.clone(), connection.informers.clone());
-        let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
-        let node = node.start(connection, listener, &tasks).await?;
-
         let (store, worker) = match &role {
             Role::Server(plane) => (Some(plane.role()), None),
             Role::Worker(worker) => (None, Some(Arc::clone(worker))),
         };
+        let follow = known_servers::follow(worker.clone(), &informers.get(), &settings.data_dir);
+        tasks.spawn("servers", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
+        let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
+        let node = node.start(connection, listener, &tasks).await?;
+
         let monitor = Monitor::new(Arc::clone(&settings), &node, informers.get(), worker, store);
         let shared = Arc::clone(&monitor);
         let problems = move || json!(shared.recheck());
@@ -108,11 +110,12 @@ impl Cluster {
         }
     }
 
-    /// Waits until the store has stopped for good, and returns why. Never returns on a worker.
+    /// Waits until the store has stopped for good or was abandoned, and returns why. Never returns on a worker.
     pub(crate) async fn store_failed(&self) -> String {
-        match self.store_role(|role| matches!(role, StoreRole::Failed(_))).await {
-            Some(StoreRole::Failed(why)) => why,
-            _ => std::future::pending().await,
+        let Role::Server(plane) = &self.role else { return std::future::pending().await };
+        tokio::select! {
+            Some(StoreRole::Failed(why)) = self.store_role(|role| matches!(role, StoreRole::Failed(_))) => why,
+            error = plane.abandoned() => error.to_string(),
         }
     }
 
@@ -139,13 +142,11 @@ impl Cluster {
     }
 }
 
-/// Publishes the documents that workers read, and connects the node in process.
+/// Publishes the settings that workers read, and connects the node in process.
 fn start_server(settings: &Settings, control_plane: ControlPlane) -> (Role, NodeConnection) {
     tracing::info!("the API is served at {}", settings.url());
-    let info = json!(ClusterInfo::new(control_plane.pki().ca_pem()));
-    for (name, document) in [(CLUSTER_INFO, info), (CLUSTER_CONFIG, json!(settings.cluster_config()))] {
-        control_plane.server().add_document(name, move |path| path.is_empty().then(|| document.clone()));
-    }
+    let config = json!(settings.cluster_config());
+    control_plane.server().add_document(CLUSTER_CONFIG, move |path| path.is_empty().then(|| config.clone()));
     let connection = NodeConnection {
         url: settings.url(),
         client: control_plane.client(Identity::node(&settings.node_name)),
@@ -167,14 +168,13 @@ fn start_worker(
         let name = &settings.node_name;
         anyhow::anyhow!("{error}; run `kubectl delete node {name}`, then here `corten join {url} --token TOKEN`")
     })?;
-    let worker = Arc::new(Worker::new(url, pki.clone(), &settings.node_name, clock)?);
+    let worker =
+        Arc::new(Worker::new(url, pki.clone(), &settings.node_name, clock)?.with_epoch(KnownEpoch::load(&dir)));
     let (shared, cancel) = (Arc::clone(&worker), tasks.cancelled());
     tasks.spawn("renewal", async move {
         cancel.run_until_cancelled(shared.renew_certificates(&dir, address)).await;
     });
     let informers = Informers::new(worker.network_client(), tasks.cancelled());
-    let follow = known_servers::follow(Arc::clone(&worker), &informers.get(), &settings.data_dir);
-    tasks.spawn("servers", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
     let connection =
         NodeConnection { url: url.to_string(), client: worker.client(), informers, pki, recreate_node: false };
     Ok((Role::Worker(worker), connection))

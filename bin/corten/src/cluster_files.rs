@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use corten_join::KnownEpoch;
 use corten_pki::SHARED_FILES;
 use corten_roles::{CLUSTER_ID_FILE, ClusterFiles};
 use serde::{Deserialize, Serialize};
@@ -81,7 +82,8 @@ pub(crate) fn check(data_dir: &Path, files: &ClusterFiles) -> anyhow::Result<()>
     options(files)?;
     SHARED_FILES.iter().try_for_each(|name| file(files, name).map(drop))?;
     formats::check(data_dir)?;
-    let (dir, remedy) = (data_dir.display(), "run `corten reset` first, or choose another --data-dir");
+    let (dir, remedy) =
+        (data_dir.display(), "choose another --data-dir, or delete it and its volumes with `corten reset`");
     let is_worker = matches!(Settings::load(data_dir), Ok(Some(Settings { server: Some(_), .. })));
     ensure!(!is_worker, "{dir} belongs to a worker: {remedy}");
     // One matching file is enough, so that a restore can replace a damaged one.
@@ -97,6 +99,7 @@ pub(crate) fn install(data_dir: &Path, files: &ClusterFiles) -> anyhow::Result<(
     let pki_dir = Settings::with_dirs(data_dir, Path::new(RUN_DIR)).pki_dir();
     install_keys(&pki_dir, files)?;
     files::remove(&pki_dir.join(CLUSTER_ID_FILE))?;
+    KnownEpoch::load(&pki_dir).forget()?;
     files::replace(&data_dir.join(OPTIONS), file(files, OPTIONS)?, 0o600)
 }
 

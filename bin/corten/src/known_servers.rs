@@ -1,4 +1,5 @@
-//! The servers to which a worker fails over. They are saved, so that it can start while its own server is down.
+//! The saved addresses of the cluster's servers. With them, a worker starts while its own server is down, and a server
+//! finds the others when its store is unreadable.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,16 +22,23 @@ struct Saved {
     servers: Vec<ServerUrl>,
 }
 
-/// Gives the worker the saved servers, and returns a task that follows the endpoints of the `kubernetes` Service.
+/// Returns the saved servers.
+pub(crate) fn load(data_dir: &Path) -> Vec<ServerUrl> {
+    let saved = std::fs::read(data_dir.join(FILE)).ok().and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
+    saved.filter(|saved| saved.version <= VERSION).map(|saved| saved.servers).unwrap_or_default()
+}
+
+/// Gives a worker the saved servers, and returns a task that follows the endpoints of the `kubernetes` Service.
 pub(crate) fn follow(
-    worker: Arc<Worker>,
+    worker: Option<Arc<Worker>>,
     slices: &Informer<EndpointSlice>,
     data_dir: &Path,
 ) -> impl Future<Output = ()> + use<> {
     let path: PathBuf = data_dir.join(FILE);
-    let saved = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
-    let mut known = saved.filter(|saved| saved.version <= VERSION).map(|saved| saved.servers).unwrap_or_default();
-    worker.set_servers(known.clone());
+    let set_servers =
+        move |servers: &[ServerUrl]| worker.iter().for_each(|worker| worker.set_servers(servers.to_vec()));
+    let mut known = load(data_dir);
+    set_servers(&known);
     let (sender, mut alive) = watch::channel(Vec::new());
     let listener = sender.clone();
     slices.on_change(move |_, slice| {
@@ -45,7 +53,7 @@ pub(crate) fn follow(
             if servers == std::mem::replace(&mut known, servers.clone()) {
                 continue;
             }
-            worker.set_servers(servers.clone());
+            set_servers(&servers);
             let (path, text) = (path.clone(), serde_json::json!(Saved { version: VERSION, servers }).to_string());
             if let Ok(Err(error)) = corten_base::blocking(move || files::replace(&path, text.as_bytes(), 0o644)).await {
                 tracing::warn!(error = format!("{error:#}"), "cannot save the list of servers");

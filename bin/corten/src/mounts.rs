@@ -23,7 +23,7 @@ pub(crate) fn make_shared(dir: &Path) -> anyhow::Result<()> {
     let copy = open_tree(CWD, &dir, flags).with_context(failed)?;
     // The clone contains the mounts of running pods. The originals would be hidden below it and could never be
     // unmounted.
-    unmount_below(std::slice::from_ref(&dir))?;
+    unmount_below(std::slice::from_ref(&dir), None)?;
     move_mount(&copy, "", CWD, &dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
         .and_then(|()| mount_change(&dir, MountPropagationFlags::SHARED))
         .with_context(failed)
@@ -71,15 +71,19 @@ fn is_shared(table: &str, path: &Path) -> bool {
     containing(table, path).is_some_and(|mount| mount.shared)
 }
 
-/// Unmounts everything strictly below these directories, newest first.
-pub(crate) fn unmount_below(dirs: &[PathBuf]) -> anyhow::Result<()> {
+/// Unmounts everything strictly below these directories, newest first. Mounts at and below `keep` stay; returns
+/// whether there are any.
+pub(crate) fn unmount_below(dirs: &[PathBuf], keep: Option<&Path>) -> anyhow::Result<bool> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
     let dirs: Vec<PathBuf> = dirs.iter().filter_map(|dir| dir.canonicalize().ok()).collect();
-    for mount_point in mounts_below(&table, &dirs) {
+    let keep = keep.and_then(|dir| dir.canonicalize().ok());
+    let is_kept = |path: &PathBuf| keep.as_ref().is_some_and(|dir| path.starts_with(dir));
+    let (kept, others): (Vec<_>, Vec<_>) = mounts_below(&table, &dirs).into_iter().partition(is_kept);
+    for mount_point in others {
         unmount(&mount_point, UnmountFlags::DETACH)
             .with_context(|| format!("cannot unmount {}", mount_point.display()))?;
     }
-    Ok(())
+    Ok(!kept.is_empty())
 }
 
 fn mounts_below(table: &str, dirs: &[PathBuf]) -> Vec<PathBuf> {
@@ -120,7 +124,7 @@ mod tests {
         std::fs::write(mount_point.join("kept"), "x").expect("written");
         let shared = make_shared(dir.path()).and_then(|()| make_shared(dir.path()));
         let survived = mount_point.join("kept").exists();
-        let unmounted = unmount_below(&[dir.path().to_owned()]).and_then(|()| undo_make_shared(dir.path()));
+        let unmounted = unmount_below(&[dir.path().to_owned()], None).and_then(|_| undo_make_shared(dir.path()));
         shared.expect("shared");
         unmounted.expect("unmounted");
         assert!(survived && !mount_point.join("kept").exists());

@@ -44,7 +44,7 @@ impl Ranges {
         if let Some(existing) = existing.filter(|existing| *existing != ranges) {
             bail!(
                 "the cluster has --cluster-cidr {} and --service-cidr {}, which cannot change: omit these options, \
-                 or create a new cluster after `corten reset`",
+                 or create a new cluster after `corten reset`, which deletes all volumes",
                 existing.cluster_cidr,
                 existing.service_cidr
             );

@@ -11,12 +11,13 @@ use crate::settings::{KEY_FILE, Settings};
 use crate::{cluster_files, instance, known_servers, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 19] = [
+const DATA_DIR_ENTRIES: [&str; 20] = [
     "journal",
     "store",
     KEY_FILE,
     "encryption.tmp",
     "encryption.damaged",
+    "encryption.replaced",
     cluster_files::OPTIONS,
     "cluster-options.tmp",
     known_servers::FILE,
@@ -211,8 +212,11 @@ impl StoppedCluster {
         }
         purge_runtime(&self.settings)?;
         let settings = &self.settings;
-        mounts::unmount_below(&[settings.engine().data_dir, settings.agent_dir(), settings.run_dir.clone()])?;
-        mounts::undo_make_shared(&settings.agent_dir())?;
+        let dirs = [settings.engine().data_dir, settings.agent_dir(), settings.run_dir.clone()];
+        // The operator may have mounted a disk for the volumes, which the next start needs.
+        if !mounts::unmount_below(&dirs, Some(&settings.volumes_dir()))? {
+            mounts::undo_make_shared(&settings.agent_dir())?;
+        }
         stop_auxiliary_processes(settings)?;
         if self.namespace.is_some() {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -232,6 +236,8 @@ impl StoppedCluster {
 
     /// Removes all of corten's files. Returns the paths of foreign files, which are left in place.
     pub(crate) fn remove_files(&self) -> anyhow::Result<Vec<String>> {
+        mounts::unmount_below(&[self.settings.agent_dir()], None)?;
+        mounts::undo_make_shared(&self.settings.agent_dir())?;
         self.settings.admin_kubeconfig().map_or(Ok(()), kubeconfig::remove)?;
         corten_agent::remove_pod_logs(&self.settings.agent_dir(), &[]).context("cannot remove the pods' logs")?;
         let mut foreign = Vec::new();

@@ -282,6 +282,11 @@ impl Settings {
         self.data_dir.join("agent")
     }
 
+    /// Returns the directory of `local-path` volumes.
+    pub(crate) fn volumes_dir(&self) -> PathBuf {
+        self.agent_dir().join("volumes")
+    }
+
     pub(crate) fn agent_run_dir(&self) -> PathBuf {
         self.run_dir.join("agent")
     }

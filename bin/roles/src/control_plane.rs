@@ -14,6 +14,7 @@ use corten_base::{Clock, Random, Tasks, blocking};
 use corten_client::Informers;
 use corten_controllers::{CertificateOrder, Signer};
 use corten_etcd::LocalMember;
+use corten_join::{CLUSTER_INFO, ClusterInfo};
 use corten_pki::{Pki, PkiOptions, SigningParams};
 use corten_store::{Location, Role, Store};
 use futures::future::{BoxFuture, FutureExt};
@@ -25,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use crate::backup::{self, BackupConfig};
 use crate::dialer::Dialer;
 use crate::election::Election;
+use crate::fence::Fence;
 use crate::members::Members;
 use crate::{dashboard, datastore, registry, scheduling};
 
@@ -118,6 +120,7 @@ pub struct ControlPlane {
     pki: Arc<Pki>,
     server: Arc<Server>,
     informers: Informers,
+    fence: Fence,
 }
 
 impl ControlPlane {
@@ -134,6 +137,7 @@ impl ControlPlane {
                 false => (datastore::open(&config).await?, open_pki(&config).await?),
             };
             let members = Members::start(&config, &store, &pki).await?;
+            let fence = Fence::new(&config, &store, &pki).await?;
             let server =
                 Server::new(server_config(&config, &store, &pki)?).await.context("cannot start the API server")?;
             if let Some(audit) = &config.audit {
@@ -148,6 +152,7 @@ impl ControlPlane {
             datastore::record_cluster_id(&config, &store);
             (config.save_credentials)(&pki)?;
             members.serve(&server);
+            serve_cluster_info(&server, store.clone(), Arc::clone(&pki));
             crate::why::serve(&server, &config.clock);
             backup::start(&server, &store, &config, tasks);
             dashboard::serve(&server, config.random.clone());
@@ -156,7 +161,7 @@ impl ControlPlane {
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));
             let informers = Informers::new(client(&server, Identity::controller_manager()), tasks.cancelled());
-            let control_plane = Self { store, pki, server, informers };
+            let control_plane = Self { store, pki, server, informers, fence };
             control_plane.start_controllers(&config, tasks);
             control_plane.start_scheduler(&config, tasks)?;
             config.etcd_listen.map_or(Ok(()), |address| control_plane.serve_etcd(&config, address, tasks))?;
@@ -192,6 +197,11 @@ impl ControlPlane {
     #[must_use]
     pub fn role(&self) -> watch::Receiver<Role> {
         self.store.role()
+    }
+
+    /// Waits until another server turns out to have been restored or recovered. This one must then stop.
+    pub fn abandoned(&self) -> BoxFuture<'_, anyhow::Error> {
+        self.fence.abandoned().boxed()
     }
 
     /// Closes the store. The tasks must have stopped.
@@ -270,6 +280,13 @@ impl ControlPlane {
 
 fn client(server: &Arc<Server>, user: Identity) -> kube::Client {
     kube::Client::new(server.service(user), "default")
+}
+
+fn serve_cluster_info(server: &Server, store: Store, pki: Arc<Pki>) {
+    server.add_document(CLUSTER_INFO, move |path| {
+        let epoch = store.epoch().filter(|_| path.is_empty())?;
+        Some(serde_json::json!(ClusterInfo::new(pki.ca_pem(), epoch)))
+    });
 }
 
 fn server_config(

@@ -9,6 +9,7 @@ mod dashboard;
 mod datastore;
 mod dialer;
 mod election;
+mod fence;
 mod history;
 mod ingress;
 pub mod members;

@@ -1,7 +1,7 @@
 //! The servers of a cluster: starts replication, and serves the routes that add, list and remove servers.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Arc, Weak};
 
 use anyhow::Context;
@@ -33,6 +33,10 @@ const SERVER_NAME: &str = "kubernetes";
 pub struct JoinRequest {
     /// Name of its node.
     pub node_name: String,
+    /// If the machine has been a node of this cluster, its last and its current address. It then keeps its Node, and
+    /// replaces its former member.
+    #[serde(default)]
+    pub former_addresses: Vec<IpAddr>,
 }
 
 /// The response to a [`JoinRequest`].
@@ -63,6 +67,14 @@ pub struct MemberInfo {
     pub error: Option<String>,
 }
 
+impl MemberInfo {
+    /// Formats a member's ID as in [`Self::id`].
+    #[must_use]
+    pub fn format_id(id: u64) -> String {
+        format!("{id:016x}")
+    }
+}
+
 impl From<Member> for MemberInfo {
     fn from(Member { id, peer, is_voter, status }: Member) -> Self {
         let (role, error) = match &status {
@@ -81,7 +93,7 @@ impl From<Member> for MemberInfo {
         };
         let (role, error, status) = (role.to_owned(), error.map(str::to_owned), status.ok());
         let (revision, version) = status.map(|status| (status.revision, status.version)).unzip();
-        Self { name: peer.name, id: format!("{id:016x}"), address: peer.address, role, revision, version, error }
+        Self { name: peer.name, id: Self::format_id(id), address: peer.address, role, revision, version, error }
     }
 }
 
@@ -142,7 +154,7 @@ impl Members {
         match (route, &request.method, request.path.as_slice()) {
             (JOIN_SERVER, &Method::POST, []) => {
                 let join: JoinRequest = serde_json::from_slice(&request.body).map_err(|error| refused(&error))?;
-                let response = self.invite(&join.node_name, nodes).await?;
+                let response = self.invite(&join, nodes).await?;
                 tracing::info!(
                     server = join.node_name,
                     user = request.user.name,
@@ -174,18 +186,31 @@ impl Members {
         Ok(self.store.invitation().await)
     }
 
-    async fn invite(&self, name: &str, nodes: &Api<Node>) -> Result<JoinResponse, Status> {
-        if self.peer.is_some() && self.list().await?.iter().any(|member| member.peer.name == name) {
+    async fn invite(&self, join: &JoinRequest, nodes: &Api<Node>) -> Result<JoinResponse, Status> {
+        let JoinRequest { node_name: name, former_addresses } = join;
+        let members = if self.peer.is_some() { self.list().await? } else { Vec::new() };
+        let namesake = members.iter().find(|member| member.peer.name == *name);
+        if namesake.is_some_and(|member| member.status.is_ok() || !former_addresses.contains(&member.peer.address.ip()))
+        {
             return Err(refused(&format!(
                 "a server named {name:?} is a member already: if it lost its data, run `corten member remove {name}` on \
                  another server and join again; otherwise choose another --node-name"
             )));
         }
-        if nodes.get_opt(name).await.map_err(|error| refused(&error))?.is_some() {
+        if nodes
+            .get_opt(name)
+            .await
+            .map_err(|error| refused(&error))?
+            .is_some_and(|node| !may_resume(&node, former_addresses))
+        {
             return Err(refused(&format!(
                 "a node named {name:?} is already in the cluster: run `kubectl delete node {name}`, or choose another \
                  --node-name"
             )));
+        }
+        if let Some(former) = namesake {
+            // The machine comes back under a new ID, because it has forgotten the votes and entries of this one.
+            self.store.remove_member(former.id).await.map_err(store_error)?;
         }
         let prepare = async {
             let text = |(name, bytes): (String, bytes::Bytes)| Ok((name, String::from_utf8(bytes.into())?));
@@ -215,7 +240,7 @@ impl Members {
         })?;
         let members = self.list().await?;
         let Some(member) =
-            members.iter().find(|member| member.peer.name == name || format!("{:016x}", member.id) == name)
+            members.iter().find(|member| member.peer.name == name || MemberInfo::format_id(member.id) == name)
         else {
             return Err(Status::failure(
                 404,
@@ -234,6 +259,15 @@ impl Members {
             Ok(_) => Ok(()),
         }
     }
+}
+
+/// Whether a former node may continue as this Node. Another machine may have taken its name.
+fn may_resume(node: &Node, former_addresses: &[IpAddr]) -> bool {
+    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_same = addresses.any(|entry| entry.address.parse().is_ok_and(|ip| former_addresses.contains(&ip)));
+    let is_silent = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
+    is_same || is_silent && !former_addresses.is_empty()
 }
 
 fn refused(why: &impl ToString) -> Status {

@@ -103,7 +103,7 @@ impl Backup {
     /// Returns the number of keys.
     #[must_use]
     pub fn keys(&self) -> usize {
-        self.machine.keys.len()
+        self.machine.objects().count()
     }
 
     /// Writes the backup. Blocks.

@@ -49,8 +49,7 @@ pub enum OpenError {
     /// There was a store, and it is gone.
     #[error(
         "{0} is empty, although this machine has a cluster's keys: bring the data back, or run `corten snapshot \
-         restore`; if the cluster has other servers, run `corten member remove` on one of them, then here `corten \
-         reset` and `corten join --server`"
+         restore`; if the cluster has other servers, run `corten join --server` instead"
     )]
     Missing(String),
     /// Acknowledged data can no longer be read.
@@ -59,12 +58,15 @@ pub enum OpenError {
     )]
     Corrupt(Damage),
     /// No checkpoint can be read.
-    #[error("{0}, and no intact checkpoint is left: run `corten snapshot restore`")]
+    #[error(
+        "{0}, and no intact checkpoint is left: run `corten snapshot restore` or, if the cluster has other servers, \
+         `corten join --server`"
+    )]
     Unrecoverable(Damage),
     /// The key file is missing, invalid, or not the one that encrypted the data.
     #[error(
         "cannot decrypt {what}: {} {why}. Either the data is another cluster's, or the key file was lost: put back \
-         the matching pair, or run `corten snapshot restore`",
+         the matching pair, or run `corten snapshot restore` or, if the cluster has other servers, `corten join --server`",
         key_file.display()
     )]
     Key {

@@ -84,10 +84,7 @@ impl Local {
         let create = move || {
             let _lock = directory::lock(&path)?;
             if directory::format(&path)? != Format::Empty {
-                return Err(OpenError::Refused(format!(
-                    "{} holds a store already: run `corten reset`",
-                    path.display()
-                )));
+                return Err(OpenError::Refused(format!("{} holds a store already", path.display())));
             }
             directory::rewrite(&path, &Keyring::load(&key_file)?, &StateMachine::default(), identity, SIZES.segment)
         };

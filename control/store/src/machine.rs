@@ -15,6 +15,9 @@ use crate::script::ScriptResult;
 /// The least by which a restore raises the revision, in case the clock is wrong.
 const MIN_REVISION_JUMP: Revision = 1_000_000_000;
 
+/// Holds the [epoch](StateMachine::epoch) in decimal. As a key, it is replicated and imported into etcd like all data.
+const EPOCH_KEY: &[u8] = b"/registry/corten/epoch";
+
 /// Keys and their entries at one revision.
 pub(crate) type Keys = OrdMap<Bytes, Entry>;
 
@@ -106,7 +109,21 @@ impl StateMachine {
             (key.clone(), Entry { value, mod_revision: revision, ..entry.clone() })
         };
         let (keys, leases) = (self.keys.iter().map(rewrite).collect(), self.leases.clone());
-        Self { revision, keys, leases, applied: LogId { term: 1, index: 1 }, ..Self::default() }
+        let applied = LogId { term: 1, index: 1 };
+        let mut machine = Self { revision: revision - 1, keys, leases, applied, ..Self::default() };
+        let epoch = machine.put(&Bytes::from_static(EPOCH_KEY), revision.to_string().into(), None, 0);
+        machine.finish(&[epoch]);
+        machine
+    }
+
+    /// Returns the revision at which the data was last [restarted](Self::restarted), or 0.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.keys.get(EPOCH_KEY).and_then(|entry| str::from_utf8(&entry.value).ok()?.parse().ok()).unwrap_or(0)
+    }
+
+    /// Returns the keys that clients wrote.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = (&Bytes, &Entry)> {
+        self.keys.iter().filter(|(key, _)| *key != EPOCH_KEY)
     }
 
     fn transact(&mut self, txn: &Txn, events: &mut Vec<Event>) -> Result<Outcome, StoreError> {
@@ -291,8 +308,9 @@ mod tests {
         let stamped = Op::Put { key: "a".into(), value: "<7>".into(), stamp: Some(1), lease: 0 };
         apply(&mut machine, txn(vec![], vec![stamped, put("b", "2", 0)])).0.unwrap();
         let restarted = machine.restarted(5_000_000_000);
-        let values: Vec<_> = restarted.keys.values().map(|entry| (&entry.value[..], entry.mod_revision)).collect();
+        let values: Vec<_> = restarted.objects().map(|(_, entry)| (&entry.value[..], entry.mod_revision)).collect();
         assert_eq!(values, [(&b"<50000000007>"[..], 5_000_000_000), (&b"2"[..], 5_000_000_000)]);
+        assert_eq!([&machine, &restarted].map(StateMachine::epoch), [0, 5_000_000_000]);
         assert_eq!(restarted.restarted(0).revision, 6_000_000_000, "also with a wrong clock");
     }
 }

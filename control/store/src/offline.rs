@@ -1,5 +1,6 @@
 //! Operations on the directory of a store that is not open. All of them block.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use corten_base::Timestamp;
@@ -13,6 +14,7 @@ use crate::error::{Damage, OpenError};
 use crate::history::Retention;
 use crate::keyring::Keyring;
 use crate::machine::StateMachine;
+use crate::members::Peer;
 use crate::model::{Directory, Revision};
 
 /// The result of verifying a directory.
@@ -26,6 +28,12 @@ pub struct Report {
     pub last_entry: (u64, u64),
     /// Whether the store has other members.
     pub has_peers: bool,
+    /// The ID of this member.
+    pub member: u64,
+    /// The other members, as far as the readable data names them.
+    pub peers: Vec<Peer>,
+    /// See [`Store::epoch`](crate::Store::epoch).
+    pub epoch: u64,
     /// The damage at which the data ends. Later writes are lost.
     pub damage: Option<Damage>,
     /// Damage that loses nothing.
@@ -74,8 +82,8 @@ pub fn repair(directory: &Directory, now: Timestamp) -> Result<(Report, Option<R
             Ok((report, None))
         }
         Some(damage) if report.has_peers => Err(OpenError::Refused(format!(
-            "{damage}. The other servers have the data: run `corten member remove` on one of them, then here `corten \
-             reset` and `corten join --server`. If all of them are lost, run `corten member recover` here"
+            "{damage}. The other servers have the data: run `corten join --server` here, which keeps the volumes. If all \
+             of them are lost, run `corten member recover` here"
         ))),
         Some(_) => replace(directory, &scan.state.machine, now).map(|replaced| (report, Some(replaced))),
     }
@@ -120,13 +128,35 @@ pub fn restore(directory: &Directory, backup: &Backup, now: Timestamp) -> Result
     replace(directory, &machine, now)
 }
 
+/// Empties the directory, so that it can join a cluster. Returns the subdirectory that has the old files, if any.
+pub fn set_aside(directory: &Directory, now: Timestamp) -> Result<Option<PathBuf>, OpenError> {
+    let _lock = directory::lock(&directory.path)?;
+    let is_empty = directory::format(&directory.path)? == Format::Empty;
+    usable_keyring(directory)?;
+    let archive = (!is_empty).then(|| directory::archive(&directory.path, now)).transpose()?;
+    directory::clear(&directory.path).map(|()| archive)
+}
+
+/// Sets addresses at which this member looks for the others, in addition to those in its data.
+pub fn set_seeds(directory: &Directory, seeds: Vec<SocketAddr>) -> Result<(), OpenError> {
+    let dir = &directory.path;
+    let _lock = directory::lock(dir)?;
+    let (mut manifest, _) = Manifest::read(dir)?;
+    manifest.update(dir, |manifest| manifest.identity.seeds = seeds).map_err(OpenError::io("update the store in", dir))
+}
+
 /// Reads everything. An entry that is not known to be committed may have been acknowledged, so all are applied.
 pub(crate) fn read(directory: &Directory) -> Result<(Scan, Report), OpenError> {
     let mut scan = disk::scan(directory, &Keyring::load(&directory.key_file)?, Retention::default())?;
     scan.commit(u64::MAX);
+    let member = scan.manifest.identity.member;
+    let peers = scan.membership().members.iter().filter(|(id, _)| **id != member);
     let report = Report {
+        member,
+        peers: peers.map(|(_, peer)| peer.clone()).collect(),
+        epoch: scan.state.machine.epoch(),
         revision: scan.state.machine.revision,
-        keys: scan.state.machine.keys.len(),
+        keys: scan.state.machine.objects().count(),
         last_entry: (scan.state.machine.applied.term, scan.state.machine.applied.index),
         has_peers: !scan.is_standalone(),
         damage: scan.damage.clone(),
@@ -136,17 +166,22 @@ pub(crate) fn read(directory: &Directory) -> Result<(Scan, Report), OpenError> {
 }
 
 fn replace(directory: &Directory, machine: &StateMachine, now: Timestamp) -> Result<Replaced, OpenError> {
-    let keyring = match Keyring::load(&directory.key_file) {
-        // A file elsewhere was named by the user, and may be something else.
-        Err(OpenError::Key { key_file, .. }) if key_file.parent() == directory.path.parent() => {
-            let aside = key_file.with_extension("damaged");
-            std::fs::rename(&key_file, &aside).map_err(OpenError::io("move a damaged key file to", aside))?;
-            Keyring::load(&key_file)?
-        }
-        keyring => keyring?,
-    };
+    let keyring = usable_keyring(directory)?;
     let archive = exists(directory).then(|| directory::archive(&directory.path, now)).transpose()?;
     let machine = machine.restarted(now.as_microsecond());
     directory::rewrite(&directory.path, &keyring, &machine, Identity::generate(), SIZES.segment)?;
     Ok(Replaced { revision: machine.revision, archive })
+}
+
+/// Loads the keys for new data. A damaged key file is moved away.
+fn usable_keyring(directory: &Directory) -> Result<Keyring, OpenError> {
+    match Keyring::load(&directory.key_file) {
+        // A file elsewhere was named by the user, and may be something else.
+        Err(OpenError::Key { key_file, .. }) if key_file.parent() == directory.path.parent() => {
+            let aside = key_file.with_extension("damaged");
+            std::fs::rename(&key_file, &aside).map_err(OpenError::io("move a damaged key file to", aside))?;
+            Keyring::load(&key_file)
+        }
+        keyring => keyring,
+    }
 }

@@ -99,6 +99,14 @@ impl Store {
         self.shared.view.revision()
     }
 
+    /// Rises with every restore, repair and recovery, and is 0 before the first. Of two stores with a common past, the
+    /// one with the lower epoch was abandoned. `None` on a new member that has not received the data yet.
+    #[must_use]
+    pub fn epoch(&self) -> Option<u64> {
+        let is_member = self.is_shared() && self.local().is_ok();
+        self.shared.view.read(|inner| (!is_member || inner.machine.applied.index > 0).then(|| inner.machine.epoch()))
+    }
+
     /// The oldest revision that can be read, and the highest one that [`Self::compact`] was called with.
     #[must_use]
     pub fn compacted(&self) -> (Revision, Revision) {

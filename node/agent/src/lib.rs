@@ -61,6 +61,7 @@ pub use serve::spdy::client::remote_session;
 pub use serve::{ListDockerContainers, RedeemToken, SHARED_IMAGES_PATH};
 pub use shutdown::ShutdownGracePeriod;
 pub use static_pods::{Manifests, Reader};
+pub use stats::disk::disk_usage;
 
 use cpus::CpuManager;
 use devices::{DeviceManager, PodResourcesService};

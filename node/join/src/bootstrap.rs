@@ -51,9 +51,19 @@ impl Bootstrap {
         &self.ca
     }
 
+    /// Returns the server's epoch. Fails if it is older than `known`.
+    pub async fn epoch(&self, known: u64) -> Result<u64, Error> {
+        let info: ClusterInfo = self.document(CLUSTER_INFO).await?;
+        compatibility::check_epoch(known, info.epoch, &self.connection.url).map(|()| info.epoch)
+    }
+
     /// Downloads the settings that all nodes share.
     pub async fn cluster_config<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        self.connection.document(CLUSTER_CONFIG).await?.map_err(|status| {
+        self.document(CLUSTER_CONFIG).await
+    }
+
+    async fn document<T: DeserializeOwned>(&self, name: &str) -> Result<T, Error> {
+        self.connection.document(name).await?.map_err(|status| {
             let why = match status {
                 StatusCode::UNAUTHORIZED => "it is wrong, has expired or was deleted".to_owned(),
                 StatusCode::FORBIDDEN => "it may not add nodes".to_owned(),

@@ -1,8 +1,8 @@
-//! Limits on the difference between a worker's and the server's versions and clocks. Pure.
+//! Limits on the difference between a worker's and the server's versions, epochs and clocks. Pure.
 
 use corten_base::Timestamp;
 
-use crate::Error;
+use crate::{Error, ServerUrl};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Certificates are valid from five minutes before they are issued, and two workers may deviate in opposite directions.
@@ -20,6 +20,18 @@ pub(crate) fn check_version(worker: &str, server: &str) -> Result<(), Error> {
         _ => "install the server's version on this machine",
     };
     Err(Error::new("VersionSkew", format!("this machine has corten {worker:?}, and the server has {server:?}"), remedy))
+}
+
+pub(crate) fn check_epoch(known: u64, server: u64, url: &ServerUrl) -> Result<(), Error> {
+    if server >= known {
+        return Ok(());
+    }
+    let message = format!(
+        "{url} was left behind by a restore or a recovery (it has epoch {server}, and this machine has seen {known})"
+    );
+    let remedy =
+        "use a server of the restored or recovered cluster, or `corten join --force` to follow this one anyway";
+    Err(Error::new("AbandonedCluster", message, remedy))
 }
 
 pub(crate) fn check_clock(worker: Timestamp, server: Timestamp) -> Result<(), Error> {

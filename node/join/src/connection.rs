@@ -1,7 +1,7 @@
 //! HTTP/2 connections to the API server, with failover if there are several.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::{Error, ServerUrl, compatibility};
+use crate::{CLUSTER_INFO, ClusterInfo, Error, KnownEpoch, ServerUrl, compatibility};
 
 /// The name that is verified. Only the API server has it in a certificate of the cluster's CA, so any address or
 /// name that leads to the server works.
@@ -64,6 +64,8 @@ pub(crate) struct Connection {
     authorization: Option<HeaderValue>,
     clock: Clock,
     pool: Mutex<Pool>,
+    /// If it is set, servers of an older epoch get no requests.
+    pub(crate) epoch: OnceLock<KnownEpoch>,
     pub(crate) health: watch::Sender<Health>,
 }
 
@@ -91,8 +93,8 @@ impl Connection {
         clock: &Clock,
     ) -> Arc<Self> {
         let authorization = bearer.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
-        let (pool, health, alternatives) = Default::default();
-        Arc::new(Self { url: url.clone(), alternatives, tls, authorization, clock: clock.clone(), pool, health })
+        let (pool, epoch, health, alternatives) = Default::default();
+        Arc::new(Self { url: url.clone(), alternatives, tls, authorization, clock: clock.clone(), pool, epoch, health })
     }
 
     /// Returns an API client. `rewrite` maps each request's path and query.
@@ -110,10 +112,7 @@ impl Connection {
     pub(crate) async fn document<T: DeserializeOwned>(&self, name: &str) -> Result<Result<T, StatusCode>, Error> {
         let download = async {
             let response = self.send(&format!("/corten/v1/{name}"), Request::new(Body::empty())).await?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect().await.ok();
-            let body = body.filter(|_| status.is_success());
-            Ok(body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok()).ok_or(status))
+            Ok(read_document(response).await)
         };
         let limit = CONNECT_TIMEOUT + RESPONSE_TIMEOUT * 2;
         timeout(limit, download).await.map_err(|_| unreachable(&self.url, "the request timed out"))?
@@ -202,7 +201,8 @@ impl Connection {
             if position > 0 {
                 tokio::time::sleep(FAILOVER_DELAY * position).await;
             }
-            (self.connect(&url).await, url)
+            let connect = async { self.check_epoch(&url, self.connect(&url).await?).await };
+            (connect.await, url)
         };
         let mut attempts: FuturesUnordered<_> = (0..).zip(servers).map(attempt).collect();
         let mut failure = unreachable(&self.url, "no server responds");
@@ -219,6 +219,27 @@ impl Connection {
             }
         }
         Err(failure)
+    }
+
+    /// A server's epoch is constant while it runs, so one check for each connection is enough.
+    async fn check_epoch(&self, url: &ServerUrl, mut requests: SendRequest<Body>) -> Result<SendRequest<Body>, Error> {
+        let Some(known) = self.epoch.get() else { return Ok(requests) };
+        let download = async {
+            let request = Request::get(format!("{url}/corten/v1/{CLUSTER_INFO}")).body(Body::empty())?;
+            Ok::<_, tower::BoxError>(read_document(requests.send_request(request).await?).await)
+        };
+        let response =
+            timeout(RESPONSE_TIMEOUT, download).await.map_err(|_| unreachable(url, "the request timed out"))?;
+        let epoch = match response.map_err(|error| unreachable(url, &error.to_string()))? {
+            Ok(ClusterInfo { epoch, .. }) => epoch,
+            // Every request will fail, and report why.
+            Err(StatusCode::UNAUTHORIZED) => return Ok(requests),
+            Err(StatusCode::FORBIDDEN) if known.get() == 0 => 0,
+            Err(status) => return Err(unreachable(url, &format!("{CLUSTER_INFO} has HTTP status {status}"))),
+        };
+        compatibility::check_epoch(known.get(), epoch, url)?;
+        known.observe(epoch);
+        Ok(requests)
     }
 
     async fn connect(&self, url: &ServerUrl) -> Result<SendRequest<Body>, Error> {
@@ -244,6 +265,16 @@ impl Connection {
     }
 }
 
+/// The error is the status of a response without the document.
+async fn read_document<T: DeserializeOwned>(
+    response: Response<impl hyper::body::Body<Error = hyper::Error>>,
+) -> Result<T, StatusCode> {
+    let status = response.status();
+    let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect().await.ok();
+    let body = body.filter(|_| status.is_success());
+    body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok()).ok_or(status)
+}
+
 fn unreachable(url: &ServerUrl, why: &str) -> Error {
     let remedy =
         format!("check the address, that corten runs on the server, and that no firewall blocks TCP port {}", url.port);
@@ -259,7 +290,7 @@ fn handshake_failed(url: &ServerUrl, error: &io::Error) -> Error {
         Some(rustls::Error::InvalidCertificate(_)) => (
             "WrongCluster",
             "this is not the API server of the node's cluster; check the address and port, or, if the cluster was \
-                 recreated, run `corten reset` here and join again",
+                 recreated, run `corten reset` here, which deletes the volumes, and join again",
         ),
         _ => ("ServerUnreachable", "check that this is the address and port of the API server"),
     };

@@ -7,6 +7,8 @@ mod bootstrap;
 mod compatibility;
 mod connection;
 mod csr;
+mod epoch;
+mod probe;
 mod token;
 mod url;
 mod worker;
@@ -15,6 +17,8 @@ use serde::{Deserialize, Serialize};
 
 pub use bootstrap::Bootstrap;
 pub use connection::MAX_STREAMS;
+pub use epoch::KnownEpoch;
+pub use probe::probe;
 pub use token::JoinToken;
 pub use url::ServerUrl;
 pub use worker::Worker;
@@ -37,13 +41,16 @@ pub struct ClusterInfo {
     pub certificate_authority: String,
     /// The server's version of Corten.
     pub version: String,
+    /// Rises with every restore, repair and recovery. Earlier releases omit it.
+    #[serde(default)]
+    pub epoch: u64,
 }
 
 impl ClusterInfo {
     /// Describes a server of this release.
     #[must_use]
-    pub fn new(ca_pem: &str) -> Self {
-        Self { certificate_authority: ca_pem.to_owned(), version: compatibility::VERSION.to_owned() }
+    pub fn new(ca_pem: &str, epoch: u64) -> Self {
+        Self { certificate_authority: ca_pem.to_owned(), version: compatibility::VERSION.to_owned(), epoch }
     }
 }
 

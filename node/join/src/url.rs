@@ -22,6 +22,12 @@ impl ServerUrl {
     pub fn address(&self) -> Option<Ipv4Addr> {
         self.host.parse().ok()
     }
+
+    /// Returns the host's name or address.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        &self.host
+    }
 }
 
 impl From<SocketAddr> for ServerUrl {

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::connection::Connection;
-use crate::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, Error, ServerUrl, compatibility, csr};
+use crate::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, Error, KnownEpoch, ServerUrl, compatibility, csr};
 
 /// Longest wait before the certificates are checked again, because the clock may be corrected.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -49,6 +49,13 @@ impl Worker {
             clock: clock.clone(),
             faults: watch::Sender::default(),
         })
+    }
+
+    /// Refuses servers of an older epoch than this, and remembers newer ones.
+    #[must_use]
+    pub fn with_epoch(self, epoch: KnownEpoch) -> Self {
+        self.connection.epoch.get_or_init(|| epoch);
+        self
     }
 
     /// Returns the node's certificates.

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use corten_base::Clock;
-use corten_join::{Bootstrap, JoinToken, ServerUrl, Worker};
+use corten_join::{Bootstrap, JoinToken, KnownEpoch, ServerUrl, Worker};
 use corten_pki::NodePki;
 
 use crate::cluster_config::Membership;
@@ -30,6 +30,9 @@ pub(super) struct Arguments {
     /// Join as a server, which replicates the store and serves the API; accepts all options of `up`
     #[arg(long)]
     server: bool,
+    /// Join although this machine has seen a later restore or recovery; a server also replaces an intact store
+    #[arg(long)]
+    force: bool,
     /// Token from `corten token create` on the server; needed only the first time
     #[arg(long, value_name = "TOKEN")]
     token: Option<String>,
@@ -53,9 +56,14 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.server {
         true => {
-            runtime.block_on(Box::pin(super::join_server::join(&mut configuration, &arguments.url, token.as_ref())))?;
+            runtime.block_on(Box::pin(super::join_server::join(
+                &mut configuration,
+                &arguments.url,
+                token.as_ref(),
+                arguments.force,
+            )))?;
         }
-        false => runtime.block_on(join(&mut configuration, &arguments.url, token.as_ref()))?,
+        false => runtime.block_on(join(&mut configuration, &arguments.url, token.as_ref(), arguments.force))?,
     }
     runtime.shutdown_background();
     // A new program image, so that the token is not in the arguments of the long-running process.
@@ -78,22 +86,33 @@ impl Arguments {
 }
 
 /// Makes the data directory that of a worker of `server`.
-async fn join(configuration: &mut Configuration, server: &ServerUrl, token: Option<&JoinToken>) -> anyhow::Result<()> {
+async fn join(
+    configuration: &mut Configuration,
+    server: &ServerUrl,
+    token: Option<&JoinToken>,
+    force: bool,
+) -> anyhow::Result<()> {
     let clock = Clock::system();
     let mut saved_pki = None;
     if let Some(saved) = &configuration.previous {
         let data_dir = saved.data_dir.display();
         ensure!(
             saved.server.is_some(),
-            "{data_dir} holds a cluster of its own: delete that with `corten reset`, or choose another --data-dir"
+            "{data_dir} holds a cluster of its own: add --server if it was a server of this cluster; otherwise choose \
+             another --data-dir, or delete it and its volumes with `corten reset`"
         );
+        if force {
+            let _lock = DataLock::acquire(saved)?;
+            KnownEpoch::load(&saved.pki_dir()).forget()?;
+        }
         let is_new_address = saved.server.as_ref() != Some(server);
         if token.is_none() && !is_new_address {
             return Ok(());
         }
         saved_pki = NodePki::load(&saved.pki_dir()).ok();
         if let Some(pki) = saved_pki.clone() {
-            match Worker::new(server, pki, &saved.node_name, &clock)?.cluster_config().await {
+            let worker = Worker::new(server, pki, &saved.node_name, &clock)?;
+            match worker.with_epoch(KnownEpoch::load(&saved.pki_dir())).cluster_config().await {
                 Ok(config) => {
                     configuration.membership = Some(Membership { server: server.clone(), config });
                     let _reserved = daemon::reserve(configuration, &configuration.settings()?, false)?;
@@ -103,7 +122,9 @@ async fn join(configuration: &mut Configuration, server: &ServerUrl, token: Opti
                 // The token replaces the certificates.
                 Err(error) if error.reason == "CertificateRejected" && token.is_some() => {}
                 // The worker keeps trying, and reports the problem.
-                Err(error) if error.reason == "ServerUnreachable" && !is_new_address => return Ok(()),
+                Err(error) if matches!(error.reason, "ServerUnreachable" | "AbandonedCluster") && !is_new_address => {
+                    return Ok(());
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -111,7 +132,7 @@ async fn join(configuration: &mut Configuration, server: &ServerUrl, token: Opti
     let token = token.ok_or_else(|| anyhow!("--token is required: run `corten token create` on the server"))?;
     let bootstrap = Bootstrap::connect(server, token, &clock).await?;
     if saved_pki.is_some_and(|pki| pki.ca() != bootstrap.ca()) {
-        bail!("this machine is a worker of another cluster: run `corten reset` first");
+        bail!("this machine is a worker of another cluster: first run `corten reset`, which deletes its volumes");
     }
     configuration.membership = Some(Membership { server: server.clone(), config: bootstrap.cluster_config().await? });
     enroll(configuration, server, &bootstrap, &clock).await

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use corten_base::Clock;
+use corten_join::KnownEpoch;
 use corten_roles::members::{MEMBERS, MemberInfo};
 
 use super::{ClusterDirs, Output};
 use crate::instance::{self, DataLock};
-use crate::{address, control};
+use crate::{address, control, other_servers};
 
 /// Covers an election, the check of all members and the change itself.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,6 +36,9 @@ pub(super) enum Member {
     Recover {
         #[command(flatten)]
         dirs: ClusterDirs,
+        /// Recover although the other servers still have a quorum; their later writes are lost
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -42,7 +46,7 @@ pub(super) fn run(command: &Member) -> anyhow::Result<ExitCode> {
     match command {
         Member::List { dirs, output } => list(dirs, *output),
         Member::Remove { dirs, name } => remove(dirs, name),
-        Member::Recover { dirs } => recover(dirs),
+        Member::Recover { dirs, force } => recover(dirs, *force),
     }?;
     Ok(ExitCode::SUCCESS)
 }
@@ -74,11 +78,14 @@ fn remove(dirs: &ClusterDirs, name: &str) -> anyhow::Result<()> {
     control::query_within(REMOVE_TIMEOUT, &dirs.running_server()?.1, remove)
         .with_context(|| format!("cannot remove {name}"))?;
     say!("removed {name}");
-    eprintln!("If that machine still exists, run `corten reset` there. It has the cluster's keys until then.");
+    eprintln!(
+        "That machine still has its volumes and the cluster's keys. There, `corten join --server` adds it again, and \
+         `corten reset` deletes both."
+    );
     Ok(())
 }
 
-fn recover(dirs: &ClusterDirs) -> anyhow::Result<()> {
+fn recover(dirs: &ClusterDirs, force: bool) -> anyhow::Result<()> {
     let (settings, run_dir) = dirs.server()?;
     ensure!(
         settings.options().first("datastore-endpoint").is_none(),
@@ -91,7 +98,13 @@ fn recover(dirs: &ClusterDirs) -> anyhow::Result<()> {
         );
     }
     let _lock = DataLock::acquire(&settings)?;
-    let replaced = corten_store::offline::recover(&settings.store_directory(), Clock::system().now())?;
+    let store = settings.store_directory();
+    if !force {
+        let advice = "Start this server with `corten up` or, if that fails, `corten join --server`";
+        other_servers::require_no_quorum(&settings, &store, advice)?;
+    }
+    let replaced = corten_store::offline::recover(&store, Clock::system().now())?;
+    KnownEpoch::load(&settings.pki_dir()).forget()?;
     say!(
         "{} is now the only server, at revision {}. Start it with `corten up`.",
         settings.node_name,
@@ -100,7 +113,8 @@ fn recover(dirs: &ClusterDirs) -> anyhow::Result<()> {
     if let Some(archive) = replaced.archive {
         say!("The previous files are in {}.", archive.display());
     }
-    say!("For each other server, run `kubectl delete node NAME`, and there `corten reset` before it joins again.");
+    say!("On each other server that still exists, run `corten join --server`, which keeps its volumes.");
+    say!("For each that is gone for good, run `kubectl delete node NAME`.");
     Ok(())
 }
 

@@ -163,8 +163,8 @@ fn advice(report: &Report) -> String {
              replaces the damaged files."
         ),
         Some(_) if report.has_peers => format!(
-            "This copy ends with {state}. The other servers have the data: run `corten member remove` on one of them, \
-             then here `corten reset` and `corten join --server`."
+            "This copy ends with {state}. The other servers have the data: run `corten join --server` here, which \
+             keeps the volumes."
         ),
         Some(_) => format!(
             "The readable data ends with {state}; later writes are lost. Stop the server, and run `corten store repair` \

@@ -117,7 +117,7 @@ impl Monitor {
         let faults = faults.map(|error| Problem::new(Severity::Error, error.reason, error.message, error.remedy));
         let deleted = self.node_deleted.load(Ordering::Relaxed).then(|| {
             let message = format!("node {} was deleted from the cluster", self.settings.node_name);
-            let remedy = "run `corten reset` to remove it from this machine, or restart corten to register it again";
+            let remedy = "restart corten to register it again, or run `corten reset` to delete it and its volumes";
             Problem::new(Severity::Error, "NodeDeleted", message, remedy)
         });
         faults.chain(deleted).collect()
@@ -154,8 +154,8 @@ fn no_quorum(is_external: bool) -> Problem {
         true => ("the external etcd is unreachable or has no quorum", "check it with `etcdctl endpoint health`"),
         false => (
             "this server has no quorum, because it cannot reach a majority of the servers; it keeps trying",
-            "start the others, and open --peer-port between them (see `corten member list`); if they are lost, run \
-             `corten member recover`",
+            "start the others, and open --peer-port between them (see `corten member list`); if their addresses have \
+             changed, stop this one and run `corten join NEW-URL --server`; if they are lost, run `corten member recover`",
         ),
     };
     Problem::new(Severity::Error, NO_QUORUM, message, remedy)

@@ -31,7 +31,9 @@ impl Server {
         request: &http::Request<B>,
         transport: Transport,
     ) -> impl Future<Output = Result<(), Status>> + use<'_, B> {
-        let is_needed = self.store().is_shared() && needs_barrier(request, transport);
+        // A new member's empty store is no version of the cluster: its node would remove the pods that it still runs.
+        let would_find_nothing = || self.store().epoch().is_none() && request.uri().path().starts_with("/api");
+        let is_needed = self.store().is_shared() && (needs_barrier(request, transport) || would_find_nothing());
         async move { if is_needed { self.store().read_barrier().await.map_err(storage::unavailable) } else { Ok(()) } }
     }
 

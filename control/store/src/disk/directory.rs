@@ -7,7 +7,7 @@
 //! checkpoint-<number>.ckp   the whole state at one log index
 //! log-<number>.wal          a segment of the write-ahead log
 //! reserve                   the segment that is used when the disk is full
-//! replaced-<time>/          the files from before a repair or a restore
+//! replaced-<time>/          the files from before a repair, a restore or a new join
 //! ```
 
 use std::fs::{self, File, TryLockError};

@@ -25,7 +25,7 @@ const COPY_BYTES: usize = 4096;
 pub(crate) struct Identity {
     pub(crate) cluster: u64,
     pub(crate) member: u64,
-    /// The members that invited this one; empty on the first member.
+    /// Addresses of members: those that invited this one, or those given after all addresses changed.
     pub(crate) seeds: Vec<SocketAddr>,
 }
 

@@ -124,7 +124,7 @@ fn fill(disk: &mut Disk, prefix: &str, count: usize, expected: &mut Contents) {
 
 fn contents(machine: &StateMachine) -> Contents {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    machine.keys.iter().map(|(key, entry)| (text(key), text(&entry.value))).collect()
+    machine.objects().map(|(key, entry)| (text(key), text(&entry.value))).collect()
 }
 
 #[test]

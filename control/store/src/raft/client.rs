@@ -129,11 +129,19 @@ impl Clients {
         Self { dialer, shared: Mutex::default() }
     }
 
-    /// Records the address at which a member says it is.
-    pub(super) fn announced(&self, id: u64, address: SocketAddr) {
-        if self.dialer.state.borrow().membership.members.contains_key(&id) {
+    /// Records the address at which a member says it is. Returns whether that is news.
+    pub(super) fn announced(&self, id: u64, address: SocketAddr) -> bool {
+        let is_member = self.dialer.state.borrow().membership.members.contains_key(&id);
+        let has_moved = is_member && self.address(id) != Some(address);
+        if is_member {
             self.dialer.announced.lock().insert(id, address);
         }
+        has_moved
+    }
+
+    /// Returns the address at which a member is expected.
+    pub(super) fn address(&self, id: u64) -> Option<SocketAddr> {
+        self.dialer.resolve(Target::Member(id)).map(|(address, _)| address)
     }
 
     pub(super) fn get(&self, id: u64, lane: Lane) -> Client {

@@ -1,5 +1,6 @@
 //! A member's background tasks.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +24,8 @@ const DISCONNECTED_AFTER: Duration = Duration::from_secs(3);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a leader with a full disk looks for a successor.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
-const REMOVED: &str =
-    "this server was removed from the cluster: run `corten reset`, then join it again if it is needed";
+const REMOVED: &str = "this server was removed from the cluster: `corten join --server` adds it again with its volumes, \
+    and `corten reset` deletes them";
 
 impl Node {
     /// Publishes openraft's state until it stops.
@@ -200,12 +201,10 @@ impl Node {
     pub(super) async fn announce(&self, promote: bool) -> Result<Response, String> {
         let (id, peer) = (self.identity.member, &self.peer);
         let request = || Request::Announce { id, peer: peer.clone(), promote };
-        let members = self.state.borrow().membership.members.clone();
-        let mut addresses: Vec<SocketAddr> =
-            members.iter().filter(|(other, _)| **other != id).map(|(_, peer)| peer.address).collect();
-        if members.is_empty() {
-            addresses.clone_from(&self.identity.seeds);
-        }
+        let members: Vec<u64> = self.state.borrow().membership.members.keys().copied().collect();
+        let others = members.into_iter().filter(|other| *other != id).filter_map(|other| self.clients.address(other));
+        let mut addresses: BTreeSet<SocketAddr> = others.chain(self.identity.seeds.iter().copied()).collect();
+        addresses.remove(&peer.address);
         let call = |address| self.clients.unshared(Target::Address(address, None), Lane::Membership).call(request());
         let mut calls: FuturesUnordered<_> = addresses.into_iter().map(call).collect();
         let (mut result, mut errors) = (self.handle(request()).await, Vec::new());

@@ -44,7 +44,9 @@ impl Node {
         if self.is_removed(id) {
             return Response::Removed;
         }
-        self.clients.announced(id, peer.address);
+        if self.clients.announced(id, peer.address) {
+            self.relay_address(id, &peer);
+        }
         let Ok(_changing) = self.changing.try_lock() else { return Response::Retry };
         let Some(membership) = self.settled_membership().await else { return Response::Retry };
         if self.is_removed(id) {
@@ -70,6 +72,15 @@ impl Node {
             return Response::Retry;
         };
         self.change(change, &name, what).await
+    }
+
+    /// Passes a member's new address on. If all members have moved, it may know only this one.
+    fn relay_address(&self, id: u64, peer: &Peer) {
+        let members: Vec<u64> = self.state.borrow().membership.members.keys().copied().collect();
+        for other in members.into_iter().filter(|other| ![id, self.identity.member].contains(other)) {
+            let request = Request::Announce { id, peer: peer.clone(), promote: false };
+            tokio::spawn(self.clients.unshared(Target::Member(other), Lane::Membership).call(request));
+        }
     }
 
     /// Handles [`Request::Remove`].
@@ -130,8 +141,10 @@ fn as_status(response: Result<Response, super::client::CallError>) -> Result<Mem
 /// Checks a new member, or a new address of an existing one.
 fn check_admission(membership: &Membership, id: u64, peer: &Peer) -> Result<(), String> {
     let mut others = membership.members.iter().filter(|(other, _)| **other != id).map(|(_, other)| other);
+    // Members may swap their addresses. The leader checks who responds at the new one.
+    let is_new = !membership.members.contains_key(&id);
     if let Some(Peer { name, address }) =
-        others.clone().find(|other| other.name == peer.name || other.address == peer.address)
+        others.clone().find(|other| other.name == peer.name || is_new && other.address == peer.address)
     {
         return Err(format!(
             "the server {name} at {address} is a member already: if it lost its data, run `corten member remove {name}` \

@@ -96,7 +96,7 @@ fn check_hello(hello: &Request, own_cluster: u64, own_id: u64) -> Result<(), Str
             )
         }
         Request::Hello { cluster, .. } if cluster != own_cluster => {
-            "it has another cluster's data, or was recovered or restored: reset one side and join it again".to_owned()
+            "it has another cluster's data, or was recovered or restored: run `corten join --server` on the abandoned side".to_owned()
         }
         Request::Hello { to: Some(id), .. } if id != own_id => {
             "another member has this address now: remove the old one with `corten member remove`".to_owned()

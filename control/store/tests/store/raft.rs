@@ -1,12 +1,14 @@
 //! Real members on the loopback interface.
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::Clock;
 use corten_pki::{Pki, PkiOptions};
-use corten_store::{Invitation, OpenError, Peer, PeerConfig, Role, Store, StoreError, Txn, offline};
+use corten_store::{Directory, Invitation, OpenError, Peer, PeerConfig, Role, Store, StoreError, Txn, offline};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -369,6 +371,68 @@ async fn a_member_that_is_needed_for_the_quorum_can_move() {
     write(servers[1].store(), put("moved", "")).await;
 }
 
+/// Waits until every member has recorded the addresses of all.
+async fn wait_for_addresses(servers: &[Server]) {
+    let expected: BTreeMap<_, _> = servers.iter().map(|server| (server.name.clone(), server.address())).collect();
+    let are_recorded = async {
+        for server in servers {
+            while expected != server.store().peers().await.into_iter().map(|peer| (peer.name, peer.address)).collect() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, are_recorded).await.expect("the new addresses are recorded");
+}
+
+#[tokio::test]
+async fn members_that_all_moved_find_each_other_through_one_that_cannot_lead() {
+    let mut servers = cluster(5).await;
+    servers[4].crash().await;
+    write(servers[0].store(), put("missed by the seed", "")).await;
+    assert_equal(&servers[..4]).await;
+    for server in &mut servers {
+        server.crash().await;
+        server.listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    }
+    for server in &servers[..4] {
+        offline::set_seeds(&directory(server.dir.path()), vec![servers[4].address()]).unwrap();
+    }
+    for server in &mut servers {
+        server.start().await;
+    }
+    wait_for_addresses(&servers).await;
+    assert_equal(&servers).await;
+}
+
+#[tokio::test]
+async fn two_members_swap_their_addresses() {
+    let mut servers = cluster(3).await;
+    let [_, second, third] = &mut servers[..] else { unreachable!() };
+    tokio::join!(second.stop(), third.stop());
+    std::mem::swap(&mut second.listener, &mut third.listener);
+    tokio::join!(second.start(), third.start());
+    wait_for_addresses(&servers).await;
+    assert_equal(&servers).await;
+}
+
+#[tokio::test]
+async fn a_member_with_an_old_copy_of_its_disk_is_refilled_by_the_same_leader() {
+    let mut servers = cluster(3).await;
+    servers[2].stop().await;
+    let copy = tempfile::tempdir().unwrap();
+    assert!(Command::new("cp").arg("-aT").args([servers[2].dir.path(), copy.path()]).status().unwrap().success());
+    servers[2].start().await;
+    write(servers[2].store(), put("acknowledged", "")).await;
+    servers[2].stop().await;
+    servers[2].dir = copy;
+    servers[2].start().await;
+    assert_equal(&servers).await;
+    // It counts for the quorum again.
+    servers[0].crash().await;
+    write(servers[2].store(), put("later", "")).await;
+    assert_eq!(contents(servers[2].store()).into_keys().collect::<Vec<_>>(), ["acknowledged", "later"]);
+}
+
 #[tokio::test]
 async fn a_new_member_has_two_usable_checkpoints() {
     let mut servers = cluster(2).await;
@@ -390,7 +454,7 @@ async fn damage_that_hides_the_other_members_is_not_repaired_into_a_second_clust
     bytes[20] ^= 1;
     std::fs::write(segment, bytes).unwrap();
     let error = offline::repair(&directory(servers[0].dir.path()), Clock::system().now()).unwrap_err().to_string();
-    assert!(error.contains("corten member remove"), "{error}");
+    assert!(error.contains("corten join --server"), "{error}");
 }
 
 #[tokio::test]
@@ -403,9 +467,13 @@ async fn one_survivor_recovers_alone_and_grows_again() {
     let recovered = offline::recover(&directory(servers[1].dir.path()), Clock::system().now()).unwrap();
     assert!(recovered.revision > revision + 1_000_000);
     servers[1].start().await;
-    servers[0] = Server::new("n0", &Arc::clone(&servers[1].pki));
+    let former = directory(servers[0].dir.path());
+    let before = offline::verify(&former).unwrap();
+    let path = offline::set_aside(&former, Clock::system().now()).unwrap().unwrap();
     let invitation = servers[1].store().invitation().await.unwrap();
     servers[0].join(invitation).await.unwrap();
     assert_equal(&servers[..2]).await;
     assert!(contents(servers[0].store()).contains_key("kept"));
+    assert_eq!((before.epoch, servers[0].store().epoch()), (0, Some(recovered.revision)));
+    assert_eq!(offline::verify(&Directory { path, ..former }).unwrap(), before);
 }

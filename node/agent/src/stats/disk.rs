@@ -56,6 +56,12 @@ impl DiskUsageCache {
     }
 }
 
+/// Returns the bytes that a directory tree occupies on its file system. Blocks.
+#[must_use]
+pub fn disk_usage(dir: &Path) -> u64 {
+    measure_dir(dir).bytes
+}
+
 /// Measures a directory tree without crossing file systems. Entries removed during the walk are skipped.
 fn measure_dir(dir: &Path) -> DiskUsage {
     measure_dir_within(dir, &mut { usize::MAX }).unwrap_or_default()

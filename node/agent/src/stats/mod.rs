@@ -3,7 +3,7 @@
 //! Usage is measured on demand. A CPU rate needs two samples: a recently started container has an implicit zero sample
 //! at its start time, samples are cached for a minute, and otherwise the first request waits one second.
 
-mod disk;
+pub(crate) mod disk;
 mod exposition;
 mod rates;
 mod summary;

@@ -210,6 +210,27 @@ fn a_second_server_takes_over() -> Result<()> {
 }
 
 #[test]
+fn a_server_with_a_stale_key_file_joins_again_after_a_restore() -> Result<()> {
+    let Some(lan) = Lan::new(2) else { return Ok(()) };
+    let Some(etcd) = Etcd::start(&lan.outside)? else { return Ok(()) };
+    let (first, second) = (&lan.hosts[0], &lan.hosts[1]);
+    etcd.up(first).run()?;
+    create_secret(first)?;
+    lan.join_server(second)?;
+    let snapshot = |verb: &str| crate::objects::corten(first, verb).args([first.dir().join("snapshot")]).run();
+    snapshot("snapshot save")?;
+    lan.hosts.iter().try_for_each(Sandbox::terminate)?;
+    fs::remove_file(first.data_dir().join("encryption.keys"))?;
+    snapshot("snapshot restore")?;
+    etcd.etcdctl(&["del", "--prefix", "/registry/"]).run()?;
+    first.resume()?;
+    assert!(second.corten("up", ["--detach"]).fail()?.contains("corten join --server"));
+    lan.join_server(second)?;
+    assert_eq!(password(second)?, PASSWORD);
+    Ok(())
+}
+
+#[test]
 fn servers_share_their_history_and_sign_in_links() -> Result<()> {
     let Some(lan) = Lan::new(2) else { return Ok(()) };
     let Some(etcd) = Etcd::start(&lan.outside)? else { return Ok(()) };

@@ -26,8 +26,8 @@ fn the_commands_of_the_high_availability_page_work() -> Result<()> {
     page.run(first, "corten up --detach --tls-san")?;
     let token = page.run(first, "corten token create --server")?;
     page.replace("TOKEN", token.trim());
-    page.run(second, "corten join")?;
-    page.run(third, "corten join")?;
+    page.run(second, "--token TOKEN --server")?;
+    page.run(third, "--token TOKEN --server")?;
     leader(&lan.hosts)?;
     let list = page.run(second, "corten member list")?;
     assert_eq!(list.matches("follower").count(), 2, "{list}");
@@ -45,7 +45,11 @@ fn the_commands_of_the_high_availability_page_work() -> Result<()> {
 
     second.kill()?;
     page.run(first, "corten member recover")?;
+    page.run(first, "kubectl delete node")?;
     assert_eq!(members(first)?.len(), 1);
     assert_eq!(first.kubectl(["get", "nodes", "-o=name"]).run()?, "node/node-1\n");
+    // The tests in `recovery` run these.
+    page.skip("--server --token TOKEN")?;
+    page.skip("198.51.100.1")?;
     page.finish()
 }

@@ -47,13 +47,16 @@ pub(super) enum Snapshot {
         server: ServerArguments,
         #[command(flatten)]
         access: SnapshotAccess,
+        /// Restore although the other servers still have a quorum; their data is abandoned
+        #[arg(long)]
+        force: bool,
     },
 }
 
 pub(super) fn run(command: &Snapshot) -> anyhow::Result<ExitCode> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (arguments, access, location) = match command {
-        Snapshot::Save { file, server, access } | Snapshot::Restore { file, server, access } => {
+        Snapshot::Save { file, server, access } | Snapshot::Restore { file, server, access, .. } => {
             (server, access, Some(file))
         }
         Snapshot::List { directory, server, access, .. } => (server, access, directory.as_ref()),
@@ -63,7 +66,9 @@ pub(super) fn run(command: &Snapshot) -> anyhow::Result<ExitCode> {
     match command {
         Snapshot::Save { .. } => save::run(&server, &config)?,
         Snapshot::List { output, .. } => list::run(&server, &config, location.is_none(), *output)?,
-        Snapshot::Restore { .. } => restore::run(&server, &config, arguments.encryption_key_file.is_some())?,
+        Snapshot::Restore { force, .. } => {
+            restore::run(&server, &config, arguments.encryption_key_file.is_some(), *force)?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -7,11 +7,11 @@ use corten_roles::BackupConfig;
 use corten_store::{Backup, offline};
 
 use super::server_dir::ServerDir;
-use crate::cluster_files;
 use crate::instance::DataLock;
+use crate::{cluster_files, other_servers};
 
 /// `has_key_option` is whether the user passed `--encryption-key-file`.
-pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: bool) -> anyhow::Result<()> {
+pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: bool, force: bool) -> anyhow::Result<()> {
     let (file, data_dir) = (&config.schedule.location, &server.settings.data_dir);
     let (directory, name) = file.split()?;
     let source = Destination::open(&directory, &config.schedule.s3)?;
@@ -22,6 +22,11 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: boo
     check()?;
     let _lock = DataLock::acquire(&server.settings).with_context(refused)?;
     check()?;
+    if !force && !server.uses_etcd() {
+        let advice = "To roll the cluster back, first run `corten down` there. If only this server is damaged, run \
+                      `corten join --server` instead";
+        other_servers::require_no_quorum(&server.settings, &server.store, advice).with_context(refused)?;
+    }
     let replaced = offline::restore(&server.store, &backup, Clock::system().now()).with_context(refused)?;
     cluster_files::install(data_dir, &backup.files).context("the restore is incomplete: run this command again")?;
 
@@ -34,7 +39,8 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: boo
         say!("The previous store is in {}; delete it when you no longer need it.", archive.display());
     }
     say!("A snapshot has no volume data, images or registry content: restore them separately.");
-    say!("If the cluster had other servers, run `corten reset` on each of them first, and join them again later.");
+    say!("If the cluster had other servers, keep them stopped until this one runs.");
+    say!("Then run `corten join --server` on each of them, which keeps their volumes and images.");
     if server.uses_etcd() {
         say!("Delete the cluster's keys from etcd: the next start imports the restored data into an empty etcd.");
     }

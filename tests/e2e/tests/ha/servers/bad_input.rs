@@ -56,7 +56,7 @@ fn a_wiped_member_is_refused_until_it_is_removed() {
         wiped.corten("down", NONE).run()?;
 
         fs::remove_dir_all(wiped.data_dir().join("store"))?;
-        assert_mentions(&wiped.corten("up", ["--detach"]).fail()?, &["is empty", "corten member remove"]);
+        assert_mentions(&wiped.corten("up", ["--detach"]).fail()?, &["is empty", "corten join --server"]);
         assert_eq!(store_files(wiped)?, BTreeMap::new());
 
         wiped.corten("reset", ["--yes"]).run()?;

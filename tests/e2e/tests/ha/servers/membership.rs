@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use super::{
     assert_mentions, check, live_addresses, member_names, read, schedule_pod, start, wait_for_endpoints, write,
-    write_without_quorum,
 };
 
 /// Removes a member through another server, and checks that its process and its Node are gone.
@@ -75,9 +74,8 @@ fn one_survivor_recovers_the_cluster_and_grows_again() {
         schedule_pod(survivor, "new", survivor)?;
 
         // A former member must not disturb the recovered cluster.
-        returning.corten("up", ["--detach"]).output()?;
+        assert_mentions(&returning.corten("up", ["--detach"]).fail()?, &["recovered without this server"]);
         write(survivor, "undisturbed")?;
-        write_without_quorum(returning)?;
         assert_eq!(member_names(survivor)?, [survivor.node_name()]);
 
         for host in [lost, returning] {

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod custom_resources;
+mod epochs;
 mod failover;
 mod growth;
 mod membership;

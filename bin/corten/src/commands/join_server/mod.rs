@@ -1,5 +1,7 @@
 //! `corten join --server`.
 
+mod former;
+
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
@@ -17,28 +19,52 @@ use crate::instance::DataLock;
 use crate::options::{Configuration, Values};
 use crate::settings::{KEY_FILE, Settings};
 use crate::{cluster_files, daemon, files, host, preflight, remove};
+use former::FormerNode;
 
-/// Makes the data directory that of a server of the cluster at `url`. A failure leaves no data directory.
+/// Makes the data directory that of a server of the cluster at `url`. On a new machine, a failure leaves no data
+/// directory. A former node loses nothing, and can repeat the command.
 pub(super) async fn join(
     configuration: &mut Configuration,
     url: &ServerUrl,
     token: Option<&JoinToken>,
+    force: bool,
 ) -> anyhow::Result<()> {
-    if let Some(saved) = &configuration.previous {
-        return check_repeated(saved, token);
+    configuration.membership = None;
+    let former = FormerNode::find(configuration, token)?;
+    if let Some(former) = former.as_ref().filter(|_| !force)
+        && former.is_member(url).await
+    {
+        return former.look_for_members_at(url).await;
     }
-    let data_dir = configuration.data_dir().to_owned();
-    let unknown = Settings::with_dirs(&data_dir, &data_dir);
-    let is_empty = !corten_store::offline::exists(&unknown.store_directory()) && !unknown.pki_dir().exists();
-    ensure!(
-        is_empty,
-        "{} holds a cluster's data: run `corten reset`, or choose another --data-dir",
-        data_dir.display()
-    );
+    let bootstrap = match connect(url, token).await {
+        Err(error) if !force && former.as_ref().is_some_and(FormerNode::uses_etcd) => {
+            eprintln!("note: starting with the saved keys: {error:#}");
+            return Ok(());
+        }
+        result => result?,
+    };
+    if let Some(former) = former.as_ref().filter(|_| !force) {
+        former.check_epoch(&bootstrap).await?;
+    }
+    let former_addresses = former.as_ref().map(FormerNode::addresses).unwrap_or_default();
+    let request = JoinRequest { node_name: configuration.node_name(), former_addresses };
+    enroll(configuration, bootstrap.join_server(&request).await?, former.as_ref()).await
+}
+
+async fn connect(url: &ServerUrl, token: Option<&JoinToken>) -> anyhow::Result<Bootstrap> {
     let token = token.context("--token is required: run `corten token create --server` on a server")?;
     let bootstrap = Bootstrap::connect(url, token, &Clock::system()).await?;
     bootstrap.cluster_config::<ClusterConfig>().await?;
-    let response: JoinResponse = bootstrap.join_server(&JoinRequest { node_name: configuration.node_name() }).await?;
+    Ok(bootstrap)
+}
+
+/// Saves the cluster's keys and options, and joins its store.
+async fn enroll(
+    configuration: &mut Configuration,
+    response: JoinResponse,
+    former: Option<&FormerNode>,
+) -> anyhow::Result<()> {
+    let unknown = Settings::with_dirs(configuration.data_dir(), configuration.data_dir());
     let files: ClusterFiles = response.files.into_iter().map(|(name, text)| (name, text.into())).collect();
 
     // The external etcd's certificates are kept with the cluster's, under the names of their options.
@@ -59,10 +85,12 @@ pub(super) async fn join(
         host::require_to_join(&settings)?;
     }
     preflight::create_data_dir(&settings)?;
-    let _lock = DataLock::acquire(&settings)?;
+    let _lock = former.is_none().then(|| DataLock::acquire(&settings)).transpose()?;
     let enroll = async {
-        // First, so that `reset` finds the files.
-        settings.save()?;
+        // First, so that `reset` finds the files. The settings of an earlier start locate pods that may still run.
+        let saved = configuration.previous.as_ref().unwrap_or(&settings).clone();
+        Settings { server: None, inherited: settings.inherited.clone(), ..saved }.save()?;
+        former.map_or(Ok(()), |former| former.set_store_aside(files.get(KEY_FILE)))?;
         cluster_files::install_keys(&settings.pki_dir(), &files)?;
         let pki = open_pki(&settings)?;
         etcd_files()
@@ -72,31 +100,11 @@ pub(super) async fn join(
             None => install_key_file(&settings.store_directory().key_file, &files),
         }
     };
-    enroll.await.inspect_err(|_| drop(remove::undo_join(&settings)))
-}
-
-/// Accepts a data directory that has joined this cluster before, so that the command can be repeated.
-fn check_repeated(saved: &Settings, token: Option<&JoinToken>) -> anyhow::Result<()> {
-    let dir = saved.data_dir.display();
-    ensure!(
-        saved.server.is_none(),
-        "{dir} belongs to a worker: run `kubectl delete node {}` and `corten reset` first",
-        saved.node_name
-    );
-    let ca =
-        fs::read_to_string(saved.pki_dir().join("ca.crt")).ok().and_then(|pem| corten_pki::ClusterCa::parse(pem).ok());
-    let is_same_cluster = token.is_none_or(|token| ca.is_some_and(|ca| token.is_for(&ca)));
-    ensure!(
-        is_same_cluster && !saved.inherited.0.is_empty(),
-        "{dir} holds another cluster's data: delete that with `corten reset`, or choose another --data-dir"
-    );
-    // A server that was restored or recovered has the cluster's CA too.
-    let report = corten_store::offline::verify(&saved.store_directory());
-    ensure!(
-        !report.is_ok_and(|report| !report.has_peers),
-        "{dir} holds a cluster with no other server: start it with `corten up`, or delete it with `corten reset`"
-    );
-    Ok(())
+    enroll.await.inspect_err(|_| {
+        if former.is_none() {
+            let _ = remove::undo_join(&settings);
+        }
+    })
 }
 
 fn check_options(settings: &Settings, cluster: &Values) -> anyhow::Result<()> {

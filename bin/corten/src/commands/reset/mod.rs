@@ -1,5 +1,7 @@
 //! `corten reset`.
 
+mod volumes;
+
 use std::io::{BufRead, Write};
 use std::process::ExitCode;
 
@@ -7,6 +9,7 @@ use anyhow::Context;
 
 use super::ClusterDirs;
 use crate::remove;
+use crate::settings::Settings;
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
@@ -19,9 +22,12 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (data_dir, run_dir) = arguments.dirs.absolute()?;
+    if let Some(settings) = Settings::load(&data_dir)? {
+        volumes::print(&settings);
+    }
     if !arguments.yes
         && !confirm(&format!(
-            "This stops all containers and permanently deletes the cluster, its images and all its data in {}. Continue? [y/N] ",
+            "This stops all containers and permanently deletes the cluster, its images, its volumes and all its data in {}. Continue? [y/N] ",
             data_dir.display()
         ))?
     {
