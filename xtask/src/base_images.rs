@@ -44,7 +44,11 @@ chmod 1777 tmp
 cp usr/share/base-passwd/passwd.master etc/passwd
 cp usr/share/base-passwd/group.master etc/group
 for home in usr/lib/jvm/java-17-*; do if [ -d "$home" ]; then ln -s "/$home" opt/java/openjdk; fi; done
-rm -rf usr/include usr/share/doc usr/share/info usr/share/locale usr/share/man usr/lib/jvm/*/jmods"#;
+rm -rf usr/include usr/share/doc usr/share/info usr/share/locale usr/share/man usr/lib/jvm/*/jmods
+if [ -d usr/lib/postgresql ]; then
+    rm -rf usr/lib/*/libLLVM* usr/lib/*/libz3* usr/lib/*/perl* usr/share/perl* usr/share/i18n
+    rm -rf usr/lib/postgresql/*/lib/bitcode usr/lib/postgresql/*/lib/llvmjit*
+fi"#;
 const PATH: &str = "PATH=/opt/java/openjdk/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns a directory with one unpacked docker archive for each image, making them if necessary.
@@ -55,6 +59,12 @@ pub(crate) fn build() -> Result<PathBuf> {
 /// Like [`build`], for the images of examples/shop.
 pub(crate) fn build_for_shop() -> Result<PathBuf> {
     build_in(&target().join("shop-images"), &[NGINX, NODE_22, POSTGRES])
+}
+
+/// Returns the image `localhost/postgres:15`, as an unpacked docker archive.
+pub(crate) fn postgres() -> Result<PathBuf> {
+    let (_, package, command) = POSTGRES;
+    Ok(build_in(&target().join("postgres-image"), &[("localhost/postgres:15", package, command)])?.join(package))
 }
 
 fn build_in(directory: &Path, list: &[Image]) -> Result<PathBuf> {
@@ -74,7 +84,7 @@ fn build_in(directory: &Path, list: &[Image]) -> Result<PathBuf> {
             let node = conda("nodejs=22", "node")?;
             let prefix = node.ancestors().nth(2).context("a program is in a bin directory")?;
             run(Command::new("cp").arg("-a").args([prefix.join("bin"), prefix.join("lib"), root.join("usr")]))?;
-        } else if name == POSTGRES.0 {
+        } else if package == POSTGRES.1 {
             fs::write(root.join("etc/passwd"), "root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n")?;
         }
         write_archive(&root, name, command, &images.join(package))?;

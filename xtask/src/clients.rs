@@ -10,7 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::requirements::{BUILDS, DOCKER, E2E, NETWORK, Tests};
+use crate::requirements::{BUILDS, DOCKER, E2E, HA, NETWORK, Tests};
 use crate::run::{find, is_on_path, run, step, target};
 use crate::{docker, extensions};
 
@@ -76,7 +76,7 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_DOCKER",
         description: "Docker's clients",
-        tests: &[(DOCKER, ""), (E2E, "monitoring::dashboard::")],
+        tests: &[(DOCKER, ""), (E2E, "monitoring::dashboard::"), (HA, "recovery::")],
         fetch: docker::client_tools,
     },
     Client { variable: "CORTEN_BUSYBOX", description: "BusyBox", tests: &[(BUILDS, "")], fetch: docker::busybox },

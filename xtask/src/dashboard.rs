@@ -16,6 +16,8 @@ use crate::{clients, setup};
 
 /// The directory that the build script of corten-dashboard embeds.
 const DIST: &str = "CORTEN_DASHBOARD_DIST";
+/// The environment variable through which tests find the browser.
+pub(crate) const CHROMIUM: &str = "CORTEN_CHROMIUM";
 const CONDA_NODE: &str = "nodejs=22";
 /// The entries of the application's directory that do not affect its build.
 const NOT_SOURCES: [&str; 5] = ["dist", "e2e", "node_modules", "playwright-report", "test-results"];
@@ -56,9 +58,13 @@ pub(crate) fn check() -> Result<()> {
 
 /// Installs what the browser tests need, and returns their environment variables.
 pub(crate) fn browser() -> Result<[(&'static str, OsString); 2]> {
+    Ok([(CHROMIUM, chromium()?.into()), ("PATH", install()?)])
+}
+
+/// Returns the path of Chromium, installing it if necessary.
+pub(crate) fn chromium() -> Result<PathBuf> {
     setup::programs(&[("chromium", "chromium")])?;
-    let chromium = crate::run::find("chromium").context("chromium is not on the PATH")?;
-    Ok([("CORTEN_CHROMIUM", chromium.into()), ("PATH", install()?)])
+    crate::run::find("chromium").context("chromium is not on the PATH")
 }
 
 fn web() -> PathBuf {
@@ -79,7 +85,7 @@ fn npm(path: &OsString) -> Command {
 }
 
 /// Installs the locked dependencies, and returns a PATH with Node.js.
-fn install() -> Result<OsString> {
+pub(crate) fn install() -> Result<OsString> {
     let path = path_with_node()?;
     let (lock, stamp) = (web().join("package-lock.json"), web().join("node_modules/.xtask-lock.sha256"));
     let locked = hex::encode(Sha256::digest(fs::read(lock)?));

@@ -1,4 +1,4 @@
-//! `cargo xtask docker`: the tests of builds, the Docker API, the registry and compose, and the programs that they need.
+//! The programs for the tests of builds, the Docker API, the registry and compose.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -8,34 +8,37 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::clients::{self, debian};
-use crate::run::{output, step, target};
+use crate::base_images;
+use crate::clients::{self, Client, debian};
+use crate::requirements::DOCKER;
+use crate::run::{output, target};
 use crate::testbox::{self, Item};
-use crate::{base_images, dashboard, requirements, setup};
 
 const PYTHON_PACKAGES: &[&str] = &["docker==7.2.0", "testcontainers==4.15.0", "websocket-client==1.8.0"];
 
-/// Runs the tests of nextest's profile `docker`; with filters, those whose names contain one.
-pub(crate) fn test(filters: &[&str]) -> Result<()> {
-    setup::machine()?;
-    setup::cargo_tool("cargo-nextest")?;
-    testbox::build()?;
-    let mut variables = vec![
-        ("CORTEN_BIN", target().join("debug/corten")),
-        ("CORTEN_TESTBOX", target().join("testbox")),
-        ("CORTEN_KUBECTL", clients::kubectl()?),
-        ("CORTEN_DOCKER_PYTHON", clients::virtual_environment("python-docker", PYTHON_PACKAGES)?),
-        (base_images::VARIABLE, base_images::build()?),
-    ];
-    variables.extend(programs()?);
-    step("Docker tests");
-    let tests = dashboard::cargo("nextest")?.args(["run", "--workspace", "--profile", "docker"]).args(filters);
-    variables
-        .into_iter()
-        .fold(tests, |tests, (name, path)| tests.env(name, path))
-        .env(requirements::MUST_RUN, "1")
-        .run()
-}
+/// The clients of the main tests.
+pub(crate) const CLIENTS: &[Client] = &[
+    Client {
+        variable: "CORTEN_DOCKERD",
+        description: "dockerd",
+        tests: &[(DOCKER, "comparison::"), (DOCKER, "networks::links_")],
+        fetch: dockerd,
+    },
+    Client {
+        variable: "CORTEN_DOCKER_PYTHON",
+        description: "Docker's Python SDK and Testcontainers",
+        tests: &[(DOCKER, "build::"), (DOCKER, "comparison::python_")],
+        fetch: || clients::virtual_environment("python-docker", PYTHON_PACKAGES),
+    },
+];
+
+/// The clients that only the long tests need.
+pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
+    variable: base_images::VARIABLE,
+    description: "the base images of the examples",
+    tests: &[(DOCKER, "examples::")],
+    fetch: base_images::build,
+}];
 
 /// Fetches the clients, dockerd and a registry, and returns their environment variables.
 pub(crate) fn programs() -> Result<[(&'static str, PathBuf); 3]> {

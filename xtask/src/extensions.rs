@@ -7,13 +7,21 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::base_images::{unpack_packages, write_archive};
-use crate::clients::{self, conda};
+use crate::clients::{self, Client, conda};
+use crate::requirements::E2E;
 use crate::run::{run, step, target};
 use crate::{dashboard, ha, requirements, setup};
 
 const KOPF: &str = "kopf==1.45.2";
 /// The version of `python3` in the Debian suite of the base images.
 const PYTHON_VERSION: &str = "3.11";
+
+pub(crate) const KUBE_APISERVER: Client = Client {
+    variable: "CORTEN_KUBE_APISERVER",
+    description: "kube-apiserver",
+    tests: &[(E2E, "ingress::id_tokens::")],
+    fetch: || conda("kubernetes-server=1.34.3", "kube-apiserver"),
+};
 
 /// Compares a debug build with kube-apiserver.
 pub(crate) fn differential(words: &[&str]) -> Result<()> {
@@ -33,10 +41,7 @@ pub(crate) fn differential(words: &[&str]) -> Result<()> {
 
 /// Returns the environment variables for kube-apiserver, etcd and, if it is present, the reference data.
 pub(crate) fn upstream() -> Result<Vec<(&'static str, PathBuf)>> {
-    let mut variables = vec![
-        ("CORTEN_KUBE_APISERVER", conda("kubernetes-server=1.34.3", "kube-apiserver")?),
-        (ha::ETCD.variable, ha::etcd()?),
-    ];
+    let mut variables = vec![(KUBE_APISERVER.variable, (KUBE_APISERVER.fetch)()?), (ha::ETCD.variable, ha::etcd()?)];
     variables.extend(requirements::reference_data().map(|directory| (requirements::REFERENCE_DATA, directory)));
     Ok(variables)
 }

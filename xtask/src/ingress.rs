@@ -1,29 +1,48 @@
-//! `cargo xtask ingress`: the tests of the ingress proxy, Gateway API, ACME and sign-in.
+//! The programs for the tests of the ingress proxy, Gateway API, ACME and sign-in.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use crate::run::{root, run, step, target};
-use crate::{base_images, clients, extensions, monitoring, requirements, setup};
+use crate::clients::{self, Client};
+use crate::requirements::E2E;
+use crate::run::{root, run, target};
+use crate::{base_images, extensions, setup};
 
-/// Runs the tests of nextest's profile `ingress`; with filters, those whose names contain one.
-pub(crate) fn test(filters: &[&str]) -> Result<()> {
-    let tests = monitoring::browser_tests()?;
-    setup::programs(&[("openssl", "openssl")])?;
-    let reference = requirements::reference_data().context("the CRDs of Gateway API are in the reference data")?;
-    let tests = tests
-        .env(requirements::REFERENCE_DATA, reference)
-        .env("CORTEN_SHOP", shop()?)
-        .env(base_images::VARIABLE, base_images::build_for_shop()?)
-        .env("CORTEN_PEBBLE", clients::debian("pebble", "bookworm", "usr/bin/pebble")?)
-        .env("CORTEN_OIDC_PROVIDER", clients::npm_packages("oidc-provider", &["oidc-provider@9.16.1"])?);
-    let tests = extensions::upstream()?.into_iter().fold(tests, |tests, (name, value)| tests.env(name, value));
-    step("ingress tests");
-    tests.args(["run", "--workspace", "--profile", "ingress"]).args(filters).run()
-}
+/// The clients of the main tests.
+pub(crate) const CLIENTS: &[Client] = &[
+    Client {
+        variable: "CORTEN_PEBBLE",
+        description: "Pebble",
+        tests: &[(E2E, "ingress::acme::"), (E2E, "ingress::gateway::every_"), (E2E, "ingress::tutorial::")],
+        fetch: || clients::debian("pebble", "bookworm", "usr/bin/pebble"),
+    },
+    Client {
+        variable: "CORTEN_OIDC_PROVIDER",
+        description: "oidc-provider",
+        tests: &[(E2E, "ingress::id_tokens::"), (E2E, "ingress::sign_in::")],
+        fetch: || clients::npm_packages("oidc-provider", &["oidc-provider@9.16.1"]),
+    },
+];
+
+/// The clients that only the long tests need.
+pub(crate) const LONG_CLIENTS: &[Client] = &[
+    extensions::KUBE_APISERVER,
+    Client {
+        variable: "CORTEN_SHOP",
+        description: "the shop's packages",
+        tests: &[(E2E, "ingress::tutorial::")],
+        fetch: shop,
+    },
+    Client {
+        variable: "CORTEN_SHOP_IMAGES",
+        description: "the shop's base images",
+        tests: &[(E2E, "ingress::tutorial::")],
+        fetch: base_images::build_for_shop,
+    },
+];
 
 /// Fetches the programs of the benchmark, and returns their environment variables.
 pub(crate) fn peers() -> Result<[(&'static str, PathBuf); 2]> {

@@ -24,18 +24,19 @@ mod vm;
 
 use std::process::Command;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
-use crate::run::{Cargo, step, target};
-use crate::test::OnUnmet;
+use crate::run::{step, target};
+use crate::test::{OnUnmet, Suite};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
   up [OPTIONS]    build a release, install it and kubectl in /usr/local/bin, and start a cluster on this machine
   dist            build a tarball and a Debian package in target/dist
   demo            install missing tools, build a release, run the demo scenario, print its timeline, tear down
   test [--no-skip] [FILTER]
-                  install missing tools, run every check and test: format, lints, layers, unit, integration, end to end;
+                  install missing tools, run the checks, the unit tests, and the main path of every feature end to end;
                   with --no-skip, fail if root, a client or the reference data is unavailable
+  test --all      also run every other suite but vm and soak, and print one summary
   vm [install | node | FILTER]
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
@@ -48,7 +49,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   differential [--show] [FILTER]
                   send the requests of tests/e2e/differential to kube-apiserver and to Corten, and compare the responses
   upgrade [FILTER]
-                  build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
+                  build the releases from the git history, and test the upgrade of their clusters to this checkout
   bench NAME      run a benchmark with a release build and print its medians; `bench --help` lists them
   soak [--minutes N]
                   churn pods, Services, custom resources and builds with corten limited to 256 MiB, and check that its
@@ -73,28 +74,30 @@ fn main() -> Result<()> {
         ["up", options @ ..] => up::start(options),
         ["dist"] => dist::build().map(drop),
         ["demo"] => end_to_end("demo", &[]),
+        ["test", "--all"] => test::all(),
         ["test", "--no-skip", filters @ ..] => test::run(filters, OnUnmet::Fail),
         ["test", filters @ ..] => test::run(filters, OnUnmet::Skip),
         ["vm", filters @ ..] => vm::test(filters),
-        ["docker", filters @ ..] => docker::test(filters),
-        ["long", filters @ ..] => test::long(filters),
-        ["ha", filters @ ..] => ha::test(filters),
-        ["monitoring", filters @ ..] => monitoring::test(filters),
-        ["ingress", filters @ ..] => ingress::test(filters),
         ["differential", words @ ..] => extensions::differential(words),
-        ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
         ["soak", ..] => end_to_end("bench", &words),
         ["chaos", words @ ..] => end_to_end("chaos", words),
         ["storm", words @ ..] => end_to_end("storm", words),
         ["fuzz", words @ ..] => fuzz::run(words),
-        ["sim", words @ ..] => Cargo::new("run").args(["--release", "-p", "corten-simulation", "--"]).args(words).run(),
+        ["sim", words @ ..] => simulate(words),
         ["testbox"] => testbox::build(),
         ["base-images"] => base_images::build().map(|directory| println!("{}", directory.display())),
         ["tidy"] => tidy::check(),
         ["deny"] => test::deny(),
-        _ => bail!("{USAGE}"),
+        [name, filters @ ..] => Suite::named(name).context(USAGE)?.run(filters, OnUnmet::Skip),
+        [] => bail!("{USAGE}"),
     }
+}
+
+/// Built with the features of the whole workspace, so that it shares its dependencies with [`end_to_end`].
+fn simulate(words: &[&str]) -> Result<()> {
+    dashboard::cargo("build")?.args(["--release", "--workspace", "--bin", "corten-simulation"]).run()?;
+    run::run(Command::new(target().join("release/corten-simulation")).args(words))
 }
 
 /// Runs a program of tests/e2e against a release build. Both come from one build, so that they share dependencies.

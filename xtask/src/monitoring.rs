@@ -1,30 +1,21 @@
-//! `cargo xtask monitoring`: the tests of the dashboard, `why`, metrics history, log search and history.
+//! The programs for the tests of the dashboard, `why`, metrics history, log search and history.
 
-use anyhow::Result;
+use crate::clients::{self, Client};
+use crate::dashboard;
+use crate::requirements::E2E;
 
-use crate::run::{Cargo, step, target};
-use crate::{clients, dashboard, docker, requirements, setup, testbox};
+/// The clients of the main tests.
+pub(crate) const CLIENTS: &[Client] = &[Client {
+    variable: dashboard::CHROMIUM,
+    description: "Chromium",
+    tests: &[(E2E, "monitoring::long_browser::"), (E2E, "ingress::sign_in::"), (E2E, "ingress::tutorial::")],
+    fetch: dashboard::chromium,
+}];
 
-/// Runs the tests of nextest's profile `monitoring`; with filters, those whose names contain one.
-pub(crate) fn test(filters: &[&str]) -> Result<()> {
-    let tests = browser_tests()?
-        .env("CORTEN_DOCKER", docker::client_tools()?)
-        .env("CORTEN_BUSYBOX", docker::busybox()?)
-        // Debian's build has no Kubernetes service discovery.
-        .env("CORTEN_PROMETHEUS", clients::conda("prometheus=2.34.0", "prometheus")?);
-    step("monitoring tests");
-    tests.args(["run", "--workspace", "--profile", "monitoring"]).args(filters).run()
-}
-
-/// Returns a nextest command for tests that need a cluster and a browser.
-pub(crate) fn browser_tests() -> Result<Cargo> {
-    setup::machine()?;
-    setup::cargo_tool("cargo-nextest")?;
-    testbox::build()?;
-    let tests = dashboard::cargo("nextest")?
-        .env("CORTEN_BIN", target().join("debug/corten"))
-        .env("CORTEN_TESTBOX", target().join("testbox"))
-        .env("CORTEN_KUBECTL", clients::kubectl()?)
-        .env(requirements::MUST_RUN, "1");
-    Ok(dashboard::browser()?.into_iter().fold(tests, |tests, (name, value)| tests.env(name, value)))
-}
+/// The clients that only the long tests need. Debian's Prometheus has no Kubernetes service discovery.
+pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
+    variable: "CORTEN_PROMETHEUS",
+    description: "Prometheus",
+    tests: &[(E2E, "monitoring::long_prometheus::")],
+    fetch: || clients::conda("prometheus=2.34.0", "prometheus"),
+}];

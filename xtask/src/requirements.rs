@@ -61,6 +61,8 @@ const REFERENCE_TESTS: &[Test] = &[
     ("corten-e2e", "public_compose_files_convert_or_name_the_unsupported_key"),
     ("corten-kinds", "defaulting_preserves_set_fields"),
 ];
+/// The CRDs of Gateway API are in the reference data too.
+const GATEWAY_TESTS: Tests = (E2E, "ingress::gateway::");
 /// Tests marked `#[ignore]` that xtask never runs: benchmarks, generators of fixtures and child processes of tests.
 const MANUAL_TESTS: &[Test] = &[
     ("corten-apiserver", "list_latency"),
@@ -114,7 +116,7 @@ impl Unmet {
             reason: format!(
                 "tests with upstream's reference data, which is not in ../shared/data or ${REFERENCE_DATA}"
             ),
-            filters: REFERENCE_TESTS.iter().map(name_filter).collect(),
+            filters: REFERENCE_TESTS.iter().map(name_filter).chain([prefix_filter(&GATEWAY_TESTS)]).collect(),
         }
     }
 
@@ -153,8 +155,9 @@ mod tests {
 
     use super::*;
     use crate::clients::CLIENTS;
-    use crate::ha::{ETCD, SEAWEEDFS};
+    use crate::ha::ETCD;
     use crate::metadata::{Package, packages, rust_files};
+    use crate::test::ALL;
 
     /// Returns the package and name of each function that `find` reports in a source file, sorted.
     fn scan(directories: &[&str], find: fn(&str) -> Vec<&str>) -> Vec<(String, String)> {
@@ -251,7 +254,7 @@ mod tests {
     #[test]
     fn every_prefix_of_a_client_matches_a_test() {
         let packages = packages().unwrap();
-        for (binary, prefix) in CLIENTS.iter().chain([&ETCD, &SEAWEEDFS]).flat_map(|client| client.tests) {
+        for (binary, prefix) in ALL.clients().chain([&ETCD]).flat_map(|client| client.tests) {
             assert!(test_names(&packages, binary).iter().any(|name| name.starts_with(prefix)), "{binary} {prefix}");
         }
     }

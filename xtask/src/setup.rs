@@ -8,7 +8,8 @@ use anyhow::Result;
 use crate::run::{Cargo, is_on_path, run, step};
 
 /// Programs that builds and tests run, and the Debian packages that provide them.
-const PROGRAMS: [(&str, &str); 9] = [
+const PROGRAMS: [(&str, &str); 10] = [
+    ("curl", "curl"),
     ("gcc", "gcc"),
     ("ip", "iproute2"),
     ("nft", "nftables"),

@@ -1,10 +1,45 @@
 //! Runs all checks and tests, the fastest first.
 
+use std::time::Instant;
+
 use anyhow::{Result, ensure};
 
+use crate::clients::{self, Client};
 use crate::requirements::{self, Unmet};
 use crate::run::{Cargo, step, target};
-use crate::{clients, dashboard, ha, lint, setup, testbox, tidy};
+use crate::{dashboard, docker, extensions, ha, ingress, lint, monitoring, setup, testbox, tidy, upgrade};
+
+/// A profile of `.config/nextest.toml`, with the clients that it needs beyond those of the main tests.
+pub(crate) struct Suite(&'static str, &'static [&'static [Client]]);
+
+const MAIN: Suite = Suite("default", &[]);
+pub(crate) const ALL: Suite =
+    Suite("all", &[docker::LONG_CLIENTS, ingress::LONG_CLIENTS, monitoring::LONG_CLIENTS, upgrade::LONG_CLIENTS]);
+/// The suites that are commands of their own.
+const NAMED: &[Suite] = &[
+    Suite("docker", &[docker::LONG_CLIENTS]),
+    Suite("ha", &[]),
+    Suite("ingress", &[ingress::LONG_CLIENTS]),
+    Suite("long", &[]),
+    Suite("monitoring", &[monitoring::LONG_CLIENTS]),
+    Suite("upgrade", &[upgrade::LONG_CLIENTS]),
+];
+
+impl Suite {
+    pub(crate) fn named(name: &str) -> Option<&'static Self> {
+        NAMED.iter().find(|suite| suite.0 == name)
+    }
+
+    /// Runs its tests; with filters, those whose names contain one.
+    pub(crate) fn run(&self, filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
+        nextest(self, filters, Vec::new(), on_unmet)
+    }
+
+    pub(crate) fn clients(&self) -> impl Iterator<Item = &'static Client> {
+        let main = [clients::CLIENTS, docker::CLIENTS, ha::CLIENTS, ingress::CLIENTS, monitoring::CLIENTS];
+        main.into_iter().chain(self.1.iter().copied()).flatten()
+    }
+}
 
 /// The policy for tests whose requirements this machine does not meet.
 #[derive(Clone, Copy, PartialEq)]
@@ -13,31 +48,58 @@ pub(crate) enum OnUnmet {
     Fail,
 }
 
-/// `cargo xtask test`: runs everything or, with filters, only the tests whose names contain one.
+/// `cargo xtask test`: runs the checks and the main tests or, with filters, only the tests whose names contain one.
 pub(crate) fn run(filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
-    setup::machine()?;
-    setup::cargo_tool("cargo-nextest")?;
-    let mut unmet = Vec::new();
-    if filters.is_empty() {
-        step("fmt");
-        Cargo::new("fmt").args(["--all", "--check"]).run()?;
-        tidy::check()?;
-        unmet = lint::scripts()?;
-        dashboard::check()?;
-        step("clippy");
-        dashboard::cargo("clippy")?.args(["--workspace", "--all-targets", "--", "-D", "warnings"]).run()?;
-    }
-    nextest("default", filters, unmet, on_unmet)
+    let unmet = if filters.is_empty() { checks()? } else { Vec::new() };
+    nextest(&MAIN, filters, unmet, on_unmet)
 }
 
-/// `cargo xtask long`: the end-to-end tests that are too slow for every run and have no suite of their own.
-pub(crate) fn long(filters: &[&str]) -> Result<()> {
-    setup::machine()?;
-    setup::cargo_tool("cargo-nextest")?;
-    nextest("long", filters, Vec::new(), OnUnmet::Skip)
+/// `cargo xtask test --all`: runs every suite but the VM and the soak test, also after a failure, and skips nothing.
+pub(crate) fn all() -> Result<()> {
+    let results = [
+        timed("formatting, layering and lints", || report(&checks()?, OnUnmet::Fail)),
+        timed("main, long, docker, ha, ingress, monitoring and upgrade", || ALL.run(&[], OnUnmet::Fail)),
+        timed("differential", || extensions::differential(&[])),
+        timed("sim", || crate::simulate(&[])),
+        timed("storm", || crate::end_to_end("storm", &[])),
+        timed("chaos", || crate::end_to_end("chaos", &[])),
+    ];
+    step("summary");
+    results.iter().for_each(|(line, _)| eprintln!("{line}"));
+    ensure!(results.iter().all(|(_, has_passed)| *has_passed), "not all suites passed");
+    Ok(())
 }
 
-fn nextest(profile: &str, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnUnmet) -> Result<()> {
+/// Returns a suite's line in the summary, and whether it passed.
+fn timed(name: &str, suite: impl FnOnce() -> Result<()>) -> (String, bool) {
+    let start = Instant::now();
+    let has_passed = suite().inspect_err(|error| eprintln!("error: {error:#}")).is_ok();
+    (format!("{} {:>5} s  {name}", if has_passed { "PASS" } else { "FAIL" }, start.elapsed().as_secs()), has_passed)
+}
+
+/// Returns the linters that could not run.
+fn checks() -> Result<Vec<Unmet>> {
+    setup::machine()?;
+    step("fmt");
+    Cargo::new("fmt").args(["--all", "--check"]).run()?;
+    tidy::check()?;
+    let unmet = lint::scripts()?;
+    dashboard::check()?;
+    step("clippy");
+    dashboard::cargo("clippy")?.args(["--workspace", "--all-targets", "--", "-D", "warnings"]).run()?;
+    Ok(unmet)
+}
+
+fn report(unmet: &[Unmet], on_unmet: OnUnmet) -> Result<()> {
+    let reasons: Vec<&str> = unmet.iter().map(|unmet| unmet.reason.as_str()).collect();
+    ensure!(reasons.is_empty() || on_unmet == OnUnmet::Skip, "these tests cannot run:\n  {}", reasons.join("\n  "));
+    reasons.iter().for_each(|reason| eprintln!("skipped: {reason}"));
+    Ok(())
+}
+
+fn nextest(suite: &Suite, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnUnmet) -> Result<()> {
+    setup::machine()?;
+    setup::cargo_tool("cargo-nextest")?;
     testbox::build()?;
     let mut tests = dashboard::cargo("nextest")?
         // The binary is built with the tests, because a test of bin/corten runs it. A separate build would select
@@ -51,8 +113,8 @@ fn nextest(profile: &str, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
     }
     let mut needed = vec![&ha::ETCD];
     if requirements::can_create_namespaces() {
-        tests = tests.env(requirements::MUST_RUN, "1");
-        needed.extend(clients::CLIENTS);
+        tests = tests.env(requirements::MUST_RUN, "1").env("PATH", dashboard::install()?);
+        needed.extend(suite.clients());
     } else {
         unmet.push(Unmet::root());
     }
@@ -67,16 +129,10 @@ fn nextest(profile: &str, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
         }
     }
     build.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-    let reasons: Vec<&str> = unmet.iter().map(|unmet| unmet.reason.as_str()).collect();
-    ensure!(
-        reasons.is_empty() || on_unmet == OnUnmet::Skip,
-        "--no-skip is set, but these tests cannot run:\n  {}",
-        reasons.join("\n  ")
-    );
-    reasons.iter().for_each(|reason| eprintln!("skipped: {reason}"));
+    report(&unmet, on_unmet)?;
     step("tests");
     let filter = requirements::filter_expression(&unmet);
-    tests.args(["run", "--workspace", "--profile", profile, "--run-ignored", "all", "-E", &filter]).args(filters).run()
+    tests.args(["run", "--workspace", "--profile", suite.0, "--run-ignored", "all", "-E", &filter]).args(filters).run()
 }
 
 /// `cargo xtask deny`: licences, sources and duplicates. No advisories: their database would have to be fetched.

@@ -1,49 +1,47 @@
-//! `cargo xtask upgrade`: tests this checkout against clusters that release 0.1.0 created.
+//! Builds the releases from which `cargo xtask upgrade` upgrades.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::run::{Cargo, run, step, target};
-use crate::{clients, dashboard, requirements, setup, testbox};
+use crate::clients::Client;
+use crate::dashboard;
+use crate::requirements::{E2E, HA};
+use crate::run::{run, step, target};
 
-/// The commit of release 0.1.0.
-const RELEASE: &str = "12b0b6e";
+/// The commits of the releases.
+const RELEASES: [&str; 2] = ["12b0b6e", "35f9359"];
 
-/// Runs the tests of nextest's profile `upgrade`; with filters, those whose names contain one.
-pub(crate) fn test(filters: &[&str]) -> Result<()> {
-    setup::machine()?;
-    setup::cargo_tool("cargo-nextest")?;
-    testbox::build()?;
-    let (released, kubectl) = (released_binary()?, clients::kubectl()?);
-    step("upgrade tests");
-    dashboard::cargo("nextest")?
-        .args(["run", "--workspace", "--profile", "upgrade"])
-        .args(filters)
-        .env("CORTEN_RELEASED", released)
-        .env("CORTEN_BIN", target().join("debug/corten"))
-        .env("CORTEN_TESTBOX", target().join("testbox"))
-        .env("CORTEN_KUBECTL", kubectl)
-        .env(requirements::MUST_RUN, "1")
-        .run()
+/// The clients that only the long tests need.
+pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
+    variable: "CORTEN_RELEASES",
+    description: "the earlier releases",
+    tests: &[(E2E, "upgrade::"), (HA, "upgrade::"), (HA, "servers::upgrade::"), (HA, "recovery::upgrade::")],
+    fetch: releases,
+}];
+
+/// Returns a directory with `COMMIT/corten` for each release.
+fn releases() -> Result<PathBuf> {
+    let directory = target().join("released");
+    RELEASES.iter().try_for_each(|commit| build(commit, &directory.join(commit)))?;
+    Ok(directory)
 }
 
-/// Builds the release from the repository's history, once, and keeps only the binary.
-fn released_binary() -> Result<PathBuf> {
-    let directory = target().join("released").join(RELEASE);
+/// Builds a release from the repository's history, once, and keeps only the binary.
+fn build(commit: &str, directory: &Path) -> Result<()> {
     let (binary, source) = (directory.join("corten"), directory.join("source"));
     if binary.exists() {
-        return Ok(binary);
+        return Ok(());
     }
-    step("build release 0.1.0");
+    step(format!("build release {commit}"));
     let archive = source.join("source.tar");
     fs::create_dir_all(&source)?;
-    run(Command::new("git").args(["archive", RELEASE, "--output"]).arg(&archive))
-        .with_context(|| format!("commit {RELEASE} is needed: in a shallow clone, run `git fetch --unshallow`"))?;
+    run(Command::new("git").args(["archive", commit, "--output"]).arg(&archive))
+        .with_context(|| format!("commit {commit} is needed: in a shallow clone, run `git fetch --unshallow`"))?;
     run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&source))?;
-    Cargo::new("build")
+    dashboard::cargo("build")?
         .args(["--locked", "--package", "corten", "--manifest-path"])
         .arg(source.join("Cargo.toml"))
         .env("CARGO_TARGET_DIR", source.join("target"))
@@ -52,5 +50,5 @@ fn released_binary() -> Result<PathBuf> {
         .run()?;
     fs::rename(source.join("target/debug/corten"), &binary)?;
     fs::remove_dir_all(source)?;
-    Ok(binary)
+    Ok(())
 }

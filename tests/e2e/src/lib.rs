@@ -3,8 +3,10 @@
 //! `story` holds the acceptance scenario, one file per chapter. The `demo` binary runs all chapters in one sandbox and
 //! prints a timeline; the tests run each chapter in a separate sandbox. `bench` holds the benchmarks. `storm` is a
 //! chaos test that kills processes at random and checks recovery; `chaos` checks the consistency of three
-//! servers under faults. `differential` compares the API with kube-apiserver's.
+//! servers under faults. `differential` compares the API with kube-apiserver's. `application` is a cluster with
+//! data, for tests of failures and recovery.
 
+pub mod application;
 pub mod bench;
 pub mod chaos;
 pub mod cluster;
@@ -14,6 +16,7 @@ pub mod docker;
 pub mod golden;
 pub mod manual;
 pub mod reference;
+pub mod releases;
 pub mod servers;
 pub mod storm;
 pub mod story;

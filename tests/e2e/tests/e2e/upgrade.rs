@@ -1,4 +1,4 @@
-//! Compatibility with release 0.1.0, whose binary `cargo xtask upgrade` builds.
+//! Compatibility with the releases, whose binaries `cargo xtask upgrade` builds.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{WebPod, apply, from_client, get, kubectl, processes, ready_pods};
+use corten_e2e::releases::{self, FIRST, SECOND};
 use corten_testkit::{Lan, Program, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -19,14 +20,17 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// A server with both versions, and a machine that can join it.
 struct Upgrade {
     lan: Lan,
+    commit: &'static str,
     released: PathBuf,
 }
 
-fn check(test: impl FnOnce(&Upgrade, &Sandbox) -> Result<()>) {
-    let Some((released, lan)) = Sandbox::tool("CORTEN_RELEASED").zip(Lan::new(2)) else { return };
-    let upgrade = Upgrade { lan, released };
-    if let Err(error) = test(&upgrade, upgrade.lan.server()) {
-        panic!("{error:?}");
+fn check(commits: &[&'static str], test: impl Fn(&Upgrade, &Sandbox) -> Result<()>) {
+    for commit in commits {
+        let Some((released, lan)) = releases::binary(commit).zip(Lan::new(2)) else { return };
+        let upgrade = Upgrade { lan, commit, released };
+        if let Err(error) = test(&upgrade, upgrade.lan.server()) {
+            panic!("from {commit}: {error:?}");
+        }
     }
 }
 
@@ -49,7 +53,9 @@ impl Upgrade {
         Program::new(["mount", "-o", "remount,exec"]).args(sandbox.run_dir().parent()).run()?;
         self.old("image import").args([sandbox.image("v1")]).run()?;
         let up = self.old("up --detach --node-name old-node --api-port 7443 --service-cidr 10.53.0.0/16");
-        up.args(["--cgroup-root", &format!("/{}", sandbox.name()), "--kubeconfig"])
+        let confined = ["--config=/dev/null".into(), "--pod-logs-dir".into(), sandbox.dir().join("log/pods")];
+        up.args(confined.iter().filter(|_| self.commit != FIRST))
+            .args(["--cgroup-root", &format!("/{}", sandbox.name()), "--kubeconfig"])
             .args([sandbox.kubeconfig()])
             .run()?;
         kubectl(sandbox, &["create", "namespace", "demo"])?;
@@ -110,7 +116,7 @@ fn json(program: Program) -> Result<Value> {
 
 #[test]
 fn running_pods_are_adopted() {
-    check(|upgrade, sandbox| {
+    check(&[FIRST, SECOND], |upgrade, sandbox| {
         let pods = upgrade.start_old()?;
         let pids = || pods.iter().map(|pod| processes(&pod.container)).collect::<Result<Vec<_>>>();
         let (pids_before, objects_before) = (pids()?, objects(sandbox)?);
@@ -161,7 +167,7 @@ fn running_pods_are_adopted() {
 
 #[test]
 fn a_stopped_cluster_starts_with_all_its_data() {
-    check(|upgrade, sandbox| {
+    check(&[FIRST, SECOND], |upgrade, sandbox| {
         upgrade.start_old()?;
         let before = objects(sandbox)?;
         upgrade.old("down").run()?;
@@ -175,15 +181,16 @@ fn a_stopped_cluster_starts_with_all_its_data() {
 
 #[test]
 fn commands_work_on_a_running_process_of_the_release() {
-    check(|upgrade, sandbox| {
+    check(&[FIRST, SECOND], |upgrade, sandbox| {
         let pods = upgrade.start_old()?;
         assert_eq!(json(sandbox.corten("status", NONE))?, json(upgrade.old("status"))?);
         let remove = sandbox.corten_image(["rm", "localhost/testbox:v1", "--data-dir"]).args([sandbox.data_dir()]);
         let refusal = remove.fail()?;
         assert!(refusal.contains("uses it"), "{refusal}");
         for verb in ["dashboard", "why", "history", "search-logs"] {
-            let error = log_search::corten(sandbox, verb, &[]).fail()?;
-            assert!(error.contains("older release"), "{verb}: {error}");
+            let output = log_search::corten(sandbox, verb, &[]).output()?;
+            let is_refused = output.code != 0 && output.all().contains("older release");
+            assert!(if upgrade.commit == FIRST { is_refused } else { output.code == 0 }, "{verb}: {}", output.all());
         }
         let down = sandbox.corten("down", NONE).output()?;
         assert!(down.code == 0 && !down.stderr.contains("warning"), "{}", down.all());
@@ -194,7 +201,7 @@ fn commands_work_on_a_running_process_of_the_release() {
 
 #[test]
 fn every_command_and_option_still_exists() {
-    check(|upgrade, sandbox| {
+    check(&[FIRST, SECOND], |upgrade, sandbox| {
         let (mut commands, mut checked) = (vec![Vec::<String>::new()], 0);
         while let Some(command) = commands.pop() {
             let help = |program| Program::new([program]).args(&command).args(["--help"]).run();
@@ -220,7 +227,7 @@ fn options(help: &str) -> BTreeSet<&str> {
 
 #[test]
 fn a_worker_joins_without_any_pod_being_recreated() {
-    check(|upgrade, server| {
+    check(&[FIRST], |upgrade, server| {
         let pods = upgrade.start_old()?;
         let pids = || pods.iter().map(|pod| processes(&pod.container)).collect::<Result<Vec<_>>>();
         let (before, worker) = (pids()?, &upgrade.lan.hosts[1]);

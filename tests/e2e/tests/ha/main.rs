@@ -10,6 +10,7 @@ mod external_etcd;
 mod full_disk;
 mod manual;
 mod objects;
+mod recovery;
 mod repair;
 mod servers;
 mod upgrade;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::objects::{config_maps, corten, create_config_maps, in_sandbox, refuses, start};
 
 /// Returns the store's files with this extension, oldest first.
-fn store_files(sandbox: &Sandbox, extension: &str) -> Result<Vec<PathBuf>> {
+pub(crate) fn store_files(sandbox: &Sandbox, extension: &str) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(sandbox.data_dir().join("store"))?.flatten().map(|entry| entry.path());
     let mut paths: Vec<PathBuf> =
         entries.filter(|path| path.extension().is_some_and(|found| found == extension)).collect();
@@ -20,7 +20,7 @@ fn store_files(sandbox: &Sandbox, extension: &str) -> Result<Vec<PathBuf>> {
 }
 
 /// Flips a bit halfway through the used part of a file.
-fn flip(path: &Path) -> Result<()> {
+pub(crate) fn flip(path: &Path) -> Result<()> {
     let bytes = fs::read(path)?;
     let middle = bytes.iter().rposition(|byte| *byte != 0).context("the file is empty")? / 2;
     Ok(fs::File::options().write(true).open(path)?.write_all_at(&[bytes[middle] ^ 1], middle as u64)?)

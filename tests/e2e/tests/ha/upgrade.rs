@@ -1,4 +1,4 @@
-//! The commands of docs/upgrade.md, starting from release 0.1.0.
+//! The commands of docs/upgrade.md, starting from the first release.
 
 use std::fs;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use corten_e2e::cluster::{TIMEOUT, get, kubectl};
 use corten_e2e::manual::Page;
+use corten_e2e::releases;
 use corten_e2e::servers::{Api, block_on, leader};
 use corten_testkit::{Lan, Program, Sandbox};
 use http::Method;
@@ -59,14 +60,14 @@ fn manual(lan: &Lan, released: &Path) -> Result<()> {
 
 #[test]
 fn the_manual_upgrades_servers_and_workers() {
-    let Some((released, lan)) = Sandbox::tool("CORTEN_RELEASED").zip(Lan::new(4)) else { return };
+    let Some((released, lan)) = releases::binary(releases::FIRST).zip(Lan::new(4)) else { return };
     manual(&lan, &released).unwrap();
 }
 
 #[test]
 #[ignore = "overwrites the fixture of control/store/tests/store/format1.rs"]
 fn write_format_1_fixture() -> Result<()> {
-    let Some((released, sandbox)) = Sandbox::tool("CORTEN_RELEASED").zip(Sandbox::new()) else { return Ok(()) };
+    let Some((released, sandbox)) = releases::binary(releases::FIRST).zip(Sandbox::new()) else { return Ok(()) };
     start_released(&sandbox, &released)?;
     kubectl(&sandbox, &["create", "namespace", "demo"])?;
     kubectl(&sandbox, &["create", "secret", "generic", "early", "--from-literal=value=in a checkpoint"])?;

@@ -176,8 +176,8 @@ fn rules(name: &str) -> Vec<String> {
     found.iter().map(|line| format!("rule or route {}", line.trim())).collect()
 }
 
-/// Removes everything that carries the name, whatever state it is in.
-pub(super) fn remove(name: &str) {
+/// Kills all processes of a sandbox.
+pub(super) fn kill_processes(name: &str) {
     for _ in 0..20 {
         let left = processes(name);
         if left.is_empty() {
@@ -190,6 +190,11 @@ pub(super) fn remove(name: &str) {
         }
         std::thread::sleep(Duration::from_millis(50));
     }
+}
+
+/// Removes everything that carries the name, whatever state it is in.
+pub(super) fn remove(name: &str) {
+    kill_processes(name);
     for path in mounts(name) {
         let _ = unmount(&path, UnmountFlags::DETACH);
     }

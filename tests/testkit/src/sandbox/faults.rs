@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::mount::{MountFlags, mount};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Sandbox, eventually};
+use super::{Sandbox, cleanup, eventually};
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,6 +23,15 @@ impl Sandbox {
     /// Sends SIGTERM to the cluster's process, as systemd does, and waits for it to exit. Containers keep running.
     pub fn terminate(&self) -> Result<()> {
         wait_for_exit(self.signal(Signal::TERM)?, STOP_TIMEOUT)
+    }
+
+    /// Kills every process, containers included, and removes what a reboot would: mounts, links and rules.
+    pub fn power_off(&self) -> Result<()> {
+        if self.is_running() {
+            self.kill()?;
+        }
+        cleanup::kill_processes(&self.name);
+        self.corten("down", [""; 0]).run().map(drop)
     }
 
     /// Sends SIGSTOP to the cluster's process.

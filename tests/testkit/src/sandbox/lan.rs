@@ -73,6 +73,12 @@ impl Lan {
         host.join_as_server(self.server())?.run()
     }
 
+    /// Gives a machine another address of the network.
+    pub fn renumber(&mut self, host: usize, address: &'static str) -> Result<()> {
+        let old = std::mem::replace(&mut self.hosts[host].address, address);
+        ip(&self.hosts[host], &format!("addr del {old}/24 dev eth0\naddr add {address}/24 dev eth0"))
+    }
+
     /// Drops the packets that one machine sends to another. The opposite direction still works.
     pub fn block(&self, from: usize, to: usize) -> Result<()> {
         self.drop_matching(from, to, "")

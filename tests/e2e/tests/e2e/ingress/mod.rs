@@ -1,4 +1,4 @@
-//! The ingress proxy on real clusters. `cargo xtask ingress` runs these tests; `cargo xtask test` only `smoke`.
+//! The ingress proxy on real clusters.
 
 mod acme;
 mod gateway;

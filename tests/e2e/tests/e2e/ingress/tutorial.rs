@@ -73,7 +73,7 @@ fn start(server: &Sandbox, acme_options: &str) -> Result<Page> {
     fs::write(server.dir().join("hosts"), format!("127.0.0.1 localhost\n{} id.example.com\n", server.address()))?;
     let with_hosts = ["unshare", "--mount", "sh", "-euc", r#"mount --bind "$HOME/hosts" /etc/hosts; exec "$@""#, "sh"];
     page.program(server, "corten up")?.under(with_hosts).run()?;
-    for image in fs::read_dir(Sandbox::tool("CORTEN_BASE_IMAGES").context("the base images are missing")?)? {
+    for image in fs::read_dir(Sandbox::tool("CORTEN_SHOP_IMAGES").context("the base images are missing")?)? {
         let import = server.corten_image(["import", "--data-dir"]).args([server.data_dir(), image?.path()]);
         import.timeout(TIMEOUT).run()?;
     }

@@ -1,14 +1,15 @@
-//! Growing a cluster that release 0.1.0 created.
+//! Growing a cluster that the first release created.
 
 use corten_e2e::cluster::from_client;
+use corten_e2e::releases;
 use corten_e2e::servers::leader;
-use corten_testkit::{Program, Sandbox};
+use corten_testkit::Program;
 
 use super::{check, containers, create_namespace, deploy, read, schedule_pod, write};
 
 #[test]
 fn a_server_of_the_release_grows_to_three_without_restarting_a_container() {
-    let Some(released) = Sandbox::tool("CORTEN_RELEASED") else { return };
+    let Some(released) = releases::binary(releases::FIRST) else { return };
     check(3, |lan| {
         let current = lan.hosts[0].set_program(&released);
         let server = lan.server();
