@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use corten_base::Timestamp;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 pub use corten_spec::{
     AppArmor, ContainerSpec, Device, DiskIo, ExecSpec, FileSystem, Identity, ImageFiles, Interface, MachineUsage,
@@ -210,4 +210,6 @@ pub trait Network: Send + Sync + 'static {
     async fn retain(&self, pod_uids: &[String]) -> Result<(), PortError>;
     /// Sets the node's pod CIDR, once it is known.
     async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError>;
+    /// Subscribes to the pod CIDR from which new addresses are taken.
+    fn pod_range(&self) -> watch::Receiver<Option<(Ipv4Addr, u8)>>;
 }

@@ -16,7 +16,7 @@ const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(30);
 /// In-memory pod network.
 #[derive(Default)]
 pub struct FakeNetwork {
-    range: watch::Sender<Option<Ipv4Addr>>,
+    range: watch::Sender<Option<(Ipv4Addr, u8)>>,
     state: Mutex<State>,
 }
 
@@ -69,7 +69,7 @@ impl Network for FakeNetwork {
         }
         let mut range = self.range.subscribe();
         let base = match tokio::time::timeout(POD_CIDR_TIMEOUT, range.wait_for(Option::is_some)).await {
-            Ok(Ok(range)) => *range,
+            Ok(Ok(range)) => range.map(|(base, _)| base),
             _ => None,
         };
         let base = u32::from(base.ok_or_else(|| failed("the node has no pod range yet"))?);
@@ -97,8 +97,12 @@ impl Network for FakeNetwork {
         Ok(())
     }
 
-    async fn set_pod_range(&self, (base, _): (Ipv4Addr, u8)) -> Result<(), PortError> {
-        self.range.send_replace(Some(base));
+    async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError> {
+        self.range.send_replace(Some(range));
         Ok(())
+    }
+
+    fn pod_range(&self) -> watch::Receiver<Option<(Ipv4Addr, u8)>> {
+        self.range.subscribe()
     }
 }

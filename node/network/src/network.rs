@@ -167,6 +167,12 @@ impl Network {
         .map_err(|error| Error::cannot("add the route for the pod CIDR", error))
     }
 
+    /// Subscribes to the pod CIDR.
+    #[must_use]
+    pub fn pod_range(&self) -> watch::Receiver<Option<Range>> {
+        self.range.subscribe()
+    }
+
     /// Makes [`Self::attach`] wait until [`Self::run`] has applied the network policies. Call it before the first attach.
     pub fn expect_run(&self) {
         self.state.policy.expect_run();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use corten_agent::ports::{self, HostPort, PortError};
 use corten_network::Protocol;
+use tokio::sync::watch;
 
 /// Prefix for the IDs of pods created through the CRI socket, so that `retain` for one group of pods leaves the other
 /// group's links alone.
@@ -80,5 +81,9 @@ impl ports::Network for Network {
 
     async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError> {
         self.network.set_pod_range(range).await.map_err(port_error)
+    }
+
+    fn pod_range(&self) -> watch::Receiver<Option<(Ipv4Addr, u8)>> {
+        self.network.pod_range()
     }
 }

@@ -3,6 +3,7 @@
 //! All work for a pod happens in its worker's task, so nothing here needs a lock. Slow operations (pulling an image,
 //! stopping a process) are started here and report back as messages.
 
+mod address;
 mod allocation;
 mod exits;
 mod hooks;
@@ -14,6 +15,7 @@ mod steps;
 mod updates;
 
 use std::collections::HashMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,8 +103,11 @@ pub(crate) struct Worker {
     /// Weak, so that the inbox closes when the agent drops this worker's sender.
     self_sender: mpsc::WeakUnboundedSender<Message>,
     verdicts: mpsc::UnboundedReceiver<ProbeUpdate>,
-    /// The sandbox was recreated, so the network must be detached from the old namespace first.
+    /// The sandbox was recreated or its address is outdated, so the network must be detached first.
     reattach_network: bool,
+    pod_range: watch::Receiver<Option<(Ipv4Addr, u8)>>,
+    /// The pod CIDR against which the pod's address was last checked.
+    checked_range: Option<(Ipv4Addr, u8)>,
     /// Backoff after the last failure to create or remove the sandbox.
     sandbox_delay: Option<Duration>,
     removal_delay: Option<Duration>,
@@ -147,6 +152,8 @@ impl Worker {
         }
         let resources_freed = shared.resources_freed.subscribe();
         let mut worker = Self {
+            pod_range: shared.config.network.pod_range(),
+            checked_range: None,
             shared,
             pod,
             desired,
@@ -226,6 +233,7 @@ impl Worker {
                 () = changed(&mut self.sources) => self.retry_now(),
                 Ok(()) = self.resources_freed.changed(), if self.observed.resize.pending.is_some() => self.admit_resize(),
                 Ok(()) = suspension.changed() => {}
+                Ok(()) = self.pod_range.changed() => {}
                 () = sleep => {}
             }
             // Drain the other queued messages before planning.
@@ -269,6 +277,7 @@ impl Worker {
                 let message = "Pod was active on the node longer than the specified deadline";
                 self.events.normal(None, "DeadlineExceeded", message);
             }
+            self.check_address();
             let Plan { actions, wake } = plan(&self.pod, &self.observed, now);
             self.sync_probes();
             self.record_backoff_events();

@@ -106,7 +106,8 @@ pub(super) fn repair_the_last_store(application: &mut Application) -> Result<()>
     page.run(survivor, "corten member recover")?;
     page.run(survivor, "kubectl delete node")?;
     backup(application, survivor, "corten store rotate-key")?;
-    create_config_maps(survivor, "partly-lost", 20, 100_000)?;
+    // An odd number, so that the middle of the log is not the padding between two of them.
+    create_config_maps(survivor, "partly-lost", 21, 100_000)?;
     survivor.power_off()?;
     flip(&store_files(survivor, "wal")?.pop().unwrap())?;
     refuses(survivor, &corten(survivor, "store verify"), "later writes are lost")?;

@@ -81,6 +81,28 @@ async fn a_node_deleted_by_hand_registers_again() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pods_follow_their_node_to_another_pod_cidr() -> Result<()> {
+    for (policy, expected) in [("Always", "Running c=running+/1"), ("Never", "Running c=running+/0")] {
+        let (cluster, machine) = one_machine().await?;
+        let mut spec = running("serve");
+        spec["restartPolicy"] = policy.into();
+        create(&cluster, spec).await?;
+        wait_for_pod(&cluster, "Running c=running+/0").await?;
+        machine.stop_agent().await;
+        let nodes = Api::<Node>::all(cluster.client());
+        nodes.delete("node-1", &Default::default()).await?;
+        let node = serde_json::json!({"metadata": {"name": "node-1"}, "spec": {"podCIDR": "10.42.7.0/24"}});
+        nodes.create(&Default::default(), &serde_json::from_value(node)?).await?;
+        machine.start_agent().await;
+        cluster.advance(seconds(60)).await;
+        let pod = super::helpers::get(&cluster).await?;
+        assert_eq!(show(&pod), expected);
+        assert_eq!(pod.status.and_then(|status| status.pod_ip).as_deref(), Some("10.42.7.2"));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_agent_writes_nothing_but_its_lease() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
