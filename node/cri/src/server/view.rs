@@ -254,19 +254,16 @@ pub(super) fn matches_labels(labels: &Labels, selector: &Labels) -> bool {
 /// Returns the item with this ID or ID prefix; `None` if the prefix is ambiguous.
 pub(super) fn by_prefix<T>(all: impl IntoIterator<Item = T>, prefix: &str, id: impl Fn(&T) -> &str) -> Option<T> {
     let mut found = None;
+    let mut is_ambiguous = false;
     for item in all {
         if id(&item) == prefix {
             return Some(item);
         }
         if !prefix.is_empty() && id(&item).starts_with(prefix) {
-            match found {
-                None => found = Some(item),
-                // The prefix is ambiguous.
-                Some(_) => return None,
-            }
+            is_ambiguous = found.replace(item).is_some();
         }
     }
-    found
+    found.filter(|_| !is_ambiguous)
 }
 
 #[cfg(test)]
@@ -274,6 +271,11 @@ mod tests {
     use corten_agent::ports::Exit;
 
     use super::*;
+
+    #[test]
+    fn exact_id_matches_after_longer_ones() {
+        assert_eq!(by_prefix(["a-10", "a-11", "a-1"], "a-1", |id| id), Some("a-1"));
+    }
 
     #[test]
     fn unique_id_prefixes_match() {
