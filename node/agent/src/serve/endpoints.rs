@@ -109,8 +109,10 @@ async fn pod_usage(node: &Node, query: &Query) -> HttpResponse {
 }
 
 async fn resource_metrics(node: &Node) -> Result<HttpResponse, PortError> {
-    let (machine, pods) = (node.stats.machine_now().await?, node.stats.pods_now(|_| true).await);
-    Ok(metrics_response(&stats::resource(&machine, &pods)))
+    let machine = node.stats.machine_now().await?;
+    let running = node.stats.running_pods();
+    let pods = node.stats.measure(running.clone()).await;
+    Ok(metrics_response(&stats::resource(&machine, &pods, running.len())))
 }
 
 async fn cadvisor_metrics(node: &Node) -> Result<HttpResponse, PortError> {

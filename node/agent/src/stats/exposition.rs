@@ -32,8 +32,8 @@ const RESOURCE: [(&str, MetricType, &str, Value); 3] = [
     ("swap_usage_bytes", Gauge, "Swap space used, in bytes", |usage| float(usage.swap)),
 ];
 
-/// Renders `/metrics/resource`.
-pub(crate) fn resource(machine: &MachineStats, pods: &[PodStats]) -> String {
+/// Renders `/metrics/resource`. `pods` are those of the `running` pods that could be measured.
+pub(crate) fn resource(machine: &MachineStats, pods: &[PodStats], running: usize) -> String {
     let mut out = Exposition::default();
     for (name, kind, help, value) in RESOURCE {
         let (node, container, pod) = (format!("node_{name}"), format!("container_{name}"), format!("pod_{name}"));
@@ -53,7 +53,7 @@ pub(crate) fn resource(machine: &MachineStats, pods: &[PodStats]) -> String {
     out.family(name, Gauge, "Start time of the container, in seconds since the Unix epoch");
     each_container(pods, |_, container, labels| out.sample(labels, unix_seconds(container.started_at), None));
     out.family("resource_scrape_error", Gauge, "1 if there was an error while collecting metrics, 0 otherwise");
-    out.sample(&[], 0.0, None);
+    out.sample(&[], f64::from(pods.len() < running), None);
     out.finish()
 }
 

@@ -167,9 +167,17 @@ impl Stats {
 
     /// Like `pods`, but without waiting. CPU rates are set only where there is a recent sample.
     pub(crate) async fn pods_now(&self, filter: impl Fn(&PodView) -> bool) -> Vec<PodStats> {
+        self.measure(self.running_pods().into_iter().filter(|view| filter(view)).collect()).await
+    }
+
+    /// Returns the pods that have a running container.
+    pub(crate) fn running_pods(&self) -> Vec<Arc<PodView>> {
         let runs = |view: &Arc<PodView>| view.containers.iter().any(|container| container.running);
-        let mut views: Vec<Arc<PodView>> =
-            self.lookup.pods().into_iter().filter(|view| runs(view) && filter(view)).collect();
+        self.lookup.pods().into_iter().filter(runs).collect()
+    }
+
+    /// Returns the usage of these pods, without those for which the runtime cannot report it.
+    pub(crate) async fn measure(&self, mut views: Vec<Arc<PodView>>) -> Vec<PodStats> {
         views.sort_by_key(|view| (view.pod.namespace(), view.pod.name_any()));
         let mut all = Vec::with_capacity(views.len());
         for view in &views {

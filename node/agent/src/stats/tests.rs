@@ -138,7 +138,7 @@ fn cadvisor_and_resource_series_match_upstream() {
         heads.iter().collect::<std::collections::BTreeSet<_>>().len(),
         "each family is declared once"
     );
-    let text = resource(&machine(), &[one_pod(None)]);
+    let text = resource(&machine(), &[one_pod(None)], 1);
     for line in [
         "node_cpu_usage_seconds_total 70 100000",
         r#"container_memory_working_set_bytes{container="c",namespace="demo",pod="web"} 1024 100000"#,
@@ -157,5 +157,12 @@ fn volume_stats_series_match_upstream() {
         format!("kubelet_volume_stats_inodes_used{labels} 40"),
     ] {
         assert!(text.lines().any(|actual| actual == line), "{line} is missing in\n{text}");
+    }
+}
+
+#[test]
+fn a_pod_that_cannot_be_measured_is_a_scrape_error() {
+    for (running, line) in [(1, "\nresource_scrape_error 0\n"), (2, "\nresource_scrape_error 1\n")] {
+        assert!(resource(&machine(), &[one_pod(None)], running).contains(line));
     }
 }
