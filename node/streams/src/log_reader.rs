@@ -15,7 +15,7 @@ use tokio::io::unix::AsyncFd;
 use crate::fds;
 use crate::log_files::{self, Next};
 
-const CHUNK: u64 = 256 * 1024;
+const CHUNK: u64 = 64 * 1024;
 /// Initial number of bytes read from the end of a file to find its tail. Larger than any entry.
 const TAIL_WINDOW: u64 = 64 * 1024;
 /// Poll interval during rotation, between the rename of the old file and the creation of the new one.

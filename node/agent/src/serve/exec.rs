@@ -9,6 +9,7 @@ use hyper_util::rt::TokioIo;
 
 use crate::lookup::{ContainerView, PodView};
 use crate::ports::{ExecSpec, PortError, Session};
+use crate::serve::budget::Share;
 use crate::serve::streams::{self, SessionKind, StreamOptions};
 use crate::serve::upgrade::{self, Protocol};
 use crate::serve::{HttpResponse, Node, Query, spdy, text, websocket};
@@ -24,6 +25,7 @@ pub(crate) fn exec(
     pod: &Arc<PodView>,
     container: &ContainerView,
     request: Request<Incoming>,
+    share: Share,
 ) -> HttpResponse {
     let query = Query::from_request(&request);
     let options = stream_options(&query);
@@ -33,7 +35,9 @@ pub(crate) fn exec(
     }
     let spec = ExecSpec { args, tty: options.tty, stdin: options.stdin, live: true };
     let (runtime, uid) = (Arc::clone(node.lookup.runtime()), pod.uid.clone());
-    connect(container, (options, SessionKind::Exec), request, async move |id| runtime.exec(&uid, &id, spec).await)
+    connect(container, (options, SessionKind::Exec), request, share, async move |id| {
+        runtime.exec(&uid, &id, spec).await
+    })
 }
 
 /// Attaches to the streams of a container's main process.
@@ -42,6 +46,7 @@ pub(crate) fn attach(
     pod: &Arc<PodView>,
     container: &ContainerView,
     request: Request<Incoming>,
+    share: Share,
 ) -> HttpResponse {
     let mut options = stream_options(&Query::from_request(&request));
     options.tty = container.tty;
@@ -49,7 +54,7 @@ pub(crate) fn attach(
     let (runtime, uid) = (Arc::clone(node.lookup.runtime()), pod.uid.clone());
     let closes_stdin = container.stdin_once && !container.tty;
     let kind = if options.stdin && !closes_stdin { SessionKind::AttachUntilEof } else { SessionKind::Attach };
-    connect(container, (options, kind), request, async move |id| {
+    connect(container, (options, kind), request, share, async move |id| {
         let mut session = runtime.attach(&uid, &id).await?;
         if !options.stdin {
             session.stdin = None;
@@ -75,6 +80,7 @@ fn connect<F>(
     container: &ContainerView,
     (options, kind): (StreamOptions, SessionKind),
     mut request: Request<Incoming>,
+    share: Share,
     start: impl FnOnce(String) -> F + Send + 'static,
 ) -> HttpResponse
 where
@@ -95,8 +101,8 @@ where
         let Ok(connection) = upgraded.await else { return };
         let connection = TokioIo::new(connection);
         let remote = match protocol {
-            Protocol::WebSocket(subprotocol) => Some(websocket::remote(connection, subprotocol, options).await),
-            Protocol::Spdy(_) => spdy::remote(connection, options).await,
+            Protocol::WebSocket(subprotocol) => Some(websocket::remote(connection, subprotocol, options, share).await),
+            Protocol::Spdy(_) => spdy::remote(connection, options, share).await,
         };
         let delay = match protocol {
             Protocol::WebSocket(_) => FIRST_OUTPUT_DELAY,

@@ -5,29 +5,37 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures::{SinkExt, StreamExt};
+use futures::SinkExt;
 use http::{Request, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::{Message, Role};
+use tokio_tungstenite::tungstenite::protocol::Message;
 
+use crate::serve::budget::{CHUNK, Share};
 use crate::serve::upgrade::{self, Protocol};
-use crate::serve::{Body, HttpResponse, messages, text};
+use crate::serve::{Body, HttpResponse, messages, metered, text};
 
 /// Supported subprotocols. The empty one is for clients that offer none.
 const WEBSOCKET: [&str; 3] = ["binary.k8s.io", BASE64, ""];
 const BASE64: &str = "base64.binary.k8s.io";
 
 /// Streams the response body as WebSocket messages if the request asks for an upgrade; otherwise returns the response
-/// unchanged.
-pub(crate) fn upgrade_if_requested(response: HttpResponse, mut request: Request<Incoming>) -> HttpResponse {
+/// unchanged. Either holds `share` until it ends.
+pub(crate) fn upgrade_if_requested(
+    response: HttpResponse,
+    mut request: Request<Incoming>,
+    share: Share,
+) -> HttpResponse {
     let requested = request.headers().get(header::UPGRADE);
     let is_websocket = requested.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
     if !is_websocket || response.status() != StatusCode::OK {
-        return response;
+        let hold = move |error| {
+            let _share = &share;
+            error
+        };
+        return response.map(|body| body.map_err(hold).boxed());
     }
     let protocol = match upgrade::negotiate(request.headers(), &WEBSOCKET, &[]) {
         Ok(protocol) => protocol,
@@ -36,18 +44,17 @@ pub(crate) fn upgrade_if_requested(response: HttpResponse, mut request: Request<
     let (switching, upgraded) = upgrade::accept(&mut request, protocol);
     tokio::spawn(async move {
         if let Ok(connection) = upgraded.await {
-            send(TokioIo::new(connection), response.into_body(), protocol == Protocol::WebSocket(BASE64)).await;
+            send(TokioIo::new(connection), response.into_body(), protocol == Protocol::WebSocket(BASE64), share).await;
         }
     });
     switching
 }
 
-async fn send<S>(connection: S, mut body: Body, as_text: bool)
+async fn send<S>(connection: S, mut body: Body, as_text: bool, share: Share)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
-    let (mut sink, mut stream) = socket.split();
+    let (mut sink, mut stream) = metered::accept(connection, share).await;
     // Client messages are ignored; read only to detect the close.
     let reading = async { while messages::next(&mut stream).await.is_some() {} };
     let message = |bytes: Bytes| if as_text { Message::text(STANDARD.encode(bytes)) } else { Message::Binary(bytes) };
@@ -59,8 +66,10 @@ where
         }
         while let Some(Ok(frame)) = body.frame().await {
             let Ok(bytes) = frame.into_data() else { continue };
-            if sink.send(message(bytes)).await.is_err() {
-                return;
+            for chunk in bytes.chunks(CHUNK) {
+                if sink.send(message(bytes.slice_ref(chunk))).await.is_err() {
+                    return;
+                }
             }
         }
         messages::close(&mut sink).await;
@@ -70,6 +79,10 @@ where
 
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt;
+    use tokio_tungstenite::WebSocketStream;
+    use tokio_tungstenite::tungstenite::protocol::Role;
+
     use super::*;
 
     #[tokio::test]
@@ -78,7 +91,8 @@ mod tests {
             [(false, Message::Binary(Bytes::from_static(b"alive\n"))), (true, Message::text("YWxpdmUK"))]
         {
             let (near, far) = tokio::io::duplex(1024);
-            let sending = tokio::spawn(send(near, text(StatusCode::OK, "alive\n").into_body(), as_text));
+            let sending =
+                tokio::spawn(send(near, text(StatusCode::OK, "alive\n").into_body(), as_text, Share::with_spare(0)));
             let client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
             let received: Vec<_> = client.filter_map(|message| std::future::ready(message.ok())).collect().await;
             let [first, message, Message::Close(Some(_))] = &received[..] else { panic!("{received:?}") };

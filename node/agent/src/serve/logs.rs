@@ -66,7 +66,7 @@ pub(crate) async fn handle(node: &Node, pod: &PodView, container: &ContainerView
         Ok(path) => path,
         Err(why) => return text(StatusCode::BAD_REQUEST, why),
     };
-    let (body, chunks) = mpsc::channel::<io::Result<Frame<Bytes>>>(8);
+    let (body, chunks) = mpsc::channel::<io::Result<Frame<Bytes>>>(1);
     let source = LogStream { node: node.clone(), pod: pod.clone(), container: container.clone(), path, options };
     tokio::spawn(async move {
         if let Err(error) = source.stream(&body).await {

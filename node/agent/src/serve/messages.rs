@@ -4,33 +4,38 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt, StreamExt};
+use futures::SinkExt;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_tungstenite::WebSocketStream;
+use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message};
+
+use super::budget::CHUNK;
+use super::metered::{Sink, Source};
 
 /// Time to wait for the client's response to a close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the channel and payload of the client's next message, or `None` once it has disconnected.
-pub(super) async fn next<S>(stream: &mut SplitStream<WebSocketStream<S>>) -> Option<(u8, Bytes)>
+pub(super) async fn next<S>(stream: &mut Source<S>) -> Option<(u8, Bytes)>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    while let Some(Ok(message)) = stream.next().await {
-        let bytes = match message {
-            Message::Binary(bytes) => bytes,
-            Message::Text(text) => Bytes::from(text),
-            Message::Close(_) => return None,
-            _ => continue,
-        };
+    while let Some(bytes) = stream.next().await {
         if let Some(&channel) = bytes.first() {
             return Some((channel, bytes.slice(1..)));
         }
     }
     None
+}
+
+/// Queues copies of a payload's chunks, so that the queue holds no message alive. Returns whether it is still open.
+pub(super) async fn enqueue(queue: &mpsc::Sender<Bytes>, payload: &[u8]) -> bool {
+    for chunk in payload.chunks(CHUNK) {
+        let Ok(permit) = queue.reserve().await else { return false };
+        permit.send(Bytes::copy_from_slice(chunk));
+    }
+    true
 }
 
 /// Builds a message for the given channel.
@@ -42,7 +47,7 @@ pub(super) fn message(channel: u8, payload: &[u8]) -> Message {
 }
 
 /// Closes the WebSocket with code 1000 (normal closure), whatever the command's result.
-pub(super) async fn close<S>(sink: &mut SplitSink<WebSocketStream<S>, Message>)
+pub(super) async fn close<S>(sink: &mut Sink<S>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

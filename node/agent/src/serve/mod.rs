@@ -5,6 +5,7 @@
 //! over WebSocket (`binary.k8s.io`).
 
 mod auth;
+mod budget;
 mod endpoints;
 mod exec;
 mod images;
@@ -13,6 +14,7 @@ mod log_search;
 mod log_websocket;
 mod logs;
 mod messages;
+mod metered;
 mod metrics_history;
 mod port_channels;
 mod port_forward;
@@ -43,6 +45,7 @@ use crate::config::Config;
 use crate::lookup::{ContainerView, Lookup, PodView};
 use crate::stats::Stats;
 use auth::{User, WebhookAuth};
+use budget::Budget;
 pub use images::SHARED_IMAGES_PATH;
 pub use inventory::ListDockerContainers;
 
@@ -65,6 +68,7 @@ pub(crate) struct Node {
     log_searcher: Arc<Searcher>,
     auth: Arc<WebhookAuth>,
     image_limits: Arc<images::Limits>,
+    stream_budget: Arc<Budget>,
 }
 
 impl Node {
@@ -83,6 +87,7 @@ impl Node {
             extra_metrics: Arc::default(),
             auth,
             image_limits: Arc::default(),
+            stream_budget: Budget::for_this_machine(),
         }
     }
 }
@@ -154,34 +159,47 @@ async fn route(node: Node, request: Request<Incoming>) -> HttpResponse {
     let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
     let streams = request.method() == Method::GET || request.method() == Method::POST;
     match segments.as_slice() {
-        ["containerLogs", namespace, pod, container] => match find_container(&node, namespace, pod, container) {
-            Ok((pod, container)) => {
-                let response = logs::handle(&node, &pod, &container, &Query::from_request(&request)).await;
-                log_websocket::upgrade_if_requested(response, request)
-            }
-            Err(response) => *response,
-        },
+        [kind @ ("containerLogs" | "exec" | "attach" | "portForward"), namespace, names @ ..] if streams => {
+            session(&node, kind, namespace, names, request).await.unwrap_or_else(|response| *response)
+        }
         _ if path == corten_log_query::NODE_PATH => {
             log_search::handle(&node, request.uri().query().unwrap_or_default()).await
         }
-        ["exec", namespace, pod, container] if streams => match find_container(&node, namespace, pod, container) {
-            Ok((pod, container)) => exec::exec(&node, &pod, &container, request),
-            Err(response) => *response,
-        },
-        ["attach", namespace, pod, container] if streams => match find_container(&node, namespace, pod, container) {
-            Ok((pod, container)) => exec::attach(&node, &pod, &container, request),
-            Err(response) => *response,
-        },
         ["inventory", name] => inventory::handle(&node, request.method(), name, request.uri().query()).await,
-        ["portForward", namespace, pod] if streams => match node.lookup.pod(namespace, pod) {
-            Some(pod) => port_forward::handle(&node, &pod, request),
-            None => pod_not_found(namespace, pod),
-        },
         _ => {
             let response = endpoints::handle(&node, &segments, &Query::from_request(&request)).await;
             response.unwrap_or_else(|| text(StatusCode::NOT_FOUND, "404 page not found"))
         }
     }
+}
+
+/// Starts a streaming session. `names` are those of the pod and, except for port forwarding, the container.
+async fn session(
+    node: &Node,
+    kind: &str,
+    namespace: &str,
+    names: &[&str],
+    request: Request<Incoming>,
+) -> Result<HttpResponse, Box<HttpResponse>> {
+    let share = node.stream_budget.open_session(namespace);
+    let share = share.map_err(|error| text(StatusCode::TOO_MANY_REQUESTS, error.to_string()))?;
+    Ok(match (kind, names) {
+        ("containerLogs", [pod, container]) => {
+            let (pod, container) = find_container(node, namespace, pod, container)?;
+            let response = logs::handle(node, &pod, &container, &Query::from_request(&request)).await;
+            log_websocket::upgrade_if_requested(response, request, share)
+        }
+        ("exec" | "attach", [pod, container]) => {
+            let (pod, container) = find_container(node, namespace, pod, container)?;
+            let handle = if kind == "exec" { exec::exec } else { exec::attach };
+            handle(node, &pod, &container, request, share)
+        }
+        ("portForward", [pod]) => {
+            let pod = node.lookup.pod(namespace, pod).ok_or_else(|| pod_not_found(namespace, pod))?;
+            port_forward::handle(node, &pod, request, share)
+        }
+        _ => text(StatusCode::NOT_FOUND, "404 page not found"),
+    })
 }
 
 fn find_container(

@@ -5,17 +5,17 @@
 //! `pkg/kubelet/server/portforward/websocket.go` of Kubernetes (protocol only).
 
 use bytes::Bytes;
-use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt, StreamExt};
+use futures::SinkExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::{Message, Role};
+use tokio_tungstenite::tungstenite::protocol::Message;
 
 use crate::serve::Query;
+use crate::serve::budget::{CHUNK, Share};
 use crate::serve::messages::{self, message};
+use crate::serve::metered::{self, Sink, Source};
 
 /// WebSocket subprotocol name.
 pub(crate) const SUBPROTOCOL: &str = "v4.channel.k8s.io";
@@ -40,20 +40,19 @@ pub(crate) fn ports(query: &Query) -> Result<Vec<u16>, String> {
 }
 
 /// Serves one client until it disconnects or all port connections have closed.
-pub(crate) async fn serve<S, C, F>(connection: S, ports: &[u16], connect: C)
+pub(crate) async fn serve<S, C, F>(connection: S, ports: &[u16], share: Share, connect: C)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     C: Fn(u16) -> F,
     F: Future<Output = Result<TcpStream, String>> + Send + 'static,
 {
-    let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
-    let (sink, stream) = socket.split();
-    let (output, queue) = mpsc::channel(16);
+    let (sink, stream) = metered::accept(connection, share).await;
+    let (output, queue) = mpsc::channel(4);
     // Dropping the set on return closes the connections.
     let mut forwards = JoinSet::new();
     let mut inputs = Vec::new();
     for ((&port, data), error) in ports.iter().zip((0..=u8::MAX).step_by(2)).zip((1..=u8::MAX).step_by(2)) {
-        let (input, received) = mpsc::channel(16);
+        let (input, received) = mpsc::channel(2);
         inputs.push(Some(input));
         let channels = PortChannels { data, error, output: output.clone() };
         forwards.spawn(channels.forward(port, received, connect(port)));
@@ -100,7 +99,7 @@ impl PortChannels {
             std::future::pending::<()>().await;
         };
         let to_client = async {
-            let mut buffer = vec![0; 32 * 1024];
+            let mut buffer = vec![0; CHUNK];
             while let Ok(count @ 1..) = reader.read(&mut buffer).await {
                 if self.output.send(message(self.data, &buffer[..count])).await.is_err() {
                     return;
@@ -115,7 +114,7 @@ impl PortChannels {
 }
 
 /// Dispatches client messages to their ports until the client disconnects.
-async fn read<S>(mut stream: SplitStream<WebSocketStream<S>>, mut inputs: Vec<Option<mpsc::Sender<Bytes>>>)
+async fn read<S>(mut stream: Source<S>, mut inputs: Vec<Option<mpsc::Sender<Bytes>>>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -123,8 +122,7 @@ where
         // Error channels are output-only.
         let Some(slot) = inputs.get_mut(usize::from(channel / 2)).filter(|_| channel % 2 == 0) else { continue };
         if let Some(input) = slot
-            && !payload.is_empty()
-            && input.send(payload).await.is_err()
+            && !messages::enqueue(input, &payload).await
         {
             *slot = None;
         }
@@ -132,7 +130,7 @@ where
 }
 
 /// Sends output from the ports, and closes the WebSocket after the last one finishes.
-async fn write<S>(mut sink: SplitSink<WebSocketStream<S>, Message>, mut queue: mpsc::Receiver<Message>)
+async fn write<S>(mut sink: Sink<S>, mut queue: mpsc::Receiver<Message>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -146,7 +144,10 @@ where
 
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt;
     use tokio::net::TcpListener;
+    use tokio_tungstenite::WebSocketStream;
+    use tokio_tungstenite::tungstenite::protocol::Role;
     use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
     use super::*;
@@ -187,7 +188,7 @@ mod tests {
                     Err("connection refused".to_owned())
                 }
             };
-            serve(near, &[0x1234, 7], connect).await;
+            serve(near, &[0x1234, 7], Share::with_spare(0), connect).await;
         });
         let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
         client.send(message(0, b"ping")).await.expect("sends");

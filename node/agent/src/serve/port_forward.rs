@@ -6,32 +6,43 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use crate::lookup::PodView;
 use crate::ports::Runtime;
+use crate::serve::budget::{CHUNK, STREAM_BYTES, Share};
 use crate::serve::spdy::{self, Output, Stream};
 use crate::serve::upgrade::{self, Protocol};
 use crate::serve::{HttpResponse, Node, Query, port_channels, text, websocket};
 
 const WEBSOCKET: [&str; 2] = ["SPDY/3.1+portforward.k8s.io", port_channels::SUBPROTOCOL];
 const SPDY: [&str; 1] = ["portforward.k8s.io"];
+/// Time allowed for the second stream of a pair, as in the kubelet.
+const PAIR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection whose second stream has not been opened yet.
-#[derive(Default)]
 struct StreamPair {
+    deadline: Instant,
     error: Option<Output>,
     data: Option<Stream>,
 }
 
 /// Accepts the upgrade and serves connections until the client disconnects.
-pub(crate) fn handle(node: &Node, pod: &Arc<PodView>, mut request: Request<Incoming>) -> HttpResponse {
+pub(crate) fn handle(
+    node: &Node,
+    pod: &Arc<PodView>,
+    mut request: Request<Incoming>,
+    mut share: Share,
+) -> HttpResponse {
     let protocol = match upgrade::negotiate(request.headers(), &WEBSOCKET, &SPDY) {
         Ok(protocol) => protocol,
         Err(why) => return text(StatusCode::BAD_REQUEST, why),
@@ -43,6 +54,11 @@ pub(crate) fn handle(node: &Node, pod: &Arc<PodView>, mut request: Request<Incom
         },
         _ => Vec::new(),
     };
+    // The second share is for the streams inside a tunnel.
+    let inner = match share.grow(2 * STREAM_BYTES * ports.len()).and_then(|()| share.another(0)) {
+        Ok(inner) => inner,
+        Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+    };
     let (response, upgraded) = upgrade::accept(&mut request, protocol);
     let target = Target { runtime: Arc::clone(node.lookup.runtime()), uid: pod.uid.clone() };
     tokio::spawn(async move {
@@ -50,10 +66,10 @@ pub(crate) fn handle(node: &Node, pod: &Arc<PodView>, mut request: Request<Incom
         let connection = TokioIo::new(connection);
         match protocol {
             Protocol::WebSocket(port_channels::SUBPROTOCOL) => {
-                port_channels::serve(connection, &ports, |port| target.clone().connect(port)).await;
+                port_channels::serve(connection, &ports, share, |port| target.clone().connect(port)).await;
             }
-            Protocol::WebSocket(_) => target.serve(websocket::tunnel(connection).await).await,
-            Protocol::Spdy(_) => target.serve(connection).await,
+            Protocol::WebSocket(_) => target.serve(websocket::tunnel(connection, share).await, inner).await,
+            Protocol::Spdy(_) => target.serve(connection, share).await,
         }
     });
     response
@@ -67,23 +83,38 @@ struct Target {
 }
 
 impl Target {
-    async fn serve<S>(&self, connection: S)
+    async fn serve<S>(&self, connection: S, share: Share)
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
-        let (mut streams, _connection) = spdy::accept(connection);
+        let (mut streams, _connection) = spdy::accept(connection, share);
         let mut pairs: HashMap<String, StreamPair> = HashMap::new();
-        while let Some(stream) = streams.recv().await {
+        loop {
+            let deadline = pairs.values().map(|pair| pair.deadline).min();
+            let stream = tokio::select! {
+                stream = streams.recv() => stream,
+                () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                    reset_expired(&mut pairs).await;
+                    continue;
+                }
+            };
+            let Some(stream) = stream else { return };
             let id = stream.headers.get("requestid").cloned().unwrap_or_default();
-            let pair = pairs.entry(id.clone()).or_default();
-            match stream.headers.get("streamtype").map(String::as_str) {
-                Some("error") => pair.error = Some(stream.output),
-                Some("data") => pair.data = Some(stream),
-                _ => stream.output.reset().await,
+            let kind = stream.headers.get("streamtype").map(String::as_str);
+            if !matches!(kind, Some("error" | "data")) {
+                stream.output.reset().await;
+                continue;
+            }
+            let new = StreamPair { deadline: Instant::now() + PAIR_TIMEOUT, error: None, data: None };
+            let pair = pairs.entry(id.clone()).or_insert(new);
+            if kind == Some("error") {
+                pair.error = Some(stream.output);
+            } else {
+                pair.data = Some(stream);
             }
             if pair.error.is_some()
                 && pair.data.is_some()
-                && let Some(StreamPair { error: Some(error), data: Some(data) }) = pairs.remove(&id)
+                && let Some(StreamPair { error: Some(error), data: Some(data), .. }) = pairs.remove(&id)
             {
                 let target = self.clone();
                 tokio::spawn(async move { target.forward(data, &error).await });
@@ -92,8 +123,13 @@ impl Target {
     }
 
     async fn connect(self, port: u16) -> Result<TcpStream, String> {
-        let connected = self.runtime.connect(&self.uid, port).await;
-        connected.map_err(|error| format!("error forwarding port {port} to pod {}: {}", self.uid, error.message))
+        let failed = |why: String| format!("error forwarding port {port} to pod {}: {why}", self.uid);
+        let connection = self.runtime.connect(&self.uid, port).await.map_err(|error| failed(error.message))?;
+        // The kernel would let each buffer grow to megabytes, and charges them to this process.
+        sockopt::set_socket_send_buffer_size(&connection, STREAM_BYTES)
+            .and_then(|()| sockopt::set_socket_recv_buffer_size(&connection, STREAM_BYTES))
+            .map_err(|error| failed(error.to_string()))?;
+        Ok(connection)
     }
 
     async fn forward(&self, data: Stream, error: &Output) {
@@ -113,6 +149,16 @@ impl Target {
     }
 }
 
+async fn reset_expired(pairs: &mut HashMap<String, StreamPair>) {
+    let now = Instant::now();
+    let expired: Vec<_> = pairs.extract_if(|_, pair| pair.deadline <= now).collect();
+    for (_, StreamPair { error, data, .. }) in expired {
+        if let Some(output) = error.or(data.map(|stream| stream.output)) {
+            output.reset().await;
+        }
+    }
+}
+
 /// Copies in both directions; each direction closes independently.
 async fn copy(connection: TcpStream, data: Stream) {
     let Stream { mut input, output, .. } = data;
@@ -126,7 +172,7 @@ async fn copy(connection: TcpStream, data: Stream) {
         let _ = writer.shutdown().await;
     };
     let to_client = async {
-        let mut buffer = vec![0; 32 * 1024];
+        let mut buffer = vec![0; CHUNK];
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
             if output.send(Bytes::copy_from_slice(&buffer[..count])).await.is_err() {
                 return;
@@ -137,6 +183,6 @@ async fn copy(connection: TcpStream, data: Stream) {
     // Finish when the pod closes its side: a client may keep its half open indefinitely.
     tokio::select! {
         () = to_client => {}
-        () = async { to_pod.await; std::future::pending::<()>().await } => {}
+        () = async { to_pod.await; output.closed().await } => {}
     }
 }

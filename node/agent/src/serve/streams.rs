@@ -13,9 +13,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::ports::{PortError, Session};
+use crate::serve::budget::CHUNK;
 
-/// Bytes read at a time from a container.
-const CHUNK: usize = 32 * 1024;
 /// After a command exits, its output is considered complete once idle for this long, even if another process holds the
 /// pipe open.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -9,17 +9,17 @@ use std::io;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt, StreamExt};
+use futures::SinkExt;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message};
 
+use crate::serve::budget::{CHUNK, Share};
 use crate::serve::messages::{self, message};
+use crate::serve::metered::{self, Sink, Source};
 use crate::serve::streams::{Channel, Remote, StreamOptions};
 
 /// Supported subprotocols in order of preference. A client that offers none gets the original, unversioned protocol.
@@ -39,15 +39,15 @@ pub(crate) async fn remote<S>(
     connection: S,
     subprotocol: &'static str,
     options: StreamOptions,
+    share: Share,
 ) -> (Remote, JoinHandle<()>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
-    let (sink, stream) = socket.split();
-    let (stdin, stdin_end) = mpsc::channel(16);
-    let (resize, resize_end) = mpsc::channel(4);
-    let (output, queue) = mpsc::channel(16);
+    let (sink, stream) = metered::accept(connection, share).await;
+    let (stdin, stdin_end) = mpsc::channel(2);
+    let (resize, resize_end) = mpsc::channel(1);
+    let (output, queue) = mpsc::channel(4);
     let task = tokio::spawn(async move {
         let inputs = Inputs {
             stdin: options.stdin.then_some(stdin),
@@ -82,7 +82,7 @@ fn text_message(channel: u8, payload: &[u8]) -> Message {
 }
 
 /// Dispatches client messages to their channels until the client disconnects.
-async fn read<S>(mut stream: SplitStream<WebSocketStream<S>>, mut inputs: Inputs)
+async fn read<S>(mut stream: Source<S>, mut inputs: Inputs)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -93,15 +93,14 @@ where
             CLOSE if inputs.supports_close && payload.first() == Some(&Channel::Stdin.number()) => inputs.stdin = None,
             0 => {
                 if let Some(stdin) = &inputs.stdin
-                    && !payload.is_empty()
-                    && stdin.send(payload).await.is_err()
+                    && !messages::enqueue(stdin, &payload).await
                 {
                     inputs.stdin = None;
                 }
             }
             4 => {
                 if let Some(resize) = &inputs.resize {
-                    let _ = resize.send(payload).await;
+                    messages::enqueue(resize, &payload).await;
                 }
             }
             _ => {}
@@ -111,7 +110,7 @@ where
 
 /// Sends session output, then closes the WebSocket with code 1000.
 async fn write<S>(
-    mut sink: SplitSink<WebSocketStream<S>, Message>,
+    mut sink: Sink<S>,
     mut queue: mpsc::Receiver<(Channel, Bytes)>,
     (options, subprotocol): (StreamOptions, &str),
 ) where
@@ -142,27 +141,22 @@ fn failure_message(status: &[u8]) -> Option<Bytes> {
 }
 
 /// Unwraps a byte stream that is carried in binary messages (SPDY through a WebSocket tunnel).
-pub(crate) async fn tunnel<S>(connection: S) -> DuplexStream
+pub(crate) async fn tunnel<S>(connection: S, share: Share) -> DuplexStream
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
-    let (mut sink, mut stream) = socket.split();
+    let (mut sink, mut stream) = metered::accept(connection, share).await;
     let (near, far) = tokio::io::duplex(64 * 1024);
     let (mut far_reader, mut far_writer) = tokio::io::split(far);
     tokio::spawn(async move {
         let inbound = async {
-            while let Some(Ok(message)) = stream.next().await {
-                match message {
-                    Message::Binary(bytes) => far_writer.write_all(&bytes).await?,
-                    Message::Close(_) => break,
-                    _ => {}
-                }
+            while let Some(bytes) = stream.next().await {
+                far_writer.write_all(&bytes).await?;
             }
             far_writer.shutdown().await
         };
         let outbound = async {
-            let mut buffer = vec![0; 32 * 1024];
+            let mut buffer = vec![0; CHUNK];
             loop {
                 let count = far_reader.read(&mut buffer).await?;
                 if count == 0 {
@@ -182,12 +176,16 @@ where
 
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt;
+    use tokio_tungstenite::WebSocketStream;
+    use tokio_tungstenite::tungstenite::protocol::Role;
+
     use super::*;
 
     async fn received_messages(subprotocol: &'static str, status: &'static str) -> Vec<String> {
         let (near, far) = tokio::io::duplex(1024);
         let options = StreamOptions { stdin: false, stdout: true, stderr: false, tty: false };
-        let (remote, serving) = remote(near, subprotocol, options).await;
+        let (remote, serving) = remote(near, subprotocol, options, Share::with_spare(0)).await;
         for (channel, text) in [(Channel::Stdout, "hello"), (Channel::Error, status)] {
             remote.output.send((channel, Bytes::from_static(text.as_bytes()))).await.expect("taken");
         }

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf};
 use tokio::sync::{mpsc, oneshot};
 
 use super::frame::{self, Frame};
-use super::headers::{Decompressor, Headers};
+use super::headers::Headers;
 use super::{channel_name, write};
 use crate::ports::Session;
 use crate::serve::streams::Channel;
@@ -50,7 +50,7 @@ where
     let streams: Streams = numbers.zip(channels.filter_map(|(channel, enabled)| enabled.then_some(channel))).collect();
     let number =
         |channel: Channel| streams.iter().find(|(_, candidate)| **candidate == channel).map(|(number, _)| *number);
-    let (frames, queue) = mpsc::channel(64);
+    let (frames, queue) = mpsc::channel(8);
     let mut opening: Vec<(u32, Channel)> = streams.iter().map(|(number, channel)| (*number, *channel)).collect();
     opening.sort_by_key(|(number, _)| *number);
     for (stream, channel) in opening {
@@ -65,7 +65,7 @@ where
             return Ok(None);
         }
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
-        let (sender, receiver) = mpsc::channel(16);
+        let (sender, receiver) = mpsc::channel(2);
         writers.push(write_to_pipe(AsyncFile::new(writer)?, receiver));
         outputs.insert(channel, sender);
         Ok(Some(reader))
@@ -156,9 +156,9 @@ async fn read<S>(
 where
     S: AsyncRead + AsyncWrite,
 {
-    let (mut inflate, mut status) = (Decompressor::new(), Vec::new());
+    let (mut decoder, mut status) = (frame::Decoder::new(), Vec::new());
     loop {
-        let frame = match frame::read(&mut from, &mut inflate).await {
+        let frame = match frame::read(&mut from, &mut decoder).await {
             Ok(Some(frame)) => frame,
             Ok(None) => return SessionResult::Failed("the container runtime closed the connection".to_owned()),
             Err(error) => return connection_failed(&error),
@@ -216,7 +216,8 @@ mod tests {
         let (near, far) = tokio::io::duplex(4096);
         tokio::spawn(async move {
             let options = StreamOptions { stdin, stdout: true, stderr: !tty, tty };
-            let (remote, protocol) = remote(far, options).await.expect("opened");
+            let (remote, protocol) =
+                remote(far, options, crate::serve::budget::Share::with_spare(1 << 20)).await.expect("opened");
             run(Ok(command), remote, SessionKind::Exec).await;
             let _ = protocol.await;
         });

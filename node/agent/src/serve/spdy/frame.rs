@@ -9,6 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::headers::{Compressor, Decompressor, Headers};
+use crate::serve::budget::CHUNK;
 
 const SYN_STREAM: u16 = 1;
 const SYN_REPLY: u16 = 2;
@@ -21,8 +22,6 @@ const VERSION: u32 = 3;
 const FIN: u8 = 1;
 /// Maximum control frame size in bytes. Header blocks from Kubernetes clients are about a hundred bytes.
 const CONTROL_LIMIT: usize = 64 * 1024;
-/// Maximum data frame size in bytes. Clients send 32 KiB.
-const DATA_LIMIT: usize = 4 * 1024 * 1024;
 
 /// A SPDY frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,31 +42,52 @@ pub(crate) enum Frame {
     Other,
 }
 
-/// Reads the next frame; `None` at the end of the connection.
-pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), inflate: &mut Decompressor) -> io::Result<Option<Frame>> {
-    let mut head = [0; 8];
-    match from.read_exact(&mut head).await {
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        Err(error) => return Err(error),
+/// The state of one direction of a connection.
+pub(crate) struct Decoder {
+    inflate: Decompressor,
+    /// The unread rest of a data frame.
+    rest: Option<Head>,
+}
+
+#[derive(Clone, Copy)]
+struct Head {
+    /// The stream of a data frame, or the version and type of a control frame.
+    first: u32,
+    flags: u8,
+    length: usize,
+}
+
+impl Decoder {
+    pub(crate) fn new() -> Self {
+        Self { inflate: Decompressor::new(), rest: None }
     }
-    let mut head = &head[..];
-    let first = head.get_u32();
-    let second = head.get_u32();
-    let flags = u8::try_from(second >> 24).unwrap_or(0);
-    let length = usize::try_from(second & 0x00ff_ffff).unwrap_or(usize::MAX);
+}
+
+/// Reads the next frame; `None` at the end of the connection. A long data frame is returned as several.
+pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), decoder: &mut Decoder) -> io::Result<Option<Frame>> {
+    let head = match decoder.rest.take() {
+        Some(rest) => rest,
+        None => match from.read_u64().await {
+            Ok(bits) => {
+                Head { first: (bits >> 32) as u32, flags: (bits >> 24) as u8, length: bits as usize & 0x00ff_ffff }
+            }
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            Err(error) => return Err(error),
+        },
+    };
+    let Head { first, flags, length } = head;
     let control = first & CONTROL != 0;
-    if length > if control { CONTROL_LIMIT } else { DATA_LIMIT } {
+    if control && length > CONTROL_LIMIT {
         return Err(io::Error::other(format!("SPDY frame of {length} bytes is too long")));
     }
-    let mut payload = BytesMut::zeroed(length);
+    let mut payload = BytesMut::zeroed(if control { length } else { length.min(CHUNK) });
     from.read_exact(&mut payload).await?;
     let payload = payload.freeze();
     if control {
-        parse_control(first, flags, payload, inflate).map(Some)
-    } else {
-        Ok(Some(Frame::Data { stream: first, bytes: payload, fin: flags & FIN != 0 }))
+        return parse_control(first, flags, payload, &mut decoder.inflate).map(Some);
     }
+    decoder.rest = (length > CHUNK).then(|| Head { length: length - CHUNK, ..head });
+    Ok(Some(Frame::Data { stream: first, bytes: payload, fin: flags & FIN != 0 && decoder.rest.is_none() }))
 }
 
 fn parse_control(first: u32, flags: u8, mut payload: Bytes, inflate: &mut Decompressor) -> io::Result<Frame> {
@@ -155,14 +175,14 @@ mod tests {
     use super::*;
 
     async fn round_trip(frames: &[Frame]) -> Vec<Frame> {
-        let (mut deflate, mut inflate) = (Compressor::new().expect("zlib"), Decompressor::new());
+        let (mut deflate, mut decoder) = (Compressor::new().expect("zlib"), Decoder::new());
         let mut bytes = Vec::new();
         for frame in frames {
             bytes.extend_from_slice(&encode(frame, &mut deflate).expect("encoded"));
         }
         let mut reader = bytes.as_slice();
         let mut seen = Vec::new();
-        while let Some(frame) = read(&mut reader, &mut inflate).await.expect("readable") {
+        while let Some(frame) = read(&mut reader, &mut decoder).await.expect("readable") {
             seen.push(frame);
         }
         seen
@@ -196,7 +216,14 @@ mod tests {
             &[0, 0, 0, 1, 0, 0, 0, 9, 1],
         ];
         for case in cases {
-            assert!(read(&mut &**case, &mut Decompressor::new()).await.is_err(), "{case:?}");
+            assert!(read(&mut &**case, &mut Decoder::new()).await.is_err(), "{case:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_long_data_frame_is_read_in_chunks() {
+        let data = |length, fin| Frame::Data { stream: 1, bytes: vec![7; length].into(), fin };
+        let read = round_trip(&[data(2 * CHUNK + 1, true), data(CHUNK, true)]).await;
+        assert!(read == [data(CHUNK, false), data(CHUNK, false), data(1, true), data(CHUNK, true)]);
     }
 }

@@ -12,8 +12,8 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 /// Header values by lowercase name.
 pub(crate) type Headers = BTreeMap<String, String>;
 
-/// Maximum decompressed size of a header block, in bytes.
-const LIMIT: usize = 256 * 1024;
+/// Maximum decompressed size of a header block, in bytes. Those of Kubernetes clients have about a hundred.
+const LIMIT: usize = 4096;
 
 /// Length-prefixed words of the dictionary.
 const WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
@@ -105,7 +105,7 @@ impl Decompressor {
             if plain.len() < plain.capacity() {
                 return Ok(plain);
             }
-            if plain.len() > LIMIT {
+            if plain.len() >= LIMIT {
                 return Err(io::Error::other("SPDY header block is too long"));
             }
             plain.reserve(plain.capacity());
@@ -142,14 +142,21 @@ mod tests {
     }
 
     #[test]
-    fn blocks_of_any_size_share_one_stream() {
+    fn blocks_within_the_limit_share_one_stream() {
         let (mut deflate, mut inflate) = (Compressor::new().expect("zlib"), Decompressor::new());
-        for size in [0_u64, 1, 500, 5_000, 60_000, 3] {
+        for size in [0_u64, 1, 500, 2_000, 4_000, 3] {
             let value: String =
                 (0..size).map(|index| char::from(b'a' + u8::try_from(index * index % 26).unwrap_or(0))).collect();
             let headers = Headers::from([("streamtype".to_owned(), value)]);
             let packed = deflate.block(&headers).expect("packed");
             assert_eq!(inflate.block(&packed).expect("unpacked"), headers, "{size}");
         }
+    }
+
+    #[test]
+    fn a_block_that_expands_beyond_the_limit_is_refused() {
+        let headers = Headers::from([("requestid".to_owned(), "1".repeat(LIMIT))]);
+        let packed = Compressor::new().expect("zlib").block(&headers).expect("packed");
+        assert!(packed.len() < LIMIT && Decompressor::new().block(&packed).is_err());
     }
 }

@@ -8,16 +8,18 @@ mod headers;
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
+use crate::serve::budget::{STREAM_BYTES, Share};
 use crate::serve::streams::{Channel, Remote, StreamOptions};
-use frame::Frame;
-use headers::{Compressor, Decompressor, Headers};
+use frame::{Decoder, Frame};
+use headers::{Compressor, Headers};
 
 /// Time allowed for a client to open the streams it requested.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,11 +36,12 @@ pub(crate) struct Stream {
     pub(crate) output: Output,
 }
 
-/// Sending half of a stream.
-#[derive(Clone)]
+/// Sending half of a stream. The stream counts against the limits for as long as this exists.
 pub(crate) struct Output {
     stream: u32,
     frames: mpsc::Sender<Frame>,
+    _slot: OwnedSemaphorePermit,
+    _share: Share,
 }
 
 impl Output {
@@ -56,6 +59,11 @@ impl Output {
         let _ = self.send_frame(Frame::Reset { stream: self.stream }).await;
     }
 
+    /// Completes when the connection has ended.
+    pub(crate) async fn closed(&self) {
+        self.frames.closed().await;
+    }
+
     async fn send_frame(&self, frame: Frame) -> io::Result<()> {
         self.frames.send(frame).await.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
@@ -63,15 +71,15 @@ impl Output {
 
 /// Serves a connection and yields streams as the client opens them. The task ends when the client disconnects, or
 /// shortly after `GoAway` is sent.
-pub(crate) fn accept<S>(connection: S) -> (mpsc::Receiver<Stream>, JoinHandle<()>)
+pub(crate) fn accept<S>(connection: S, share: Share) -> (mpsc::Receiver<Stream>, JoinHandle<()>)
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
     let (reader, writer) = tokio::io::split(connection);
     let (opened, streams) = mpsc::channel(16);
-    let (frames, queue) = mpsc::channel(64);
+    let (frames, queue) = mpsc::channel(8);
     let task = tokio::spawn(async move {
-        let reading = read(reader, opened, frames);
+        let reading = read(reader, opened, frames, &share);
         tokio::pin!(reading);
         tokio::select! {
             _ = write(writer, queue) => {
@@ -84,27 +92,34 @@ where
 }
 
 /// Dispatches frames to their streams until the client disconnects.
-async fn read<S>(mut from: ReadHalf<S>, opened: mpsc::Sender<Stream>, frames: mpsc::Sender<Frame>) -> io::Result<()>
+async fn read<S>(
+    mut from: ReadHalf<S>,
+    opened: mpsc::Sender<Stream>,
+    frames: mpsc::Sender<Frame>,
+    session: &Share,
+) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite,
 {
-    let mut inflate = Decompressor::new();
+    let mut decoder = Decoder::new();
     let mut inputs: HashMap<u32, mpsc::Sender<Bytes>> = HashMap::new();
+    let slots = Arc::new(Semaphore::new(STREAM_LIMIT));
     let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-    while let Some(frame) = frame::read(&mut from, &mut inflate).await? {
+    while let Some(frame) = frame::read(&mut from, &mut decoder).await? {
         match frame {
             Frame::SynStream { stream, headers, fin } => {
                 inputs.retain(|_, input| !input.is_closed());
-                if inputs.len() >= STREAM_LIMIT {
+                let (Ok(slot), Ok(share)) = (Arc::clone(&slots).try_acquire_owned(), session.another(STREAM_BYTES))
+                else {
                     frames.send(Frame::Reset { stream }).await.map_err(broken_pipe)?;
                     continue;
-                }
-                let (input, receiver) = mpsc::channel(16);
+                };
+                let (input, receiver) = mpsc::channel(2);
                 if !fin {
                     inputs.insert(stream, input);
                 }
                 frames.send(Frame::SynReply { stream }).await.map_err(broken_pipe)?;
-                let output = Output { stream, frames: frames.clone() };
+                let output = Output { stream, frames: frames.clone(), _slot: slot, _share: share };
                 if opened.send(Stream { headers, input: receiver, output }).await.is_err() {
                     frames.send(Frame::Reset { stream }).await.map_err(broken_pipe)?;
                 }
@@ -150,11 +165,11 @@ where
 }
 
 /// Serves the streams of a remote command. Returns `None` if the client does not open the streams it requested.
-pub(crate) async fn remote<S>(connection: S, options: StreamOptions) -> Option<(Remote, JoinHandle<()>)>
+pub(crate) async fn remote<S>(connection: S, options: StreamOptions, share: Share) -> Option<(Remote, JoinHandle<()>)>
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
-    let (mut opened, connection) = accept(connection);
+    let (mut opened, connection) = accept(connection, share);
     let mut missing = vec![Channel::Error];
     for (channel, want) in [
         (Channel::Stdin, options.stdin),
@@ -190,7 +205,7 @@ where
         // The client sends nothing on these.
         drop(input(channel));
     }
-    let (output, mut queue) = mpsc::channel::<(Channel, Bytes)>(16);
+    let (output, mut queue) = mpsc::channel::<(Channel, Bytes)>(2);
     let task = tokio::spawn(async move {
         let forward = async {
             while let Some((channel, bytes)) = queue.recv().await {
@@ -239,12 +254,12 @@ mod tests {
     struct Client {
         connection: tokio::io::DuplexStream,
         deflate: Compressor,
-        inflate: Decompressor,
+        decoder: Decoder,
     }
 
     impl Client {
         fn new(connection: tokio::io::DuplexStream) -> Self {
-            Self { connection, deflate: Compressor::new().expect("zlib"), inflate: Decompressor::new() }
+            Self { connection, deflate: Compressor::new().expect("zlib"), decoder: Decoder::new() }
         }
 
         async fn send(&mut self, frame: Frame) {
@@ -259,7 +274,7 @@ mod tests {
         }
 
         async fn next(&mut self) -> Option<Frame> {
-            frame::read(&mut self.connection, &mut self.inflate).await.expect("readable")
+            frame::read(&mut self.connection, &mut self.decoder).await.expect("readable")
         }
     }
 
@@ -268,7 +283,7 @@ mod tests {
         let (near, far) = tokio::io::duplex(4096);
         let mut client = Client::new(near);
         let options = StreamOptions { stdin: true, stdout: true, stderr: false, tty: false };
-        let serving = tokio::spawn(remote(far, options));
+        let serving = tokio::spawn(remote(far, options, Share::with_spare(1 << 20)));
         client.open(1, "error").await;
         client.open(3, "stdin").await;
         client.open(5, "stdout").await;
@@ -297,6 +312,24 @@ mod tests {
     async fn client_that_opens_no_streams_times_out() {
         let (_near, far) = tokio::io::duplex(4096);
         let options = StreamOptions { stdin: false, stdout: true, stderr: false, tty: false };
-        assert!(remote(far, options).await.is_none());
+        assert!(remote(far, options, Share::with_spare(1 << 20)).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn half_closed_streams_count_against_the_stream_limit_and_the_budget() {
+        for (affordable, accepted) in [(2 * STREAM_LIMIT, STREAM_LIMIT), (3, 3)] {
+            let (near, far) = tokio::io::duplex(4096);
+            let mut client = Client::new(near);
+            let (mut streams, _task) = accept(far, Share::with_spare(affordable * STREAM_BYTES));
+            let mut outputs = Vec::new();
+            for stream in (1..).step_by(2).take(accepted) {
+                client.open(stream, "error").await;
+                outputs.push(streams.recv().await.expect("a stream").output);
+            }
+            client.send(Frame::SynStream { stream: 9001, headers: Headers::new(), fin: true }).await;
+            assert_eq!(client.next().await, Some(Frame::Reset { stream: 9001 }));
+            outputs.pop();
+            client.open(9003, "error").await;
+        }
     }
 }
