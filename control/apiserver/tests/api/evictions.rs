@@ -126,3 +126,13 @@ async fn eviction_handles_delete_options_like_delete() {
     let grace = &pod["metadata"]["deletionGracePeriodSeconds"];
     assert_eq!((code, grace), (200, &json!(1)), "a negative grace period means one second, not force deletion: {pod}");
 }
+
+#[tokio::test]
+async fn empty_selector_protects_every_pod_and_an_absent_one_none() {
+    for (selector, expected) in [(json!({}), 429), (json!({"matchLabels": {}}), 429), (Value::Null, 201)] {
+        let api = with_pod("True").await;
+        patch(&api, &format!("{NAMESPACE}/pods/p"), json!({"metadata": {"labels": null}})).await;
+        create_budget(&api, "b", 0, json!({"selector": selector})).await;
+        assert_eq!(evict(&api, json!({})).await.0, expected, "{selector}");
+    }
+}

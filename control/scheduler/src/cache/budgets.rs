@@ -36,7 +36,6 @@ impl Budgets {
             let mut violates = false;
             for (budget, allowed) in &mut remaining {
                 let covers = budget.namespace == pod.namespace
-                    && !budget.selector.is_everything()
                     && budget.selector.matches(&pod.labels)
                     && !budget.disrupted.contains(&pod.key.name);
                 if covers {

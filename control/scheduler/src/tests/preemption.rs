@@ -71,6 +71,20 @@ fn pdb_violations_are_avoided_where_possible() {
 }
 
 #[test]
+fn an_empty_pdb_selector_covers_every_pod_and_an_absent_one_none() {
+    let empty = serde_json::from_value(json!({})).expect("a selector");
+    for (selector, victim) in [(Some(&empty), "preempts b-0"), (None, "preempts a-0")] {
+        let mut world = World::new().nodes(&["a", "b"], "1");
+        world.placed("a", pod("a-0", with_priority(0, "1")));
+        world.placed("b", pod("b-0", with_priority(1, "1")));
+        let selector = Selector::from_api(selector);
+        let budget = Budget { namespace: hashed("default"), selector, allowed: 0, disrupted: vec!["b-0".to_owned()] };
+        world.core.cache.budgets.set(Key::new("default", "budget"), Some(budget));
+        assert!(world.try_pod(with_priority(2, "1")).ends_with(victim));
+    }
+}
+
+#[test]
 fn preempts_for_anti_affinity_and_topology_spread() {
     let mut world = World::new().nodes(&["a"], "4");
     world.placed("a", pod("there", with_priority(0, "1")));

@@ -160,7 +160,7 @@ fn budget_kind() -> Result<&'static KindRef, Status> {
     kind.ok_or_else(|| Status::internal("disruption budgets are not served"))
 }
 
-/// Returns the budgets that select a pod. An empty selector selects nothing.
+/// Returns the budgets that select a pod. An empty selector selects every pod, and an absent one none.
 fn budgets(storage: &Storage, namespace: Option<&str>, pod: &Value) -> Result<Vec<Value>, Status> {
     let kind = budget_kind()?;
     let snapshot = storage.snapshot();
@@ -170,7 +170,7 @@ fn budgets(storage: &Storage, namespace: Option<&str>, pod: &Value) -> Result<Ve
         let budget = storage::decode(entry)?;
         let selector = serde::Deserialize::deserialize(&budget["spec"]["selector"]);
         let selects = selector.ok().and_then(|selector| Labels::from_selector(&selector).ok());
-        if selects.is_some_and(|selects| !selects.is_empty() && selects.matches_by(|key| labels[key].as_str())) {
+        if selects.is_some_and(|selects| selects.matches_by(|key| labels[key].as_str())) {
             found.push(budget);
         }
     }
