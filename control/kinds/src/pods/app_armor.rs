@@ -2,8 +2,13 @@
 //!
 //! Behaviour and wording: applyAppArmorVersionSkew of pkg/registry/core/pod/strategy.go of Kubernetes v1.36.
 
+use std::collections::BTreeMap;
+
 use corten_api::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec};
+use corten_api::field::FieldErrors;
 use corten_api::meta::ObjectMeta;
+
+const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// Copies the profiles from a new pod's annotations to its containers. Returns deprecation warnings.
 pub(super) fn apply_annotations(pod: &mut Pod) -> Vec<String> {
@@ -20,6 +25,19 @@ pub(super) fn apply_annotations(pod: &mut Pod) -> Vec<String> {
     warnings
 }
 
+/// The annotations are immutable, because a node reads them whenever it starts a container.
+pub(super) fn validate_update(new: &Pod, old: &Pod, errs: &mut FieldErrors) {
+    let [new, old] = [new, old].map(|pod| {
+        pod.metadata.annotations.iter().flatten().filter(|(key, _)| key.starts_with(PREFIX)).collect::<BTreeMap<_, _>>()
+    });
+    for key in old.keys().filter(|key| new.get(*key) != old.get(*key)) {
+        errs.forbidden(format!("metadata.annotations[{key}]"), "may not remove or update AppArmor annotations");
+    }
+    for key in new.keys().filter(|key| !old.contains_key(*key)) {
+        errs.forbidden(format!("metadata.annotations[{key}]"), "may not add AppArmor annotations");
+    }
+}
+
 /// Returns the pod-level profile, which containers without their own inherit.
 pub(super) fn pod_profile(spec: &PodSpec) -> Option<&AppArmorProfile> {
     spec.security_context.as_ref()?.app_armor_profile.as_ref()
@@ -32,7 +50,7 @@ pub(super) fn annotated_profile(
     inherited: Option<&AppArmorProfile>,
     metadata: &ObjectMeta,
 ) -> Option<(Option<AppArmorProfile>, String)> {
-    let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
+    let key = format!("{PREFIX}{}", container.name);
     let named = parse_profile(metadata.annotations.as_ref()?.get(&key)?);
     let container_profile = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     if container_profile.is_some() || (named.is_some() && named.as_ref() == inherited) {

@@ -123,6 +123,9 @@ impl Kind for Pods {
             Some(before) => update::validate(spec, before, errs),
         }
         validate_mirror_annotation(pod, old, errs);
+        if let Some(old) = old {
+            app_armor::validate_update(pod, old, errs);
+        }
     }
 
     fn warnings(pod: &Pod, old: Option<&Pod>) -> Vec<String> {
@@ -176,6 +179,7 @@ impl Kind for Pods {
             status::validate(status, before, spec, errs);
         }
         validate_mirror_annotation(new, Some(old), errs);
+        app_armor::validate_update(new, old, errs);
     }
 
     fn deletion(object: &Value, grace: Option<i64>) -> Deletion {

@@ -14,7 +14,7 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use self::check::{Check, Violation};
-use super::{Attempt, Plugin, is_pod};
+use super::{Attempt, Plugin, is_pod, list};
 use crate::{audit, storage};
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
@@ -74,8 +74,11 @@ struct LevelVersion {
 impl LevelVersion {
     fn from_namespace(namespace: &Value, mode: &str) -> Self {
         let label = |name: String| namespace["metadata"]["labels"][format!("{PREFIX}{name}")].as_str();
-        let level = label(mode.to_owned()).unwrap_or("privileged");
-        let version = label(format!("{mode}-version")).unwrap_or("latest");
+        // Without a level of its own, `warn` follows `enforce`, which does not apply to pod templates.
+        let source = if mode == "warn" && label(mode.to_owned()).is_none() { "enforce" } else { mode };
+        let level = label(source.to_owned()).unwrap_or("privileged");
+        let version =
+            label(format!("{mode}-version")).or_else(|| label(format!("{source}-version"))).unwrap_or("latest");
         let minor = version.strip_prefix("v1.").and_then(|minor| minor.parse().ok()).unwrap_or(u32::MAX);
         let shown = format!("{level}:{version}");
         // An invalid level fails closed, as `restricted`.
@@ -136,28 +139,23 @@ impl Plugin for PodSecurity {
     }
 }
 
-/// Returns the pod or pod template to check, if it is new or changed. An existing pod is checked only when its
-/// ephemeral containers change; no other update can make it less secure.
+/// Returns the pod or pod template to check. An existing pod is checked only when it gets other images, so that one that
+/// predates the policy can still be labelled and deleted.
 fn pod_to_check<'a>(write: &Attempt<'_>, object: &'a Value) -> Option<&'a Value> {
     let names = write.names();
-    let old = write.old;
-    let (new, before) = match (names.group, names.kind) {
-        ("", "Pod") => {
-            let debugged = |old: &Value| old["spec"]["ephemeralContainers"] != object["spec"]["ephemeralContainers"];
-            return old.is_none_or(debugged).then_some(object);
-        }
-        ("", "PodTemplate") => (&object["template"], old.map(|old| &old["template"])),
-        ("batch", "CronJob") => {
-            let template = |cron: &'a Value| &cron["spec"]["jobTemplate"]["spec"]["template"];
-            return (template(object).is_object() && old.is_none_or(|old| old["spec"] != object["spec"]))
-                .then(|| template(object));
-        }
-        ("", "ReplicationController") | ("apps" | "batch", _) => {
-            (&object["spec"]["template"], old.map(|old| &old["spec"]["template"]))
-        }
+    let template = match (names.group, names.kind) {
+        ("", "Pod") => return write.old.is_none_or(|old| images(old).ne(images(object))).then_some(object),
+        ("", "PodTemplate") => &object["template"],
+        ("batch", "CronJob") => &object["spec"]["jobTemplate"]["spec"]["template"],
+        ("", "ReplicationController") | ("apps" | "batch", _) => &object["spec"]["template"],
         _ => return None,
     };
-    (new.is_object() && before != Some(new)).then_some(new)
+    (template.is_object() && write.subresource.is_none()).then_some(template)
+}
+
+fn images(pod: &Value) -> impl Iterator<Item = &Value> {
+    let fields = ["initContainers", "containers", "ephemeralContainers"];
+    fields.into_iter().flat_map(|field| list(&pod["spec"], field)).map(|container| &container["image"])
 }
 
 /// Validates a namespace's level and version labels. If enforcement becomes stricter, warns about existing pods that
