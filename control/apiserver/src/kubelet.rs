@@ -14,6 +14,9 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+/// Limits the head of a backend's response, and each chunk of its body that waits for a slow client.
+const MAX_BUFFER_BYTES: usize = 128 << 10;
+
 /// A connection to a kubelet.
 pub trait NodeStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
@@ -31,6 +34,13 @@ pub trait NodeDialer: Send + Sync + 'static {
     }
 }
 
+/// Returns the HTTP settings for a connection to a kubelet or a pod.
+pub(crate) fn http_client() -> hyper::client::conn::http1::Builder {
+    let mut builder = hyper::client::conn::http1::Builder::new();
+    builder.max_buf_size(MAX_BUFFER_BYTES);
+    builder
+}
+
 /// Sends a request without a body to a node's kubelet.
 pub(crate) async fn send(
     dialer: &dyn NodeDialer,
@@ -45,7 +55,7 @@ pub(crate) async fn send(
     };
     let connection = dialer.dial(node).await.map_err(|error| failed(&error))?;
     let (mut sender, driver) =
-        hyper::client::conn::http1::handshake(TokioIo::new(connection)).await.map_err(|error| failed(&error))?;
+        http_client().handshake(TokioIo::new(connection)).await.map_err(|error| failed(&error))?;
     tokio::spawn(async move {
         let _ = driver.with_upgrades().await;
     });

@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 pub(crate) struct Budget {
     /// The unit, for messages.
     what: &'static str,
+    /// What counts as a user, for messages.
+    holder: &'static str,
     pub(crate) per_user: usize,
     /// In total, and by user.
     used: Mutex<(usize, HashMap<String, usize>)>,
@@ -23,7 +25,12 @@ pub(crate) struct Share {
 
 impl Budget {
     pub(crate) fn new(what: &'static str, per_user: usize) -> Arc<Self> {
-        Arc::new(Self { what, per_user, used: Mutex::default() })
+        Arc::new(Self { what, holder: "user", per_user, used: Mutex::default() })
+    }
+
+    /// A budget whose users are namespaces.
+    pub(crate) fn per_namespace(what: &'static str, per_user: usize) -> Arc<Self> {
+        Arc::new(Self { what, holder: "namespace", per_user, used: Mutex::default() })
     }
 
     /// Takes a share or fails with 429. It does not wait, because clients decide how long they hold theirs.
@@ -32,8 +39,8 @@ impl Budget {
         let (own, limit) = (by_user.get(user).unwrap_or(&0) + amount, self.per_user);
         if own > limit || *total + amount > 2 * limit {
             let message = format!(
-                "Too many {}: the limit is {limit} for a user and twice that for all. Try again later.",
-                self.what
+                "Too many {}: the limit is {limit} for a {} and twice that for all. Try again later.",
+                self.what, self.holder
             );
             return Err(Status::failure(429, "TooManyRequests", message));
         }

@@ -17,6 +17,8 @@ const FREE_BODY_BYTES: usize = 32 << 10;
 /// The part of the memory limit for a user's re-encoded lists above `FREE_LIST_BYTES`.
 const LIST_DIVISOR: usize = 16;
 const FREE_LIST_BYTES: usize = 256 << 10;
+/// The memory limit that allows a namespace one more connection to a kubelet or a pod.
+const MEMORY_PER_STREAM: usize = 4 << 20;
 /// Total estimate for the decoded objects of the requests above `FREE_DECODED_BYTES`.
 const DECODED_BYTES: usize = 48 << 20;
 const FREE_DECODED_BYTES: usize = 256 << 10;
@@ -31,6 +33,7 @@ const BYTES_PER_VALUE: usize = 128;
 pub(crate) struct RequestMemory {
     bodies: Arc<Budget>,
     lists: Arc<Budget>,
+    streams: Arc<Budget>,
     decoded: Arc<Semaphore>,
 }
 
@@ -39,6 +42,10 @@ impl Default for RequestMemory {
         Self {
             bodies: Budget::new("bytes of request bodies in flight", BODY_BYTES),
             lists: Budget::new("bytes of lists in flight", corten_base::memory_limit() / LIST_DIVISOR),
+            streams: Budget::per_namespace(
+                "exec, attach, port-forward, log and proxy streams",
+                corten_base::memory_limit() / MEMORY_PER_STREAM,
+            ),
             decoded: Arc::new(Semaphore::new(DECODED_BYTES)),
         }
     }
@@ -57,6 +64,12 @@ impl RequestMemory {
     /// Charges a list that cannot be sent from the stored bytes. A user can always have two, whatever their size.
     pub(crate) fn charge_list(&self, user: &str, bytes: usize) -> Result<Option<Share>, Status> {
         (bytes > FREE_LIST_BYTES).then(|| self.lists.take(user, bytes.min(self.lists.per_user / 2))).transpose()
+    }
+
+    /// Charges a connection to a backend. The limit is by namespace, because an editor can act as any number of service
+    /// accounts.
+    pub(crate) fn charge_stream(&self, namespace: &str) -> Result<Share, Status> {
+        self.streams.take(namespace, 1)
     }
 
     /// Waits until there is room to decode a body and the stored object that it changes.

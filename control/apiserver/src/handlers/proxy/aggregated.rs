@@ -49,7 +49,7 @@ pub(crate) async fn forward(
     let bad_gateway = |why: &str| Status::failure(502, "", format!("APIService {}: {why}", remote.name()));
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let unrequested = || bad_gateway("the backend switched protocols without an upgrade request");
-        return Ok(splice_upgraded(upgrade.ok_or_else(unrequested)?, &mut response));
+        return Ok(splice_upgraded(upgrade.ok_or_else(unrequested)?, &request.extensions, &mut response));
     }
     // A client would follow a redirect with its credentials. An OpenAPI document redirects to its current hash.
     let own_document = format!("/openapi/v3/{}?", remote.path());

@@ -1,6 +1,7 @@
 //! Forwards a request to a backend and relays its response, or connects both sides after a protocol upgrade.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use corten_api::status::Status;
@@ -18,9 +19,10 @@ use rustls_pki_types::ServerName;
 use super::backend::Backend;
 use super::links::{HtmlRewriter, UrlRewriter};
 use crate::audit;
+use crate::flow_control::budget::Share;
 use crate::http::request::{Incoming, Request};
 use crate::http::response::{self, Response};
-use crate::kubelet::{NodeDialer, NodeStream};
+use crate::kubelet::{self, NodeDialer, NodeStream};
 
 /// Hop-by-hop headers, which are not forwarded.
 const HOP_BY_HOP: [HeaderName; 7] =
@@ -49,7 +51,7 @@ pub(super) async fn forward(
         Status::failure(503, "ServiceUnavailable", message)
     };
     let (connection, host) = connect(dialer, backend).await.map_err(|error| unreachable(&error))?;
-    let handshake = hyper::client::conn::http1::handshake::<_, Incoming>(TokioIo::new(connection));
+    let handshake = kubelet::http_client().handshake::<_, Incoming>(TokioIo::new(connection));
     let (mut sender, driver) = handshake.await.map_err(|error| unreachable(&error))?;
     tokio::spawn(async move {
         let _ = driver.with_upgrades().await;
@@ -67,7 +69,7 @@ pub(super) async fn forward(
     let mut response = sender.send_request(outgoing).await.map_err(|error| unreachable(&error))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let unrequested = || Status::failure(502, "", "the backend switched protocols without an upgrade request");
-        return Ok(splice_upgraded(upgrade.ok_or_else(unrequested)?, &mut response));
+        return Ok(splice_upgraded(upgrade.ok_or_else(unrequested)?, &request.extensions, &mut response));
     }
     let requested = requested_host(&request).and_then(|host| host.to_str().ok().map(str::to_owned));
     let rewriter = UrlRewriter { hosts: [host].into_iter().chain(requested).collect(), prefix: prefix.to_owned() };
@@ -210,14 +212,16 @@ fn strip_hop_by_hop(headers: &mut HeaderMap, keep: &[HeaderName]) {
 }
 
 /// Copies bytes in both directions after a protocol upgrade.
-pub(super) fn splice_upgraded(
+pub(crate) fn splice_upgraded(
     upgrade: hyper::upgrade::OnUpgrade,
+    request: &http::Extensions,
     response: &mut http::Response<hyper::body::Incoming>,
 ) -> Response {
     let from_backend = hyper::upgrade::on(&mut *response);
     let trace = audit::current();
+    let share = request.get::<Arc<Share>>().cloned();
     tokio::spawn(async move {
-        let _trace = trace;
+        let _held = (trace, share);
         let (client, backend) = match tokio::try_join!(upgrade, from_backend) {
             Ok(both) => both,
             Err(error) => {

@@ -18,6 +18,7 @@ use crate::http::response::{self, Response};
 use crate::http::route::Target;
 use crate::kubelet::NodeDialer;
 use crate::storage::Storage;
+pub(super) use forward::splice_upgraded;
 
 pub(crate) async fn run(
     storage: &Storage,

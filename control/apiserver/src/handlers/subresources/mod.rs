@@ -7,11 +7,14 @@ mod scale;
 mod streams;
 mod token;
 
+use std::sync::Arc;
+
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_kinds::Subresource;
 use http::StatusCode;
 use http::header::ACCEPT;
+use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::verbs::{patch, update};
@@ -26,12 +29,12 @@ use crate::storage::Storage;
 
 pub(super) async fn route(
     handlers: &Handlers,
-    mut request: Request,
+    request: Request,
     target: &Target,
     verb: &str,
 ) -> Result<Response, Status> {
     let Some(subresource) = target.subresource else { return Err(Status::no_such_path()) };
-    let (pipeline, authorizer, dialer) = (&*handlers.pipeline, &*handlers.authorizer, &*handlers.dialer);
+    let (pipeline, authorizer) = (&*handlers.pipeline, &*handlers.authorizer);
     let storage = pipeline.storage();
     match (subresource, verb) {
         (_, "get") if is_whole_object(subresource) => get(storage, &request, target).await,
@@ -49,17 +52,36 @@ pub(super) async fn route(
         (Subresource::Token, "create") => {
             token::create(pipeline, &handlers.authenticator.tokens, &request, target).await
         }
-        (Subresource::Log, "get") => streams::logs(storage, dialer, request, target).await,
-        (Subresource::Exec | Subresource::Attach | Subresource::PortForward, "get" | "create") => {
-            admit_connect(pipeline.admission(), &mut request, target).await?;
-            streams::stream(storage, dialer, request, target, subresource).await
-        }
-        (Subresource::Proxy, _) => {
-            admit_connect(pipeline.admission(), &mut request, target).await?;
-            proxy::run(storage, dialer, request, target).await
-        }
+        (Subresource::Log, "get")
+        | (Subresource::Exec | Subresource::Attach | Subresource::PortForward, "get" | "create")
+        | (Subresource::Proxy, _) => connect(handlers, request, target, subresource).await,
         _ => Err(Status::method_not_allowed()),
     }
+}
+
+/// Relays a stream from a kubelet or a pod. The response body, or the upgraded connection, holds its share of the limit.
+async fn connect(
+    handlers: &Handlers,
+    mut request: Request,
+    target: &Target,
+    subresource: Subresource,
+) -> Result<Response, Status> {
+    if is_connection(subresource) {
+        admit_connect(handlers.pipeline.admission(), &mut request, target).await?;
+    }
+    let share = Arc::new(handlers.memory.charge_stream(target.namespace.as_deref().unwrap_or_default())?);
+    request.extensions.insert(Arc::clone(&share));
+    let storage = handlers.pipeline.storage();
+    let response = match subresource {
+        Subresource::Log => streams::logs(storage, &*handlers.dialer, request, target).await,
+        Subresource::Proxy => proxy::run(storage, &*handlers.dialer, request, target).await,
+        _ => streams::stream(storage, &*handlers.dialer, request, target, subresource).await,
+    };
+    let hold = move |error| {
+        let _share = &share;
+        error
+    };
+    Ok(response?.map(|body| body.map_err(hold).boxed_unsync()))
 }
 
 /// Whether a subresource connects the client to a backend.

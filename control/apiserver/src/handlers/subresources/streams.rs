@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use corten_api::api::core::v1::{Node, Pod};
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -11,9 +10,8 @@ use futures::StreamExt;
 use http::header::UPGRADE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt;
-use hyper_util::rt::TokioIo;
 
-use crate::audit;
+use crate::handlers::proxy::splice_upgraded;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
@@ -106,27 +104,7 @@ async fn connect(dialer: &dyn NodeDialer, request: Request, node: &Node, path: &
         let bytes = incoming.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
         return Err(kubelet_error(parts.status, &bytes));
     }
-    let from_node = hyper::upgrade::on(&mut response);
-    let trace = audit::current();
-    tokio::spawn(async move {
-        let _trace = trace;
-        let (client, node) = match tokio::try_join!(upgrade, from_node) {
-            Ok(both) => both,
-            Err(error) => {
-                tracing::debug!(error = corten_base::chain(&error), "cannot upgrade kubelet connection");
-                return;
-            }
-        };
-        let (mut client, mut node) = (TokioIo::new(client), TokioIo::new(node));
-        // Either side may disconnect at any time, which closes the other.
-        let _ = tokio::io::copy_bidirectional(&mut client, &mut node).await;
-    });
-    let mut switching = http::Response::new(response::full(Bytes::new()));
-    *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    for (name, value) in response.headers() {
-        switching.headers_mut().append(name.clone(), value.clone());
-    }
-    Ok(switching)
+    Ok(splice_upgraded(upgrade, &request.extensions, &mut response))
 }
 
 fn pod_path(pod: &Pod) -> String {
@@ -197,6 +175,7 @@ fn kubelet_error(code: StatusCode, body: &[u8]) -> Status {
     let message = String::from_utf8_lossy(body).trim().to_owned();
     match code.as_u16() {
         404 => Status::failure(404, "NotFound", message),
+        429 => Status::failure(429, "TooManyRequests", message),
         400..500 => Status::bad_request(message),
         _ => Status::internal(message),
     }
