@@ -47,6 +47,7 @@ mod handlers;
 
 mod server;
 
+pub use admission::OptionalPlugin;
 pub use audit::{AuditConfig, AuditFile, AuditPolicy, AuditPolicyError};
 pub use authn::OidcConfig;
 pub use corten_journal::Config as JournalConfig;

@@ -6,10 +6,13 @@ use corten_api::status::Status;
 use corten_base::metrics::Exposition;
 use corten_kinds::Subresource;
 use corten_store::Snapshot;
+use parking_lot::RwLock;
 use serde_json::Value;
 
 use super::dynamic::{self, Dynamic};
-use super::{AdmissionOperation, AdmissionRequest, Attempt, PLUGINS, guards, namespace_lifecycle, quota};
+use super::{
+    AdmissionOperation, AdmissionRequest, Attempt, OptionalPlugin, PLUGINS, guards, namespace_lifecycle, quota,
+};
 use crate::authn::jwt::Tokens;
 use crate::authz::Authorizer;
 use crate::outbound::Outbound;
@@ -24,6 +27,7 @@ pub(crate) struct Admission {
     /// The cluster CA certificate, for service account token Secrets.
     pub(super) ca_pem: String,
     pub(super) dynamic: Dynamic,
+    enabled: RwLock<Vec<OptionalPlugin>>,
 }
 
 impl Admission {
@@ -34,7 +38,15 @@ impl Admission {
         outbound: Arc<Outbound>,
         ca_pem: String,
     ) -> Self {
-        Self { storage, authorizer, tokens, ca_pem, dynamic: Dynamic::new(outbound) }
+        Self { storage, authorizer, tokens, ca_pem, dynamic: Dynamic::new(outbound), enabled: RwLock::default() }
+    }
+
+    pub(crate) fn enable(&self, plugins: &[OptionalPlugin]) {
+        self.enabled.write().extend(plugins);
+    }
+
+    pub(super) fn is_enabled(&self, plugin: OptionalPlugin) -> bool {
+        self.enabled.read().contains(&plugin)
     }
 
     pub(crate) fn collect_metrics(&self, out: &mut Exposition) {

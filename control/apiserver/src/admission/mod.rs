@@ -8,6 +8,7 @@
 mod certificate_signers;
 mod chain;
 mod dynamic;
+mod external_ips;
 mod guards;
 mod ingress_class;
 mod legacy_tokens;
@@ -52,9 +53,28 @@ static PLUGINS: &[&dyn Plugin] = &[
     &volume_resize::PersistentVolumeClaimResize,
     &runtime_class::RuntimeClass,
     &ingress_class::DefaultIngressClass,
+    &external_ips::DenyServiceExternalIps,
     &topology_labels::PodTopologyLabels,
     &legacy_tokens::LegacyTokens,
 ];
+
+/// An admission plugin that is off by default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OptionalPlugin {
+    /// Rejects new `externalIPs` of Services.
+    DenyServiceExternalIps,
+}
+
+impl std::str::FromStr for OptionalPlugin {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        match name {
+            "DenyServiceExternalIPs" => Ok(Self::DenyServiceExternalIps),
+            _ => Err("expected DenyServiceExternalIPs; NodeRestriction and the default plugins are always enabled"),
+        }
+    }
+}
 
 /// Whether built-in plugins mutate this kind. They receive it with its defaults.
 pub(crate) fn needs_defaults(names: &Names) -> bool {

@@ -26,7 +26,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::Admission;
+use crate::admission::{Admission, OptionalPlugin};
 use crate::aggregator::Aggregator;
 use crate::authn::jwt::Tokens;
 use crate::authn::{Authenticator, Oidc, OidcConfig, legacy_token_usage};
@@ -199,6 +199,11 @@ impl Server {
     pub fn enable_oidc(&self, config: OidcConfig) -> Result<(), String> {
         let Authenticator { oidc, storage, .. } = &self.handlers.authenticator;
         oidc.set(Oidc::new(config, storage.clock().clone())?).map_err(|_| "a provider is already set".to_owned())
+    }
+
+    /// Enables admission plugins in addition to the default ones.
+    pub fn enable_admission_plugins(&self, plugins: &[OptionalPlugin]) {
+        self.handlers.pipeline.admission().enable(plugins);
     }
 
     /// Ends watches and other long-running requests.

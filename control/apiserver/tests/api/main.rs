@@ -32,6 +32,7 @@ mod reference;
 mod request_options;
 mod sessions;
 mod special_kinds;
+mod tenants;
 mod upstream_parity;
 mod webhook_server;
 mod webhooks;

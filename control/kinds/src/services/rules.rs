@@ -20,6 +20,8 @@ use crate::selectors::invalid_json;
 
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 const MAX_AFFINITY_SECONDS: i32 = 86_400;
+/// Every node has a rule for each port of each external IP.
+const MAX_EXTERNAL_PORTS: usize = 16_384;
 
 fn has_type(spec: &ServiceSpec, kind: &str) -> bool {
     spec.type_.as_deref() == Some(kind)
@@ -196,7 +198,15 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
     if ports.is_empty() && !is_headless(spec) && kind != "ExternalName" {
         errs.required("spec.ports", "");
     }
-    self::validate_ports(ports, is_headless(spec), kind, errs);
+    // Earlier releases stored headless Services with duplicate ports.
+    let allows_duplicates = before.is_some_and(|before| is_headless(before) && before.ports == spec.ports);
+    self::validate_ports(ports, allows_duplicates, kind, errs);
+    if external_ports(spec) > before.map_or(0, external_ports).max(MAX_EXTERNAL_PORTS) {
+        let why = format!(
+            "may not have more than {MAX_EXTERNAL_PORTS} combinations with spec.ports; remove addresses or ports"
+        );
+        errs.forbidden("spec.externalIPs", why);
+    }
     crate::meta::validate_labels(spec.selector.iter().flatten(), "spec.selector", errs);
     validate_session_affinity(spec, errs);
     validate_cluster_ips(spec, errs);
@@ -249,7 +259,11 @@ pub(crate) fn validate_endpoint_ip(address: IpAddr, text: &str, path: &str, errs
     }
 }
 
-fn validate_ports(ports: &[ServicePort], headless: bool, kind: &str, errs: &mut FieldErrors) {
+fn external_ports(spec: &ServiceSpec) -> usize {
+    spec.external_ips.as_ref().map_or(0, Vec::len) * spec.ports.as_ref().map_or(0, Vec::len)
+}
+
+fn validate_ports(ports: &[ServicePort], allows_duplicates: bool, kind: &str, errs: &mut FieldErrors) {
     let (mut names, mut numbers, mut node_ports) = (HashSet::new(), HashSet::new(), HashSet::new());
     for (index, port) in ports.iter().enumerate() {
         let path = |field: &str| format!("spec.ports[{index}].{field}");
@@ -287,9 +301,8 @@ fn validate_ports(ports: &[ServicePort], headless: bool, kind: &str, errs: &mut 
                 errs.duplicate(path("nodePort"), number);
             }
         }
-        // Duplicate ports are allowed in a headless Service.
         let key = (protocol, port.port);
-        if !numbers.insert(key) && !headless {
+        if !numbers.insert(key) && !allows_duplicates {
             // Upstream prints the port with only its number and protocol set.
             let shown = json!({"Name": "", "Protocol": protocol, "AppProtocol": null, "Port": port.port,
                 "TargetPort": 0, "NodePort": 0});
