@@ -17,6 +17,8 @@ use crate::secret::Secret;
 
 /// Makes a worker run the proxy. A node cannot give itself a label of this domain.
 pub(crate) const NODE_LABEL: &str = "node-role.kubernetes.io/ingress";
+/// On a Service: the other namespaces whose routes may use it for authentication, or `*`.
+pub(crate) const AUTH_NAMESPACES_ANNOTATION: &str = "ingress.corten.dev/auth-namespaces";
 pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 #[derive(Default)]
@@ -48,6 +50,8 @@ pub(crate) struct Cluster {
 pub(crate) struct Service {
     pub(crate) cluster_ip: Option<IpAddr>,
     pub(crate) is_external_name: bool,
+    /// The value of [`AUTH_NAMESPACES_ANNOTATION`].
+    auth_namespaces: String,
     /// Whether it needs the built-in load balancer.
     pub(crate) is_balanced: bool,
     /// Its load balancer addresses and external IPs.
@@ -99,6 +103,11 @@ impl Inputs {
 }
 
 impl Service {
+    /// Whether its annotation lets the routes of a namespace use it for authentication.
+    pub(crate) fn admits(&self, namespace: &str) -> bool {
+        self.auth_namespaces.split(',').any(|listed| ["*", namespace].contains(&listed.trim()))
+    }
+
     /// Whether it can compete with the proxy for a port.
     pub(crate) fn is_exposed(&self) -> bool {
         self.is_balanced || !self.addresses.is_empty()
@@ -170,6 +179,7 @@ fn service(service: &core::Service) -> Option<Service> {
     Some(Service {
         cluster_ip: spec.cluster_ip.as_ref().and_then(|address| address.parse().ok()),
         is_external_name: spec.type_.as_deref() == Some("ExternalName"),
+        auth_namespaces: service.annotations().get(AUTH_NAMESPACES_ANNOTATION).cloned().unwrap_or_default(),
         is_balanced: spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none(),
         addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
         ports: ports.collect(),

@@ -15,7 +15,8 @@ use url::{Host, Url};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
-const LOCAL_ADDRESS: &str = "loopback and link-local addresses are not allowed";
+const FORBIDDEN_ADDRESS: &str =
+    "loopback, link-local, pod and Service addresses are not allowed; name a Service instead";
 
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
@@ -49,22 +50,34 @@ impl Remote {
 #[derive(Clone)]
 pub struct HttpClient {
     client: reqwest::Client,
-    is_restricted: bool,
+    restriction: Option<Restriction>,
 }
 
 impl HttpClient {
     /// Creates a client for a server that the cluster's administrator chose. It uses the environment's proxy.
     pub fn new(remote: &Remote) -> Result<Self, String> {
-        Self::build(reqwest::Client::builder(), remote, false)
+        Self::build(reqwest::Client::builder(), remote, None)
     }
 
     /// Creates a client for a server that a user of a namespace chose. It reaches neither the host's loopback
-    /// interface nor link-local addresses, where clouds serve credentials.
-    pub fn restricted(remote: &Remote) -> Result<Self, String> {
-        Self::build(reqwest::Client::builder().no_proxy().dns_resolver(RestrictedResolver), remote, true)
+    /// interface, nor link-local addresses, where clouds serve credentials, nor those that are `is_internal` to the
+    /// cluster, except for the remote's own `address`.
+    pub fn restricted(
+        remote: &Remote,
+        is_internal: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) -> Result<Self, String> {
+        let granted = remote.address;
+        let restriction = Restriction(Arc::new(move |address| {
+            is_local(address) || (is_internal(address.to_canonical()) && Some(address) != granted)
+        }));
+        Self::build(reqwest::Client::builder().no_proxy().dns_resolver(restriction.clone()), remote, Some(restriction))
     }
 
-    fn build(mut builder: reqwest::ClientBuilder, remote: &Remote, is_restricted: bool) -> Result<Self, String> {
+    fn build(
+        mut builder: reqwest::ClientBuilder,
+        remote: &Remote,
+        restriction: Option<Restriction>,
+    ) -> Result<Self, String> {
         let url = remote.validate(&["https", "http"])?;
         let roots = match &remote.ca {
             Some(pem) => Arc::new(roots(pem)?),
@@ -86,7 +99,7 @@ impl HttpClient {
             .pool_max_idle_per_host(64)
             .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")))
             .build();
-        Ok(Self { client: client.map_err(|error| chain(&error))?, is_restricted })
+        Ok(Self { client: client.map_err(|error| chain(&error))?, restriction })
     }
 
     /// Sends a request and reads the whole response.
@@ -94,8 +107,8 @@ impl HttpClient {
         let request = reqwest::Request::try_from(request).map_err(|error| chain(&error))?;
         // The rest of the URL can hold credentials.
         let origin = request.url().origin().ascii_serialization();
-        if self.is_restricted && has_local_address(request.url()) {
-            return Err(format!("{origin}: {LOCAL_ADDRESS}"));
+        if self.restriction.as_ref().is_some_and(|restriction| restriction.forbids(request.url())) {
+            return Err(format!("{origin}: {FORBIDDEN_ADDRESS}"));
         }
         let describe = |error: reqwest::Error| format!("{origin}: {}", chain(&error.without_url()));
         let mut received = self.client.execute(request).await.map_err(describe)?;
@@ -116,23 +129,29 @@ fn roots(pem: &str) -> Result<RootCertStore, String> {
     if roots.is_empty() { Err("the CA bundle contains no PEM certificate".to_owned()) } else { Ok(roots) }
 }
 
-struct RestrictedResolver;
+/// Decides whether an address is forbidden.
+#[derive(Clone)]
+struct Restriction(Arc<dyn Fn(IpAddr) -> bool + Send + Sync>);
 
-impl Resolve for RestrictedResolver {
+impl Resolve for Restriction {
     fn resolve(&self, name: Name) -> Resolving {
+        let is_forbidden = Arc::clone(&self.0);
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let allowed: Vec<SocketAddr> = found.filter(|address| !is_local(address.ip())).collect();
-            if allowed.is_empty() { Err(LOCAL_ADDRESS.into()) } else { Ok(Box::new(allowed.into_iter()) as Addrs) }
+            let allowed: Vec<SocketAddr> = found.filter(|address| !is_forbidden(address.ip())).collect();
+            if allowed.is_empty() { Err(FORBIDDEN_ADDRESS.into()) } else { Ok(Box::new(allowed.into_iter()) as Addrs) }
         })
     }
 }
 
-fn has_local_address(url: &Url) -> bool {
-    match url.host() {
-        Some(Host::Ipv4(address)) => is_local(address.into()),
-        Some(Host::Ipv6(address)) => is_local(address.into()),
-        _ => false,
+impl Restriction {
+    /// Checks the address in a URL, which does not pass the resolver.
+    fn forbids(&self, url: &Url) -> bool {
+        match url.host() {
+            Some(Host::Ipv4(address)) => self.0(address.into()),
+            Some(Host::Ipv6(address)) => self.0(address.into()),
+            _ => false,
+        }
     }
 }
 
@@ -149,12 +168,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_addresses_are_recognized_in_every_notation() {
-        let is_local = |host: &str| has_local_address(&format!("http://{host}/").parse().unwrap());
-        for host in ["127.0.0.1", "127.1", "0x7f000001", "0", "[::1]", "[::ffff:127.0.0.1]", "169.254.1.1", "[fe80::1]"]
-        {
-            assert!(is_local(host), "{host}");
+    fn forbidden_addresses_are_recognized_in_every_notation() {
+        let remote = Remote { url: "http://auth".to_owned(), ca: None, address: Some([10, 43, 0, 7].into()) };
+        let is_internal = |address| matches!(address, IpAddr::V4(address) if address.octets()[0] == 10);
+        let restriction = HttpClient::restricted(&remote, is_internal).unwrap().restriction.unwrap();
+        let forbids = |host: &str| restriction.forbids(&format!("http://{host}/").parse().unwrap());
+        let local =
+            ["127.0.0.1", "127.1", "0x7f000001", "0", "[::1]", "[::ffff:127.0.0.1]", "169.254.1.1", "[fe80::1]"];
+        for host in local.into_iter().chain(["10.42.0.2", "0xa2a0002", "[::ffff:10.43.0.8]"]) {
+            assert!(forbids(host), "{host}");
         }
-        assert!(!is_local("10.43.0.7") && !is_local("example.test"));
+        assert_eq!(["10.43.0.7", "192.0.2.1", "example.test"].map(forbids), [false; 3]);
     }
 }

@@ -11,6 +11,6 @@ mod protocol;
 mod proxy;
 mod supervisor;
 
-pub use process::{PROXY_PROGRAM, proxy_main};
+pub use process::{PROXY_PROGRAM, USER_ID, proxy_main};
 pub use proxy::Proxy;
 pub use supervisor::{Config, Supervisor, stop_proxy};

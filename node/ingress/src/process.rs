@@ -15,7 +15,7 @@ use crate::protocol::{Request, receive, send};
 /// The `argv[0]` with which a program must call [`proxy_main`].
 pub const PROXY_PROGRAM: &str = "corten-ingress";
 /// The user and group of the process. Distributions do not assign this ID, and images do not commonly use it.
-pub(crate) const USER_ID: u32 = 65_529;
+pub const USER_ID: u32 = 65_529;
 
 /// Runs the proxy process. Must be called before any thread starts.
 #[must_use]
@@ -40,9 +40,9 @@ async fn run() -> io::Result<()> {
     // Clients get the PID of the process that last called `listen`.
     rustix::net::listen(&control, 8)?;
     let (mut stream, _) = control.accept().await?;
-    let (Request::Start { build }, mut fds) = receive(&mut stream).await? else { return Ok(()) };
+    let (Request::Start { build, internal_ranges }, mut fds) = receive(&mut stream).await? else { return Ok(()) };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut proxy = Proxy::start(threads, fds.pop(), Clock::system())?;
+    let mut proxy = Proxy::start(threads, fds.pop(), &internal_ranges, Clock::system())?;
     send(&mut stream, &"", &[]).await?;
     // Without sockets there is nothing to serve until the next supervisor connects.
     while serve(&mut stream, &mut proxy, &build).await.is_err() && !proxy.sockets().is_empty() {

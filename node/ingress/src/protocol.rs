@@ -28,7 +28,7 @@ pub(crate) enum Request {
     /// Stops accepting connections, and exits when the open ones have ended.
     Retire,
     /// The first request to a new process. The directory of the access log is attached, if there is one.
-    Start { build: String },
+    Start { build: String, internal_ranges: Vec<ipnet::IpNet> },
     /// Changes the table.
     Update(Box<Update>),
     /// Replaces the listening sockets with the attached ones.

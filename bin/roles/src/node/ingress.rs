@@ -18,8 +18,10 @@ pub(super) fn start(
     tasks: &Tasks,
 ) {
     let log_agent = Arc::clone(agent);
+    let ranges = [config.network.cluster_range, config.network.service_range];
     let config = Config {
         node_name: config.network.node_name.clone(),
+        internal_ranges: ranges.map(|(address, length)| ipnet::IpNet::new_assert(address.into(), length)).into(),
         program: config.network.dns.program.clone(),
         data_dir: config.ingress_dir.clone(),
         run_dir: config.run_dir.clone(),

@@ -51,11 +51,14 @@ impl<'a> Exposure<'a> {
         self.user(port, |_| true, |_| true)
     }
 
-    /// Names what has precedence for a port of a node. A LoadBalancer Service has it unless the proxy was there first.
+    /// Names what has precedence for a port of a node. Nothing has if the proxy was there first.
     fn holder(&self, name: &str, node: &Node, port: u16) -> Option<String> {
+        if node.listening.contains(&port) {
+            return None;
+        }
         let competes = |service: &Service| {
             node.address.is_some_and(|address| service.addresses.contains(&address))
-                || (service.is_balanced && !self.has_pool && !node.listening.contains(&port))
+                || (service.is_balanced && !self.has_pool)
         };
         self.user(port, competes, |pods_node| pods_node == name)
     }

@@ -6,7 +6,7 @@ use corten_api::well_known::{INGRESS_CLASS, INGRESS_CONTROLLER};
 
 use super::{HTTP_PORT, HTTPS_PORT, Planner, Problem, problem};
 use crate::inputs::Inputs;
-use crate::object::{Kind, Object};
+use crate::object::{Fields, Kind, Object};
 
 pub(super) enum Selection {
     /// Its class, or the default class, is this controller's.
@@ -28,10 +28,11 @@ pub(super) fn select(inputs: &Inputs, ingress: &Object) -> Option<Selection> {
 }
 
 /// Refuses an Ingress without a class that may be meant for another controller, or that an upgrade would expose.
-pub(super) fn check_implicit(planner: &Planner<'_>, ingress: &Object) -> Result<(), Problem> {
+pub(super) fn check_implicit(planner: &mut Planner<'_>, ingress: &Object) -> Result<(), Problem> {
     let created = ingress.metadata.creation_timestamp;
     let user = [HTTP_PORT, HTTPS_PORT].into_iter().find_map(|port| Some((port, planner.exposure.any_user(port)?)));
-    let why = match user {
+    // Otherwise any namespace could withdraw it by asking for the port.
+    let why = match user.filter(|_| !is_served(planner, ingress)) {
         Some((port, user)) => format!("{user} uses port {port}"),
         None if planner.inputs.all(Kind::IngressClass).any(|it| it.metadata.creation_timestamp <= created) => {
             return Ok(());
@@ -40,4 +41,11 @@ pub(super) fn check_implicit(planner: &Planner<'_>, ingress: &Object) -> Result<
     };
     let message = format!("it has no class, and {why}; for the built-in proxy, set ingressClassName: {INGRESS_CLASS}");
     Err(problem("NoIngressClass", message))
+}
+
+/// Whether its status has an address at which the proxy listens.
+fn is_served(planner: &mut Planner<'_>, ingress: &Object) -> bool {
+    let own = &planner.exposure.of(&[HTTP_PORT]).addresses;
+    let mut published = ingress.status["loadBalancer"].list("ingress").iter();
+    published.any(|entry| entry.text("ip").parse().is_ok_and(|address| own.contains(&address)))
 }

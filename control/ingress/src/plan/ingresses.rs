@@ -185,8 +185,10 @@ impl<'a> Ingress<'a> {
             if let Some(keys) = tls {
                 ports = &[HTTP_PORT, HTTPS_PORT];
                 planner.plan.table.settings.ports.insert(HTTPS_PORT, true);
-                planner.sites.site(host, HTTPS_PORT).add_certificates(keys);
                 problems.extend(planner.sites.add(host, HTTPS_PORT, object, candidate.clone()).err());
+                if let Some(site) = planner.sites.existing(host, HTTPS_PORT) {
+                    site.add_certificates(keys);
+                }
             } else if planner.config.trusted_proxies.is_empty()
                 && options.route.access.authentication.as_ref().is_some_and(|it| it.has_sessions)
             {

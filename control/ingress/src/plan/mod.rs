@@ -16,7 +16,7 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -105,6 +105,8 @@ struct Planner<'a> {
     exposure: Exposure<'a>,
     hosts: Hosts<'a>,
     sites: Sites<'a>,
+    /// The size of the table's other entries, by namespace.
+    reference_bytes: HashMap<String, usize>,
     plan: Plan,
 }
 
@@ -126,7 +128,16 @@ pub(crate) fn plan(inputs: &Inputs, config: &Config, now: Timestamp) -> Plan {
 impl<'a> Planner<'a> {
     fn run(inputs: &'a Inputs, config: &'a Config, now: Timestamp, hosts: Hosts<'a>) -> Self {
         let exposure = Exposure::new(&inputs.cluster, config.has_address_pool);
-        let mut planner = Self { inputs, config, now, exposure, hosts, sites: Sites::default(), plan: Plan::default() };
+        let mut planner = Self {
+            inputs,
+            config,
+            now,
+            exposure,
+            hosts,
+            sites: Sites::default(),
+            reference_bytes: HashMap::new(),
+            plan: Plan::default(),
+        };
         ingresses::plan(&mut planner);
         gateways::plan(&mut planner);
         planner

@@ -11,9 +11,15 @@ use ring::hmac;
 use serde_json::Value;
 
 use super::{Order, Planner, Problem, Problems, hosts, problem};
-use crate::inputs::Service;
-use crate::object::{Fields, GATEWAY_GROUP, Kind, Object};
+use crate::inputs::{AUTH_NAMESPACES_ANNOTATION, Service};
+use crate::object::{Fields, Kind, Object};
 use crate::secret::{Secret, Tls};
+
+/// The share of the table that the certificates, identity providers and endpoints of one namespace may fill.
+const MAX_NAMESPACE_BYTES: usize = 16 << 20;
+/// The encoded size of an entry without its content.
+const ENTRY_BYTES: usize = 512;
+const ENDPOINT_BYTES: usize = 24;
 
 /// Whether a name is safe in the path of a request to the API.
 pub(crate) fn is_object_name(name: &str) -> bool {
@@ -47,7 +53,10 @@ impl<'a> Planner<'a> {
         let port = found.ok_or_else(|| missing(&format!("has no TCP port {port}")))?;
         let name = format!("{key}:{}", port.number);
         if !self.plan.table.endpoints.contains_key(&*name) {
-            self.plan.table.endpoints.insert(name.as_str().into(), Arc::new(self.endpoints(key, &port.name)));
+            let endpoints = self.endpoints(key, &port.name);
+            self.charge(key, ENDPOINT_BYTES * endpoints.len())
+                .map_err(|why| missing(&format!("is left out: {why}")))?;
+            self.plan.table.endpoints.insert(name.as_str().into(), Arc::new(endpoints));
         }
         let protocol = object.options().protocol.unwrap_or(Protocol {
             http2: matches!(&*port.app_protocol, "kubernetes.io/h2c" | "grpc"),
@@ -79,20 +88,35 @@ impl<'a> Planner<'a> {
         if !reference.text("group").is_empty() || reference.text_or("kind", kind) != kind {
             return Err(problem(wrong_kind, format!("{key} must be a {kind}")));
         }
+        if self.is_granted(from, &key, kind) {
+            return Ok(key);
+        }
+        Err(problem("RefNotPermitted", format!("{kind} {key} needs a ReferenceGrant in its namespace")))
+    }
+
+    fn is_granted(&self, from: &Object, key: &Key, kind: &str) -> bool {
         let is_source = |it: &Value| {
-            it["group"] == GATEWAY_GROUP
-                && it["namespace"] == from.namespace()
-                && it["kind"] == format!("{:?}", from.kind)
+            let source = from.kind.resource();
+            it["group"] == source.group && it["namespace"] == from.namespace() && it["kind"] == source.kind
         };
         let is_target =
             |it: &Value| it.text("group").is_empty() && it["kind"] == kind && it.text_or("name", &key.name) == key.name;
         let mut grants = self.inputs.all(Kind::ReferenceGrant).filter(|grant| grant.namespace() == key.namespace);
-        if key.namespace == from.namespace()
+        key.namespace == from.namespace()
             || grants.any(|it| it.spec.list("from").iter().any(is_source) && it.spec.list("to").iter().any(is_target))
-        {
-            return Ok(key.clone());
+    }
+
+    /// Accounts for a new entry of the table. Proxies refuse a table that is too large, whoever filled it.
+    fn charge(&mut self, key: &Key, bytes: usize) -> Result<(), String> {
+        let used = self.reference_bytes.entry(key.namespace.clone()).or_default();
+        *used += ENTRY_BYTES + bytes;
+        if *used > MAX_NAMESPACE_BYTES {
+            let limit = MAX_NAMESPACE_BYTES >> 20;
+            return Err(format!(
+                "routes use more than {limit} MiB of its namespace's Secrets and endpoints; remove some"
+            ));
         }
-        Err(problem("RefNotPermitted", format!("{kind} {key} needs a ReferenceGrant in its namespace")))
+        Ok(())
     }
 
     /// Returns the key of a certificate in the table. One that clients will reject is served, with a warning.
@@ -112,8 +136,12 @@ impl<'a> Planner<'a> {
         if let Some(name) = names.iter().find(|name| **name != hosts::ANY_HOST && !is_valid_for(tls, name)) {
             warnings.insert(problem("CertificateMismatch", format!("TLS Secret {key} is not valid for {name}")));
         }
-        self.plan.table.certificates.insert(key.to_string().into(), Arc::clone(&tls.certificate));
-        Ok(key.to_string())
+        let name = key.to_string();
+        if !self.plan.table.certificates.contains_key(&*name) {
+            self.charge(key, encoded_length(&tls.certificate)).map_err(|why| invalid(&why))?;
+            self.plan.table.certificates.insert(name.as_str().into(), Arc::clone(&tls.certificate));
+        }
+        Ok(name)
     }
 
     /// Adds a host to the certificate that ACME provides in a Secret.
@@ -156,16 +184,16 @@ impl<'a> Planner<'a> {
             let access = &mut Arc::make_mut(&mut route).access;
             if let Some(required) = &mut access.authentication {
                 let key = Key::new(object.namespace(), &required.provider);
-                let added = self.provider(&key, required.has_sessions);
+                let added = self.provider(object, &key, required.has_sessions);
                 added.map_err(|why| format!("cannot use the identity provider in Secret {key}: {why}"))?;
                 required.provider = key.to_string();
             }
-            access.forward.iter_mut().try_for_each(|forward| self.locate(&mut forward.service, object.namespace()))?;
+            access.forward.iter_mut().try_for_each(|forward| self.locate(&mut forward.service, object))?;
         }
         Ok(route)
     }
 
-    fn provider(&mut self, key: &Key, has_sessions: bool) -> Result<(), String> {
+    fn provider(&mut self, object: &Object, key: &Key, has_sessions: bool) -> Result<(), String> {
         let mut provider = self.secret(key).ok_or("it does not exist")?.provider(has_sessions)?;
         // A change of any of these ends all sessions.
         let client = &provider.registration;
@@ -174,24 +202,52 @@ impl<'a> Planner<'a> {
         let context = serde_json::to_vec(&(context, provider.session_seconds)).map_err(|error| error.to_string())?;
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.config.cluster_secret.as_bytes()), &context);
         provider.session_key.copy_from_slice(derived.as_ref());
-        self.locate(&mut provider.issuer, &key.namespace)?;
+        self.locate(&mut provider.issuer, object)?;
+        if !self.plan.table.providers.contains_key(&*key.to_string()) {
+            self.charge(key, encoded_length(&provider))?;
+        }
         self.plan.table.providers.insert(key.to_string().into(), Arc::new(provider));
         Ok(())
     }
 
-    /// Sets the address of a URL that names a Service, because the proxy has only the host's DNS.
-    fn locate(&mut self, remote: &mut Remote, namespace: &str) -> Result<(), String> {
+    /// Sets the address of a URL that names a Service. The proxy reaches no other address inside the cluster. Network
+    /// policies cannot tell on whose behalf it connects, so a Service of another namespace must have consented.
+    fn locate(&mut self, remote: &mut Remote, object: &Object) -> Result<(), String> {
         let url = url::Url::parse(&remote.url).map_err(|error| error.to_string())?;
-        let Some(host) = url.domain() else { return Ok(()) };
-        let key = match Vec::from_iter(host.trim_end_matches('.').trim_end_matches(".cluster.local").split('.'))[..] {
-            [name] => Key::new(namespace, name),
-            [name, namespace, "svc"] => Key::new(namespace, name),
-            _ => return Ok(()),
-        };
-        let address = self.service(&key).and_then(|service| service.cluster_ip);
+        let namespace = object.namespace();
+        let Some(key) = self.named_service(&url, namespace) else { return Ok(()) };
+        let service = self.service(&key);
+        if !self.is_granted(object, &key, "Service") && !service.is_some_and(|service| service.admits(namespace)) {
+            return Err(format!(
+                "Service {key} needs the annotation {AUTH_NAMESPACES_ANNOTATION}={namespace}, or a ReferenceGrant"
+            ));
+        }
+        let address = service.and_then(|service| service.cluster_ip);
         remote.address = Some(address.ok_or_else(|| format!("Service {key} does not exist or has no cluster IP"))?);
         Ok(())
     }
+
+    /// Returns the Service whose name or cluster IP is the host of a URL.
+    fn named_service(&self, url: &url::Url, namespace: &str) -> Option<Key> {
+        let address = match url.host()? {
+            url::Host::Ipv4(address) => address.into(),
+            url::Host::Ipv6(address) => address.to_canonical(),
+            url::Host::Domain(host) => {
+                let labels = Vec::from_iter(host.trim_end_matches('.').trim_end_matches(".cluster.local").split('.'));
+                return match labels[..] {
+                    [name] => Some(Key::new(namespace, name)),
+                    [name, namespace, "svc"] => Some(Key::new(namespace, name)),
+                    _ => None,
+                };
+            }
+        };
+        let mut services = self.inputs.cluster.services.iter();
+        services.find(|(_, service)| service.cluster_ip == Some(address)).map(|(key, _)| key.clone())
+    }
+}
+
+fn encoded_length(entry: &impl serde::Serialize) -> usize {
+    serde_json::to_vec(entry).map_or(0, |bytes| bytes.len())
 }
 
 /// Returns the options of a route that is not served.

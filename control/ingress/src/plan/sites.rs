@@ -1,7 +1,7 @@
 //! Collects the rules of each host and port, and puts them in their order of precedence.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use corten_routes::{PathMatch, Rule, Site};
@@ -11,6 +11,8 @@ use crate::object::Object;
 
 /// The share of the table that one namespace may fill.
 const MAX_NAMESPACE_BYTES: usize = 16 << 20;
+/// The sites of a namespace that exist only to refuse requests. Further ones are left out.
+const MAX_REFUSED_SITES: usize = 1024;
 /// The encoded size of a rule without options.
 const RULE_BYTES: usize = 1024;
 /// The estimated size of a compiled regular expression.
@@ -18,16 +20,19 @@ const REGEX_BYTES: usize = 4096;
 
 #[derive(Default)]
 pub(super) struct Sites<'a> {
-    drafts: BTreeMap<(&'a str, u16), Draft>,
+    drafts: BTreeMap<(&'a str, u16), Draft<'a>>,
     bytes: HashMap<&'a str, usize>,
+    refused_sites: HashMap<&'a str, usize>,
 }
 
 #[derive(Default)]
-pub(super) struct Draft {
+pub(super) struct Draft<'a> {
     pub(super) is_deep_wildcard: bool,
     pub(super) certificates: Vec<String>,
-    rules: Vec<Candidate>,
-    is_too_large: bool,
+    /// Each with its namespace.
+    rules: Vec<(&'a str, Candidate)>,
+    /// The namespaces that have further rules here, beyond their limit.
+    incomplete: BTreeSet<&'a str>,
 }
 
 /// A rule, with what decides its precedence.
@@ -43,8 +48,12 @@ pub(super) struct Candidate {
 }
 
 impl<'a> Sites<'a> {
-    pub(super) fn site(&mut self, host: &'a str, port: u16) -> &mut Draft {
+    pub(super) fn site(&mut self, host: &'a str, port: u16) -> &mut Draft<'a> {
         self.drafts.entry((host, port)).or_default()
+    }
+
+    pub(super) fn existing(&mut self, host: &'a str, port: u16) -> Option<&mut Draft<'a>> {
+        self.drafts.get_mut(&(host, port))
     }
 
     /// Adds a rule. Among equals, the first has precedence.
@@ -59,27 +68,30 @@ impl<'a> Sites<'a> {
         let bytes = self.bytes.entry(object.namespace()).or_default();
         *bytes += RULE_BYTES + regex_bytes + object.options().bytes + candidate.path_length + candidate.bytes;
         if *bytes > MAX_NAMESPACE_BYTES {
-            self.site(host, port).is_too_large = true;
+            let refused = self.refused_sites.entry(object.namespace()).or_default();
+            let is_new = !self.drafts.contains_key(&(host, port));
+            *refused += usize::from(is_new);
+            if !is_new || *refused <= MAX_REFUSED_SITES {
+                self.site(host, port).incomplete.insert(object.namespace());
+            }
             let limit = MAX_NAMESPACE_BYTES >> 20;
             return Err(problem(
                 "TooManyRules",
                 format!("the rules of this namespace exceed {limit} MiB; remove some"),
             ));
         }
-        self.site(host, port).rules.push(candidate);
+        self.site(host, port).rules.push((object.namespace(), candidate));
         Ok(())
     }
 
     pub(super) fn finish(self) -> BTreeMap<Arc<str>, Arc<Site>> {
-        let site = |((host, port), draft): ((&str, u16), Draft)| {
-            let Draft { is_deep_wildcard, certificates, mut rules, is_too_large } = draft;
-            rules.sort_by_key(|Candidate { rule: Rule { matches, .. }, host_rank, path_length, .. }| {
+        let site = |((host, port), draft): ((&str, u16), Draft<'_>)| {
+            let Draft { is_deep_wildcard, certificates, mut rules, incomplete } = draft;
+            rules.sort_by_key(|(_, Candidate { rule: Rule { matches, .. }, host_rank, path_length, .. })| {
                 let path = (matches!(matches.path, PathMatch::Exact(_)), *path_length);
                 Reverse((*host_rank, path, matches.method.is_some(), matches.headers.len(), matches.query.len()))
             });
-            // A missing rule could be the one that protects a path.
-            let rules =
-                if is_too_large { vec![Rule::default()] } else { rules.into_iter().map(|it| it.rule).collect() };
+            let rules = refuse_incomplete(rules, &incomplete);
             let site = Site { port, host: host.to_owned(), is_deep_wildcard, certificates, rules };
             (Site::key(host, port).into(), Arc::new(site))
         };
@@ -87,7 +99,20 @@ impl<'a> Sites<'a> {
     }
 }
 
-impl Draft {
+/// Refuses the paths of the namespaces that lack a rule, which could be the one that protects a path. Other namespaces
+/// on the site keep theirs.
+fn refuse_incomplete(mut rules: Vec<(&str, Candidate)>, incomplete: &BTreeSet<&str>) -> Vec<Rule> {
+    // The final rule refuses whatever no other has matched.
+    let last_served = rules.iter().rposition(|(namespace, _)| !incomplete.contains(namespace));
+    rules.truncate(last_served.map_or(0, |position| position + 1));
+    let rules = rules.into_iter().map(|(namespace, Candidate { rule, .. })| match incomplete.contains(namespace) {
+        true => Rule { matches: rule.matches, ..Rule::default() },
+        false => rule,
+    });
+    rules.chain((!incomplete.is_empty()).then(Rule::default)).collect()
+}
+
+impl Draft<'_> {
     pub(super) fn add_certificates(&mut self, keys: &[String]) {
         for key in keys {
             if !self.certificates.contains(key) {

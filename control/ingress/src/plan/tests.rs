@@ -129,14 +129,42 @@ fn gateways() {
 }
 
 #[test]
-fn a_namespace_with_too_many_rules_loses_only_its_own_host() {
-    let path = |n| json!({"path": format!("/{n}"), "backend": {"service": {"name": "web", "port": {"number": 80}}}});
-    let ingress = |namespace: &str, paths| {
-        let annotations = json!({"nginx.ingress.kubernetes.io/large": "x".repeat(200_000)});
-        let rules = json!([{"host": namespace, "http": {"paths": Value::from_iter((0..paths).map(path))}}]);
-        let metadata = json!({"namespace": namespace, "name": "i", "annotations": annotations});
-        format!("- {}\n", json!({"kind": "Ingress", "metadata": metadata, "spec": {"rules": rules}}))
-    };
-    let sites = plan(&load(&(ingress("a", 100) + &ingress("b", 2))), &Config::default(), Timestamp::MAX).table.sites;
+fn authentication_services_of_other_namespaces_must_consent() {
+    expect_file!["testdata/consent.txt"].assert_eq(&summarize(include_str!("testdata/consent.yaml")));
+}
+
+/// An Ingress with paths of 200 kB each on these hosts.
+fn large_ingress(namespace: &str, hosts: &[&str], paths: usize) -> String {
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let paths = Value::from_iter((0..paths).map(|n| json!({"path": format!("/{namespace}{n}"), "backend": backend})));
+    let rules = Value::from_iter(hosts.iter().map(|host| json!({"host": host, "http": {"paths": paths}})));
+    let annotations = json!({"nginx.ingress.kubernetes.io/large": "x".repeat(200_000)});
+    let metadata = json!({"namespace": namespace, "name": "i", "annotations": annotations});
+    format!("- {}\n", json!({"kind": "Ingress", "metadata": metadata, "spec": {"rules": rules}}))
+}
+
+#[test]
+fn a_namespace_with_too_many_rules_loses_only_its_own() {
+    let objects = large_ingress("a", &["", "a"], 100) + &large_ingress("b", &["", "b"], 2);
+    let sites = plan(&load(&objects), &Config::default(), Timestamp::MAX).table.sites;
     assert_eq!((&sites["a:80"].rules[..], sites["b:80"].rules.len()), (&[Rule::default()][..], 2));
+    let (last, shared) = sites["*:80"].rules.split_last().unwrap();
+    assert!(*last == Rule::default() && !shared.contains(last));
+    assert!(shared.iter().filter(|rule| rule.action != Action::Refuse).eq(&sites["b:80"].rules));
+}
+
+#[test]
+fn the_hosts_and_certificates_of_one_namespace_cannot_fill_the_table() {
+    let hosts = Vec::from_iter((0..1500).map(|n| format!("h{n}")));
+    let tls = Value::from_iter(hosts.iter().map(|host| json!({"hosts": [host], "secretName": host})));
+    let secure = json!({"kind": "Ingress", "metadata": {"namespace": "a", "name": "tls"}, "spec": {"tls": tls}});
+    let names = Vec::from_iter(hosts.iter().map(String::as_str));
+    let mut inputs = load(&format!("{}- {secure}\n{}", large_ingress("a", &names, 1), large_ingress("b", &["b"], 1)));
+    let generated = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
+    let data = json!({"tls.crt": generated.cert.pem().repeat(100), "tls.key": generated.signing_key.serialize_pem()});
+    let (_, large) = secret(core::Secret::from_value(json!({"metadata": {}, "stringData": data})).unwrap());
+    inputs.cluster.secrets.extend(names.iter().map(|host| (Key::new("a", *host), large.clone())));
+    let table = plan(&inputs, &Config::default(), Timestamp::MAX).table;
+    assert!((100..400).contains(&table.certificates.len()) && table.sites.len() < 1200);
+    assert!(table.sites.contains_key("b:80") && table.endpoints.contains_key("b/web:80"));
 }

@@ -85,8 +85,14 @@ impl Worker {
 }
 
 impl Proxy {
-    /// Starts the worker threads, with an empty table. The access log is written to `log_directory`.
-    pub fn start(threads: usize, log_directory: Option<OwnedFd>, clock: Clock) -> io::Result<Self> {
+    /// Starts the worker threads, with an empty table. The access log is written to `log_directory`. Authentication
+    /// services and identity providers cannot be in `internal_ranges`, unless the table gives their address.
+    pub fn start(
+        threads: usize,
+        log_directory: Option<OwnedFd>,
+        internal_ranges: &[ipnet::IpNet],
+        clock: Clock,
+    ) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             log: log_directory.map(|directory| AccessLog::start(directory, clock.clone())),
             clock,
@@ -102,7 +108,8 @@ impl Proxy {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(4).build()?;
             let (handle, stopped) = (runtime.handle().clone(), stop.token().clone().cancelled_owned());
             std::thread::Builder::new().spawn(move || runtime.block_on(stopped))?;
-            let worker = Worker { shared: Arc::clone(&shared), router: Mutex::default(), pool: Pool::new()? };
+            let router = Mutex::new(Arc::new(Router::empty(internal_ranges)));
+            let worker = Worker { shared: Arc::clone(&shared), router, pool: Pool::new()? };
             io::Result::Ok((handle, Arc::new(worker)))
         };
         let workers = (0..threads.clamp(1, MAX_THREADS)).map(start_worker).collect::<io::Result<_>>()?;

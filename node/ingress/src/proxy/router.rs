@@ -6,15 +6,16 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use corten_oidc::HttpClient;
+use corten_oidc::{HttpClient, Remote};
 use corten_routes::{self as routes, Access, Action, Protocol, Route, Settings, Table, path};
 use http::request::Parts;
+use ipnet::IpNet;
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::auth::Provider;
-use super::headers::{HeaderFilter, with_dashes};
+use super::headers::{HeaderFilter, contains, with_dashes};
 use super::matcher::Matcher;
 use super::metrics::{Metrics, Series};
 use super::response::Failure;
@@ -25,6 +26,7 @@ type Compiled<S, T> = HashMap<Arc<str>, (Arc<S>, Arc<T>)>;
 #[derive(Default)]
 pub(super) struct Router {
     pub(super) settings: Settings,
+    internal_ranges: Arc<[IpNet]>,
     sites: Compiled<routes::Site, Site>,
     /// The sites of each port by host. A wildcard's key lacks the `*`.
     hosts: BTreeMap<u16, HashMap<Box<str>, Arc<Site>>>,
@@ -72,6 +74,10 @@ struct Certificate {
 }
 
 impl Router {
+    pub(super) fn empty(internal_ranges: &[IpNet]) -> Self {
+        Self { internal_ranges: internal_ranges.into(), ..Self::default() }
+    }
+
     pub(super) fn new(table: &Table, old: &Self, metrics: &Metrics) -> Self {
         let sites = compile(&table.sites, &old.sites, |site| Some(Site::new(site, metrics)));
         let mut hosts: BTreeMap<_, HashMap<_, _>> = BTreeMap::new();
@@ -80,12 +86,21 @@ impl Router {
         }
         Self {
             settings: table.settings.clone(),
+            internal_ranges: Arc::clone(&old.internal_ranges),
             sites,
             hosts,
             endpoints: compile(&table.endpoints, &old.endpoints, |_| Some(Endpoints::default())),
             certificates: compile(&table.certificates, &old.certificates, |_| Some(OnceLock::new())),
-            providers: compile(&table.providers, &old.providers, Provider::new),
+            providers: compile(&table.providers, &old.providers, |config| {
+                Some(Provider::new(config, old.client(&config.issuer).ok()?))
+            }),
         }
+    }
+
+    /// Creates a client for a server that a route names.
+    pub(super) fn client(&self, remote: &Remote) -> Result<HttpClient, String> {
+        let ranges = Arc::clone(&self.internal_ranges);
+        HttpClient::restricted(remote, move |address| contains(&ranges, address))
     }
 
     /// Returns the most specific site of a host.

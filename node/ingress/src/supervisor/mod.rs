@@ -31,6 +31,8 @@ const BACKLOG: u32 = 4096;
 pub struct Config {
     /// The name of this node.
     pub node_name: String,
+    /// The pod and Service CIDRs, which a URL of a route reaches only by naming a Service.
+    pub internal_ranges: Vec<ipnet::IpNet>,
     /// This program, which calls [`crate::proxy_main`] when it is run as [`crate::PROXY_PROGRAM`].
     pub program: PathBuf,
     /// Directory for a copy of the program and for the access log. It is created when it is needed.

@@ -88,7 +88,7 @@ impl Process {
         let logs = open_log_directory(&config.data_dir)
             .inspect_err(|error| tracing::warn!(%error, "cannot create the directory of the ingress access log"));
         process.pid = Pid::from_raw(spawn(config, listener).await?.cast_signed());
-        let start = Request::Start { build: build(&config.program)? };
+        let start = Request::Start { build: build(&config.program)?, internal_ranges: config.internal_ranges.clone() };
         process.call(&start, &Vec::from_iter(logs.iter().map(AsFd::as_fd))).await?;
         (config.publish_logs)(&config.data_dir.join(LOGS));
         Ok(process)

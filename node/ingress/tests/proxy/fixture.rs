@@ -46,7 +46,7 @@ impl Fixture {
         let (mut table, backend) = (Table::default(), crate::backend::start().await);
         table.settings.ports = [(http.port(), false), (https.port(), true)].into();
         table.endpoints.insert("web".into(), Arc::new(vec![backend]));
-        let mut proxy = Proxy::start(1, None, Clock::system()).expect("a proxy");
+        let mut proxy = Proxy::start(1, None, &[], Clock::system()).expect("a proxy");
         proxy.listen(sockets.into()).await.expect("listeners");
         let mut fixture = Self { proxy, table, http, https, backend };
         fixture.serve("a.test", rules);

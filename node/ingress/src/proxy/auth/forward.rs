@@ -1,7 +1,6 @@
 //! Forward authentication: a service sees the head of each request, and allows it with a 2xx status.
 
 use bytes::Bytes;
-use corten_oidc::HttpClient;
 use corten_routes::ForwardAuth;
 use http::header::{CONTENT_LENGTH, HOST, SET_COOKIE};
 use http::{HeaderMap, HeaderName};
@@ -10,17 +9,18 @@ use crate::proxy::body::Content;
 use crate::proxy::exchange::Exchange;
 use crate::proxy::headers::remove_hop_by_hop;
 use crate::proxy::response::{Failure, Response, redirect};
-use crate::proxy::router::Rule;
+use crate::proxy::router::{Router, Rule};
 
 /// Returns the response for the client if the service denies the request.
 pub(super) async fn ask(
+    router: &Router,
     config: &ForwardAuth,
     rule: &Rule,
     exchange: &Exchange,
     headers: &mut HeaderMap,
 ) -> Result<Option<Response>, Failure> {
     let unavailable = |cause| Failure::new(503, "the authentication service is unavailable").because(cause);
-    let client = rule.auth_client.get_or_init(|| HttpClient::restricted(&config.service)).clone();
+    let client = rule.auth_client.get_or_init(|| router.client(&config.service)).clone();
     let request = describe(&config.service.url, exchange, headers).map_err(|error| unavailable(error.to_string()))?;
     let mut verdict = client.map_err(unavailable)?.send(request).await.map_err(unavailable)?;
     match (verdict.status().as_u16(), &config.sign_in_url) {

@@ -42,9 +42,9 @@ pub(super) struct Provider {
 }
 
 impl Provider {
-    pub(super) fn new(config: &Arc<IdentityProvider>) -> Option<Self> {
-        let oidc = corten_oidc::Provider::new(config.issuer.url.clone(), HttpClient::restricted(&config.issuer).ok()?);
-        Some(Self { config: Arc::clone(config), oidc, jar: Jar::new(config) })
+    pub(super) fn new(config: &Arc<IdentityProvider>, client: HttpClient) -> Self {
+        let oidc = corten_oidc::Provider::new(config.issuer.url.clone(), client);
+        Self { config: Arc::clone(config), oidc, jar: Jar::new(config) }
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn check_user(
         authorize(required, &claims)?;
     }
     match &rule.route.access.forward {
-        Some(service) => forward::ask(service, rule, exchange, headers).await,
+        Some(service) => forward::ask(router, service, rule, exchange, headers).await,
         None => Ok(None),
     }
 }
