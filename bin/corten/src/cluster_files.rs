@@ -19,7 +19,7 @@ use crate::{files, formats};
 pub(crate) const OPTIONS: &str = "cluster-options.json";
 const VERSION: u32 = 1;
 /// Options that are passed on if they were given. Those of [`fixed_options`] always are.
-const SHARED_OPTIONS: [&str; 3] = ["tls-san", "load-balancer-pool", "disable-controllers"];
+const SHARED_OPTIONS: [&str; 4] = ["tls-san", "load-balancer-pool", "disable-controllers", "enable-admission-plugins"];
 
 #[derive(Serialize, Deserialize)]
 struct OptionsFile {

@@ -8,10 +8,11 @@ use std::time::Duration;
 use anyhow::Context;
 use corten_agent::{ShutdownGracePeriod, log_root};
 use corten_base::{Clock, Random};
+use corten_network::Server;
 use corten_roles::{
     BuiltinRuntime, ControlPlaneConfig, FilesFor, HOST_RESOLV_CONF, NodeConfig, RuntimeConfig, dns_process,
 };
-use corten_store::{EtcdOptions, Location};
+use corten_store::{Endpoint, EtcdOptions, Location};
 
 use crate::ranges::split_cidr;
 use crate::settings::{DOMAIN, Settings};
@@ -46,6 +47,8 @@ pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -
         api_service_address: settings.ranges.api_address(),
         dns_address: settings.ranges.dns_address(),
         load_balancer_pool: settings.load_balancer_pool.clone(),
+        overlay_port: settings.overlay_port,
+        admission_plugins: settings.admission_plugins.clone(),
         disabled_controllers: settings.disabled_controllers.clone(),
         scheduler_profiles: settings.scheduler_profiles.clone(),
         save_credentials: Arc::new(move |pki| kubeconfig::write(&path, &pki.admin_kubeconfig(&url))),
@@ -101,8 +104,27 @@ fn network_config(settings: &Settings) -> corten_network::Config {
         dns: dns_process(&settings.run_dir, &settings.cgroup_root),
         overlay: settings.overlay,
         overlay_port: settings.overlay_port,
+        reserved_ports: reserved_ports(settings),
+        servers: servers(settings),
+        ingress_user: corten_ingress::USER_ID,
         manage_firewall: !settings.disable_firewall_rules,
     }
+}
+
+fn reserved_ports(settings: &Settings) -> Vec<u16> {
+    match settings.server {
+        Some(_) => vec![settings.node_port],
+        None => vec![settings.node_port, settings.api_port, settings.datastore.peer_port],
+    }
+}
+
+/// Returns the servers of a node that need not be nodes themselves: a load balancer, etcd, or a member that is joining.
+fn servers(settings: &Settings) -> Vec<Server> {
+    if let Some(url) = &settings.server {
+        return vec![Server { address: url.address(), port: url.port() }];
+    }
+    let etcd = settings.datastore.datastore_endpoint.iter().map(Endpoint::port);
+    etcd.chain([settings.datastore.peer_port]).map(|port| Server { address: None, port }).collect()
 }
 
 fn runtime_config(settings: &Settings, clock: &Clock) -> anyhow::Result<RuntimeConfig> {

@@ -161,6 +161,9 @@ pub(crate) struct Settings {
     /// The ACME server. Not saved.
     #[serde(skip)]
     pub(crate) acme: Option<corten_ingress_controller::AcmeConfig>,
+    /// The optional admission plugins that are enabled. Not saved.
+    #[serde(skip)]
+    pub(crate) admission_plugins: Vec<corten_apiserver::OptionalPlugin>,
     /// Load balancers in front of the ingress proxies. Not saved.
     #[serde(skip)]
     pub(crate) trusted_proxies: Vec<ipnet::IpNet>,
@@ -472,6 +475,7 @@ impl Settings {
             audit: None,
             oidc: None,
             acme: None,
+            admission_plugins: Vec::new(),
             trusted_proxies: Vec::new(),
             history_size: 0,
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use corten_apiserver::{AuditConfig, Identity, OidcConfig, Server};
+use corten_apiserver::{AuditConfig, Identity, OidcConfig, OptionalPlugin, Server};
 use corten_base::{Clock, Random, Tasks, blocking};
 use corten_client::Informers;
 use corten_controllers::{CertificateOrder, Signer};
@@ -96,6 +96,10 @@ pub struct ControlPlaneConfig {
     pub dns_address: Ipv4Addr,
     /// Addresses for LoadBalancer Services; empty to use the nodes' addresses.
     pub load_balancer_pool: Vec<RangeInclusive<Ipv4Addr>>,
+    /// UDP port of the VXLAN overlay.
+    pub overlay_port: u16,
+    /// The admission plugins that run in addition to the default ones.
+    pub admission_plugins: Vec<OptionalPlugin>,
     /// Names of controllers that do not run.
     pub disabled_controllers: Vec<String>,
     /// Scheduler profiles.
@@ -140,6 +144,7 @@ impl ControlPlane {
             let fence = Fence::new(&config, &store, &pki).await?;
             let server =
                 Server::new(server_config(&config, &store, &pki)?).await.context("cannot start the API server")?;
+            server.enable_admission_plugins(&config.admission_plugins);
             if let Some(audit) = &config.audit {
                 let path = audit.file.as_ref().map_or_else(|| "-".into(), |file| file.path.clone());
                 let started = server.start_audit_log(audit.clone());
@@ -222,6 +227,9 @@ impl ControlPlane {
             cluster_cidr: config.cluster_cidr,
             node_cidr_mask_size: config.node_cidr_mask_size,
             load_balancer_pool: config.load_balancer_pool.clone(),
+            service_cidr: config.service_cidr,
+            overlay_port: config.overlay_port,
+            peer_port: config.peer_port,
             disabled: config.disabled_controllers.clone(),
         };
         let (client, informers) = (self.client(Identity::controller_manager()), self.informers.clone());

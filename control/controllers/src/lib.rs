@@ -85,6 +85,12 @@ pub struct Config {
     pub node_cidr_mask_size: u8,
     /// Addresses for LoadBalancer Services. If empty, they are published at the nodes' addresses.
     pub load_balancer_pool: Vec<std::ops::RangeInclusive<std::net::Ipv4Addr>>,
+    /// CIDR of cluster IPs.
+    pub service_cidr: ipnet::Ipv4Net,
+    /// UDP port of the overlay, which no Service gets on a node's address.
+    pub overlay_port: u16,
+    /// TCP port of the store's replication, which no Service gets on a node's address.
+    pub peer_port: u16,
     /// Names of disabled controllers, such as `service`, the load balancer controller.
     pub disabled: Vec<String>,
 }

@@ -28,6 +28,12 @@ impl ServerUrl {
     pub fn host(&self) -> &str {
         &self.host
     }
+
+    /// Returns the port.
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        self.port
+    }
 }
 
 impl From<SocketAddr> for ServerUrl {

@@ -45,6 +45,7 @@ pub use overlay::{Overlay, VXLAN_PORT};
 pub use problems::{Problem, diagnose};
 pub use service_cache::Protocol;
 pub use services::host_ports::HostPort;
+pub use services::reserved::Server;
 
 /// An address range: network address and prefix length.
 pub type Range = (Ipv4Addr, u8);
@@ -72,6 +73,12 @@ pub struct Config {
     pub overlay: Overlay,
     /// UDP port of the VXLAN overlay.
     pub overlay_port: u16,
+    /// TCP ports of this node's own components, which no Service or pod can take.
+    pub reserved_ports: Vec<u16>,
+    /// The servers that this node depends on. No external IP redirects its connections to them.
+    pub servers: Vec<Server>,
+    /// User ID of the ingress proxy, whose connections to external addresses are subject to network policies.
+    pub ingress_user: u32,
     /// Whether to add accept rules to a host firewall that blocks pods, instead of only reporting it.
     pub manage_firewall: bool,
 }

@@ -41,6 +41,8 @@ pub(crate) struct ServiceCache {
     pooled: BTreeSet<Key>,
     /// The nodes that may announce pool addresses, and whether each is Ready.
     balancer_nodes: BTreeMap<String, bool>,
+    /// The internal address and the name of each node.
+    node_addresses: BTreeSet<(Ipv4Addr, String)>,
 }
 
 /// A Service with its EndpointSlices, as sent to the DNS server's cache.
@@ -231,13 +233,13 @@ impl ServiceCache {
     /// Applies a Node add, update or delete. Returns whether Services have to be planned again.
     pub(crate) fn set_node(&mut self, before: Option<&Node>, after: Option<&Node>, this_node: &str) -> bool {
         let Some(name) = after.or(before).and_then(|node| node.metadata.name.as_ref()) else { return false };
-        let mut is_affected = false;
+        let mut is_affected = self.move_node(name, before.and_then(node_address), after.and_then(node_address));
         let readiness = after.and_then(balancer_readiness);
         if self.balancer_nodes.get(name) != readiness.as_ref() {
             self.balancer_nodes.remove(name);
             self.balancer_nodes.extend(readiness.map(|is_ready| (name.clone(), is_ready)));
             self.unplanned.extend(self.pooled.iter().cloned());
-            is_affected = !self.pooled.is_empty();
+            is_affected |= !self.pooled.is_empty();
         }
         if let Some(node) = after.filter(|_| name == this_node) {
             let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).map_or("", String::as_str);
@@ -248,6 +250,30 @@ impl ServiceCache {
             }
         }
         is_affected
+    }
+
+    /// Records a node's address. Returns whether a Service has the old or the new one.
+    fn move_node(&mut self, name: &str, old: Option<Ipv4Addr>, new: Option<Ipv4Addr>) -> bool {
+        if old == new {
+            return false;
+        }
+        if let Some(address) = old {
+            self.node_addresses.remove(&(address, name.to_owned()));
+        }
+        self.node_addresses.extend(new.map(|address| (address, name.to_owned())));
+        let mut is_affected = false;
+        for (key, service) in &self.services {
+            if service.external_ips.iter().chain(&service.balancer_ips).any(|ip| [old, new].contains(&Some(*ip))) {
+                self.unplanned.insert(key.clone());
+                is_affected = true;
+            }
+        }
+        is_affected
+    }
+
+    /// Whether an address is the internal address of a node.
+    pub(crate) fn is_node_address(&self, address: Ipv4Addr) -> bool {
+        self.node_addresses.range((address, String::new())..).next().is_some_and(|(found, _)| *found == address)
     }
 
     /// The nodes that may announce pool addresses, and whether each is Ready.
@@ -301,6 +327,11 @@ fn owner(slice: &EndpointSlice) -> Option<(Key, String)> {
     let service = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
     let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
     Some((Key::new(namespace, service), slice.metadata.name.clone().unwrap_or_default()))
+}
+
+fn node_address(node: &Node) -> Option<Ipv4Addr> {
+    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    addresses.filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())
 }
 
 /// Whether a node is Ready; `None` if it is excluded from load balancers.

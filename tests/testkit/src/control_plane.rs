@@ -107,6 +107,9 @@ impl ControlPlane {
             cluster_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16),
             node_cidr_mask_size: 24,
             load_balancer_pool: Vec::new(),
+            service_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 43, 0, 0), 16),
+            overlay_port: 4789,
+            peer_port: 6444,
             disabled: Vec::new(),
         };
         tokio::spawn(corten_controllers::run(client, informers, config, cancel))

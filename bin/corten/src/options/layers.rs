@@ -16,7 +16,7 @@ pub(super) fn saved() -> impl Iterator<Item = &'static str> {
     SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS).chain(super::edge_options())
 }
 
-const SAVED: [&str; 22] = [
+const SAVED: [&str; 23] = [
     "history-size",
     "config",
     "node-name",
@@ -28,6 +28,7 @@ const SAVED: [&str; 22] = [
     "overlay",
     "overlay-port",
     "load-balancer-pool",
+    "enable-admission-plugins",
     "run-dir",
     "cgroup-root",
     "kubeconfig",

@@ -55,10 +55,11 @@ pub(crate) fn edge_options() -> impl Iterator<Item = &'static str> {
     INGRESS_OPTIONS.into_iter().chain(OIDC_OPTIONS)
 }
 
-const SERVER_OPTIONS: [&str; 12] = [
+const SERVER_OPTIONS: [&str; 13] = [
     "api-port",
     "cluster-cidr",
     "disable-controllers",
+    "enable-admission-plugins",
     "history-size",
     "kubeconfig",
     "load-balancer-pool",
@@ -134,6 +135,9 @@ pub(crate) struct Options {
     /// Controllers to disable, such as service (the built-in load balancer)
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = corten_controllers::parse_controller_name)]
     disable_controllers: Vec<String>,
+    /// Admission plugins to enable in addition to the default ones: DenyServiceExternalIPs
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    enable_admission_plugins: Vec<corten_apiserver::OptionalPlugin>,
     /// KubeSchedulerConfiguration file with scheduler profiles
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
@@ -230,6 +234,7 @@ impl Configuration {
             audit: options.audit.settings()?,
             oidc: options.oidc.settings()?,
             acme: options.ingress.acme()?,
+            admission_plugins: options.enable_admission_plugins.clone(),
             trusted_proxies: options.ingress.ingress_trusted_proxies.clone(),
             history_size: options.history_size,
             inherited: self.inherited.clone(),

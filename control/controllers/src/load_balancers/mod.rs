@@ -45,12 +45,17 @@ struct Caches {
     slices: Informer<EndpointSlice>,
     /// Host ports by pod; few pods have any.
     pod_ports: Arc<Mutex<PodPorts>>,
+    /// The conflicts of external IPs that have an event.
+    conflicts: Arc<Mutex<BTreeMap<Key, String>>>,
 }
 
 pub(crate) async fn run(cx: Context) {
     let informers = &cx.informers;
     let (services, nodes, slices) = (informers.get(), informers.get(), informers.get());
-    let (caches, pods) = (Caches { services, nodes, slices, pod_ports: Arc::default() }, informers.get::<Pod>());
+    let (caches, pods) = (
+        Caches { services, nodes, slices, pod_ports: Arc::default(), conflicts: Arc::default() },
+        informers.get::<Pod>(),
+    );
     caches.add_event_handlers(&cx, &pods);
     tokio::join!(caches.services.synced(), caches.nodes.synced(), caches.slices.synced(), pods.synced());
     // Services compete for ports, so one key covers them all.
@@ -100,7 +105,7 @@ impl Caches {
         });
     }
 
-    fn view(&self) -> View {
+    fn view(&self, config: &crate::Config) -> View {
         let services = self.services.find(is_relevant);
         let slices = |service: &Key| {
             let label = BTreeMap::from([(SERVICE_NAME.to_owned(), service.name.clone())]);
@@ -118,6 +123,8 @@ impl Caches {
             nodes: self.nodes.list(),
             pod_ports: self.pod_ports.lock().clone(),
             api_ports: api.iter().flat_map(|slice| slice.ports.iter().flatten()).filter_map(|port| port.port).collect(),
+            overlay_port: config.overlay_port,
+            peer_port: config.peer_port,
             services,
         }
     }
@@ -222,7 +229,8 @@ fn status(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Tim
 }
 
 async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
-    let view = caches.view();
+    let view = caches.view(&cx.config);
+    report_conflicts(&cx, &view, &mut caches.conflicts.lock());
     let ranges = &cx.config.load_balancer_pool;
     let outcomes = if ranges.is_empty() { plan(&view) } else { pool::plan(&view, ranges) };
     let (mut writes, mut failed) = (Writes::default(), None);
@@ -236,6 +244,18 @@ async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
     // Each write triggers another reconcile, which takes the next step.
     writes.wait_for_caches().await;
     failed.map_or(Ok(Next::Wait), Err)
+}
+
+/// Records an event for each conflict of an external IP that is not among those `reported` last time.
+fn report_conflicts(cx: &Context, view: &View, reported: &mut BTreeMap<Key, String>) {
+    let known = std::mem::take(reported);
+    for (service, why) in plan::external_ip_conflicts(view, &[cx.config.cluster_cidr, cx.config.service_cidr]) {
+        let key = Key::from_object(service);
+        if known.get(&key) != Some(&why) {
+            cx.recorder.warning(&cx.config.clock, reference(service), "ExternalIPConflict", &*why);
+        }
+        reported.insert(key, why);
+    }
 }
 
 async fn advance(

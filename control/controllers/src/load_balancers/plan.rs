@@ -1,6 +1,6 @@
 //! Assigns node addresses to LoadBalancer Services. Pure.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{Node, Pod, Service, ServicePort, ServiceSpec};
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, ingress_ports};
 use corten_client::Key;
+use ipnet::Ipv4Net;
 use kube::ResourceExt;
 
 use crate::nodes::is_ready;
@@ -17,8 +18,6 @@ use crate::pods::is_terminal;
 const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Always reserved: nodes do not publish their SSH port, and taking it over would lock administrators out.
 const SSH: Port<'static> = ("TCP", 22);
-/// Always reserved: nodes send the overlay's packets to this port of each other's addresses.
-const VXLAN: Port<'static> = ("UDP", 4789);
 
 /// Protocol and number.
 type Port<'a> = (&'a str, i32);
@@ -35,6 +34,8 @@ pub(super) struct View {
     pub(super) pod_ports: PodPorts,
     /// Ports that the API servers listen on.
     pub(super) api_ports: BTreeSet<i32>,
+    pub(super) overlay_port: u16,
+    pub(super) peer_port: u16,
     /// Nodes with ready endpoints, for each Service with `externalTrafficPolicy: Local`.
     pub(super) backends: BTreeMap<Key, BTreeSet<String>>,
 }
@@ -83,6 +84,32 @@ pub(super) fn plan(view: &View) -> BTreeMap<Key, Outcome> {
     let mut taken = UsedPorts::initial(view, &targets);
     let assign_one = |service| (Key::from_object(service), assign(service, view, &targets, &mut taken));
     oldest_first(view).into_iter().map(assign_one).collect()
+}
+
+/// Returns the Services with an external IP that is in one of the cluster's ranges or has a port in use, and why.
+pub(super) fn external_ip_conflicts<'a>(view: &'a View, ranges: &[Ipv4Net]) -> Vec<(&'a Service, String)> {
+    if view.services.iter().all(|service| external_ips(service).next().is_none()) {
+        return Vec::new();
+    }
+    let targets: Vec<NodeTarget<'_>> = view.nodes.iter().filter_map(|node| node_target(node)).collect();
+    let taken = UsedPorts::initial(view, &targets);
+    let conflict = |service: &'a Service, address: &'a str| {
+        let parsed: Ipv4Addr = address.parse().ok()?;
+        if let Some(range) = ranges.iter().find(|range| range.contains(&parsed)) {
+            return Some(format!("external IP {address} is in the cluster's range {range}; choose another address"));
+        }
+        targets.iter().find(|target| target.address == address)?;
+        let key = Key::from_object(service);
+        ports(service).map(service_port).find_map(|(protocol, port)| {
+            let holder = taken.other_owner(address, (protocol, port), &key)?;
+            Some(format!(
+                "port {port}/{protocol} of external IP {address} conflicts with {holder}; choose another port"
+            ))
+        })
+    };
+    let first =
+        |service: &'a Arc<Service>| Some((&**service, external_ips(service).find_map(|ip| conflict(service, ip))?));
+    view.services.iter().filter_map(first).collect()
 }
 
 /// Returns the Services that need a load balancer, oldest first.
@@ -166,6 +193,10 @@ fn eligible_targets<'a>(
 pub(super) fn ingress_ips(service: &Service) -> impl Iterator<Item = &str> {
     let balancer = service.status.iter().filter_map(|status| status.load_balancer.as_ref());
     balancer.flat_map(|balancer| balancer.ingress.iter().flatten()).filter_map(|ingress| ingress.ip.as_deref())
+}
+
+fn external_ips(service: &Service) -> impl Iterator<Item = &str> {
+    service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten()).map(String::as_str)
 }
 
 fn ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
@@ -252,7 +283,8 @@ impl<'a> UsedPorts<'a> {
     fn initial(view: &'a View, targets: &[NodeTarget<'a>]) -> Self {
         let mut taken = Self::default();
         taken.reserve(None, SSH, PortOwner::Node("ssh"));
-        taken.reserve(None, VXLAN, PortOwner::Node("VXLAN overlay"));
+        taken.reserve(None, ("TCP", view.peer_port.into()), PortOwner::Node("store replication"));
+        taken.reserve(None, ("UDP", view.overlay_port.into()), PortOwner::Node("VXLAN overlay"));
         view.api_ports.iter().for_each(|port| taken.reserve(None, ("TCP", *port), PortOwner::Node("API server")));
         for target in targets {
             let kubelet = target.kubelet_port.into_iter();
@@ -260,14 +292,7 @@ impl<'a> UsedPorts<'a> {
         }
         for (node, target) in view.nodes.iter().filter_map(|node| Some((node, node_target(node)?))) {
             for port in ingress_ports(node).map(|number| ("TCP", number.into())) {
-                // If both took the port at the same time, the proxy gives it up.
-                let has_it = |service: &Arc<Service>| {
-                    ingress_ips(service).any(|ip| ip == target.address)
-                        && ports(service).any(|its| service_port(its) == port)
-                };
-                if !view.services.iter().any(has_it) {
-                    taken.reserve(Some(target.address), port, PortOwner::Node("ingress proxy"));
-                }
+                taken.reserve(Some(target.address), port, PortOwner::Node("ingress proxy"));
             }
         }
         let addresses: HashMap<&str, &str> = targets.iter().map(|target| (target.name, target.address)).collect();
@@ -277,13 +302,22 @@ impl<'a> UsedPorts<'a> {
                 taken.reserve(Some(address), (protocol, *number), PortOwner::Pod(pod.clone()));
             }
         }
+        let mut assigned = HashSet::new();
         for service in &view.services {
-            let holder = || PortOwner::Service(Key::from_object(&**service));
             for port in ports(service) {
-                let node_port = port.node_port.filter(|number| *number > 0).into_iter();
-                node_port.for_each(|number| taken.reserve(None, (protocol(port), number), holder()));
-                let addresses = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
-                addresses.for_each(|address| taken.reserve(Some(address), service_port(port), holder()));
+                if let Some(number) = port.node_port.filter(|number| *number > 0) {
+                    taken.reserve(None, (protocol(port), number), PortOwner::Service(Key::from_object(&**service)));
+                }
+                assigned.extend(ingress_ips(service).map(|address| (address, service_port(port))));
+            }
+        }
+        let node_addresses: HashSet<&str> = addresses.into_values().collect();
+        for service in &view.services {
+            for address in external_ips(service).filter(|address| node_addresses.contains(address)) {
+                // An external IP does not displace a load balancer.
+                for port in ports(service).map(service_port).filter(|port| !assigned.contains(&(address, *port))) {
+                    taken.reserve(Some(address), port, PortOwner::Service(Key::from_object(&**service)));
+                }
             }
         }
         taken

@@ -50,7 +50,7 @@ fn check_pool(ranges: &str, objects: &[Value], expected: Expect) {
 }
 
 fn view(objects: &[Value]) -> View {
-    let mut view = View { api_ports: BTreeSet::from([6443]), ..View::default() };
+    let mut view = View { api_ports: BTreeSet::from([6443]), overlay_port: 8472, peer_port: 6444, ..View::default() };
     view.backends.insert(Key::new("a", "local"), BTreeSet::from(["node-2".to_owned()]));
     for object in objects {
         let object = object.clone();
@@ -209,11 +209,11 @@ fn addresses_follow_nodes_that_join_leave_or_fail() {
         80,
         json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}, {"ip": "10.0.0.3"}]}}}),
     );
-    let overlay = service("overlay", 2, 0, json!({"spec": {"ports": [{"port": 4789, "protocol": "UDP"}]}}));
+    let overlay = service("overlay", 2, 0, json!({"spec": {"ports": [{"port": 8472, "protocol": "UDP"}]}}));
     check(
         &[node(1, json!({})), node(2, down), node(4, json!({})), web, overlay],
         expect![[r#"
-        a/overlay SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 4789/UDP free: at 10.0.0.1 it is taken by the node's VXLAN overlay
+        a/overlay SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 8472/UDP free: at 10.0.0.1 it is taken by the node's VXLAN overlay
         a/web 10.0.0.1,10.0.0.4
     "#]],
     );
@@ -323,4 +323,36 @@ fn address_ranges_are_parsed() {
         Err("126.0.0.1-128.0.0.1 contains loopback addresses; use free addresses of the nodes' network")
         Err("224.0.0.5 contains multicast or reserved addresses; use free addresses of the nodes' network")
     "#]].assert_eq(&lines);
+}
+
+#[test]
+fn a_service_cannot_take_a_port_from_its_user() {
+    let external = |ip: &str| json!({"spec": {"type": "ClusterIP", "externalIPs": [ip]}});
+    let assigned = json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}});
+    let objects = [
+        node(1, json!({"metadata": {"annotations": {"corten.dev/ingress-ports": "80"}}})),
+        service("edited", 1, 80, assigned.clone()),
+        service("peer", 1, 6444, json!({})),
+        service("kept", 2, 81, assigned),
+        service("rival", 1, 81, external("10.0.0.1")),
+        service("api", 1, 6443, external("10.0.0.1")),
+        service("dns", 1, 53, external("10.43.0.10")),
+        service("free", 1, 82, external("10.0.0.1")),
+        service("elsewhere", 1, 6443, external("192.0.2.1")),
+    ];
+    check(
+        &objects,
+        expect![[r#"
+        a/edited SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 80/TCP free: at 10.0.0.1 it is taken by the node's ingress proxy
+        a/kept 10.0.0.1
+        a/peer SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 6444/TCP free: at 10.0.0.1 it is taken by the node's store replication
+    "#]],
+    );
+    let view = view(&objects);
+    let conflicts = external_ip_conflicts(&view, &["10.43.0.0/16".parse().expect("a range")]);
+    let lines: Vec<String> = conflicts.iter().map(|(service, why)| format!("{}: {why}", service.name_any())).collect();
+    expect![[r#"
+        api: port 6443/TCP of external IP 10.0.0.1 conflicts with the node's API server; choose another port
+        dns: external IP 10.43.0.10 is in the cluster's range 10.43.0.0/16; choose another address"#]]
+    .assert_eq(&lines.join("\n"));
 }

@@ -23,6 +23,12 @@ impl Endpoint {
         self.is_tls
     }
 
+    /// Returns the port.
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     /// Returns `HOST:PORT`.
     pub(super) fn authority(&self) -> String {
         match (self.host.to_str(), self.port) {

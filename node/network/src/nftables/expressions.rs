@@ -13,6 +13,8 @@ pub(crate) const REGISTER: u32 = 8;
 
 /// The status bit of a connection whose destination was translated.
 pub(crate) const STATUS_DNAT: u32 = 0x20;
+/// The state bits of a packet that does not open a connection.
+pub(crate) const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
 
 const EXPRESSION_NAME: u16 = 1;
 const EXPRESSION_DATA: u16 = 2;
@@ -36,6 +38,7 @@ pub(crate) enum Meta {
     Mark = 3,
     InputName = 6,
     OutputName = 7,
+    SocketUser = 10,
     Protocol = 16,
 }
 
@@ -289,6 +292,18 @@ impl Rule<'_, '_> {
     /// Ends the rule unless the destination is an address of this node.
     pub(crate) fn destination_is_local(&mut self) {
         self.fib_address_type(2, REGISTER);
+        self.compare(REGISTER, true, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
+    }
+
+    /// Ends the rule if the destination is an address of this node.
+    pub(crate) fn destination_is_not_local(&mut self) {
+        self.fib_address_type(2, REGISTER);
+        self.compare(REGISTER, false, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
+    }
+
+    /// Ends the rule unless the source is an address of this node.
+    pub(crate) fn source_is_local(&mut self) {
+        self.fib_address_type(1, REGISTER);
         self.compare(REGISTER, true, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
     }
 

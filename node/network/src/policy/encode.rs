@@ -1,7 +1,8 @@
 //! Encodes the policy table as netlink messages.
 //!
 //! Both directions are filtered in the prerouting hook, after DNAT. It sees every packet that a pod sends and every
-//! packet that is forwarded to one, but not those that the node itself sends.
+//! packet that is forwarded to one, but not those that the node itself sends. Of these, the output hook filters the
+//! ingress proxy's connections to external addresses of Services, because any route can name such an address.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,11 +13,12 @@ use super::plan::{Chain, Changes, Element};
 use super::profile::Shape;
 use super::spec::Direction;
 use crate::netlink::{Attributes, Batch};
-use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
+use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{
     self, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE,
     NEW_SET, NEW_TABLE,
 };
+use crate::services::MASQUERADE_MARK;
 use crate::{Protocol, dns, links};
 
 /// The main table.
@@ -28,11 +30,12 @@ pub(super) const STAND_IN: &str = "corten-policy-stand-in";
 const SOURCE_CHECK: &str = "source-check";
 /// Base chain that applies the policies.
 const FILTER: &str = "filter";
+/// Base chain that applies the policies to the ingress proxy.
+const PROXY: &str = "ingress-proxy";
 const DNS: &str = "dns";
 
 /// Maximum set elements per message, because an attribute's length has 16 bits.
 const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
-const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
 const CREATE: i32 = libc::NLM_F_CREATE;
 
 // Data types of keys, as numbered by `nft`.
@@ -61,7 +64,7 @@ pub(super) struct Transaction {
 /// Returns the number of rules in a table whose profiles have these shapes.
 pub(super) fn rule_count(profiles: impl Iterator<Item = BTreeSet<Shape>>) -> usize {
     let mut transaction = Transaction::new(TABLE);
-    transaction.create_skeleton(Ipv4Addr::UNSPECIFIED);
+    transaction.create_skeleton(Ipv4Addr::UNSPECIFIED, 0);
     profiles.for_each(|shapes| transaction.create_profile(Chain { direction: Direction::Ingress, number: 0 }, &shapes));
     transaction.rules
 }
@@ -83,12 +86,13 @@ impl Transaction {
     }
 
     /// Creates the table with the chains, sets and rules that do not depend on policies.
-    pub(super) fn create_skeleton(&mut self, dns_address: Ipv4Addr) {
+    pub(super) fn create_skeleton(&mut self, dns_address: Ipv4Addr, ingress_user: u32) {
         self.push(NEW_TABLE, CREATE, |_| {});
         // The stand-in comes second, so that it sees the packets that have just missed the main table.
         let offset = i32::from(self.table == STAND_IN);
-        self.chain(SOURCE_CHECK, Some(-300 + offset));
-        self.chain(FILTER, Some(offset));
+        self.chain(SOURCE_CHECK, Some((libc::NF_INET_PRE_ROUTING, -300 + offset)));
+        self.chain(FILTER, Some((libc::NF_INET_PRE_ROUTING, offset)));
+        self.chain(PROXY, Some((libc::NF_INET_LOCAL_OUT, offset)));
         self.set(Set::Hairpin);
         Direction::BOTH.into_iter().for_each(|direction| self.create_dispatch(direction));
         self.rule(SOURCE_CHECK, |rule| {
@@ -116,6 +120,13 @@ impl Transaction {
         for direction in [Direction::Egress, Direction::Ingress] {
             self.rule(FILTER, |rule| rule.verdict(Verdict::Jump(direction.name())));
         }
+        // The service rules mark the first packet to a node port, host port, external IP or load balancer.
+        self.rule(PROXY, |rule| {
+            rule.has_mark(MASQUERADE_MARK);
+            rule.meta(Meta::SocketUser, REGISTER);
+            rule.compare(REGISTER, true, &ingress_user.to_ne_bytes());
+            rule.verdict(Verdict::Jump(Direction::Ingress.name()));
+        });
     }
 
     pub(super) fn apply(&mut self, changes: &Changes) {
@@ -200,13 +211,13 @@ impl Transaction {
         nftables::push(&mut self.batch, (nftables::IP, self.table), kind, flags, fill);
     }
 
-    /// Creates a chain: with a priority, a base chain in the prerouting hook.
-    fn chain(&mut self, name: &str, priority: Option<i32>) {
+    /// Creates a chain: with a hook and a priority, a base chain.
+    fn chain(&mut self, name: &str, hook: Option<(i32, i32)>) {
         self.push(NEW_CHAIN, CREATE, |a| {
             a.text(3, name);
-            if let Some(priority) = priority {
+            if let Some((hook, priority)) = hook {
                 a.nest(4, |a| {
-                    a.number_be(1, libc::NF_INET_PRE_ROUTING as u32);
+                    a.number_be(1, hook as u32);
                     a.number_be(2, priority as u32);
                 });
                 a.number_be(5, libc::NF_ACCEPT as u32);

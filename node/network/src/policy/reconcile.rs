@@ -91,7 +91,7 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
             },
         }
     }
-    let mut table = Table::new(state.config.dns_address)?;
+    let mut table = Table::new(state.config.dns_address, state.config.ingress_user)?;
     let mut events = Events::nftables(table.port_id()?)?;
     let is_tampered = AtomicBool::new(false);
     loop {

@@ -17,6 +17,7 @@ pub(super) struct Table {
     /// Kept open, because closing it after a transaction takes milliseconds.
     socket: Socket,
     dns_address: Ipv4Addr,
+    ingress_user: u32,
     plan: Plan,
     pub(super) kernel: KernelState,
 }
@@ -32,10 +33,11 @@ pub(super) enum KernelState {
 
 impl Table {
     /// Changes nothing yet: the rules of an earlier process stay until the first sync replaces them.
-    pub(super) fn new(dns_address: Ipv4Addr) -> io::Result<Self> {
+    pub(super) fn new(dns_address: Ipv4Addr, ingress_user: u32) -> io::Result<Self> {
         Ok(Self {
             socket: Socket::netfilter_unreported()?,
             dns_address,
+            ingress_user,
             plan: Plan::default(),
             kernel: KernelState::Outdated,
         })
@@ -94,7 +96,7 @@ impl Table {
         let replaced = [STAND_IN, TABLE].into_iter().try_for_each(|table| {
             let mut transaction = Transaction::new(table);
             transaction.delete_table();
-            transaction.create_skeleton(self.dns_address);
+            transaction.create_skeleton(self.dns_address, self.ingress_user);
             transaction.apply(&contents);
             self.socket.commit(&transaction.finish())
         });

@@ -10,8 +10,8 @@ pub(super) enum Kind {
     ClusterIp,
     LoadBalancer,
     NodePort,
-    ExternalIp,
     HostPort,
+    ExternalIp,
 }
 
 /// The behaviour that a Service or pod requests for a frontend. If several do, only one claim takes effect.
@@ -43,6 +43,9 @@ impl Claim {
             // Without endpoints nothing is added: traffic to the service CIDR that is not redirected is rejected.
             let class = if frontend.is_all_ports() { TrafficClass::AllPorts } else { TrafficClass::Internal };
             return self.write_slots(class, frontend, &self.targets, tables);
+        }
+        if self.kind == Kind::LoadBalancer && !frontend.address.is_unspecified() {
+            tables.add(SetId::Balancers, Element::Frontend(frontend), None);
         }
         if let Some(clients) = &self.clients {
             tables.add(SetId::Guarded, Element::Frontend(frontend), None);

@@ -10,9 +10,9 @@ use std::net::Ipv4Addr;
 use super::RuleConfig;
 use super::planner::{Planner, Update};
 use super::tables::{Element, Frontend, SetId, Tables, Target};
+use crate::in_range;
 use crate::netlink::{Batch, Socket, attribute, first_error};
 use crate::service_cache::Protocol;
-use crate::{in_range, routing};
 
 /// Deletions per request; their acknowledgements have to fit the socket's buffer.
 const BATCH_SIZE: usize = 128;
@@ -81,8 +81,8 @@ pub(super) fn delete_stale(
     if !was_replaced && old.stay_valid_with(&Redirects::from_tables(&update.new)) {
         return Ok(());
     }
-    let local = routing::addresses(&Socket::route()?)?.into_iter().map(|(_, address)| address).collect();
-    let change = Change { old, new, local, ranges: *ranges };
+    let local = super::local_addresses()?;
+    let change = Change { old, new, local, ranges };
     delete_udp(socket, |original, reply| change.is_stale(original, reply))
 }
 
@@ -114,7 +114,7 @@ struct Change<'a> {
     old: Redirects,
     new: &'a Planner,
     local: BTreeSet<Ipv4Addr>,
-    ranges: RuleConfig,
+    ranges: &'a RuleConfig,
 }
 
 impl Change<'_> {

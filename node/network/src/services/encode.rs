@@ -3,10 +3,11 @@
 use std::net::Ipv4Addr;
 
 use super::masquerade::{self, MASQUERADE_MARK, interface_name};
+use super::reserved::{self, Reserved};
 use super::tables::{Changes, Element, Frontend, SetId, Tables, Target, TrafficClass};
 use crate::Range;
 use crate::netlink::{Attributes, Batch};
-use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
+use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{
     self, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE,
 };
@@ -34,6 +35,7 @@ const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
 const LOOPBACK: Range = (Ipv4Addr::LOCALHOST, 8);
 
 const CREATE: i32 = libc::NLM_F_CREATE;
+const PREPEND: i32 = libc::NLM_F_CREATE;
 const APPEND: i32 = libc::NLM_F_CREATE | libc::NLM_F_APPEND;
 
 // Data types of keys and values, as numbered by `nft`.
@@ -57,11 +59,12 @@ const SEND_REFUSAL: &str = "send-refusal";
 const LOOPBACK_GUARD: &str = "loopback-guard";
 
 /// The cluster addresses and kernel features that the rules depend on.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RuleConfig {
     pub(crate) cluster: Range,
     pub(crate) services: Range,
     pub(crate) dns_address: Ipv4Addr,
+    pub(crate) reserved: Reserved,
     /// Whether the kernel supports the socket expression (`nft_socket`), which detects host listeners.
     pub(crate) has_socket_match: bool,
 }
@@ -125,6 +128,8 @@ impl Transaction {
             [SetId::Hairpin, SetId::Refused, SetId::Dropped, SetId::Guarded, SetId::Allowed, SetId::Excluded];
         static_sets.into_iter().for_each(|id| self.set(id));
         self.affinity_map();
+        self.create_reserved_chain();
+        self.replace_reserved_rules(ranges);
         self.loopback_rules();
         for chain in ["prerouting", "nat-output"] {
             self.rule(chain, |rule| rule.verdict(Verdict::Jump(SERVICES)));
@@ -145,6 +150,25 @@ impl Transaction {
         masquerade::write_rules(self, ranges);
         self.reject_rules(ranges);
         self.service_rules(&[], ranges);
+    }
+
+    /// Creates the chain of exemptions, which must not exist, ahead of the rules that redirect or reject.
+    pub(super) fn create_reserved_chain(&mut self) {
+        self.push(NEW_CHAIN, CREATE | libc::NLM_F_EXCL, |a| a.text(3, reserved::CHAIN));
+        self.set(SetId::Balancers);
+        for chain in [EXTERNAL, SEND_REFUSAL] {
+            self.add_rule(chain, PREPEND, |rule| rule.verdict(Verdict::Jump(reserved::CHAIN)));
+        }
+        // The destination of a reply is a client's address and port, which a Service can name too.
+        self.add_rule(REFUSE, PREPEND, |rule| {
+            rule.has_state(ESTABLISHED_OR_RELATED);
+            rule.verdict(Verdict::Return);
+        });
+    }
+
+    pub(super) fn replace_reserved_rules(&mut self, ranges: &RuleConfig) {
+        self.push(DELETE_RULE, 0, |a| a.text(2, reserved::CHAIN));
+        reserved::write_rules(self, ranges);
     }
 
     /// Keeps loopback addresses private to the host, although pod links that serve localhost have `route_localnet`.
@@ -176,6 +200,7 @@ impl Transaction {
             for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL, NODE_PORTS_LOOPBACK] {
                 self.push(DELETE_RULE, 0, |a| a.text(2, chain));
             }
+            self.rule(EXTERNAL, |rule| rule.verdict(Verdict::Jump(reserved::CHAIN)));
             self.service_rules(&new.dispatch_sets(), ranges);
         }
         for id in &changes.deleted_sets {
@@ -330,6 +355,8 @@ impl Transaction {
                 rule.destination_in(LOOPBACK, false);
                 rule.destination_in((ranges.dns_address, 32), false);
                 rule.destination_is_local();
+                load_frontend(rule, false);
+                rule.not_in_set(&SetId::Excluded.to_string(), REGISTER + 1);
                 load_frontend(rule, true);
                 rule.in_set(&SetId::Refused.to_string(), REGISTER + 1);
             },
@@ -364,7 +391,11 @@ impl Transaction {
     }
 
     pub(super) fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
-        self.push(NEW_RULE, APPEND, |a| {
+        self.add_rule(chain, APPEND, fill);
+    }
+
+    fn add_rule(&mut self, chain: &str, position: i32, fill: impl FnOnce(&mut Rule<'_, '_>)) {
+        self.push(NEW_RULE, position, |a| {
             a.text(2, chain);
             a.nest(4, |a| fill(&mut Rule(a)));
         });
@@ -377,7 +408,9 @@ impl Transaction {
             SetId::Slots { affinity: Some(_), .. } => (&[ADDRESS, PROTOCOL, PORT, NUMBER], &[NUMBER]),
             SetId::Sticky { .. } => (&[ADDRESS, PROTOCOL, PORT, NUMBER], &[ADDRESS, PORT]),
             SetId::Hairpin => (&[ADDRESS, ADDRESS], &[]),
-            SetId::Refused | SetId::Dropped | SetId::Guarded | SetId::Excluded => (&[ADDRESS, PROTOCOL, PORT], &[]),
+            SetId::Refused | SetId::Dropped | SetId::Guarded | SetId::Excluded | SetId::Balancers => {
+                (&[ADDRESS, PROTOCOL, PORT], &[])
+            }
             SetId::Allowed => (&[ADDRESS, ADDRESS, PROTOCOL, PORT], &[]),
         };
         let flags = if id == SetId::Allowed { INTERVAL_SET_FLAGS } else { 0 };
@@ -456,7 +489,7 @@ pub(crate) fn replace_all(table: Table, tables: &Tables, ranges: &RuleConfig) ->
 }
 
 /// Loads the destination address, protocol and port, starting at the second register.
-fn load_frontend(rule: &mut Rule<'_, '_>, any_address: bool) {
+pub(super) fn load_frontend(rule: &mut Rule<'_, '_>, any_address: bool) {
     rule.destination_address(REGISTER + 1);
     if any_address {
         rule.mask(REGISTER + 1, 0); // a constant would also work, but `nft` could not infer its type
@@ -523,7 +556,13 @@ mod tests {
     fn socket_expression_is_omitted_without_kernel_support() {
         for has_socket_match in [true, false] {
             let (cluster, services) = ((Ipv4Addr::new(10, 42, 0, 0), 16), (Ipv4Addr::new(10, 43, 0, 0), 16));
-            let ranges = RuleConfig { cluster, services, dns_address: Ipv4Addr::new(10, 43, 0, 10), has_socket_match };
+            let ranges = RuleConfig {
+                cluster,
+                services,
+                dns_address: Ipv4Addr::new(10, 43, 0, 10),
+                reserved: Reserved::default(),
+                has_socket_match,
+            };
             let batch = replace_all(TABLE, &Tables::default(), &ranges);
             let uses_socket = batch.bytes().windows(7).any(|bytes| bytes == b"socket\0");
             assert_eq!(uses_socket, has_socket_match);

@@ -26,7 +26,7 @@ pub struct HostPort {
 /// Each pod's IP and host ports, by pod UID.
 pub(crate) type HostPorts = BTreeMap<String, (Ipv4Addr, Vec<HostPort>)>;
 
-/// Returns the claims of a pod. A Service that uses the same port takes precedence.
+/// Returns the claims of a pod. A node port or load balancer on the same port takes precedence.
 pub(super) fn claims(pod: Ipv4Addr, ports: &[HostPort]) -> Vec<(Frontend, Claim)> {
     let claim = |port: &HostPort| {
         let targets = vec![Target { address: pod, port: port.target }];

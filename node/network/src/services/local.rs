@@ -23,15 +23,16 @@ impl<'a> LocalPort<'a> {
         Self { any, balancer }
     }
 
-    /// Whether the rules depend on the host's listeners on this port.
-    pub(super) fn needs_listeners(&self) -> bool {
-        self.balancer.is_some() || self.any.is_some_and(|claim| !claim.targets.is_empty())
-    }
-
-    /// The claim in effect for any address. A load balancer extends to the node's other addresses if the port is free.
+    /// The claim in effect for any address. A load balancer extends to the node's other addresses.
     pub(super) fn on_any_address(&self, frontend: Frontend, listeners: &BTreeSet<Frontend>) -> Option<&'a Arc<Claim>> {
         let is_free = !listeners.contains(&frontend.on_any_address());
-        self.any.or(self.balancer.filter(|_| is_free).map(|(_, claim)| claim))
+        self.any.or(self.balancer.map(|(_, claim)| claim)).filter(|_| is_free)
+    }
+
+    /// Whether a claim for one of the node's addresses takes effect. Its rule would hide the claim for any address.
+    pub(super) fn admits(&self, frontend: Frontend, claim: &Claim, listeners: &BTreeSet<Frontend>) -> bool {
+        let is_free = !listeners.contains(&frontend) && !listeners.contains(&frontend.on_any_address());
+        is_free && self.any.is_none_or(|any| claim.kind <= any.kind)
     }
 
     /// Whether the claim for any address must not apply to this frontend.
@@ -41,10 +42,10 @@ impl<'a> LocalPort<'a> {
         let is_only_remote = claim.is_some_and(|claim| claim.loopback.as_ref().is_some_and(Vec::is_empty));
         match frontend.address {
             Ipv4Addr::UNSPECIFIED => false,
-            Ipv4Addr::LOCALHOST if is_only_remote || listeners.contains(&frontend.on_any_address()) => true,
+            Ipv4Addr::LOCALHOST if is_only_remote => true,
             // The primary address has its own entry; a packet that passed it is meant for a host program.
             address if extended_from == Some(address) => true,
-            address => listeners.contains(&frontend) && (address.is_loopback() || extended_from.is_some()),
+            _ => claim.is_some() && listeners.contains(&frontend),
         }
     }
 }

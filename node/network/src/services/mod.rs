@@ -14,11 +14,12 @@ mod masquerade;
 mod plan;
 mod planner;
 mod reconcile;
+pub(crate) mod reserved;
 mod tables;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use corten_client::Key;
 
@@ -30,11 +31,12 @@ pub(crate) use self::masquerade::{MASQUERADE_MARK, interface_name};
 use self::plan::Node;
 use self::planner::{Owner, Planner, Update};
 pub(crate) use self::reconcile::run;
+use self::reserved::Reserved;
 use self::tables::Tables;
 use crate::host::SERVICE_LINK;
 use crate::netlink::{Batch, Message, Socket};
 use crate::service_cache::ServiceCache;
-use crate::{Config, Problem, Range, nftables};
+use crate::{Config, Problem, Range, nftables, routing};
 
 /// Keeps the nftables table in sync with the service cache.
 pub(crate) struct ServiceProxy {
@@ -55,13 +57,13 @@ pub(crate) struct ServiceProxy {
 impl ServiceProxy {
     /// Changes nothing yet: the rules of an earlier process stay until the first update replaces them.
     pub(crate) fn new(config: &Config) -> io::Result<Self> {
-        let node = Node { name: config.node_name.clone(), dns_address: config.dns_address };
         let address = match config.node_ip {
             IpAddr::V4(address) => Some(address),
             IpAddr::V6(_) => None,
         };
+        let internal_ranges = [config.cluster_range, config.service_range];
         Ok(Self {
-            node,
+            node: Node { name: config.node_name.clone(), address, dns_address: config.dns_address, internal_ranges },
             planner: Planner::new(address),
             host_ports: HostPorts::new(),
             dns_port: None,
@@ -116,7 +118,15 @@ impl ServiceProxy {
 
     /// Writes the planned changes. Blocks, for well under a millisecond if little has changed.
     fn program(&mut self, refresh_listeners: bool) -> io::Result<()> {
+        if refresh_listeners || !self.is_programmed {
+            let mut addresses = local_addresses()?;
+            addresses.remove(&self.node.dns_address);
+            self.planner.set_addresses(addresses);
+        }
         let update = self.planner.update(refresh_listeners, listeners::listening_on);
+        for (frontend, owner) in self.planner.take_displaced() {
+            tracing::warn!(%frontend, %owner, "the port is in use on this node, and is not forwarded until it is free");
+        }
         // After a failure the kernel's state is unknown, and the whole table is replaced.
         let is_updated = std::mem::take(&mut self.is_programmed)
             && self
@@ -148,6 +158,10 @@ impl ServiceProxy {
     }
 }
 
+fn local_addresses() -> io::Result<BTreeSet<Ipv4Addr>> {
+    Ok(routing::addresses(&Socket::route()?)?.into_iter().map(|(_, address)| address).collect())
+}
+
 /// Whether an nftables message concerns one of our tables.
 pub(crate) fn is_about_our_tables(message: &Message) -> bool {
     let (family, name) = nftables::table_of(message);
@@ -156,7 +170,13 @@ pub(crate) fn is_about_our_tables(message: &Message) -> bool {
 
 /// Checks kernel support by validating a table with one service, without committing it.
 pub(crate) fn check_support(cluster: Range) -> io::Result<()> {
-    let ranges = RuleConfig { cluster, services: cluster, dns_address: cluster.0, has_socket_match: false };
+    let ranges = RuleConfig {
+        cluster,
+        services: cluster,
+        dns_address: cluster.0,
+        reserved: Reserved::default(),
+        has_socket_match: false,
+    };
     let port = crate::HostPort { address: None, protocol: crate::Protocol::Tcp, port: 1, target: 1 };
     let mut planner = Planner::default();
     planner.set_claims(Owner::Pod(String::new()), host_ports::claims(cluster.0, &[port]));
@@ -184,6 +204,7 @@ fn ranges(config: &Config) -> RuleConfig {
         cluster: config.cluster_range,
         services: config.service_range,
         dns_address: config.dns_address,
+        reserved: Reserved::new(config),
         has_socket_match: true,
     }
 }
@@ -199,15 +220,39 @@ fn commit_changes(socket: &Socket, old: &Tables, new: &Tables, ranges: &RuleConf
 }
 
 /// Creates the table if it is missing, so that pods have masquerading before the first Service is synced.
+/// An existing table gets the current exemptions, so that its rules cannot keep the node from syncing.
 pub(crate) fn open(config: &Config) -> io::Result<()> {
     let skeleton = |ranges: &RuleConfig| {
         let mut transaction = encode::Transaction::new(TABLE);
         transaction.create_skeleton(ranges);
         transaction.finish()
     };
-    match commit_all(&Socket::netfilter()?, &mut ranges(config), skeleton) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => Ok(()),
+    let socket = Socket::netfilter()?;
+    let mut ranges = ranges(config);
+    match commit_all(&socket, &mut ranges, skeleton) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            // This fails for a damaged table, which the first sync replaces.
+            if let Err(error) = update_exemptions(&socket, &ranges) {
+                tracing::warn!(%error, "cannot exempt the cluster's ports from the existing service rules");
+            }
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+fn update_exemptions(socket: &Socket, ranges: &RuleConfig) -> io::Result<()> {
+    let batch = |lacks_chain: bool| {
+        let mut transaction = encode::Transaction::new(TABLE);
+        if lacks_chain {
+            transaction.create_reserved_chain();
+        }
+        transaction.replace_reserved_rules(ranges);
+        transaction.finish()
+    };
+    match socket.commit(&batch(false)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => socket.commit(&batch(true)),
+        result => result,
     }
 }
 

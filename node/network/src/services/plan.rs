@@ -10,13 +10,40 @@ use corten_client::Key;
 use super::claim::{Claim, Kind};
 use super::tables::{Frontend, Target};
 use crate::service_cache::{Endpoint, Port, Protocol, Service, ServiceCache};
+use crate::{Range, in_range};
 
 /// The node properties that the plan depends on.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
+    pub(crate) address: Option<Ipv4Addr>,
     /// Always routed to the built-in DNS server, regardless of its Service's endpoints.
     pub(crate) dns_address: Ipv4Addr,
+    /// The pod and Service CIDRs.
+    pub(crate) internal_ranges: [Range; 2],
+}
+
+impl Node {
+    /// Whether this node has rules for an address.
+    fn serves(&self, cache: &ServiceCache, address: Ipv4Addr, kind: Kind) -> bool {
+        // Only the node that has an address knows which of its ports are free, so traffic goes there unchanged.
+        let is_other_node = Some(address) != self.address && cache.is_node_address(address);
+        match kind {
+            Kind::ExternalIp => !is_other_node && !self.internal_ranges.iter().any(|range| in_range(*range, address)),
+            Kind::LoadBalancer => !is_other_node,
+            _ => true,
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn for_tests(address: Ipv4Addr) -> Self {
+        Self {
+            name: "here".to_owned(),
+            address: Some(address),
+            dns_address: Ipv4Addr::new(10, 43, 0, 10),
+            internal_ranges: [42, 43].map(|second| (Ipv4Addr::new(10, second, 0, 0), 16)),
+        }
+    }
 }
 
 /// Returns the claims of a Service; none if it does not exist.
@@ -34,7 +61,7 @@ pub(super) fn claims(cache: &ServiceCache, key: &Key, node: &Node) -> Vec<(Front
         let claim = Claim::new(Kind::ClusterIp, if service.internal_local { local } else { cluster });
         (Frontend::all_ports(address), Claim { created: service.created, ..claim })
     });
-    listed.chain(others).collect()
+    listed.filter(|(frontend, claim)| node.serves(cache, frontend.address, claim.kind)).chain(others).collect()
 }
 
 /// Returns the claims that send DNS queries to the port on which the server listens.

@@ -9,8 +9,8 @@ use super::*;
 use crate::service_cache::{Protocol, cache_of};
 
 fn plan(objects: &[Value]) -> Tables {
-    let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
-    let (mut cache, mut planner) = (cache_of(objects), Planner::new(Some(Ipv4Addr::new(198, 51, 100, 1))));
+    let node = Node::for_tests(Ipv4Addr::new(198, 51, 100, 1));
+    let (mut cache, mut planner) = (cache_of(objects), Planner::new(node.address));
     for key in cache.take_unplanned() {
         planner.set_claims(Owner::Service(key.clone()), claims(&cache, &key, &node));
     }
@@ -148,6 +148,9 @@ fn load_balancer_source_ranges_are_enforced() {
               10.0.0.0/8 to 192.0.2.2 tcp 80
               198.51.100.4/32 to 192.0.2.1 tcp 80
               198.51.100.4/32 to 192.0.2.2 tcp 80
+            balancers
+              192.0.2.1 tcp 80
+              192.0.2.2 tcp 80
         "#]],
     );
     for (ranges, guarded) in [(&[][..], false), (&["10.0.0.0/8", "0.0.0.0/0"], false), (&["fd00::/8"], true)] {
@@ -382,18 +385,20 @@ fn one_service_gets_a_contested_frontend() {
     check(
         objects.as_flattened(),
         expect![[r#"
-        internal-1
-          10.43.0.1 tcp 80 #0 -> 10.42.0.1:8080
-          10.43.0.2 tcp 80 #0 -> 10.42.0.2:8080
-          10.43.0.3 tcp 80 #0 -> 10.42.0.3:8080
-        external-1
-          192.0.2.1 tcp 80 #0 -> 10.42.0.2:8080
-          192.0.2.2 tcp 80 #0 -> 10.42.0.3:8080
-        hairpin
-          10.42.0.1
-          10.42.0.2
-          10.42.0.3
-    "#]],
+            internal-1
+              10.43.0.1 tcp 80 #0 -> 10.42.0.1:8080
+              10.43.0.2 tcp 80 #0 -> 10.42.0.2:8080
+              10.43.0.3 tcp 80 #0 -> 10.42.0.3:8080
+            external-1
+              192.0.2.1 tcp 80 #0 -> 10.42.0.2:8080
+              192.0.2.2 tcp 80 #0 -> 10.42.0.3:8080
+            hairpin
+              10.42.0.1
+              10.42.0.2
+              10.42.0.3
+            balancers
+              192.0.2.2 tcp 80
+        "#]],
     );
 }
 

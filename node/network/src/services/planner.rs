@@ -4,6 +4,7 @@
 //! changed, so its cost does not depend on the number of Services.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use super::claim::{Claim, Kind};
 use super::listeners::Ports;
 use super::local::LocalPort;
 use super::tables::{Element, Frontend, SetId, Tables, Target};
+use crate::Protocol;
 
 /// The source of a claim.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +23,16 @@ pub(super) enum Owner {
     Service(Key),
     /// By UID.
     Pod(String),
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Dns => f.write_str("cluster DNS"),
+            Self::Service(key) => write!(f, "service {key}"),
+            Self::Pod(uid) => write!(f, "pod {uid}"),
+        }
+    }
 }
 
 /// The effect of an update: the affected part of the table, before and after. A map that also has unaffected elements
@@ -36,8 +48,14 @@ pub(super) struct Update {
 pub(super) struct Planner {
     /// The node's primary address.
     address: Option<Ipv4Addr>,
+    /// The addresses of its interfaces.
+    addresses: BTreeSet<Ipv4Addr>,
     claimed: BTreeMap<Arc<Owner>, Vec<Frontend>>,
     claims: BTreeMap<Frontend, Rivals>,
+    /// The claimed addresses of this node, by port.
+    local_claims: BTreeMap<(Protocol, u16), BTreeSet<Ipv4Addr>>,
+    /// Frontends whose claim has newly yielded to another user of the port.
+    displaced: Vec<Frontend>,
     /// The ports whose host listeners matter, and those listeners.
     ports: Ports,
     listeners: BTreeSet<Frontend>,
@@ -58,11 +76,20 @@ type Rivals = Vec<(Arc<Owner>, Arc<Claim>)>;
 struct Entry {
     claim: Option<Arc<Claim>>,
     is_excluded: bool,
+    is_displaced: bool,
 }
 
 impl Planner {
     pub(super) fn new(address: Option<Ipv4Addr>) -> Self {
         Self { address, ..Self::default() }
+    }
+
+    /// Replaces the addresses of the node's interfaces.
+    pub(super) fn set_addresses(&mut self, addresses: BTreeSet<Ipv4Addr>) {
+        for address in addresses.symmetric_difference(&self.addresses) {
+            self.dirty.extend(self.claims.keys().filter(|frontend| frontend.address == *address));
+        }
+        self.addresses = addresses;
     }
 
     /// Replaces the claims of one owner. They take effect with the next update.
@@ -97,6 +124,7 @@ impl Planner {
         for frontend in std::mem::take(&mut self.dirty) {
             let (old, new) = (self.entries.remove(&frontend).unwrap_or_default(), self.resolve(frontend));
             if old != new {
+                self.displaced.extend(new.is_displaced.then_some(frontend));
                 old.write(frontend, &mut update.old);
                 new.write(frontend, &mut update.new);
                 self.count(frontend, &old, -1);
@@ -139,17 +167,37 @@ impl Planner {
         self.loopback.take_changes()
     }
 
+    /// The claims that have yielded since the last call.
+    pub(super) fn take_displaced(&mut self) -> Vec<(Frontend, &Owner)> {
+        let frontends = std::mem::take(&mut self.displaced).into_iter();
+        frontends.filter_map(|frontend| Some((frontend, &*self.best_rival(frontend)?.0))).collect()
+    }
+
+    fn is_local(&self, address: Ipv4Addr) -> bool {
+        address.is_unspecified()
+            || address.is_loopback()
+            || Some(address) == self.address
+            || self.addresses.contains(&address)
+    }
+
     /// Tracks the listeners of ports on the node's own addresses. The frontends of such a port depend on each other, so
     /// a change of one marks all as dirty.
     fn update_local_ports(&mut self, mut refresh: bool, find_listeners: impl FnOnce(&Ports) -> BTreeSet<Frontend>) {
-        let is_local =
-            |frontend: &&Frontend| frontend.address.is_unspecified() || Some(frontend.address) == self.address;
-        let mut changed: BTreeSet<Frontend> = self.dirty.iter().filter(is_local).map(|f| f.on_any_address()).collect();
-        for frontend in &changed {
-            if self.local_port(*frontend).needs_listeners() {
-                refresh |= self.ports.insert((frontend.protocol, frontend.port));
-            } else {
-                self.ports.remove(&(frontend.protocol, frontend.port));
+        let mut changed = BTreeSet::new();
+        for frontend in &self.dirty {
+            let port = (frontend.protocol, frontend.port);
+            if self.is_local(frontend.address) && self.claims.contains_key(frontend) {
+                self.local_claims.entry(port).or_default().insert(frontend.address);
+                refresh |= self.ports.insert(port);
+                changed.insert(frontend.on_any_address());
+            } else if let Some(addresses) = self.local_claims.get_mut(&port)
+                && addresses.remove(&frontend.address)
+            {
+                if addresses.is_empty() {
+                    self.local_claims.remove(&port);
+                    self.ports.remove(&port);
+                }
+                changed.insert(frontend.on_any_address());
             }
         }
         if !refresh && changed.is_empty() {
@@ -161,15 +209,19 @@ impl Planner {
         let affected = listeners.union(&self.listeners).filter(|listener| changed.contains(&listener.on_any_address()));
         self.dirty.extend(affected);
         for frontend in changed {
-            let addresses = [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST].into_iter().chain(self.address);
+            let claimed = self.local_claims.get(&(frontend.protocol, frontend.port)).into_iter().flatten().copied();
+            let addresses = claimed.chain([Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST]).chain(self.address);
             self.dirty.extend(addresses.map(|address| Frontend { address, ..frontend }));
         }
         self.listeners = listeners;
     }
 
+    fn best_rival(&self, frontend: Frontend) -> Option<&(Arc<Owner>, Arc<Claim>)> {
+        self.claims.get(&frontend)?.iter().min_by_key(|(owner, claim)| (claim.kind, claim.created, owner))
+    }
+
     fn winner(&self, frontend: Frontend) -> Option<&Arc<Claim>> {
-        let rivals = self.claims.get(&frontend)?.iter();
-        rivals.min_by_key(|(owner, claim)| (claim.kind, claim.created, owner)).map(|(_, claim)| claim)
+        self.best_rival(frontend).map(|(_, claim)| claim)
     }
 
     fn local_port(&self, frontend: Frontend) -> LocalPort<'_> {
@@ -181,9 +233,13 @@ impl Planner {
         let port = self.local_port(frontend);
         let claim = match frontend.address {
             Ipv4Addr::UNSPECIFIED => port.on_any_address(frontend, &self.listeners),
+            address if self.is_local(address) => {
+                self.winner(frontend).filter(|claim| port.admits(frontend, claim, &self.listeners))
+            }
             _ => self.winner(frontend),
         };
-        Entry { claim: claim.cloned(), is_excluded: port.excludes(frontend, &self.listeners) }
+        let is_displaced = claim.is_none() && self.claims.contains_key(&frontend);
+        Entry { claim: claim.cloned(), is_excluded: port.excludes(frontend, &self.listeners), is_displaced }
     }
 
     fn count(&mut self, frontend: Frontend, entry: &Entry, change: isize) {

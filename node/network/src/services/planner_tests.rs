@@ -18,6 +18,7 @@ enum Change {
     Zone(&'static str),
     Pod(u8, Vec<HostPort>),
     Listeners(BTreeSet<Frontend>),
+    Addresses(BTreeSet<Ipv4Addr>),
 }
 
 fn port() -> impl Strategy<Value = (Protocol, u16)> {
@@ -78,11 +79,13 @@ fn change() -> impl Strategy<Value = Change> {
         1 => prop::sample::select(vec!["y", "z"]).prop_map(Change::Zone),
         1 => (0..2_u8, prop::collection::vec(host_port, 0..2)).prop_map(|(pod, ports)| Change::Pod(pod, ports)),
         2 => prop::collection::btree_set(frontend(), 0..3).prop_map(Change::Listeners),
+        1 => prop::sample::subsequence(vec![Ipv4Addr::new(192, 0, 2, 2), Ipv4Addr::new(192, 0, 2, 9)], 0..=2)
+            .prop_map(|addresses| Change::Addresses(addresses.into_iter().collect())),
     ]
 }
 
 fn plan_services(cache: &mut ServiceCache, planner: &mut Planner) {
-    let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
+    let node = Node::for_tests(NODE);
     for key in cache.take_unplanned() {
         planner.set_claims(Owner::Service(key.clone()), plan::claims(cache, &key, &node));
     }
@@ -147,6 +150,7 @@ proptest! {
                         pods.insert(pod, ports);
                     }
                     Change::Listeners(found) => listeners = found,
+                    Change::Addresses(addresses) => planner.set_addresses(addresses),
                 }
             }
             plan_services(&mut cache, &mut planner);
@@ -160,6 +164,7 @@ proptest! {
             }
 
             let mut full = Planner::new(Some(NODE));
+            full.set_addresses(planner.addresses.clone());
             pods.iter().rev().for_each(|(pod, ports)| plan_pod(&mut full, *pod, ports));
             plan_services(&mut cache_of(&objects.values().cloned().collect::<Vec<_>>()), &mut full);
             let expected = full.update(true, |_| listeners.clone()).new;

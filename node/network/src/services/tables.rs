@@ -39,6 +39,8 @@ pub(crate) enum SetId {
     Allowed,
     /// Local addresses on which a frontend for any address does not apply.
     Excluded,
+    /// Frontends that a load balancer controller assigned.
+    Balancers,
 }
 
 /// The class of traffic that a map applies to.
@@ -238,6 +240,7 @@ impl fmt::Display for SetId {
             Self::Dropped => f.write_str("dropped"),
             Self::Guarded => f.write_str("guarded"),
             Self::Excluded => f.write_str("excluded"),
+            Self::Balancers => f.write_str("balancers"),
             Self::Allowed => f.write_str("allowed"),
         }
     }

@@ -51,7 +51,7 @@ fn ports_are_served_on_localhost_and_secondary_addresses() {
         for port in [80, 7000] {
             until("a host program keeps localhost", || first_word(request_tcp((LOCALHOST, port))) == "host").await;
         }
-        assert_eq!([80, 7000].map(|port| first_word(request_tcp((SECONDARY, port)))), ["a", "b"]);
+        assert_eq!([80, 7000].map(|port| first_word(request_tcp((SECONDARY, port)))), ["a", "host"]);
     });
 }
 

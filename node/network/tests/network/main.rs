@@ -10,5 +10,6 @@ mod nft_listing;
 mod overlay;
 mod policy;
 mod repair;
+mod reserved;
 mod services;
 mod veth;

@@ -119,6 +119,9 @@ pub(crate) fn config() -> Config {
         },
         overlay: corten_network::Overlay::Vxlan,
         overlay_port: corten_network::VXLAN_PORT,
+        reserved_ports: vec![6443],
+        servers: Vec::new(),
+        ingress_user: 65_529,
         manage_firewall: true,
     }
 }

@@ -1,6 +1,6 @@
 //! The connections that policies allow.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, ipproto, recv, sendto, socket, sockopt};
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::fixture::{SILENCE, app, has_table, namespace, pod, policy, run, web_accepts_clients};
 use crate::common::api::{service, slice};
 use crate::common::shell::sh;
-use crate::common::{NODE, until};
+use crate::common::{NODE, config, until};
 
 #[test]
 fn ingress_follows_selectors_and_blocks() {
@@ -215,5 +215,29 @@ fn packets_with_another_pods_source_are_dropped() {
         until("the table exists", has_table).await;
         world.expect("web \n client y \n far y \n plain .").await;
         assert!(!senders.iter().any(|sender| arrives(sender, SILENCE)));
+    });
+}
+
+#[test]
+fn the_ingress_proxy_cannot_bypass_a_policy_through_a_node_port() {
+    run(|mut world| async move {
+        world.local(pod("web", "web")).await;
+        let address = world.address("web");
+        world.api.apply(service("web", "10.43.0.20", 80, json!({ "ports": [{ "port": 80, "nodePort": 30080 }] })));
+        world.api.apply(slice("web", "TCP", 80, &[(&address.to_string(), true)]));
+        let connects = |user: u32, to: (Ipv4Addr, u16)| {
+            let attempt = std::thread::spawn(move || {
+                rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(user)).expect("a user");
+                TcpStream::connect_timeout(&to.into(), SILENCE).is_ok()
+            });
+            attempt.join().expect("a result")
+        };
+        let proxy = config().ingress_user;
+        until("the node port is open", || connects(proxy, (NODE, 30080))).await;
+        world.api.apply(web_accepts_clients());
+        until("the policy applies", || !connects(proxy, (NODE, 30080))).await;
+        assert!(connects(0, (NODE, 30080)), "other processes of the node are admitted");
+        assert!(connects(proxy, (address, 80)), "as a backend");
+        assert!(connects(proxy, (Ipv4Addr::new(10, 43, 0, 20), 80)), "as an authentication service");
     });
 }

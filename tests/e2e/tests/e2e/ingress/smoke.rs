@@ -1,9 +1,9 @@
 //! The life of one Ingress.
 
-use anyhow::ensure;
-use corten_testkit::eventually;
+use anyhow::{Result, ensure};
+use corten_testkit::{Lan, eventually};
 
-use super::{TIMEOUT, apply, check, curl, deploy, example, expect, proxy_pids, run};
+use super::{TIMEOUT, apply, check, curl, deploy, example, expect, expect_event, proxy_pids, run};
 
 #[test]
 fn the_proxy_runs_only_while_a_route_needs_it() {
@@ -26,6 +26,8 @@ fn the_proxy_runs_only_while_a_route_needs_it() {
             r#""client":"172.30.0.254","method":"GET","scheme":"http","host":"shop.example.com","path":"/version","#;
         expect(&logs.env("KUBECONFIG", server.kubeconfig()), line)?;
 
+        another_namespace_cannot_take_its_port_or_reach_its_backend(lan)?;
+
         run(server, "delete ingress shop")?;
         eventually("the proxy exits", TIMEOUT, || {
             ensure!(proxy_pids(server).is_empty());
@@ -38,4 +40,35 @@ fn the_proxy_runs_only_while_a_route_needs_it() {
         ensure!(server.leftovers().is_empty(), "{:?}", server.leftovers());
         Ok(())
     });
+}
+
+fn another_namespace_cannot_take_its_port_or_reach_its_backend(lan: &Lan) -> Result<()> {
+    let server = lan.server();
+    let address = server.address();
+    run(server, "create namespace other")?;
+    let ports = "[{name: a, port: 80}, {name: b, port: 6443}, {name: c, port: 10250}]";
+    let spec = format!("{{externalIPs: [{address}], ports: {ports}}}");
+    apply(
+        server,
+        &format!("apiVersion: v1\nkind: Service\nmetadata: {{name: rival, namespace: other}}\nspec: {spec}"),
+    )?;
+    expect_event(server, "conflicts with the node's ingress proxy")?;
+
+    let annotate =
+        |what: &str| run(server, &format!("-n other annotate ingress rival --overwrite ingress.corten.dev/{what}"));
+    let get = curl(lan, address, "http://rival/");
+    run(server, "-n other create ingress rival --class=corten --rule=rival/*=rival:80")?;
+    annotate("temporal-redirect=http://admitted")?;
+    annotate("auth-url=http://web.default.svc/version")?;
+    expect_event(server, "Service default/web needs the annotation")?;
+    expect(&get, "503")?;
+    run(server, "annotate service web ingress.corten.dev/auth-namespaces=other")?;
+    expect(&get, "302")?;
+    let pod = run(server, "get pods -o=jsonpath={.items[0].status.podIP}")?;
+    annotate(&format!("auth-url=http://{pod}:8080/version"))?;
+    expect(&get, "the authentication service is unavailable")?;
+
+    ensure!(curl(lan, address, "http://shop.example.com/version").run()?.contains("v1\n200"));
+    run(server, "get --raw /api/v1/nodes/node-1/proxy/healthz")?;
+    run(server, "-n other delete ingress,service rival").map(drop)
 }

@@ -91,6 +91,15 @@ fn conflicting_names_addresses_and_ranges_are_rejected() {
         assert_fails(lan, join(lan).args(["--node-ip=127.0.0.1"]), &["belongs to the API server", "--node-ip"])?;
 
         lan.join(&lan.hosts[1])?;
-        assert_fails(lan, join(lan), &["no pod CIDR available", "holds 2 subnets of /24", "delete a node"])
+        assert_fails(lan, join(lan), &["no pod CIDR available", "holds 2 subnets of /24", "delete a node"])?;
+
+        // A node that waits for a range gets the first that is freed.
+        let server = lan.server();
+        super::apply(
+            server,
+            &[serde_json::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "waiting"}})],
+        )?;
+        server.kubectl(["delete", "node", "node-2"]).run()?;
+        server.kubectl(["wait", "node/waiting", "--for=jsonpath={.spec.podCIDR}=10.42.1.0/24"]).run().map(drop)
     });
 }

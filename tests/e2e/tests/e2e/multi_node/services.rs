@@ -80,8 +80,32 @@ fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes() {
         served_by(&["b"], || from_outside(lan, "172.30.0.2:30081", "/hostname", "40"))?;
         assert_eq!(client_address(&from_outside(lan, "172.30.0.2:30081", "/client", "1")?), lan.outside.address());
         assert!(from_outside(lan, "172.30.0.3:30081", "/", "1").is_err());
-        Ok(())
+        external_ips_of_nodes_get_only_free_ports(lan)
     });
+}
+
+fn external_ips_of_nodes_get_only_free_ports(lan: &Lan) -> Result<()> {
+    let server = lan.server();
+    let mut rival = service("rival", "client", json!({"ports": [{}]}));
+    rival["spec"]["externalIPs"] = lan.hosts.iter().map(Sandbox::address).collect();
+    let ports = [("TCP", 80), ("TCP", 6443), ("TCP", 8000), ("TCP", 10250), ("TCP", 30080), ("UDP", 4789)];
+    rival["spec"]["ports"] = json!(ports.map(|(protocol, port)| {
+        json!({"name": format!("p{port}"), "protocol": protocol, "port": port, "targetPort": 8080})
+    }));
+    apply(server, &[rival.clone()])?;
+    let from_pod =
+        |address: &str, port: u16| exec(server, "far", &["get", &format!("http://{address}:{port}/hostname"), "40"]);
+    lan.hosts.iter().try_for_each(|host| served_by(&["far", "near"], || from_pod(host.address(), 8000)))?;
+
+    // The workers have to reconnect.
+    server.terminate()?;
+    server.up().args(["--detach", "--enable-admission-plugins=DenyServiceExternalIPs"]).run()?;
+    run_pods(server, [pod("later", "node-3", "later")])?;
+    [80, 30080].into_iter().try_for_each(|port| served_by(&["a", "b"], || from_pod(server.address(), port)))?;
+    rival["metadata"]["name"] = json!("denied");
+    let error = apply(server, &[rival]).err().context("the Service was created")?;
+    ensure!(format!("{error:#}").contains("Use of external IPs is denied"), "{error:#}");
+    Ok(())
 }
 
 #[test]

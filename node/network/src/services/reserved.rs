@@ -1,0 +1,76 @@
+//! Exempts the cluster's own connections from the service rules.
+//!
+//! The exemptions depend only on the configuration, so a starting node can add them to the table of its predecessor.
+//! It could not otherwise replace a rule that cuts it off from the API.
+
+use std::net::Ipv4Addr;
+
+use super::encode::{RuleConfig, Transaction, load_frontend};
+use super::tables::SetId;
+use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
+use crate::{Config, Protocol, dns};
+
+pub(super) const CHAIN: &str = "reserved";
+
+/// A TCP server that a node connects to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Server {
+    /// `None` if it can change, as that of a host name can.
+    pub address: Option<Ipv4Addr>,
+    /// Its port.
+    pub port: u16,
+}
+
+/// The connections that are exempt.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reserved {
+    /// From any client to an address of this node.
+    inbound: Vec<(Protocol, u16)>,
+    /// From this node's processes to another machine.
+    outbound: Vec<(Option<Ipv4Addr>, Protocol, u16)>,
+}
+
+impl Reserved {
+    pub(super) fn new(config: &Config) -> Self {
+        let components = config.reserved_ports.iter().map(|port| (Protocol::Tcp, *port));
+        let servers = config.servers.iter().map(|server| (server.address, Protocol::Tcp, server.port));
+        let name_servers = [Protocol::Udp, Protocol::Tcp].map(|protocol| (None, protocol, dns::PORT));
+        Self {
+            inbound: components.chain([(Protocol::Udp, config.overlay_port)]).collect(),
+            outbound: servers.chain(name_servers).collect(),
+        }
+    }
+}
+
+pub(super) fn write_rules(transaction: &mut Transaction, config: &RuleConfig) {
+    for (protocol, port) in &config.reserved.inbound {
+        transaction.rule(CHAIN, |rule| {
+            port_is(rule, *protocol, *port);
+            rule.destination_is_local();
+            rule.verdict(Verdict::Accept);
+        });
+    }
+    for (address, protocol, port) in &config.reserved.outbound {
+        transaction.rule(CHAIN, |rule| {
+            port_is(rule, *protocol, *port);
+            rule.source_is_local();
+            if let Some(address) = address {
+                rule.destination_in((*address, 32), true);
+            } else {
+                // Any address but those that were assigned to a Service.
+                rule.destination_is_not_local();
+                rule.destination_in(config.services, false);
+                load_frontend(rule, false);
+                rule.not_in_set(&SetId::Balancers.to_string(), REGISTER + 1);
+            }
+            rule.verdict(Verdict::Accept);
+        });
+    }
+}
+
+fn port_is(rule: &mut Rule<'_, '_>, protocol: Protocol, port: u16) {
+    rule.meta(Meta::Protocol, REGISTER);
+    rule.compare(REGISTER, true, &[protocol as u8]);
+    rule.destination_port(REGISTER);
+    rule.compare(REGISTER, true, &port.to_be_bytes());
+}
