@@ -197,6 +197,7 @@ fn status(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Tim
     let to_ingress = |ip: &String| LoadBalancerIngress {
         ip: Some(ip.clone()),
         ip_mode: Some("VIP".to_owned()),
+        ports: Some(plan::port_statuses(service)).filter(|ports| !has_pool && !ports.is_empty()),
         ..LoadBalancerIngress::default()
     };
     let addresses = outcome.and_then(|outcome| outcome.as_ref().ok());

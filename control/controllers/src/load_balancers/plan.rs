@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use corten_api::api::core::v1::{Node, Pod, Service, ServicePort, ServiceSpec};
+use corten_api::api::core::v1::{Node, Pod, PortStatus, Service, ServicePort, ServiceSpec};
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, ingress_ports};
 use corten_client::Key;
 use ipnet::Ipv4Net;
@@ -78,12 +78,31 @@ pub(super) fn is_local(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
 }
 
-/// Plans the addresses of every Service that needs a load balancer, oldest first.
+/// Plans the addresses of every Service that needs a load balancer: those that have one first, then the oldest.
 pub(super) fn plan(view: &View) -> BTreeMap<Key, Outcome> {
     let targets: Vec<NodeTarget<'_>> = view.nodes.iter().filter_map(|node| node_target(node)).collect();
     let mut taken = UsedPorts::initial(view, &targets);
     let assign_one = |service| (Key::from_object(service), assign(service, view, &targets, &mut taken));
-    oldest_first(view).into_iter().map(assign_one).collect()
+    let mut services = oldest_first(view);
+    services.sort_by_key(|service| held_ports(service).next().is_none());
+    services.into_iter().map(assign_one).collect()
+}
+
+/// Returns the ports for a Service's status, which tell those that it was assigned from those that it asks for later.
+pub(super) fn port_statuses(service: &Service) -> Vec<PortStatus> {
+    ports(service)
+        .map(|port| PortStatus { port: port.port, protocol: protocol(port).to_owned(), error: None })
+        .collect()
+}
+
+/// Returns the addresses and ports that a Service was assigned and still asks for.
+fn held_ports(service: &Service) -> impl Iterator<Item = (&str, Port<'_>)> {
+    let wanted: HashSet<Port<'_>> = ports(service).map(service_port).collect();
+    let balancer = service.status.iter().filter_map(|status| status.load_balancer.as_ref());
+    let assigned = balancer.flat_map(|balancer| balancer.ingress.iter().flatten()).flat_map(|ingress| {
+        ingress.ports.iter().flatten().filter_map(|port| Some((ingress.ip.as_deref()?, (&*port.protocol, port.port))))
+    });
+    assigned.filter(move |(_, port)| wanted.contains(port))
 }
 
 /// Returns the Services with an external IP that is in one of the cluster's ranges or has a port in use, and why.
@@ -309,6 +328,11 @@ impl<'a> UsedPorts<'a> {
                     taken.reserve(None, (protocol(port), number), PortOwner::Service(Key::from_object(&**service)));
                 }
                 assigned.extend(ingress_ips(service).map(|address| (address, service_port(port))));
+            }
+        }
+        for service in oldest_first(view) {
+            for (address, port) in held_ports(service) {
+                taken.reserve(Some(address), port, PortOwner::Service(Key::from_object(service)));
             }
         }
         let node_addresses: HashSet<&str> = addresses.into_values().collect();

@@ -157,6 +157,29 @@ fn port_is_assigned_to_the_oldest_service() {
 }
 
 #[test]
+fn an_older_service_cannot_be_edited_onto_an_assigned_port() {
+    let assigned = |port: i32| {
+        let ingress = json!({"ip": "10.0.0.1", "ports": [{"port": port, "protocol": "TCP"}]});
+        json!({"status": {"loadBalancer": {"ingress": [ingress]}}})
+    };
+    let mut extended = assigned(82);
+    extended["spec"] = json!({"ports": [{"port": 82, "protocol": "TCP"}, {"port": 80, "protocol": "TCP"}]});
+    check(
+        &[
+            node(1, json!({})),
+            service("changed", 1, 80, assigned(81)),
+            service("extended", 2, 0, extended),
+            service("holder", 9, 80, assigned(80)),
+        ],
+        expect![[r#"
+            a/changed SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 80/TCP free: at 10.0.0.1 it is taken by service a/holder
+            a/extended SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 80/TCP free: at 10.0.0.1 it is taken by service a/holder
+            a/holder 10.0.0.1
+        "#]],
+    );
+}
+
+#[test]
 fn ports_in_use_on_nodes_are_not_assigned() {
     let own_node_port = json!({"spec": {"ports": [{"port": 30001, "protocol": "TCP", "nodePort": 30001}]}});
     let others_node_port = json!({"spec": {"type": "NodePort", "ports": [{"port": 1, "nodePort": 30002}]}});
