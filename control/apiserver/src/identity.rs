@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 pub(crate) const AUTHENTICATED: &str = "system:authenticated";
 const SERVICE_ACCOUNTS_GROUP: &str = "system:serviceaccounts";
-const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
+pub(crate) const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 use corten_kinds::Requester;
 
 /// An authenticated user.

@@ -1,10 +1,15 @@
 //! A limit on a resource of which one user can take only half, so that no single user can lock out the others.
+//!
+//! The editor of a namespace can also act as its service accounts. These therefore count as one user, and the last
+//! quarter is kept for users that hold little, so that two cannot take everything either.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use corten_api::status::Status;
 use parking_lot::Mutex;
+
+use crate::identity::SERVICE_ACCOUNT_PREFIX;
 
 pub(crate) struct Budget {
     /// The unit, for messages.
@@ -35,9 +40,12 @@ impl Budget {
 
     /// Takes a share or fails with 429. It does not wait, because clients decide how long they hold theirs.
     pub(crate) fn take(self: &Arc<Self>, user: &str, amount: usize) -> Result<Share, Status> {
+        let namespace = user.rsplit_once(':').filter(|_| user.starts_with(SERVICE_ACCOUNT_PREFIX));
+        let user = namespace.map_or(user, |(namespace, _)| namespace);
         let (total, by_user) = &mut *self.used.lock();
         let (own, limit) = (by_user.get(user).unwrap_or(&0) + amount, self.per_user);
-        if own > limit || *total + amount > 2 * limit {
+        let reserve = if own > limit / 2 { limit / 2 } else { 0 };
+        if own > limit || *total + amount + reserve > 2 * limit {
             let message = format!(
                 "Too many {}: the limit is {limit} for a {} and twice that for all. Try again later.",
                 self.what, self.holder
@@ -64,6 +72,14 @@ impl Drop for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_editor_and_the_service_accounts_of_the_namespace_leave_room_for_others() {
+        let budget = Budget::new("things", 8);
+        let users = ["system:serviceaccount:a:x", "system:serviceaccount:a:y", "editor", "system:node:n"];
+        let shares = users.map(|user| std::iter::from_fn(|| budget.take(user, 1).ok()).collect::<Vec<_>>());
+        assert_eq!(shares.each_ref().map(Vec::len), [8, 0, 4, 4]);
+    }
 
     #[test]
     fn limits_apply_to_each_user_and_to_all() {
