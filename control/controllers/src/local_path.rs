@@ -25,6 +25,9 @@ use crate::persistent_volumes::accessors::{
 pub(crate) const PROVISIONER: &str = "corten.dev/local-path";
 /// Node annotation with the root directory for volumes.
 const ROOT_DIR_ANNOTATION: &str = "corten.dev/local-path";
+/// On a volume, `pending` permits its node to create the directory, and the node changes it to `created`. On a node,
+/// it says that the node does so.
+const STATE_ANNOTATION: &str = "corten.dev/local-path-state";
 /// Blocks deletion of a volume until its node has removed the directory.
 const FINALIZER: &str = "corten.dev/local-path";
 /// Volume label naming the node that holds its directory.
@@ -131,10 +134,15 @@ fn provision(
     let name = format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default());
     let hostname = node.labels().get(HOSTNAME).cloned().unwrap_or_else(|| node.name_any());
     let requirement = json!({"key": HOSTNAME, "operator": "In", "values": [hostname]});
+    let mut annotations = json!({PROVISIONED_BY: PROVISIONER});
+    // A node of release 0.1.0 would leave the permission in place for the machine that replaces it.
+    if annotation(&node.metadata, STATE_ANNOTATION).is_some() {
+        annotations[STATE_ANNOTATION] = json!("pending");
+    }
     Ok(json!({
         "apiVersion": "v1", "kind": "PersistentVolume",
         "metadata": {
-            "name": name, "labels": {NODE_LABEL: node.name_any()}, "annotations": {PROVISIONED_BY: PROVISIONER},
+            "name": name, "labels": {NODE_LABEL: node.name_any()}, "annotations": annotations,
             "finalizers": [FINALIZER],
         },
         "spec": {
@@ -319,6 +327,19 @@ mod tests {
                 expected,
                 "{phase} {policy} {deleted} {node_exists}"
             );
+        }
+    }
+
+    #[test]
+    fn a_volume_is_pending_only_on_a_node_that_records_its_creation() {
+        let class: StorageClass = from_json(json!({"provisioner": PROVISIONER}));
+        for (annotations, expected) in [
+            (json!({ROOT_DIR_ANNOTATION: "/v", STATE_ANNOTATION: "recorded"}), Some("pending")),
+            (json!({ROOT_DIR_ANNOTATION: "/v"}), None),
+        ] {
+            let node: Node = from_json(json!({"metadata": {"name": "n1", "annotations": annotations}}));
+            let volume = provision(&claim(json!({})), Some(&class), Ok(&node)).expect("a volume");
+            assert_eq!(volume["metadata"]["annotations"][STATE_ANNOTATION].as_str(), expected);
         }
     }
 }

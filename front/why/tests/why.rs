@@ -372,3 +372,18 @@ async fn only_the_latest_report_of_the_ingress_controller_counts() {
         check(&Vec::from_iter(["Ingress web spec: {}".to_owned()].into_iter().chain(events)), expected).await;
     }
 }
+
+#[tokio::test]
+async fn a_lost_volume_is_reported_for_new_and_restarted_pods() {
+    let event = event("p", "FailedMount", "the volume''s data is missing: path \"/v/pvc-1\" does not exist", 5);
+    for phase in ["Pending", "Running"] {
+        let pod = format!(
+            "Pod p spec: {{nodeName: a, containers: [{{name: c}}]}}, \
+             status: {{phase: {phase}, conditions: [{{type: PodReadyToStartContainers, status: 'False'}}]}}"
+        );
+        let objects = [&pod, NODE, &event];
+        check(&objects, "VolumeMountFailed").await;
+        let report = examine(&objects).await;
+        assert!(report.items[0].findings[0].next_step.contains("`mkdir -p -m 777 /v/pvc-1`"), "{report:#?}");
+    }
+}

@@ -19,6 +19,13 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         _ if pod.spec["nodeName"].text().is_empty() => return scheduling::examine(cx, pod),
         _ => {}
     }
+    // After a restart of its node, a pod stays in this phase while its volumes are mounted again.
+    if pod.status["phase"] == "Running"
+        && pod.condition("PodReadyToStartContainers")["status"] == "False"
+        && let Some(finding) = sandbox_failure(cx, pod)
+    {
+        return finding.into();
+    }
     let mut diagnosis = containers::examine(cx, pod);
     let is_failing = |finding: &Finding| {
         use Cause::{CrashLoop, InitContainerFailed, InitContainerStuck, ReadinessProbeFailed};
@@ -129,6 +136,12 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
         if event.reason == "FailedCreatePodSandBox" {
             return Finding::new(Cause::StartFailed, pod, "The node cannot create the pod's sandbox.")
                 .next(format!("Run `corten doctor` on node {node}, unless the message names a field of the pod."));
+        }
+        if let Some(path) = text::between(&event.message, "the volume's data is missing: path \"", "\"") {
+            let path = text::word(path);
+            return Finding::new(Cause::VolumeMountFailed, pod, format!("A volume's data is missing on node {node}."))
+                .next(format!("Restore {path} there from a backup."))
+                .next(format!("Or accept the loss and start empty: run `mkdir -p -m 777 {path}` there, or delete the claim and the pod."));
         }
         let volume = text::between(&event.message, "for volume \"", "\"");
         let volume = volume.map_or_else(|| "A volume".to_owned(), |name| format!("Volume {name:?}"));

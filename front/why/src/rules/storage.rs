@@ -18,7 +18,7 @@ pub(super) fn claim(cx: &Context<'_>, claim: &Object) -> Diagnosis {
         "Bound" => return Diagnosis::default(),
         "Lost" => {
             let finding = unbound(format!("The claim has lost its PersistentVolume {volume:?}."));
-            return finding.next("Restore the volume, or recreate the claim.").into();
+            return finding.next("Restore the volume, or recreate the claim to start with an empty one.").into();
         }
         _ if cx.since(claim.created) < SETTLE_SECONDS => return Diagnosis::progressing(),
         _ => {}
@@ -87,6 +87,9 @@ pub(super) fn volume(volume: &Object) -> Diagnosis {
     }
     Finding::new(Cause::ConditionFailed, volume, "The volume could not be reclaimed.")
         .with(Source::Status, volume.status["message"].text())
-        .next(format!("Remove its data yourself, then run `kubectl delete pv {}`.", word(&volume.name)))
+        .next(format!(
+            "If its data is no longer needed, remove it yourself, then run `kubectl delete pv {}`.",
+            word(&volume.name)
+        ))
         .into()
 }

@@ -51,10 +51,13 @@ pub(crate) fn labels(config: &Config) -> BTreeMap<String, String> {
     configured.chain(well_known.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
 }
 
-/// Returns the node annotations: the local volume directory, for the built-in provisioner.
+/// Returns the node annotations: the local volume directory, and that this node records the state of its volumes.
 pub(crate) fn annotations(config: &Config) -> BTreeMap<String, String> {
     let dir = local_path_dir(&config.data_dir).to_string_lossy().into_owned();
-    BTreeMap::from([("corten.dev/local-path".to_owned(), dir)])
+    BTreeMap::from([
+        ("corten.dev/local-path".to_owned(), dir),
+        ("corten.dev/local-path-state".to_owned(), "recorded".to_owned()),
+    ])
 }
 
 /// Go's name of the processor architecture, as Kubernetes uses it.

@@ -16,11 +16,6 @@ use super::{VolumeError, Volumes};
 use crate::plugins;
 use crate::sources::PodSources;
 
-/// Annotation that names the provisioner of a volume.
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// The built-in provisioner.
-pub(super) const LOCAL_PATH: &str = "corten.dev/local-path";
-
 impl Volumes {
     /// Plans a claim-backed volume. The claim must be bound.
     pub(super) async fn plan_claim(
@@ -52,6 +47,7 @@ impl Volumes {
             .any(|device| device.name == volume.name);
         let read_only = volume.persistent_volume_claim.as_ref().and_then(|source| source.read_only) == Some(true);
         check_volume_mode(&found, used_as_block).map_err(set_up)?;
+        self.ensure_provisioned_dir(&found).await?;
         self.plan_persistent_volume(pod, &found, read_only).map_err(set_up)
     }
 
@@ -72,10 +68,7 @@ impl Volumes {
             if is_block {
                 return Ok(VolumePlan::Block { path, read_only });
             }
-            let provisioner = volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY));
-            let provisioned =
-                provisioner.is_some_and(|by| by == LOCAL_PATH) && path == self.local_dir.join(volume.name_any());
-            return Ok(VolumePlan::Local { path, provisioned, read_only });
+            return Ok(VolumePlan::Local { path: self.provisioned_dir(volume).unwrap_or(path), read_only });
         }
         if is_block {
             return Err("volumeMode Block is supported only for local and csi volumes".to_owned());
@@ -156,7 +149,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn volume(spec: &Value) -> PersistentVolume {
-        let object = json!({"metadata": {"name": "pv", "annotations": {PROVISIONED_BY: LOCAL_PATH}}, "spec": spec});
+        let object = json!({"metadata": {"name": "pv"}, "spec": spec});
         serde_json::from_value(object).expect("a volume")
     }
 

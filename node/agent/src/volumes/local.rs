@@ -1,153 +1,186 @@
-//! Node side of the built-in local-path provisioner: creates and deletes volume directories.
+//! Node side of the built-in local-path provisioner: finds a volume's directory, and creates it at the first mount.
 //!
-//! The controller creates a PersistentVolume that names a directory on this node; the directory is created when a pod
-//! first mounts it. A finalizer holds a deleted volume until this node, which may be offline for a while, has removed
-//! the directory.
-//!
-//! Invariant: a directory is removed only if its volume is being deleted and has the Delete reclaim policy, never
-//! because the volume cannot be found.
+//! Invariant: the PersistentVolume records that its directory was created before any container can write to it. A
+//! directory that is missing after that has been lost, and only the operator replaces it.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::DirBuilderExt;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use corten_api::api::core::v1::PersistentVolume;
-use corten_base::{chain, try_blocking};
-use corten_client::{Api, Client, Key, Next, Queue, error_message, run_controller};
-use futures::StreamExt;
+use corten_base::{Timestamp, chain, try_blocking};
+use corten_client::{Api, error_message};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use kube::runtime::watcher::{self, Event};
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio_util::sync::CancellationToken;
 
-use super::{VolumeError, ownership, tree};
+use super::{VolumeError, Volumes, ownership};
 
-/// Finalizer that protects a volume while it is bound to a claim.
-const PV_PROTECTION: &str = "kubernetes.io/pv-protection";
-/// Volume label that names the node with its directory.
-const NODE_LABEL: &str = "corten.dev/node";
-/// Finalizer that holds a volume until its node has removed the directory.
-const FINALIZER: &str = "corten.dev/local-path";
+/// Annotation that names the provisioner of a volume.
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// The built-in provisioner.
+const LOCAL_PATH: &str = "corten.dev/local-path";
+/// Volume annotation with the state of its directory: `pending` or `created`.
+const STATE_ANNOTATION: &str = "corten.dev/local-path-state";
+/// How far a server's clock may be ahead of the node's.
+const MAX_CLOCK_SKEW_SECONDS: i64 = 120;
 
 /// Serializes directory creation: pods that share a claim may start concurrently.
 static CREATE_LOCK: Mutex<()> = Mutex::new(());
+
+/// What a PersistentVolume says about its directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Pending,
+    Created,
+    /// Release 0.1.0 recorded nothing, so the volume may have data.
+    Unrecorded,
+}
+
+/// Why a volume's directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum DirectoryError {
+    // `corten why` recognizes the start of this message.
+    #[error(
+        "the volume's data is missing: path {0:?} does not exist; restore it from a backup, or start with an empty \
+         volume by running `mkdir -p -m 777 {0:?}` on the node"
+    )]
+    Lost(PathBuf),
+    #[error(
+        "the volume's latest data is in {previous:?}, outside the node's data directory: move it to {path:?}, or \
+         rename it if it is obsolete"
+    )]
+    LeftBehind { path: PathBuf, previous: PathBuf },
+    #[error("cannot prepare {}", .0.display())]
+    Io(PathBuf, #[source] io::Error),
+}
 
 /// Returns the parent directory of local-path volumes.
 pub(crate) fn root_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("volumes")
 }
 
-/// Ensures that a local volume's path exists, creating it if `provisioned`, and applies the pod's `fsGroup`.
-pub(super) fn prepare(path: &Path, provisioned: bool, group: Option<u32>, on_mismatch: bool) -> Result<(), String> {
-    let failed = |what: &str, error: std::io::Error| format!("cannot {what} {}: {error}", path.display());
-    let guard = CREATE_LOCK.lock();
-    if provisioned && !path.exists() {
-        if let Some(parent) = path.parent() {
-            // The parent restricts host access, because the volume itself is world-writable.
-            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
-            created.map_err(|error| failed("create the parent directory of", error))?;
-        }
-        // Prepare it under a temporary name in case of a crash.
-        let temp = path.with_added_extension("new");
-        fs::DirBuilder::new().recursive(true).mode(0o777).create(&temp).map_err(|error| failed("create", error))?;
-        // The umask may have cleared some bits.
-        ownership::init_dir(&temp, 0o777, false, None).map_err(|error| failed("set the permissions of", error))?;
-        fs::rename(&temp, path).map_err(|error| failed("create", error))?;
-    }
-    drop(guard);
+/// Returns a volume's directory below `root`, if its path is one that the provisioner assigns. That path is immutable,
+/// and names the data directory that the node had then.
+pub(super) fn directory(volume: &PersistentVolume, root: &Path) -> Option<PathBuf> {
+    let (name, recorded) = (volume.name_any(), recorded_path(volume)?);
+    let path = root.join(&name);
+    (recorded == path || recorded.ends_with(root_dir(Path::new("agent")).join(name))).then_some(path)
+}
+
+/// Checks that the path of a local volume exists, and applies the pod's `fsGroup`.
+pub(super) fn prepare(path: &Path, group: Option<u32>, on_mismatch: bool) -> Result<(), String> {
     let metadata = fs::metadata(path).map_err(|_| format!("path {:?} does not exist", path.display().to_string()))?;
     match group {
-        Some(group) if metadata.is_dir() => {
-            ownership::apply_fs_group(path, group, on_mismatch).map_err(|error| failed("apply fsGroup to", error))
-        }
+        Some(group) if metadata.is_dir() => ownership::apply_fs_group(path, group, on_mismatch)
+            .map_err(|error| format!("cannot apply fsGroup to {}: {error}", path.display())),
         _ => Ok(()),
     }
 }
 
-/// Removes the directories of deleted local-path volumes.
-pub(crate) struct LocalPathCleaner {
-    client: Client,
-    node: String,
-    dir: PathBuf,
-    /// Deleted volumes on this node that await cleanup.
-    pending: Mutex<BTreeMap<String, PersistentVolume>>,
-}
-
-impl LocalPathCleaner {
-    /// Creates a cleaner for the volume directories of `node`, which are under `dir`.
-    pub(crate) fn new(client: Client, node: &str, dir: PathBuf) -> Arc<Self> {
-        Arc::new(Self { client, node: node.to_owned(), dir, pending: Mutex::default() })
+impl Volumes {
+    /// Returns the directory of a volume of the built-in provisioner.
+    pub(super) fn provisioned_dir(&self, volume: &PersistentVolume) -> Option<PathBuf> {
+        let is_provisioned = volume.annotations().get(PROVISIONED_BY).is_some_and(|name| name == LOCAL_PATH);
+        directory(volume, &self.local_dir).filter(|_| is_provisioned)
     }
 
-    /// Runs until the future is dropped.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let queue = Queue::default();
-        let work = {
-            let cleaner = Arc::clone(&self);
-            move |key: Key| {
-                let cleaner = Arc::clone(&cleaner);
-                async move { cleaner.clean(&key.name).await }
-            }
+    /// Creates the directory of a new local-path volume, and checks that of an existing one. Ignores other volumes.
+    pub(super) async fn ensure_provisioned_dir(&self, volume: &PersistentVolume) -> Result<(), VolumeError> {
+        let Some(path) = self.provisioned_dir(volume) else { return Ok(()) };
+        let state = state(volume, self.started, self.clock.now());
+        let previous = recorded_path(volume).filter(|recorded| *recorded != path).map(Path::to_owned);
+        let name = volume.name_any();
+        try_blocking(move || {
+            ensure(path, previous, state).map_err(|error| VolumeError::SetUp { volume: name, message: chain(&error) })
+        })
+        .await?;
+        if state == State::Created {
+            return Ok(());
+        }
+        let name = volume.name_any();
+        let api: Api<PersistentVolume> = Api::all(self.sources.client().clone());
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {STATE_ANNOTATION: "created"}}}));
+        let Err(error) = api.patch(&name, &PatchParams::default(), &patch).await else { return Ok(()) };
+        let message = format!("cannot record that the volume's directory exists: {}", error_message(&error));
+        if state == State::Pending {
+            return Err(VolumeError::SetUp { volume: name, message });
+        }
+        // An unrecorded volume is not created again either, so its pod need not wait.
+        tracing::warn!(volume = name, "{message}");
+        Ok(())
+    }
+}
+
+fn recorded_path(volume: &PersistentVolume) -> Option<&Path> {
+    Some(Path::new(&volume.spec.as_ref()?.local.as_ref()?.path))
+}
+
+/// `started` is when this agent started.
+fn state(volume: &PersistentVolume, started: Timestamp, now: Timestamp) -> State {
+    // During an upgrade, the leader may be of a release that sets no annotation. If it provisioned the volume while
+    // this agent was running, no other agent has mounted it. A copy of an older object names another claim UID.
+    let uptime = started.as_second()..=now.as_second() + MAX_CLOCK_SKEW_SECONDS;
+    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_ref());
+    let is_new = volume.metadata.creation_timestamp.as_ref().is_some_and(|time| uptime.contains(&time.0.as_second()))
+        && claim.is_some_and(|uid| volume.name_any() == format!("pvc-{uid}"));
+    match volume.annotations().get(STATE_ANNOTATION).map(String::as_str) {
+        Some("pending") => State::Pending,
+        Some(_) => State::Created,
+        None if is_new => State::Pending,
+        None => State::Unrecorded,
+    }
+}
+
+/// `previous` is the volume's path in the node's earlier data directory, if it had one.
+fn ensure(path: PathBuf, previous: Option<PathBuf>, state: State) -> Result<(), DirectoryError> {
+    let exists = path.try_exists().map_err(|error| DirectoryError::Io(path.clone(), error))?;
+    if state == State::Pending {
+        return create(&path).map_err(|error| DirectoryError::Io(path, error));
+    }
+    let identity = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
+    // Release 0.1.0 kept writing to the recorded path after the data directory was copied.
+    let is_newer = |previous: &Path| state == State::Unrecorded && last_modified(previous) > last_modified(&path);
+    match previous.filter(|previous| previous.exists() && identity(previous) != identity(&path)) {
+        Some(previous) if !exists || is_newer(&previous) => Err(DirectoryError::LeftBehind { path, previous }),
+        _ if exists => Ok(()),
+        _ => Err(DirectoryError::Lost(path)),
+    }
+}
+
+/// Creates a volume's directory durably, unless it exists.
+fn create(path: &Path) -> io::Result<()> {
+    let guard = CREATE_LOCK.lock();
+    if !path.exists() {
+        // Prepare it under a temporary name in case of a crash. The parent keeps mode 0700, which restricts host
+        // access, because the volume itself is world-writable.
+        let temp = path.with_added_extension("new");
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&temp)?;
+        ownership::init_dir(&temp, 0o777, false, None)?;
+        fs::rename(&temp, path)?;
+    }
+    drop(guard);
+    path.ancestors().skip(1).take(2).try_for_each(corten_base::sync_dir)
+}
+
+/// Returns the latest modification time below a directory, in seconds, which is the precision of a tar archive.
+fn last_modified(dir: &Path) -> i64 {
+    let mut latest = i64::MIN;
+    let mut open = Vec::from_iter(fs::read_dir(dir));
+    while let Some(entries) = open.last_mut() {
+        let Some(Ok(entry)) = entries.next() else {
+            open.pop();
+            continue;
         };
-        let cleaning = run_controller("local-path", queue.clone(), 1, CancellationToken::new(), work);
-        tokio::join!(self.watch_volumes(&queue), cleaning);
-    }
-
-    async fn watch_volumes(&self, queue: &Queue) {
-        let config = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", self.node));
-        let mut events = corten_client::events::<PersistentVolume>(self.client.clone(), config);
-        while let Some(event) = events.next().await {
-            match event {
-                Ok(Event::InitApply(volume) | Event::Apply(volume)) if needs_cleanup(&volume) => {
-                    let name = volume.name_any();
-                    self.pending.lock().insert(name.clone(), volume);
-                    queue.add(Key::new("", name));
-                }
-                Ok(Event::Delete(volume)) => drop(self.pending.lock().remove(&volume.name_any())),
-                Ok(_) => {}
-                Err(error) => tracing::debug!(error = chain(&error), "watch of local-path volumes failed"),
-            }
+        let Ok(metadata) = entry.metadata() else { continue };
+        latest = latest.max(metadata.mtime());
+        if metadata.is_dir() {
+            open.extend(fs::read_dir(entry.path()));
         }
     }
-
-    async fn clean(&self, name: &str) -> Result<Next, String> {
-        let Some(volume) = self.pending.lock().get(name).cloned() else { return Ok(Next::Wait) };
-        if let Some(path) = dir_to_delete(&volume, &self.dir) {
-            let removed = try_blocking(move || tree::remove(&path).map_err(VolumeError::io("remove", path))).await;
-            removed.map_err(|error| chain(&error))?;
-        }
-        let remaining: Vec<&String> = volume.finalizers().iter().filter(|finalizer| *finalizer != FINALIZER).collect();
-        let patch = json!({"metadata": {"finalizers": remaining, "resourceVersion": volume.resource_version()}});
-        let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        match volumes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            // Conflict: the watch delivers the new version.
-            Err(kube::Error::Api(status)) if status.code == 409 => return Ok(Next::Wait),
-            result => drop(result.map_err(|error| error_message(&error))?),
-        }
-        self.pending.lock().remove(name);
-        Ok(Next::Wait)
-    }
-}
-
-/// Returns whether a volume is being deleted and waits only for this node. Data is kept while a claim is bound to it.
-fn needs_cleanup(volume: &PersistentVolume) -> bool {
-    let has = |name: &str| volume.finalizers().iter().any(|finalizer| finalizer == name);
-    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-    volume.metadata.deletion_timestamp.is_some() && has(FINALIZER) && !has(PV_PROTECTION) && phase != Some("Bound")
-}
-
-/// Returns the directory to delete with a volume; `None` if its data is retained or its path is not the provisioned
-/// one.
-fn dir_to_delete(volume: &PersistentVolume, dir: &Path) -> Option<PathBuf> {
-    let spec = volume.spec.as_ref()?;
-    let path = dir.join(volume.name_any());
-    let is_here = spec.local.as_ref().is_some_and(|local| Path::new(&local.path) == path);
-    (is_here && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")).then_some(path)
+    latest
 }
 
 #[cfg(test)]
@@ -155,54 +188,58 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_provisioned_dirs_with_delete_policy_are_removed() {
-        let dir = Path::new("/data/volumes");
-        for (path, policy, expected) in [
-            ("/data/volumes/pv", "Delete", Some("/data/volumes/pv")),
-            ("/data/volumes/pv", "Retain", None),
-            ("/data/volumes/other", "Delete", None),
-            ("/data/volumes/pv/..", "Delete", None),
-            ("/", "Delete", None),
+    fn a_volume_of_an_earlier_release_is_new_only_if_it_was_provisioned_while_the_agent_ran() {
+        let at = |second| Timestamp::from_second(second).expect("a time");
+        for (annotations, created, claim, expected) in [
+            (json!({STATE_ANNOTATION: "pending"}), 0, "1", State::Pending),
+            (json!({STATE_ANNOTATION: "created"}), 1500, "1", State::Created),
+            (json!({}), 999, "1", State::Unrecorded),
+            (json!({}), 1500, "1", State::Pending),
+            (json!({}), 1500, "2", State::Unrecorded),
+            (json!({}), 9000, "1", State::Unrecorded),
         ] {
-            let volume = json!({"metadata": {"name": "pv"}, "spec": {
-                "local": {"path": path}, "persistentVolumeReclaimPolicy": policy,
-            }});
-            let volume = serde_json::from_value(volume).expect("a volume");
-            assert_eq!(dir_to_delete(&volume, dir), expected.map(PathBuf::from), "{path} {policy}");
+            let metadata = json!({"name": "pvc-1", "annotations": annotations, "creationTimestamp": at(created)});
+            let volume = serde_json::from_value(json!({"metadata": metadata, "spec": {"claimRef": {"uid": claim}}}));
+            assert_eq!(state(&volume.expect("a volume"), at(1000), at(2000)), expected, "{metadata} {claim}");
         }
     }
 
     #[test]
-    fn data_is_kept_while_the_volume_is_bound() {
-        for (deleted, finalizers, phase, expected) in [
-            (true, json!([FINALIZER]), "Released", true),
-            (true, json!([FINALIZER, PV_PROTECTION]), "Bound", false),
-            (true, json!([FINALIZER]), "Bound", false),
-            (true, json!([PV_PROTECTION]), "Released", false),
-            (false, json!([FINALIZER]), "Released", false),
-        ] {
-            let at = deleted.then_some("2026-01-01T00:00:00Z");
-            let volume = json!({"metadata": {"name": "pv", "deletionTimestamp": at, "finalizers": finalizers},
-                "status": {"phase": phase}});
-            let volume = serde_json::from_value(volume).expect("a volume");
-            assert_eq!(needs_cleanup(&volume), expected, "{deleted} {finalizers} {phase}");
-        }
-    }
-
-    #[test]
-    fn only_provisioned_volume_dirs_are_created() {
+    fn only_a_pending_directory_is_created() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (provisioned, other) = (dir.path().join("volumes/pv"), dir.path().join("disk"));
+        let path = dir.path().join("volumes/pv");
+        for state in [State::Created, State::Unrecorded] {
+            assert!(matches!(ensure(path.clone(), None, state), Err(DirectoryError::Lost(_))));
+        }
+        assert!(prepare(&path, None, false).expect_err("it is missing").ends_with("does not exist"));
         // Left over from a crash during creation.
         let temp = dir.path().join("volumes/pv.new");
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&temp).expect("created");
-        prepare(&provisioned, true, None, false).expect("created");
-        fs::write(provisioned.join("kept"), "x").expect("written");
-        prepare(&provisioned, true, None, false).expect("there");
-        assert!(provisioned.join("kept").exists() && !temp.exists());
-        use std::os::unix::fs::PermissionsExt;
-        assert_eq!(fs::metadata(&provisioned).expect("metadata").permissions().mode() & 0o7777, 0o777);
-        let error = prepare(&other, false, None, false).expect_err("it is not there");
-        assert_eq!(error, format!("path {:?} does not exist", other.display().to_string()));
+        fs::create_dir_all(&temp).expect("created");
+        ensure(path.clone(), None, State::Pending).expect("created");
+        fs::write(path.join("kept"), "x").expect("written");
+        for state in [State::Pending, State::Created, State::Unrecorded] {
+            ensure(path.clone(), None, state).expect("it exists");
+        }
+        assert!(path.join("kept").exists() && !temp.exists());
+        assert_eq!(fs::metadata(&path).expect("metadata").mode() & 0o7777, 0o777);
+    }
+
+    #[test]
+    fn newer_data_in_the_previous_data_directory_is_not_abandoned() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [path, previous] = ["new", "old"].map(|name| dir.path().join(name));
+        let write = |dir: &Path, seconds: u64| {
+            fs::create_dir_all(dir).expect("created");
+            let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+            fs::File::create(dir.join("rows")).and_then(|file| file.set_modified(time)).expect("written");
+        };
+        let check = |state| ensure(path.clone(), Some(previous.clone()), state);
+        write(&previous, 2);
+        assert!(matches!(check(State::Created), Err(DirectoryError::LeftBehind { .. })));
+        write(&path, 1);
+        assert!(matches!(check(State::Unrecorded), Err(DirectoryError::LeftBehind { .. })));
+        check(State::Created).expect("only this copy is in use");
+        write(&path, 2);
+        check(State::Unrecorded).expect("the copy is current");
     }
 }

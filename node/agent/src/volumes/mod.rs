@@ -19,6 +19,7 @@ mod error;
 mod fs_stats;
 mod host_path;
 mod local;
+mod local_cleanup;
 mod mounts;
 mod nfs;
 mod operations;
@@ -45,7 +46,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Pod, Service, Volume};
-use corten_base::{Clock, Random, try_blocking};
+use corten_base::{Clock, Random, Timestamp, try_blocking};
 use corten_client::{Recorder, reference};
 use futures::FutureExt;
 use futures::future::join_all;
@@ -55,7 +56,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use csi::Csi;
 pub(crate) use error::VolumeError;
-pub(crate) use local::{LocalPathCleaner, root_dir as local_path_dir};
+pub(crate) use local::root_dir as local_path_dir;
+pub(crate) use local_cleanup::LocalPathCleaner;
 pub(crate) use mounts::is_recursive;
 pub(crate) use sub_path::open_beneath;
 
@@ -87,6 +89,7 @@ pub(crate) struct Volumes {
     setups: PendingOperations,
     removals: PendingOperations,
     recorder: Arc<Recorder>,
+    started: Timestamp,
     clock: Clock,
     random: Random,
     secrets_in_memory: bool,
@@ -134,6 +137,7 @@ impl Volumes {
             setups,
             removals,
             recorder,
+            started: clock.now(),
             clock,
             random,
             secrets_in_memory: false,
@@ -440,9 +444,9 @@ impl SetupJob {
                 VolumePlan::EmptyDir { dir, memory: Some(memory) } => mount_memory_volume(dir, memory, self.group)?,
                 VolumePlan::HostPath { path, kind, .. } => host_path::check(path, kind)
                     .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?,
-                VolumePlan::Local { path, provisioned, read_only } => {
+                VolumePlan::Local { path, read_only } => {
                     let group = self.group.filter(|_| !read_only);
-                    local::prepare(path, *provisioned, group, on_root_mismatch(&self.pod))
+                    local::prepare(path, group, on_root_mismatch(&self.pod))
                         .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?;
                 }
                 VolumePlan::Projected { dir, in_memory: false } => create_volume_dir(dir, true, self.group)?,

@@ -98,7 +98,12 @@ impl PodVolumes {
                 (path, false)
             }
             VolumePlan::EmptyDir { dir, .. } | VolumePlan::Nfs { dir, .. } => (dir, false),
-            VolumePlan::HostPath { path, .. } | VolumePlan::Local { path, .. } => (path, false),
+            VolumePlan::HostPath { path, .. } => (path, false),
+            VolumePlan::Local { path, .. } => {
+                // An external runtime would create a directory that was lost since the pod started.
+                super::local::prepare(path, None, false).map_err(config_error)?;
+                (path, false)
+            }
             VolumePlan::Projected { dir, .. } => (dir, true),
         };
         let volume_read_only = match plan {

@@ -50,8 +50,6 @@ pub(super) enum VolumePlan {
     Local {
         /// Path on the host.
         path: PathBuf,
-        /// Whether the built-in local-path provisioner manages the directory, which is then created on first use.
-        provisioned: bool,
         /// Read-only for all containers.
         read_only: bool,
     },

@@ -226,7 +226,8 @@ async fn a_claim_is_mounted_once_it_is_bound() {
     let dir = local_path_dir(bench.dir.path()).join("pv");
     let claim = |phase: &str| json!({"spec": {"volumeName": "pv"}, "status": {"phase": phase}});
     bench.api.put("persistentvolumeclaims", "demo", "data", claim("Pending"));
-    let annotations = json!({"pv.kubernetes.io/provisioned-by": "corten.dev/local-path"});
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": "corten.dev/local-path",
+        "corten.dev/local-path-state": "pending"});
     let spec = json!({"local": {"path": dir}, "claimRef": {"name": "data", "namespace": "demo", "uid": "uid-data"}});
     bench.api.put("persistentvolumes", "", "pv", json!({"metadata": {"annotations": annotations}, "spec": spec}));
     let named = json!({"claimName": "data", "readOnly": true});
@@ -258,17 +259,17 @@ async fn persistent_volume_sources_map_to_plans() {
         let volume = json!({"metadata": {"name": "pv", "annotations": annotations}, "spec": spec});
         bench.volumes.plan_persistent_volume(&pod, &serde_json::from_value(volume).expect("a volume"), read_only)
     };
-    let local =
-        |path: &Path, provisioned: bool| Ok(VolumePlan::Local { path: path.to_owned(), provisioned, read_only: false });
+    let local = |path: &Path| Ok(VolumePlan::Local { path: path.to_owned(), read_only: false });
     let host =
         |path: &Path| Ok(VolumePlan::HostPath { path: path.to_owned(), kind: "Directory".to_owned(), read_only: true });
     assert_eq!(find(json!({"hostPath": {"path": "/x", "type": "Directory"}}), true), host(Path::new("/x")));
     let plugins = json!({"hostPath": {"path": "/var/lib/kubelet/plugins", "type": "Directory"}});
     assert_eq!(find(plugins, true), host(&data.join("plugins")), "mapped to the agent's data directory");
     let (provisioned, other) = (data.join("volumes/pv"), data.join("volumes/other"));
-    assert_eq!(find(json!({"local": {"path": provisioned}}), false), local(&provisioned, true));
-    assert_eq!(find(json!({"local": {"path": other}}), false), local(&other, false));
-    assert_eq!(find(json!({"local": {"path": "/disk"}}), false), local(Path::new("/disk"), false));
+    assert_eq!(find(json!({"local": {"path": provisioned}}), false), local(&provisioned));
+    assert_eq!(find(json!({"local": {"path": "/old/agent/volumes/pv"}}), false), local(&provisioned));
+    assert_eq!(find(json!({"local": {"path": other}}), false), local(&other));
+    assert_eq!(find(json!({"local": {"path": "/disk"}}), false), local(Path::new("/disk")));
     let disk = Ok(VolumePlan::Block { path: "/dev/sdb".into(), read_only: true });
     assert_eq!(find(json!({"local": {"path": "/dev/sdb"}, "volumeMode": "Block"}), true), disk);
     assert!(find(json!({"hostPath": {"path": "/dev/sdb"}, "volumeMode": "Block"}), false).is_err());

@@ -1,12 +1,14 @@
-//! PersistentVolumeClaims with real containers: data outlives pods and is deleted with the claim.
+//! PersistentVolumeClaims with real containers: data is deleted only with its claim, and never silently replaced.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{TIMEOUT, apply, get, kubectl, manifest};
 use corten_testkit::{Sandbox, eventually};
+
+const NONE: [&str; 0] = [];
 
 #[test]
 fn data_outlives_its_pod_and_is_deleted_with_its_claim() {
@@ -19,22 +21,73 @@ fn data_outlives_its_pod_and_is_deleted_with_its_claim() {
 fn run_scenario(sandbox: &Sandbox) -> Result<()> {
     sandbox.import("v1")?;
     sandbox.start()?;
+    let snapshot = sandbox.dir().join("empty.snapshot");
+    snapshot_command(sandbox, "save", &snapshot)?;
     apply(sandbox, "data.yaml")?;
     phase(sandbox, "pod/writer", "Succeeded")?;
     phase(sandbox, "pvc/data", "Bound")?;
-    let [dir] = &volume_dirs(sandbox)?[..] else { anyhow::bail!("{:?}", volume_dirs(sandbox)) };
+    let dirs = volume_dirs(&sandbox.data_dir())?;
+    let [dir] = &dirs[..] else { anyhow::bail!("{dirs:?}") };
     let metadata = fs::metadata(dir.join("kept")).context("the pod's file")?;
     ensure!((metadata.uid(), metadata.gid()) == (1000, 2000), "{} {}", metadata.uid(), metadata.gid());
+    fs::write(dir.join("kept"), "original")?;
+    let current = a_rollback_keeps_the_data_of_a_later_claim(sandbox, &snapshot, dir)?;
+    a_lost_volume_fails_to_mount(sandbox, &current)?;
+
+    // The claim gets the original data, and the data directory moves.
+    sandbox.corten("down", NONE).run()?;
+    fs::rename(dir, current)?;
+    let moved = sandbox.dir().join("moved");
+    fs::rename(sandbox.data_dir(), &moved)?;
+    let corten =
+        |args: &[&str]| sandbox.inside([sandbox.program()]).args(args).args(["--data-dir"]).args([&moved]).run();
+    let result = corten(&["up", "--detach"]).and_then(|_| data_is_read_and_deleted(sandbox, &moved));
+    corten(&["down"])?;
+    ensure!(!sandbox.data_dir().exists(), "the previous data directory was created again");
+    fs::rename(&moved, sandbox.data_dir())?;
+    result
+}
+
+fn snapshot_command(sandbox: &Sandbox, verb: &str, file: &Path) -> Result<String> {
+    let program = sandbox.inside([sandbox.program()]).args(["snapshot", verb, "--data-dir"]);
+    program.args([&sandbox.data_dir(), file]).run()
+}
+
+/// Returns the directory of the claim that is created after the rollback.
+fn a_rollback_keeps_the_data_of_a_later_claim(sandbox: &Sandbox, snapshot: &Path, dir: &Path) -> Result<PathBuf> {
+    sandbox.corten("down", NONE).run()?;
+    snapshot_command(sandbox, "restore", snapshot)?;
+    sandbox.resume()?;
+    apply(sandbox, "data.yaml")?;
+    phase(sandbox, "pod/writer", "Succeeded")?;
     kubectl(sandbox, &["delete", "pod", "writer"])?;
+    ensure!(fs::read_to_string(dir.join("kept"))? == "original");
+    volume_dirs(&sandbox.data_dir())?.into_iter().find(|other| other != dir).context("the new claim has no directory")
+}
+
+fn a_lost_volume_fails_to_mount(sandbox: &Sandbox, dir: &Path) -> Result<()> {
+    fs::remove_dir_all(dir)?;
     apply(sandbox, "reader.yaml")?;
+    eventually("`corten why` reports the loss", TIMEOUT, || {
+        let why = sandbox.inside([sandbox.program()]).args(["why", "pod/reader", "-n", "demo", "--kubeconfig"]);
+        let report = why.args([sandbox.kubeconfig()]).output()?.all();
+        ensure!(report.contains("data is missing on node"), "{report}");
+        Ok(())
+    })?;
+    ensure!(kubectl(sandbox, &["get", "events", "--field-selector=reason=FailedMount"])?.contains("data is missing"));
+    ensure!(!dir.exists());
+    Ok(())
+}
+
+fn data_is_read_and_deleted(sandbox: &Sandbox, data_dir: &Path) -> Result<()> {
     phase(sandbox, "pod/reader", "Succeeded")?;
-    ensure!(kubectl(sandbox, &["logs", "reader"])?.trim() == "hello");
+    ensure!(kubectl(sandbox, &["logs", "reader"])?.trim() == "original");
     phase(sandbox, "pvc/reader-cache", "Bound")?;
     kubectl(sandbox, &["delete", "pod", "reader"])?;
     kubectl(sandbox, &["delete", "pvc", "data"])?;
     eventually("the volumes are deleted", TIMEOUT, || {
         let volumes = sandbox.kubectl(["get", "pv", "-o", "name"]).run()?;
-        let left = volume_dirs(sandbox)?;
+        let left = volume_dirs(data_dir)?;
         ensure!(volumes.is_empty() && left.is_empty(), "{volumes} {left:?}");
         Ok(())
     })
@@ -53,8 +106,8 @@ fn the_documentation_is_tested() -> Result<()> {
     Ok(())
 }
 
-fn volume_dirs(sandbox: &Sandbox) -> Result<Vec<PathBuf>> {
-    let dir = sandbox.data_dir().join("agent/volumes");
+fn volume_dirs(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    let dir = data_dir.join("agent/volumes");
     Ok(fs::read_dir(dir)?.flatten().map(|entry| entry.path()).collect())
 }
 

@@ -17,6 +17,8 @@ use crate::authz::{Node, VOLUME_NODE_LABEL};
 
 /// Finalizer that holds a local-path volume until its node has removed the directory.
 const LOCAL_PATH_FINALIZER: &str = "corten.dev/local-path";
+/// Annotation in which a node records that it has created the directory of a local-path volume.
+const LOCAL_PATH_STATE: &str = "corten.dev/local-path-state";
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Rejects writes that a node may not make. Requests from other users pass.
@@ -81,12 +83,17 @@ impl NodeRequest<'_> {
         self.require(self.new["spec"]["nodeName"] == *self.node, why)
     }
 
-    /// A node may only remove the local-path finalizer, and only from a volume that it hosts.
+    /// A node may only mark the directory as created or remove the local-path finalizer, and only on a volume that it hosts.
     fn check_volume(&self) -> Result<(), Status> {
         let (old, new) = (self.old(), self.new);
         let node = self.node;
         let is_hosted = old["metadata"]["labels"][VOLUME_NODE_LABEL] == *node;
         self.require(is_hosted, format!("node {node:?} does not host this volume"))?;
+        let mut created = old.clone();
+        created["metadata"]["annotations"][LOCAL_PATH_STATE] = "created".into();
+        if *new == created {
+            return Ok(());
+        }
         let protected_fields = |volume: &Value| {
             let mut volume = volume.clone();
             let finalizers =

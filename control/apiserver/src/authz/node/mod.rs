@@ -211,7 +211,7 @@ impl NodeAuthorizer<'_> {
     }
 
     /// Besides reading the volumes that its pods use, a node may read the local-path volumes that it hosts, and patch
-    /// them to remove their finalizer.
+    /// them to record their state and remove their finalizer.
     fn authorize_volume(&self, verb: &str, resource: &Resource<'_>) -> Verdict {
         match verb {
             "list" | "watch" if resource.node.as_deref() == Some(self.node.name) => Ok(()),
