@@ -426,9 +426,33 @@ impl Settings {
     }
 
     /// Follows a data directory that was moved or copied, so that no command acts on the original by mistake.
-    fn located_in(self, data_dir: &Path) -> Self {
-        let is_same = self.data_dir.canonicalize().ok() == data_dir.canonicalize().ok();
-        if is_same { self } else { Self { data_dir: data_dir.to_owned(), ..self } }
+    fn located_in(mut self, data_dir: &Path) -> Self {
+        if self.data_dir.canonicalize().ok() == data_dir.canonicalize().ok() {
+            return self;
+        }
+        let previous = std::mem::replace(&mut self.data_dir, data_dir.to_owned());
+        let follow = |path: &Path| {
+            let moved = std::path::absolute(data_dir.join(path.strip_prefix(&previous).ok()?)).ok()?;
+            // Another disk that is mounted below the previous directory may have stayed there.
+            (moved.exists() || !path.exists()).then_some(moved)
+        };
+        let optional =
+            [&mut self.pod_logs_dir, &mut self.private_registry, &mut self.docker_socket, &mut self.cri_socket];
+        let required = [&mut self.kubeconfig, &mut self.pod_manifest_path, &mut self.run_dir];
+        for path in optional.into_iter().flatten().chain(required) {
+            if let Some(moved) = follow(path) {
+                *path = moved;
+            }
+        }
+        for options in self.flags.iter_mut().chain([&mut self.inherited]) {
+            let values = options.0.iter_mut().filter(|(name, _)| *name != "cgroup-root").flat_map(|(_, values)| values);
+            for value in values {
+                if let Some(moved) = follow(Path::new(value)) {
+                    *value = moved.display().to_string();
+                }
+            }
+        }
+        self
     }
 
     /// Returns default settings for these directories, sufficient for cleanup.
@@ -525,6 +549,27 @@ mod tests {
             assert_eq!(now.check_relocation(&before, 1).is_ok(), allowed, "{now:?}");
             now.check_relocation(&before, 0).expect("nothing runs");
         }
+    }
+
+    #[test]
+    fn saved_paths_follow_a_moved_data_directory() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+        let settings = |data_dir: &Path| {
+            let mut settings = Settings::with_dirs(data_dir, Path::new("/run/x"));
+            settings.pod_manifest_path = data_dir.join("manifests");
+            settings.inherited.set("datastore-cafile", data_dir.join("pki/etcd.crt").display());
+            let flags = settings.flags.insert(Values::default());
+            flags.set("encryption-key-file", data_dir.join("keys").display());
+            flags.set("snapshot-dir", old.join("other-disk").display());
+            flags.set("kubeconfig", dir.path().join("older/admin.conf").display());
+            flags.set("cgroup-root", old.join("cgroup").display());
+            settings
+        };
+        settings(&old).save().expect("saved");
+        fs::rename(&old, &new).expect("moved");
+        fs::create_dir_all(old.join("other-disk")).expect("created");
+        assert_eq!(Settings::load(&new).expect("readable"), Some(settings(&new)));
     }
 
     #[test]
