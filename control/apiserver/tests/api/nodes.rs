@@ -182,7 +182,7 @@ async fn claim_naming_another_claims_volume_grants_no_access() {
 }
 
 #[tokio::test]
-async fn node_may_remove_only_the_local_path_finalizer_from_its_volumes() {
+async fn node_may_only_mark_its_volumes_as_created_and_remove_their_finalizer() {
     const PROTECTION: &str = "kubernetes.io/pv-protection";
     let api = seeded_api().await;
     let volumes = "/api/v1/persistentvolumes";
@@ -202,6 +202,13 @@ async fn node_may_remove_only_the_local_path_finalizer_from_its_volumes() {
         format!("{volumes}?labelSelector=corten.dev/node"),
     ] {
         lines.push(format!("{path} {}", get(&api, "n", &path).await));
+    }
+    for (node, state, code) in
+        [("m", "created", "403"), ("n", "created", "200"), ("n", "created", "200"), ("n", "pending", "403")]
+    {
+        let body = json!({"metadata": {"annotations": {"corten.dev/local-path-state": state}}});
+        let response = send(&api, node, Method::PATCH, &path, &body).await;
+        assert!(response.starts_with(code), "{node} {state}: {response}");
     }
     for (node, body) in [
         ("m", finalizers(&["example.com/hold", PROTECTION])),
