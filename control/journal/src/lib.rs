@@ -5,6 +5,7 @@
 
 mod allowance;
 mod block;
+mod data_loss;
 mod diff;
 mod journal;
 mod keys;
@@ -17,6 +18,7 @@ mod ring;
 mod shape;
 mod writer;
 
+pub use data_loss::may_delete_volume_data;
 pub use diff::{Change, diff, differs};
 pub use journal::{Config, Journal};
 pub use query::{Found, Gap, Page};

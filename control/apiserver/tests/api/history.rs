@@ -305,3 +305,19 @@ async fn the_journals_of_all_servers_are_merged() {
     assert_eq!([server.undo(admin, a, "").await.0, server.undo(admin, a, "").await.0], [200, 409]);
     assert_eq!(server.undo(admin, 1 << 40, "").await.0, 503);
 }
+
+#[tokio::test]
+async fn an_undo_that_would_delete_a_retained_volume_needs_force() {
+    let server = Server::new().await;
+    let path = "/api/v1/persistentvolumes/data";
+    let volume = json!({"metadata": {"name": "data"}, "spec": {"persistentVolumeReclaimPolicy": "Delete",
+        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"}}});
+    server.write("POST", "/api/v1/persistentvolumes", volume).await;
+    let retained = server.write("PATCH", path, json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}})).await;
+    server.write("PATCH", &format!("{path}/status"), json!({"status": {"phase": "Released"}})).await;
+    let admin = Identity::admin();
+    let (_, preview) = server.undo(&admin, retained, "dryRun=true").await;
+    assert_eq!(preview["warning"], "This may delete the volume's data, which no undo restores.");
+    assert_eq!(server.undo(&admin, retained, "").await.0, 409);
+    assert_eq!(server.undo(&admin, retained, "force=true").await.0, 200);
+}

@@ -27,6 +27,7 @@ use crate::storage::{self, claims};
 const MANAGER: &str = "corten-undo";
 /// The conflict with an object that was deleted and created again.
 const REPLACED: &str = "metadata.uid";
+const DATA_LOSS: &str = "This may delete the volume's data, which no undo restores.";
 /// How often the write is planned again because the object's status changed.
 const MAX_ATTEMPTS: u32 = 8;
 
@@ -150,12 +151,13 @@ async fn attempt(
             "{name} has changed since revision {revision} in {paths}: use force to undo it anyway"
         )));
     }
+    let deletes_data = corten_journal::may_delete_volume_data(&current, &object);
     let result = json!({
         "operation": list::operation_name(operation),
         "object": reference(header),
         "changes": corten_journal::diff(kind.schema(), &current, &object),
         "conflicts": conflicts,
-        "warning": warning(operation, header),
+        "warning": warning(operation, header).or(deletes_data.then_some(DATA_LOSS)),
         "resourceVersion": snapshot.revision().to_string(),
     });
     drop(snapshot);
@@ -205,6 +207,10 @@ fn plan(
     if plan.operation == Operation::Delete && current["metadata"]["uid"] != new["metadata"]["uid"] {
         plan.conflicts.insert(0, REPLACED.to_owned());
     }
+    // No claim protects a released volume, so its data would be deleted at once.
+    if current["status"]["phase"] == "Released" && corten_journal::may_delete_volume_data(current, &plan.object) {
+        plan.conflicts.push("status.phase".to_owned());
+    }
     Ok(plan)
 }
 
@@ -214,7 +220,7 @@ fn warning(operation: Operation, header: &Header) -> Option<&'static str> {
     Some(match (operation, header.group.as_str(), header.kind.as_str()) {
         (Delete, "", "Namespace") => "This also deletes everything in the namespace.",
         (Delete, "apiextensions.k8s.io", "CustomResourceDefinition") => "This also deletes all objects of that kind.",
-        (Delete, "", "PersistentVolumeClaim") => "This may delete the volume's data, which no undo restores.",
+        (Delete, "", "PersistentVolumeClaim") => DATA_LOSS,
         (Create, "", "Namespace") => "The namespace will be empty: undo the deletion of each object next.",
         (Create, "", "PersistentVolumeClaim") => "This restores the claim, but not the volume's data.",
         _ => return None,
