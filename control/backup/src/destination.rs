@@ -77,14 +77,18 @@ impl Destination {
 
     /// Lists the files, oldest first. Hidden files and subdirectories are left out.
     pub fn list(&self) -> anyhow::Result<Vec<Listed>> {
-        let mut files = match &self.backend {
-            Backend::Directory(directory) => directory.list(),
-            Backend::Bucket(bucket) => bucket.list(),
-        }
-        .with_context(|| format!("cannot list {}", self.location))?;
+        let mut files = self.list_with_hidden()?;
         files.retain(|file| !file.name.starts_with('.'));
         files.sort_by(|a, b| (a.modified, &a.name).cmp(&(b.modified, &b.name)));
         Ok(files)
+    }
+
+    pub(crate) fn list_with_hidden(&self) -> anyhow::Result<Vec<Listed>> {
+        match &self.backend {
+            Backend::Directory(directory) => directory.list(),
+            Backend::Bucket(bucket) => bucket.list(),
+        }
+        .with_context(|| format!("cannot list {}", self.location))
     }
 
     pub(crate) fn delete(&self, name: &str) -> anyhow::Result<()> {

@@ -6,11 +6,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use corten_base::{Random, Timestamp};
+use corten_base::Timestamp;
 
 use crate::destination::{Content, Listed, Verify};
+use crate::name::{TEMPORARY_PREFIX, temporary_name};
 
-const TEMPORARY_PREFIX: &str = ".corten-snapshot-";
 const BUFFER_BYTES: usize = 256 << 10;
 /// A tenth of the file system stays free, up to this amount. Below that, a node evicts pods by default.
 const MAX_KEPT_FREE_BYTES: u64 = 2 << 30;
@@ -32,8 +32,7 @@ impl Directory {
         ensure!(!is_special, "it exists and is not a regular file: choose another name");
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path).context("cannot create its directory")?;
         self.remove_abandoned_files();
-        let id = u128::from_le_bytes(Random::system().bytes16());
-        let temporary = self.path.join(format!("{TEMPORARY_PREFIX}{id:032x}"));
+        let temporary = self.path.join(temporary_name());
         let mut file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&temporary)?;
         // Marks the file as in use. On a file system without locks, abandoned files stay.
         let _ = file.try_lock();

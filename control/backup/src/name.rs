@@ -1,11 +1,22 @@
 //! Names of scheduled snapshots: `SERVER_CLUSTER_20260131T120000Z.snapshot`.
 
-use corten_base::Timestamp;
+use corten_base::{Random, Timestamp};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const EXTENSION: &str = ".snapshot";
+pub(crate) const TEMPORARY_PREFIX: &str = ".corten-snapshot-";
+
+/// Returns a new hidden name for a snapshot that has not been verified yet.
+pub(crate) fn temporary_name() -> String {
+    format!("{TEMPORARY_PREFIX}{:032x}", u128::from_le_bytes(Random::system().bytes16()))
+}
+
+/// Returns the name of the hidden file that marks the time in a snapshot's name as unreliable.
+pub(crate) fn misdated_marker(name: &str) -> String {
+    format!(".{name}.misdated")
+}
 
 /// The server that a schedule belongs to. Servers and clusters can share a destination.
 #[derive(Clone, Debug)]

@@ -10,22 +10,29 @@ use bytes::{Buf, Bytes};
 use corten_base::Timestamp;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use jiff::SignedDuration;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{
-    ClientOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig, StaticCredentialProvider,
+    BackoffConfig, ClientOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
+    StaticCredentialProvider,
 };
 use tokio::runtime::Runtime;
 
 use crate::credentials;
 use crate::destination::{Content, Listed, Verify};
+use crate::name::{TEMPORARY_PREFIX, temporary_name};
 
 /// Size of an upload's parts, and so of its buffer. S3 requires at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
 /// Time for one request. An interrupted download resumes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(2 * 60);
-const MAX_RETRIES: usize = 3;
+/// With [`BACKOFF`], a request outlasts an outage of 8 s.
+const MAX_RETRIES: usize = 8;
+const BACKOFF: BackoffConfig =
+    BackoffConfig { init_backoff: Duration::from_secs(1), max_backoff: Duration::from_secs(2), base: 2.0 };
+const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
 /// How to reach S3.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,7 +75,7 @@ impl Bucket {
             .with_bucket_name(bucket)
             .with_credentials(Arc::new(credentials))
             .with_client_options(client_options)
-            .with_retry(RetryConfig { max_retries: MAX_RETRIES, ..RetryConfig::default() })
+            .with_retry(RetryConfig { max_retries: MAX_RETRIES, backoff: BACKOFF, ..RetryConfig::default() })
             .with_disable_bulk_delete(true);
         if let Some(endpoint) = endpoint {
             builder = builder.with_endpoint(endpoint);
@@ -80,18 +87,38 @@ impl Bucket {
         Ok(Self { client: builder.build().map_err(explain)?, prefix: Path::parse(prefix)?, runtime })
     }
 
+    /// An object is readable only once it is published, so it is verified under a hidden name, and then copied.
     pub(crate) fn save(&self, name: &str, content: Content<'_>, verify: Verify<'_>) -> anyhow::Result<u64> {
-        let mut upload = Upload { bucket: self, path: self.path(name)?, buffer: Vec::new(), parts: None, size: 0 };
+        let temporary = temporary_name();
+        let target = self.path(name)?;
+        let mut upload =
+            Upload { bucket: self, path: self.path(&temporary)?, buffer: Vec::new(), parts: None, size: 0 };
         if let Err(error) = content(&mut upload).and_then(|()| upload.finish()) {
             if let Some(parts) = &mut upload.parts {
                 let _ = self.runtime.block_on(parts.abort());
             }
             return Err(error);
         }
-        // An object is readable only once it is published. If it stayed, the schedule would take it for a success.
-        let verified = self.read(name).and_then(|mut reader| verify(&mut reader));
-        verified.inspect_err(|_| drop(self.delete(name))).context("it was uploaded, but cannot be read back")?;
-        Ok(upload.size)
+        let verified = self.read(&temporary).and_then(|mut reader| verify(&mut reader));
+        let saved = verified.context("the upload cannot be read back, so nothing was replaced").and_then(|()| {
+            self.wait(self.client.copy(&upload.path, &target)).context("cannot copy the verified upload to this name")
+        });
+        if saved.is_ok() {
+            self.remove_abandoned_uploads(&temporary);
+        }
+        // If this fails, a later save removes it.
+        let _ = self.delete(&temporary);
+        saved.map(|()| upload.size)
+    }
+
+    /// Removes the temporary objects of killed processes. The `current` one tells the service's time.
+    fn remove_abandoned_uploads(&self, current: &str) {
+        let mut uploads = self.list().unwrap_or_default();
+        uploads.retain(|file| file.name.starts_with(TEMPORARY_PREFIX));
+        let Some(now) = uploads.iter().find(|file| file.name == current).map(|file| file.modified) else { return };
+        for file in uploads.iter().filter(|file| now.duration_since(file.modified) > ABANDONED_AFTER) {
+            let _ = self.delete(&file.name);
+        }
     }
 
     pub(crate) fn read(&self, name: &str) -> anyhow::Result<Box<dyn Read + '_>> {

@@ -1,5 +1,6 @@
 //! Scheduled snapshots and their retention.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::destination::Destination;
 use crate::location::Location;
-use crate::name::Owner;
+use crate::name::{Owner, misdated_marker};
 use crate::s3::S3Options;
 
 /// Time between the start of the process and the first look at the destination.
@@ -18,6 +19,8 @@ const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(30), 2, Duration::from_secs(30 * 60));
 /// Timers stop while the machine is suspended, so long waits are split.
 const MAX_SLEEP: Duration = Duration::from_secs(60 * 60);
+/// A smaller correction of the clock does not make a snapshot misdated.
+const MAX_CLOCK_STEP: Duration = Duration::from_secs(60);
 
 /// When and where a server saves snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,10 +90,9 @@ impl Schedule {
         F: Future<Output = anyhow::Result<W>>,
         W: Fn(&mut dyn Write) -> anyhow::Result<()> + Send + 'static,
     {
-        let files = self.with_destination(Destination::list).await?;
-        let existing: Vec<Timestamp> = files.iter().filter_map(|file| owner.time(&file.name)).collect();
         // Names have whole seconds.
         let now = Timestamp::from_second(clock.now().as_second())?;
+        let existing = self.existing(owner, now).await?;
         let newest = newest(&existing, now);
         status.send_modify(|status| status.last_success = newest);
         if let Some(newest) = newest.filter(|newest| clock.since(*newest) < self.interval) {
@@ -109,6 +111,22 @@ impl Schedule {
             tracing::warn!(error = format!("{error:#}"), "cannot delete old snapshots; retrying after the next one");
         }
         Ok(now)
+    }
+
+    /// Returns the times of the owner's snapshots. Those from the future are marked and left out for good: when their
+    /// time came, they would pass for the newest, postpone the schedule and displace snapshots with later data.
+    async fn existing(&self, owner: &Owner, now: Timestamp) -> anyhow::Result<Vec<Timestamp>> {
+        let files = self.with_destination(Destination::list_with_hidden).await?;
+        let names: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
+        let unmarked = names.iter().filter(|name| !names.contains(&misdated_marker(name)));
+        let (misdated, existing): (Vec<_>, Vec<_>) =
+            unmarked.filter_map(|name| owner.time(name)).partition(|time| *time > now + MAX_CLOCK_STEP);
+        for name in misdated.into_iter().map(|time| owner.name(time)) {
+            tracing::warn!(name, "a snapshot is dated in the future; retention will neither count nor delete it");
+            let note = |output: &mut dyn Write| Ok(output.write_all(b"Retention ignores this snapshot.\n")?);
+            self.with_destination(move |destination| save(destination, &misdated_marker(&name), note)).await?;
+        }
+        Ok(existing)
     }
 
     /// Runs blocking work on its own thread, so that an unresponsive destination cannot delay a shutdown.
@@ -191,6 +209,7 @@ mod tests {
             Owner::new("a-b", "cluster1").name(at(-9)),
             owner.name(at(-9)) + ".copy",
             owner.name(at(9999)),
+            misdated_marker(&owner.name(at(9999))),
             "manual.snapshot".to_owned(),
         ];
         others.iter().for_each(|name| std::fs::write(dir.path().join(name), "").unwrap());
@@ -222,5 +241,30 @@ mod tests {
             assert_eq!(status.borrow().last_success.map(|time| time.as_second() / HOUR), hours.last().copied());
             clock.jump(HOUR);
         }
+    }
+
+    #[tokio::test]
+    async fn future_dated_snapshots_displace_nothing_when_their_time_comes() {
+        let dir = tempfile::tempdir().unwrap();
+        let owner = Owner::new("a", "cluster");
+        let clock = Clock::virtual_from(Timestamp::UNIX_EPOCH);
+        for hours in [3, 5, 7] {
+            std::fs::write(dir.path().join(owner.name(Timestamp::from_second(hours * HOUR).unwrap())), "old").unwrap();
+        }
+        let location = Location::Local(dir.path().to_owned());
+        let schedule =
+            Schedule { interval: Duration::from_secs(2 * 3600), retention: 3, location, ..Schedule::default() };
+        let write = |output: &mut dyn Write| Ok(output.write_all(b"new")?);
+        for _ in 0..10 {
+            schedule
+                .save_if_due(&owner, &clock, &watch::Sender::default(), &|| async move { Ok(write) })
+                .await
+                .unwrap();
+            clock.jump(HOUR);
+        }
+        let files = schedule.with_destination(Destination::list).await.unwrap();
+        let hours: BTreeSet<i64> =
+            files.iter().map(|file| owner.time(&file.name).unwrap().as_second() / HOUR).collect();
+        assert_eq!(hours, [3, 4, 5, 6, 7, 8].into());
     }
 }

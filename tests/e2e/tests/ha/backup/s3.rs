@@ -19,8 +19,10 @@ fn serve(host: &Sandbox, weed: &Path) -> Result<(Background, String)> {
     let credentials = json!({"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY});
     let identity =
         json!({"name": "tester", "credentials": [credentials], "actions": ["Admin", "Read", "Write", "List"]});
+    let credentials = json!({"accessKey": "writer", "secretKey": SECRET_KEY});
+    let writer = json!({"name": "writer", "credentials": [credentials], "actions": ["Write", "List"]});
     fs::create_dir(&dir)?;
-    fs::write(dir.join("s3.json"), json!({"identities": [identity]}).to_string())?;
+    fs::write(dir.join("s3.json"), json!({"identities": [identity, writer]}).to_string())?;
     // It writes sockets and logs to /tmp, so `dir` takes that place.
     let weed = |args: &str| {
         let script = format!("exec 3<\"$0\" && mount --bind \"$1\" /tmp && cd /tmp && exec /proc/self/fd/3 {args}");
@@ -54,6 +56,18 @@ fn create_random_data(sandbox: &Sandbox) -> Result<()> {
     })
 }
 
+/// The key `writer` may write and delete, but not read.
+fn a_failed_verification_keeps_the_previous_snapshot(server: &Sandbox) -> Result<()> {
+    let file = server.dir().join("writer-credentials");
+    fs::write(&file, format!("aws_access_key_id = writer\naws_secret_access_key = {SECRET_KEY}\n"))?;
+    let before = corten(server, "snapshot list s3://backups -o json").run()?;
+    let save = format!("snapshot save s3://backups/large --snapshot-s3-credentials-file {}", file.display());
+    let error = corten(server, &save).fail()?;
+    assert!(error.contains("cannot be read back"), "{error}");
+    assert_eq!(corten(server, "snapshot list s3://backups -o json").run()?, before);
+    Ok(())
+}
+
 fn save_and_restore(lan: &Lan, weed: &Path) -> Result<()> {
     let (old, new) = (&lan.hosts[0], &lan.hosts[1]);
     let (_server, url) = serve(&lan.outside, weed)?;
@@ -78,6 +92,7 @@ fn save_and_restore(lan: &Lan, weed: &Path) -> Result<()> {
     let rows: Vec<Value> = serde_json::from_str(&corten(old, "snapshot list s3://backups -o json").run()?)?;
     assert!(rows.len() == 1 && rows[0]["size"].as_u64() > Some(8 << 20), "{rows:?}");
     assert!(corten(old, "snapshot list s3://absent").fail()?.contains("NoSuchBucket"));
+    a_failed_verification_keeps_the_previous_snapshot(old)?;
     old.kill()?;
 
     let restore = |name: &str, secret: &str| {
