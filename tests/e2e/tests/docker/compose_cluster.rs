@@ -502,6 +502,23 @@ fn a_project_runs_on_two_nodes() -> Result<()> {
     let (before, error) = (pods(&host, &["cache"])?, cache("/cache, './out:/out'").fail()?);
     assert!(error.contains("cache needs node-2 for the volume cache-"), "{error}");
     assert_eq!(pods(&host, &["cache"])?, before);
+
+    // A service with a bind mount neither moves to another node nor starts without its directory.
+    let file = "services: {files: {image: 'localhost/testbox:v1', volumes: ['./files:/files']}}";
+    let files = || compose(&host, &["-f", "-", "up", "--wait"]).input(file);
+    files().run()?;
+    let on_worker =
+        lan.hosts[0].inside([host.sandbox.program()]).args(["compose", "-p", "demo", "-f", "-", "up", "-d"]);
+    let on_worker = on_worker.args(["--data-dir"]).args([lan.hosts[0].data_dir()]);
+    let error = on_worker.args(["--kubeconfig"]).args([host.sandbox.kubeconfig()]).input(file).fail()?;
+    assert!(error.contains("files would move from node-1 to node-2"), "{error}");
+    std::fs::remove_dir(host.work_dir().join("files"))?;
+    kubectl(&host, &["delete", "pod", "-l", "compose.corten.dev/service=files"])?;
+    eventually("the mount fails", TIMEOUT, || {
+        ensure!(kubectl(&host, &["get", "events"])?.contains("/files is not a directory"));
+        Ok(())
+    })?;
+    assert!(files().fail()?.contains("of files is missing"));
     compose(&host, &["down", "-v"]).run()?;
     assert_eq!(kubectl(&host, &["get", "namespace", "demo", "--ignore-not-found"])?, "");
     Ok(())

@@ -1,5 +1,6 @@
 //! `up`: builds and pulls images, checks everything that can be checked, rolls the services out, and prunes.
 
+mod binds;
 mod build;
 mod fill;
 mod preflight;
@@ -91,6 +92,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         eprintln!("warning: found orphan services ({}): remove them with --remove-orphans", list.join(", "));
     }
     preflight::check_mounts(&project, &draft, kept)?;
+    warn(&binds::check(&draft, &live, removed)?);
     if target.has_other_nodes {
         preflight::check_volume_nodes(&cluster, &draft, connection.node.as_deref()).await?;
     }

@@ -8,6 +8,7 @@ use kube::api::{ListParams, LogParams};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::binds;
 use super::preflight::{PENDING, needs_recreation};
 use super::progress::{self, Failure, Progress, View};
 use crate::cluster::{Cluster, Kind, Watcher, pods};
@@ -156,13 +157,16 @@ impl<'a> Rollout<'a> {
             }
             self.replace(&object).await?;
         }
-        let object = cluster.apply(&updated_object(workload, live.as_ref(), is_serving)).await?;
+        let mut object = updated_object(workload, live.as_ref(), is_serving);
+        crate::commands::warn(&binds::prepare(&mut object, live.as_ref()));
+        let object = cluster.apply(&object).await?;
         let action = match (&live, workload.stops_first) {
             (None, _) => "created".to_owned(),
             (_, Some(reason)) if is_changed && is_serving => {
                 format!("updating; the old version stops first, because {reason}")
             }
             _ if is_changed => "updating".to_owned(),
+            (Some(live), _) if binds::types(live).ne(binds::types(&object)) => "updating its bind mounts".to_owned(),
             (Some(live), _) if live["spec"]["replicas"] != object["spec"]["replicas"] => {
                 format!("scaling to {}", workload.replicas)
             }

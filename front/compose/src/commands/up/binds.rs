@@ -1,0 +1,182 @@
+//! Keeps a service with the data of its bind mounts.
+//!
+//! Invariant: `up` creates a missing source, and gives its `hostPath` a type. The node then never creates it, so a
+//! machine that replaces this one does not start the service on an empty directory.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use anyhow::bail;
+use serde_json::{Value, json};
+
+use crate::cluster::Kind;
+use crate::json::{items, name, text};
+use crate::translate::{HOSTNAME, Manifests};
+
+/// Directories that hold no data of a service. A reboot empties them, or the node maps them elsewhere.
+const SYSTEM_DIRS: [&str; 6] = ["/run", "/var/run", "/dev", "/proc", "/sys", "/var/lib/kubelet"];
+
+struct Bind<'a> {
+    source: &'a str,
+    target: &'a str,
+    is_writable: bool,
+}
+
+/// Refuses to separate a service from its data, and returns warnings. A `removed` orphan may be a renamed service.
+pub(super) fn check(manifests: &Manifests, live: &[Value], removed: &[&Value]) -> anyhow::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for workload in &manifests.workloads {
+        let predecessors = live.iter().find(|old| name(old) == workload.id).map_or(removed.to_vec(), |old| vec![old]);
+        for old in predecessors {
+            warnings.extend(compare(old, &workload.object)?);
+        }
+    }
+    Ok(warnings)
+}
+
+fn compare(old: &Value, new: &Value) -> anyhow::Result<Vec<String>> {
+    let [from, to] = [old, new].map(|workload| text(&workload["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME]));
+    let service = name(new);
+    let mut warnings = Vec::new();
+    for before in binds(old) {
+        let successor = binds(new).find(|bind| bind.target == before.target);
+        // On another node, any bind mount takes the service away from its data.
+        let Some(Bind { source, .. }) =
+            successor.or_else(|| binds(new).find(|bind| from != to || bind.source == before.source))
+        else {
+            continue;
+        };
+        let is_missing = matches!(Path::new(source).try_exists(), Ok(false));
+        let is_empty = is_missing || fs::read_dir(source).is_ok_and(|mut entries| entries.next().is_none());
+        let previous = before.source;
+        if from != to && (before.is_writable || is_empty) {
+            bail!(
+                "{service} would move from {from} to {to}, away from its data in {previous}: run `up` on {from}; or, to \
+                 move it, run `kubectl delete {} {} -n {}`, copy the data to {source} here, and run `up` again",
+                Kind::of(old).name().to_lowercase(),
+                name(old),
+                text(&new["metadata"]["namespace"])
+            );
+        }
+        // The output of a one-off service is commonly deleted between runs.
+        if is_missing && source == previous && Kind::of(old) != Kind::Job {
+            bail!(
+                "the bind mount {source} of {service} is missing: restore it, or create the directory to start empty"
+            );
+        }
+        if from != to || (is_empty && source != previous) {
+            let state = if is_empty { "the empty directory " } else { "" };
+            warnings.push(format!("{service} now mounts {state}{source} on {to} in place of {previous} on {from}"));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Creates the missing sources of a workload's bind mounts, and sets their types. Returns warnings. Call it when the
+/// dependencies have run, because they may create a source.
+pub(super) fn prepare(workload: &mut Value, live: Option<&Value>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let list = workload.pointer_mut("/spec/template/spec/volumes").and_then(Value::as_array_mut);
+    for source in list.into_iter().flatten().filter_map(|volume| volume.get_mut("hostPath")) {
+        let path = text(&source["path"]).to_owned();
+        let previous = live.into_iter().flat_map(volumes).find(|volume| volume["hostPath"]["path"] == path);
+        let previous = previous.map_or("", |volume| text(&volume["hostPath"]["type"]));
+        let kind = match live.map(Kind::of) {
+            _ if is_system_path(&path) => "",
+            // The template of a running Job is immutable.
+            Some(Kind::Job) => previous,
+            _ => create(Path::new(&path)).unwrap_or_else(|error| {
+                let warning = format!("cannot prepare {path}, so the node creates it whenever it is missing: {error}");
+                warnings.extend(previous.is_empty().then_some(warning));
+                previous
+            }),
+        };
+        if !kind.is_empty() {
+            source["type"] = json!(kind);
+        }
+    }
+    warnings
+}
+
+/// Returns the `hostPath` types of a workload.
+pub(super) fn types(workload: &Value) -> impl Iterator<Item = &str> {
+    volumes(workload).iter().map(|volume| text(&volume["hostPath"]["type"])).filter(|kind| !kind.is_empty())
+}
+
+/// Creates a directory unless the path exists, and returns its `hostPath` type.
+fn create(path: &Path) -> std::io::Result<&'static str> {
+    match fs::metadata(path) {
+        Ok(metadata) if metadata.is_dir() => Ok("Directory"),
+        Ok(metadata) => Ok(if metadata.is_file() { "File" } else { "" }),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            fs::create_dir_all(path)?;
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
+            eprintln!("directory {}: created", path.display());
+            Ok("Directory")
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn volumes(workload: &Value) -> &[Value] {
+    items(&workload["spec"]["template"]["spec"]["volumes"])
+}
+
+fn binds(workload: &Value) -> impl Iterator<Item = Bind<'_>> {
+    items(&workload["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]).iter().filter_map(|mount| {
+        let volume = volumes(workload).iter().find(|volume| volume["name"] == mount["name"])?;
+        let source = volume["hostPath"]["path"].as_str().filter(|path| !is_system_path(path))?;
+        Some(Bind { source, target: text(&mount["mountPath"]), is_writable: mount["readOnly"] != true })
+    })
+}
+
+fn is_system_path(path: &str) -> bool {
+    SYSTEM_DIRS.iter().any(|dir| Path::new(path).starts_with(dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::translate::tests::convert;
+
+    /// Translates a service for `node-1`. `@` stands for the directory.
+    fn manifests(dir: &Path, service: &str, mounts: &str) -> Manifests {
+        let mounts = mounts.replace('@', &dir.display().to_string());
+        convert(&format!("services: {{{service}: {{image: i, volumes: [{mounts}]}}}}")).unwrap()
+    }
+
+    #[test]
+    fn a_service_stays_with_its_data() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("full/empty")).unwrap();
+        for (node, before, after, expected) in [
+            ("node-1", "@/full/empty:/d", "@/full/empty:/d", "Ok([])"),
+            ("node-1", "@/gone:/d", "@/gone:/d", "is missing"),
+            ("node-1", "@/full:/d", "@/gone:/d", "now mounts the empty directory"),
+            ("node-2", "@/full:/d", "@/full:/d", "would move from node-2 to node-1"),
+            ("node-2", "@/full:/d", "@/gone:/other", "would move"),
+            ("node-2", "@/full:/d:ro", "@/full/empty:/d:ro", "would move"),
+            ("node-2", "@/full:/d:ro", "@/full:/d:ro", "now mounts /"),
+            ("node-2", "/run/x:/d", "/run/x:/d", "Ok([])"),
+        ] {
+            let mut live = [manifests(dir.path(), "a", before).workloads.remove(0).object];
+            live[0]["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME] = json!(node);
+            for (service, removed) in [("a", &[][..]), ("renamed", &[&live[0]])] {
+                let result = format!("{:?}", check(&manifests(dir.path(), service, after), &live, removed));
+                assert!(result.contains(expected), "{node} {before} {after}: {result}");
+            }
+        }
+    }
+
+    #[test]
+    fn up_creates_sources_so_that_the_node_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("file"), "").unwrap();
+        let mut object = manifests(dir.path(), "a", "@/new/data:/a, @/file:/b, /run:/c").workloads.remove(0).object;
+        assert_eq!(prepare(&mut object, None), [""; 0]);
+        assert_eq!(types(&object).collect::<Vec<_>>(), ["Directory", "File"]);
+        assert!(dir.path().join("new/data").is_dir());
+    }
+}
