@@ -29,10 +29,10 @@ pub(super) fn manifests(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let project = invocation.load(&arguments.services)?.prepare()?;
     let manifests = translate(&project, &Target { node: Some(invocation.host.node_name()), ..Target::default() })?;
     warn(&manifests.warnings);
-    let objects: Vec<Value> = manifests.objects().cloned().collect();
+    let objects: Vec<&Value> = manifests.objects().collect();
     match arguments.format {
         Format::Yaml => print(arguments, &objects),
-        Format::Json => print(arguments, &[json!({"apiVersion": "v1", "kind": "List", "items": objects})]),
+        Format::Json => print(arguments, &[&json!({"apiVersion": "v1", "kind": "List", "items": objects})]),
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) fn config(arguments: &Arguments, invocation: &Invocation<'_>) -> anyh
         sections.retain(|_, section| *section != json!({}));
     }
     escape(&mut document);
-    print(arguments, &[document])
+    print(arguments, &[&document])
 }
 
 /// Doubles each `$`, so that the output can be loaded again.
@@ -57,7 +57,7 @@ fn escape(value: &mut Value) {
     }
 }
 
-fn print(arguments: &Arguments, documents: &[Value]) -> anyhow::Result<()> {
+fn print(arguments: &Arguments, documents: &[&Value]) -> anyhow::Result<()> {
     for (index, document) in documents.iter().enumerate().filter(|_| !arguments.quiet) {
         let text = match arguments.format {
             Format::Yaml => serde_saphyr::to_string(document)?,

@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use super::interpolate::{self, Variables};
-use super::node::{Location, Source};
-
-/// Size limit for all values of a file after substitution.
-const MAX_TOTAL_BYTES: usize = 16 << 20;
+use super::node::{Location, Node, Source};
 
 /// Adds a file's variables to `found`. References see `outer` first, then `found`. With `raw`, values are literal.
 pub(super) fn parse(
@@ -16,7 +13,7 @@ pub(super) fn parse(
     found: &mut Variables,
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let (mut rest, mut line, mut total) = (source.text.as_str(), 1, 0);
+    let (mut rest, mut line) = (source.text.as_str(), 1);
     while !rest.is_empty() {
         let location = Location { source: Arc::clone(source), line };
         let (entry, tail) = statement(rest, raw).map_err(|message| location.error(message))?;
@@ -29,10 +26,7 @@ pub(super) fn parse(
             Value::Literal(text) => Some(text),
             Value::Template(text) => Some(interpolate::text(&text, &location, &look_up, warnings)?),
         };
-        total += value.as_ref().map_or(0, String::len);
-        if total > MAX_TOTAL_BYTES {
-            return Err(location.error("the values are larger than 16 MiB after substitution"));
-        }
+        location.charge(size_of::<Node>() + value.as_ref().map_or(0, String::len))?;
         found.extend(value.map(|value| (name.to_owned(), value)));
     }
     Ok(())

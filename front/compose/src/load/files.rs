@@ -1,5 +1,6 @@
 //! Combines files into one document: overrides, `extends` and `include`.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,6 +19,8 @@ pub(super) struct Loader {
     pub(super) warnings: Vec<String>,
     /// The files that are being included.
     including: Vec<PathBuf>,
+    /// The files that `extends` has read with the current variables.
+    extended: BTreeMap<PathBuf, Option<Arc<Node>>>,
     reads: usize,
 }
 
@@ -87,12 +90,13 @@ impl Loader {
             return Err(extends.error(format!("`extends` has a cycle: {}", chain.join(" -> "))));
         }
         let other = match file.map(Path::new) {
-            Some(file) => self.documents(&open(file, &extends)?, parent(file), variables)?.into_iter().next(),
+            Some(file) => self.extended(file, &extends, variables)?,
             None => None,
         };
-        let document = if file.is_some() { other.as_ref() } else { Some(document) };
+        let document = if file.is_some() { other.as_deref() } else { Some(document) };
         let base = document.and_then(|document| Some((document, document.get("services")?.child(name)?)));
         let (document, base) = base.ok_or_else(|| extends.error(format!("cannot extend {link}: no such service")))?;
+        extends.location.charge(base.measure().0)?;
         let mut base = self.extend(document, base, variables, chain)?;
         (base.location, base.tag) = (service.location.clone(), service.tag);
         let tag = std::mem::replace(&mut service.tag, super::node::Tag::Merge);
@@ -101,13 +105,26 @@ impl Loader {
         Ok(base)
     }
 
+    /// Returns the first document of a file that `extends` names.
+    fn extended(&mut self, file: &Path, extends: &Node, variables: &Variables) -> anyhow::Result<Option<Arc<Node>>> {
+        if let Some(document) = self.extended.get(file) {
+            return Ok(document.clone());
+        }
+        let document = self.documents(&open(file, extends)?, parent(file), variables)?.into_iter().next().map(Arc::new);
+        self.extended.insert(file.to_owned(), document.clone());
+        Ok(document)
+    }
+
     /// Adds the resources of the included projects to `document`.
     fn include(&mut self, document: &mut Node, directory: &Path, variables: &Variables) -> anyhow::Result<()> {
         let Some(includes) = document.remove("include") else { return Ok(()) };
         for include in includes.items("") {
             let included = self.included(include, paths(directory, variables), variables)?;
             for section in ["services", "networks", "volumes", "secrets", "configs"] {
-                let mut merged = document.get(section).cloned().unwrap_or_else(|| document.with_fields(&[]));
+                let mut merged = document
+                    .remove(section)
+                    .filter(|node| node.get("").is_some())
+                    .unwrap_or_else(|| document.with_fields(&[]));
                 for (name, resource) in included.entries(section) {
                     if let Some(existing) =
                         merged.child(name).filter(|existing| existing.to_json() != resource.to_json())
@@ -124,6 +141,9 @@ impl Loader {
     }
 
     fn included(&mut self, include: &Node, paths: Paths<'_>, outer: &Variables) -> anyhow::Result<Node> {
+        include
+            .location
+            .charge(paths.max_prefix() * (include.items("path").len() + include.items("env_file").len()))?;
         let resolve = |key: &str| include.texts(key).into_iter().map(|path| paths.resolve(path)).collect::<Vec<_>>();
         let files = resolve("path");
         let first = files.first().ok_or_else(|| include.error("`path` is required"))?;
@@ -140,31 +160,36 @@ impl Loader {
         for file in &env_files {
             dotenv::parse(&open(file, include)?, false, outer, &mut variables, &mut self.warnings)?;
         }
+        include.location.charge(outer.iter().map(|(name, value)| name.len() + value.len()).sum())?;
         variables.extend(outer.clone());
         let sources = files.iter().map(|file| open(file, include)).collect::<anyhow::Result<Vec<_>>>()?;
         self.including.push(first.clone());
+        let extended = std::mem::take(&mut self.extended);
         let mut project = self.project(&sources, &directory, &variables)?;
+        self.extended = extended;
         self.including.pop();
         // A variable without a value comes from the included project's environment.
         for service in project.child_mut("services").map(Node::children_mut).unwrap_or_default() {
-            inherit(service.child_mut("environment"), &variables);
+            inherit(service.child_mut("environment"), &variables)?;
         }
         Ok(project)
     }
 }
 
 /// Gives the null entries of a mapping the values of the variables with the same names.
-pub(super) fn inherit(mapping: Option<&mut Node>, variables: &Variables) {
+pub(super) fn inherit(mapping: Option<&mut Node>, variables: &Variables) -> anyhow::Result<()> {
     for (name, node) in mapping.and_then(Node::map_mut).into_iter().flatten() {
         if let (None, Some(value)) = (node.get(""), variables.get(name)) {
             *node = node.with_text(value);
+            node.charge()?;
         }
     }
+    Ok(())
 }
 
 /// Reads the file that `reference` names.
 pub(super) fn open(file: &Path, reference: &Node) -> anyhow::Result<Arc<Source>> {
-    Source::open(file).map_err(|error| reference.error(format!("{error:#}")))
+    Source::open(file, &reference.location.source.budget).map_err(|error| reference.error(format!("{error:#}")))
 }
 
 pub(super) fn parent(file: &Path) -> &Path {

@@ -47,7 +47,7 @@ impl Expander<'_> {
                 result.push('$');
                 after.strip_prefix('$').unwrap_or(after)
             } else {
-                result += &self.value(name);
+                result += &self.value(name)?;
                 tail
             };
             if result.len() > MAX_VALUE_BYTES {
@@ -60,9 +60,9 @@ impl Expander<'_> {
     fn braced(&mut self, body: &str, depth: usize) -> anyhow::Result<String> {
         let (name, modifier) = split_name(body);
         if !name.is_empty() && modifier.is_empty() {
-            return Ok(self.value(name));
+            return self.value(name);
         }
-        let value = (self.look_up)(name).filter(|value| !(value.is_empty() && modifier.starts_with(':')));
+        let value = self.variable(name)?.filter(|value| !(value.is_empty() && modifier.starts_with(':')));
         let modifier = modifier.strip_prefix(':').unwrap_or(modifier);
         match (modifier.split_at_checked(1).filter(|_| !name.is_empty()), value) {
             (Some(("-" | "?", _)), Some(value)) => Ok(value),
@@ -77,11 +77,20 @@ impl Expander<'_> {
         }
     }
 
-    fn value(&mut self, name: &str) -> String {
-        (self.look_up)(name).unwrap_or_else(|| {
-            self.warnings.push(self.location.describe(format!("variable {name} is not set; using an empty string")));
-            String::new()
-        })
+    fn variable(&self, name: &str) -> anyhow::Result<Option<String>> {
+        let value = (self.look_up)(name);
+        self.location.charge(value.as_ref().map_or(0, String::len))?;
+        Ok(value)
+    }
+
+    fn value(&mut self, name: &str) -> anyhow::Result<String> {
+        let value = self.variable(name)?;
+        if value.is_none() {
+            let warning = self.location.describe(format!("variable {name} is not set; using an empty string"));
+            self.location.charge(warning.len())?;
+            self.warnings.push(warning);
+        }
+        Ok(value.unwrap_or_default())
     }
 
     fn invalid(&self, body: &str) -> anyhow::Error {

@@ -3,6 +3,7 @@
 //! Each file goes through `yaml`, `interpolate`, `normalize` and `validate`; `files` and `merge` combine them; `project`
 //! selects the services.
 
+mod budget;
 mod dotenv;
 mod files;
 mod interpolate;
@@ -23,6 +24,8 @@ use std::sync::Arc;
 
 use anyhow::ensure;
 
+use budget::Budget;
+pub(crate) use budget::MAP_BYTES;
 pub(crate) use interpolate::Variables;
 pub(crate) use node::Node;
 use node::Source;
@@ -121,6 +124,7 @@ pub(crate) fn external_volumes(
 }
 
 fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<String>) -> anyhow::Result<Inputs> {
+    let budget = Budget::default();
     let absolute = |path: &Path| normalize::absolute(&environment.directory, path);
     let explicit_directory = options.project_directory.as_deref().map(absolute);
     let start = explicit_directory.clone().unwrap_or_else(|| environment.directory.clone());
@@ -138,10 +142,10 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
     let uses_default = env_files.is_empty() && !is_enabled(&variables, "COMPOSE_DISABLE_ENV_FILE");
     let default_file =
         |directory: &Path| Vec::from_iter(Some(directory.join(".env")).filter(|file| uses_default && file.is_file()));
-    add_variables(&env_files, &mut variables, warnings)?;
+    add_variables(&env_files, &mut variables, &budget, warnings)?;
     if files.is_empty() {
         // This file may name the Compose files.
-        add_variables(&default_file(&start), &mut variables, warnings)?;
+        add_variables(&default_file(&start), &mut variables, &budget, warnings)?;
         let separator = setting(&variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");
         files = match setting(&variables, "COMPOSE_FILE") {
             Some(list) => list.split(separator).map(PathBuf::from).collect(),
@@ -152,10 +156,14 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
     let first = files.iter().find(|file| !is_stdin(file)).map(|file| files::parent(&absolute(file)).to_owned());
     let directory = explicit_directory.or(first).unwrap_or_else(|| start.clone());
     if directory != start || !options.files.is_empty() {
-        add_variables(&default_file(&directory), &mut variables, warnings)?;
+        add_variables(&default_file(&directory), &mut variables, &budget, warnings)?;
     }
     let read = |file: &PathBuf| {
-        if is_stdin(file) { Source::read("<stdin>", std::io::stdin()) } else { Source::open(&absolute(file)) }
+        if is_stdin(file) {
+            Source::read("<stdin>", std::io::stdin(), &budget)
+        } else {
+            Source::open(&absolute(file), &budget)
+        }
     };
     let sources = files.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
     let name = match options.project_name.as_deref().or(setting(&variables, "COMPOSE_PROJECT_NAME")) {
@@ -163,14 +171,21 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
         None => default_name(&sources, &directory, &variables)?,
     };
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+    // The files may have been parsed for the name, and are parsed again.
+    budget.reset();
     Ok(Inputs { name, directory, sources, variables })
 }
 
 /// Adds the variables of `files` that are not set yet.
-fn add_variables(files: &[PathBuf], variables: &mut Variables, warnings: &mut Vec<String>) -> anyhow::Result<()> {
+fn add_variables(
+    files: &[PathBuf],
+    variables: &mut Variables,
+    budget: &Budget,
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<()> {
     let mut found = Variables::new();
     for file in files {
-        dotenv::parse(&Source::open(file)?, false, variables, &mut found, warnings)?;
+        dotenv::parse(&Source::open(file, budget)?, false, variables, &mut found, warnings)?;
     }
     found.append(variables);
     *variables = found;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
+use super::budget::Budget;
 use super::units;
 
 /// Size limit for a Compose file or an environment file.
@@ -21,16 +22,17 @@ const MAX_EXCERPT_CHARS: usize = 160;
 pub(crate) struct Source {
     name: String,
     pub(super) text: String,
+    pub(super) budget: Budget,
 }
 
 impl Source {
-    pub(super) fn open(path: &Path) -> anyhow::Result<Arc<Self>> {
+    pub(super) fn open(path: &Path, budget: &Budget) -> anyhow::Result<Arc<Self>> {
         let file = std::fs::File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-        Self::read(&path.display().to_string(), file)
+        Self::read(&path.display().to_string(), file, budget)
     }
 
     /// Reads UTF-8, or UTF-16 with a byte order mark, and converts line ends to LF.
-    pub(super) fn read(name: &str, reader: impl Read) -> anyhow::Result<Arc<Self>> {
+    pub(super) fn read(name: &str, reader: impl Read, budget: &Budget) -> anyhow::Result<Arc<Self>> {
         let mut bytes = Vec::new();
         reader
             .take(MAX_FILE_BYTES as u64 + 1)
@@ -53,7 +55,9 @@ impl Source {
             },
         };
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
-        Ok(Arc::new(Self { name: name.to_owned(), text }))
+        let source = Arc::new(Self { name: name.to_owned(), text, budget: budget.clone() });
+        Location { source: Arc::clone(&source), line: 1 }.charge(source.text.len())?;
+        Ok(source)
     }
 }
 

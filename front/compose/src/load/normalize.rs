@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use super::node::{Node, Tag, Value};
-use super::{short_syntax, units};
+use super::{MAP_BYTES, short_syntax, units};
 
 /// The directories against which a file's paths are resolved.
 #[derive(Clone, Copy)]
@@ -21,16 +21,23 @@ impl Paths<'_> {
         }
     }
 
-    fn rewrite(&self, node: Option<&mut Node>) {
-        if let Some(Node { value: Value::Text(path) | Value::Literal(path), .. }) = node {
+    /// Returns the most bytes that [`Self::resolve`] adds to a path.
+    pub(super) fn max_prefix(&self) -> usize {
+        self.base.as_os_str().len() + self.home.map_or(0, str::len)
+    }
+
+    fn rewrite(&self, node: Option<&mut Node>) -> anyhow::Result<()> {
+        if let Some(Node { value: Value::Text(path) | Value::Literal(path), location, .. }) = node {
+            location.charge(self.max_prefix())?;
             *path = self.resolve(path).display().to_string();
         }
+        Ok(())
     }
 
     /// Rewrites a build context, unless it is a URL or a service.
-    fn rewrite_context(&self, node: Option<&mut Node>) {
+    fn rewrite_context(&self, node: Option<&mut Node>) -> anyhow::Result<()> {
         let is_remote = |text: &str| text.contains("://") || text.starts_with("git@") || text.starts_with("service:");
-        self.rewrite(node.filter(|node| !node.text("").is_some_and(is_remote)));
+        self.rewrite(node.filter(|node| !node.text("").is_some_and(is_remote)))
     }
 }
 
@@ -54,7 +61,7 @@ pub(super) fn document(root: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> 
     for section in ["networks", "volumes", "secrets", "configs"] {
         for resource in children(root, section) {
             labels(resource.child_mut("labels"))?;
-            paths.rewrite(resource.child_mut("file"));
+            paths.rewrite(resource.child_mut("file"))?;
             if let Some(name) = resource.get("external.name").cloned() {
                 resource.insert("external", name.with(Value::Literal("true".to_owned())));
                 resource.insert("name", name);
@@ -62,7 +69,7 @@ pub(super) fn document(root: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> 
         }
     }
     for include in children(root, "include") {
-        wrap(include, "path");
+        wrap(include, "path")?;
         list(include.child_mut("path"));
         list(include.child_mut("env_file"));
     }
@@ -81,10 +88,10 @@ fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
         list(service.child_mut(key));
     }
     for file in children(service, "env_file") {
-        wrap(file, "path");
-        paths.rewrite(file.child_mut("path"));
+        wrap(file, "path")?;
+        paths.rewrite(file.child_mut("path"))?;
     }
-    children(service, "label_file").into_iter().for_each(|file| paths.rewrite(Some(file)));
+    children(service, "label_file").into_iter().try_for_each(|file| paths.rewrite(Some(file)))?;
     command(service.child_mut("command"))?;
     command(service.child_mut("entrypoint"))?;
     for key in ["post_start", "pre_stop"] {
@@ -96,24 +103,27 @@ fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
         test.value = Value::List(vec![test.with_text("CMD-SHELL"), test.with_text(script)]);
     }
     if let Some(extends) = service.child_mut("extends") {
-        wrap(extends, "service");
-        paths.rewrite(extends.child_mut("file"));
+        wrap(extends, "service")?;
+        paths.rewrite(extends.child_mut("file"))?;
     }
     if let Some(node) = service.child_mut("build") {
         build(node, paths)?;
     }
     names(service.child_mut("depends_on"), |item| item.with_fields(&[("condition", "service_started")]))?;
     names(service.child_mut("networks"), |item| item.with(Value::Null))?;
-    hosts(service.child_mut("extra_hosts"));
+    // Each link becomes an entry of `depends_on`.
+    service.location.charge(service.items("links").len() * MAP_BYTES)?;
+    hosts(service.child_mut("extra_hosts"))?;
     for key in ["secrets", "configs"] {
-        children(service, key).into_iter().for_each(|item| wrap(item, "source"));
+        children(service, key).into_iter().try_for_each(|item| wrap(item, "source"))?;
     }
     for volume in children(service, "volumes") {
         if volume.text("").is_some() {
             *volume = short_syntax::volume(volume)?;
+            volume.charge()?;
         }
         if volume.text("type") == Some("bind") {
-            paths.rewrite(volume.child_mut("source"));
+            paths.rewrite(volume.child_mut("source"))?;
         }
         if let Some(Node { value: Value::Text(target), .. }) = volume.child_mut("target")
             && target.starts_with('/')
@@ -128,15 +138,15 @@ fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
 }
 
 fn build(build: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
-    wrap(build, "context");
-    paths.rewrite_context(build.child_mut("context"));
+    wrap(build, "context")?;
+    paths.rewrite_context(build.child_mut("context"))?;
     labels(build.child_mut("labels"))?;
     for key in ["args", "additional_contexts"] {
         dictionary(build.child_mut(key))?;
     }
-    children(build, "additional_contexts").into_iter().for_each(|context| paths.rewrite_context(Some(context)));
-    children(build, "secrets").into_iter().for_each(|secret| wrap(secret, "source"));
-    hosts(build.child_mut("extra_hosts"));
+    children(build, "additional_contexts").into_iter().try_for_each(|context| paths.rewrite_context(Some(context)))?;
+    children(build, "secrets").into_iter().try_for_each(|secret| wrap(secret, "source"))?;
+    hosts(build.child_mut("extra_hosts"))?;
     Ok(())
 }
 
@@ -145,10 +155,12 @@ fn children<'a>(node: &'a mut Node, key: &str) -> Vec<&'a mut Node> {
 }
 
 /// Turns a string into a mapping with one key.
-fn wrap(node: &mut Node, key: &str) {
+fn wrap(node: &mut Node, key: &str) -> anyhow::Result<()> {
     if let Some(text) = node.text("") {
         node.value = node.with_fields(&[(key, text)]).value;
+        node.charge()?;
     }
+    Ok(())
 }
 
 /// Turns a string into a list of one.
@@ -163,6 +175,7 @@ fn command(node: Option<&mut Node>) -> anyhow::Result<()> {
         && let Some(text) = node.text("")
     {
         let words = units::words(text).map_err(|message| node.error(message))?;
+        node.location.charge(words.len() * size_of::<Node>())?;
         node.value = Value::List(words.into_iter().map(|word| node.with_text(word)).collect());
     }
     Ok(())
@@ -203,7 +216,8 @@ fn to_map(node: &mut Node, entry: impl Fn(&Node, &str) -> (String, Node)) -> any
         let convert = |item: &Node| {
             let text =
                 item.text("").ok_or_else(|| item.error("expected a string: quote an entry that contains `: `"))?;
-            Ok(entry(item, text))
+            let (key, value) = entry(item, text);
+            value.charge().map(|()| (key, value))
         };
         node.value = Value::Map(items.iter().map(convert).collect::<anyhow::Result<BTreeMap<_, _>>>()?);
     }
@@ -211,12 +225,13 @@ fn to_map(node: &mut Node, entry: impl Fn(&Node, &str) -> (String, Node)) -> any
 }
 
 /// Turns `extra_hosts` into a list of `HOST=ADDRESS`.
-fn hosts(node: Option<&mut Node>) {
-    let Some(node) = node else { return };
+fn hosts(node: Option<&mut Node>) -> anyhow::Result<()> {
+    let Some(node) = node else { return Ok(()) };
     if let Value::Map(map) = &node.value {
         let mut entries = Vec::new();
         for (host, value) in map {
             let addresses = value.text("").map_or_else(|| value.texts(""), |address| vec![address]);
+            value.location.charge(host.len() * addresses.len())?;
             entries.extend(addresses.into_iter().map(|address| value.with_text(format!("{host}={address}"))));
         }
         node.value = Value::List(entries);
@@ -227,4 +242,5 @@ fn hosts(node: Option<&mut Node>) {
             *text = separated.replace(['[', ']'], "");
         }
     }
+    Ok(())
 }

@@ -71,7 +71,9 @@ impl Project {
         validate::support(&self.root, &mut self.warnings)?;
         for section in ["secrets", "configs"] {
             for (name, resource) in self.root.entries(section).into_iter().filter(|(_, node)| !node.flag("external")) {
-                self.contents.insert((section.to_owned(), name.to_owned()), content(resource, &self.variables)?);
+                let content = content(resource, &self.variables)?;
+                resource.location.charge(content.len())?;
+                self.contents.insert((section.to_owned(), name.to_owned()), content);
             }
         }
         Ok(self)
@@ -110,7 +112,7 @@ fn add_defaults(service: &mut Node) {
     }
     for link in service.items("links").to_vec() {
         let name = link.text("").unwrap_or_default().split(':').next().unwrap_or_default();
-        let mut dependencies = service.get("depends_on").cloned().unwrap_or_else(|| link.with_fields(&[]));
+        let mut dependencies = service.remove("depends_on").unwrap_or_else(|| link.with_fields(&[]));
         if dependencies.child(name).is_none() {
             let mut dependency = link.with_fields(&[("condition", "service_started")]);
             dependency.insert("restart", link.with(Value::Literal("true".to_owned())));
@@ -170,8 +172,8 @@ fn visit<'a>(
 
 /// Merges `env_file` into `environment` and `label_file` into `labels`, and resolves variables without a value.
 fn read_variables(service: &mut Node, variables: &Variables, warnings: &mut Vec<String>) -> anyhow::Result<()> {
-    files::inherit(service.child_mut("environment"), variables);
-    files::inherit(service.child_mut("build").and_then(|build| build.child_mut("args")), variables);
+    files::inherit(service.child_mut("environment"), variables)?;
+    files::inherit(service.child_mut("build").and_then(|build| build.child_mut("args")), variables)?;
     for (from, to) in [("env_file", "environment"), ("label_file", "labels")] {
         let Some(list) = service.remove(from) else { continue };
         let (mut found, mut outer) = (Variables::new(), service.pairs(to));
@@ -203,6 +205,7 @@ fn used_resources(root: &Node, services: &Node, section: &str) -> anyhow::Result
         }
         for (name, reference) in references {
             match root.get(section).and_then(|section| section.child(name)) {
+                _ if used.child(name).is_some() => {}
                 Some(resource) => used.insert(name, resource.clone()),
                 None if (section, name) == ("networks", "default") => used.insert(name, reference.with(Value::Null)),
                 None => {

@@ -40,9 +40,9 @@ pub(super) fn ports(node: &Node) -> anyhow::Result<Vec<Node>> {
     let entry = |(target, published): (u16, String)| {
         let mut port = node.with_fields(&[("host_ip", address), ("published", &published), ("protocol", &protocol)]);
         port.insert("target", node.with(Value::Literal(target.to_string())));
-        port
+        port.charge().map(|()| port)
     };
-    Ok(targets.zip(published).map(entry).collect())
+    targets.zip(published).map(entry).collect()
 }
 
 /// Parses `PORT` or `FIRST-LAST`.

@@ -5,6 +5,9 @@ use anyhow::bail;
 use super::keys::{Keys, ROOT, Rule};
 use super::node::{Node, Tag, Value};
 
+/// Names are repeated in messages and objects.
+const MAX_NAME_BYTES: usize = 1024;
+
 /// Rejects unknown keys and values of the wrong type, and removes the `x-` extensions of other programs.
 pub(super) fn types(root: &mut Node) -> anyhow::Result<()> {
     object(root, ROOT, "")
@@ -44,6 +47,9 @@ fn value(node: &mut Node, rule: Rule, path: &str) -> anyhow::Result<()> {
         }
         Rule::Named(keys) if is_map => {
             return node.map_mut().into_iter().flatten().try_for_each(|(name, item)| {
+                if name.len() > MAX_NAME_BYTES {
+                    return Err(item.error(format!("a name may have at most {MAX_NAME_BYTES} characters")));
+                }
                 if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
                     return Err(item.error(format!("invalid name `{name}`: use letters, digits, `.`, `_` and `-`")));
                 }

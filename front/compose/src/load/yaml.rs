@@ -8,8 +8,6 @@ use serde_saphyr::granit_parser::{self as parser, Event, Parser, ScalarStyle};
 use super::node::{Location, Node, Source, Tag, Value};
 
 const MAX_DEPTH: usize = 64;
-/// Limit for the memory of a file's tree, with its aliases expanded.
-const MAX_TREE_BYTES: usize = 64 << 20;
 
 /// Returns the documents of a file, without the empty ones.
 pub(super) fn parse(source: &Arc<Source>) -> anyhow::Result<Vec<Node>> {
@@ -36,7 +34,6 @@ struct Builder {
     documents: Vec<Node>,
     open: Vec<Collection>,
     anchors: BTreeMap<usize, Node>,
-    bytes: usize,
 }
 
 /// A list or mapping whose end has not been read yet.
@@ -52,6 +49,7 @@ impl Builder {
     fn accept(&mut self, event: Event<'_>, location: Location) -> anyhow::Result<()> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
+                location.charge(size_of::<Node>() + text.len())?;
                 let is_key =
                     self.open.last().is_some_and(|open| matches!(open.node.value, Value::Map(_)) && open.key.is_none());
                 let is_text = is_key || tag.as_ref().is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
@@ -89,6 +87,7 @@ impl Builder {
             return Err(location.error(format!("nested more than {MAX_DEPTH} levels deep")));
         }
         let node = Node { value, tag: merge_tag(tag, &location)?, location };
+        node.charge()?;
         self.open.push(Collection { node, anchor, key: None, merged: Vec::new() });
         Ok(())
     }
@@ -107,13 +106,12 @@ impl Builder {
     }
 
     /// Counts a copy of `node` against the limits.
-    fn charge(&mut self, node: &Node, location: &Location) -> anyhow::Result<()> {
-        let (bytes, depth) = measure(node);
-        self.bytes += bytes;
-        if self.bytes > MAX_TREE_BYTES || self.open.len() + depth > MAX_DEPTH {
-            return Err(location.error("the aliases expand to too much data"));
+    fn charge(&self, node: &Node, location: &Location) -> anyhow::Result<()> {
+        let (bytes, depth) = node.measure();
+        if self.open.len() + depth > MAX_DEPTH {
+            return Err(location.error(format!("nested more than {MAX_DEPTH} levels deep")));
         }
-        Ok(())
+        location.charge(bytes)
     }
 
     fn add(&mut self, mut node: Node, anchor: usize) -> anyhow::Result<()> {
@@ -146,21 +144,6 @@ impl Builder {
             _ => parent.key = Some(node),
         }
         Ok(())
-    }
-}
-
-/// Returns the bytes and the depth of a tree.
-fn measure(node: &Node) -> (usize, usize) {
-    let add = |total: (usize, usize), (key, child): (usize, &Node)| {
-        let (bytes, depth) = measure(child);
-        (total.0 + key + bytes, total.1.max(depth + 1))
-    };
-    let empty = (size_of::<Node>(), 0);
-    match &node.value {
-        Value::Null => empty,
-        Value::Text(text) | Value::Literal(text) => (empty.0 + text.len(), 0),
-        Value::List(items) => items.iter().map(|item| (0, item)).fold(empty, add),
-        Value::Map(map) => map.iter().map(|(key, value)| (key.len(), value)).fold(empty, add),
     }
 }
 

@@ -9,10 +9,13 @@ use serde_json::{Value, json};
 use super::ports::Ports;
 use super::{Service, Translator, names};
 use crate::cluster::Kind;
-use crate::load::Node;
+use crate::json::items;
+use crate::load::{MAP_BYTES, Node};
 
 /// For a service without declared ports, because a Service with a cluster IP must list one.
 const PLACEHOLDER_PORT: u16 = 1;
+/// Mappings in a Service without ports.
+const SERVICE_MAPPINGS: usize = 6;
 
 /// Returns the networks of a service.
 pub(super) fn networks(service: &Node) -> Vec<&str> {
@@ -123,6 +126,8 @@ impl Translator<'_> {
                     continue;
                 }
             }
+            let mappings = SERVICE_MAPPINGS + items(&spec["ports"]).len();
+            service.node.location.charge(mappings * MAP_BYTES + spec.to_string().len())?;
             let mut object = self.object(Kind::Service, &label, Some(service), BTreeMap::new(), json!({"spec": spec}));
             if has_all_ports {
                 object["metadata"]["annotations"][ALL_PORTS_ANNOTATION] = json!("true");

@@ -1,13 +1,13 @@
 //! Published ports: LoadBalancer Services, or a NodePort Service where any free port will do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
 use super::{Service, Translator, names};
 use crate::cluster::Kind;
-use crate::load::{MAX_RANGE, Node, port_range};
+use crate::load::{MAP_BYTES, MAX_RANGE, Node, port_range};
 
 #[derive(Default)]
 pub(super) struct Ports {
@@ -17,6 +17,8 @@ pub(super) struct Ports {
     pub(super) services: Vec<Value>,
     /// Number and protocol of the container ports in `ports` and `expose`.
     pub(super) declared: Vec<(u16, String)>,
+    /// The same ports, for lookup.
+    index: BTreeSet<(u16, String)>,
 }
 
 /// Where a port is published. Each has its own Service.
@@ -70,6 +72,7 @@ impl Translator<'_> {
             let range = range.ok_or_else(|| {
                 entry.error(format!("invalid port `{text}`: expected up to {MAX_RANGE} numbers from 1 to 65535"))
             })?;
+            entry.location.charge(range.len() * (MAP_BYTES + protocol.len()))?;
             range.for_each(|port| ports.declare(port, &protocol.to_ascii_uppercase()));
         }
         Ok(ports)
@@ -108,13 +111,13 @@ impl Translator<'_> {
             self.reserve(format!("host port {port}/{protocol}"), &owner, entry)?;
         }
         let protocol = protocol.to_ascii_uppercase();
-        ports.declare(target, &protocol);
-        let existing =
-            ports.container.iter().find(|port| port["containerPort"] == target && port["protocol"] == protocol);
+        let candidates = if ports.index.contains(&(target, protocol.clone())) { &ports.container[..] } else { &[] };
+        let existing = candidates.iter().find(|port| port["containerPort"] == target && port["protocol"] == protocol);
         let target_name = existing.map_or_else(|| json!(name), |port| port["name"].clone());
         if existing.is_none() {
             ports.container.push(json!({"name": name, "containerPort": target, "protocol": protocol}));
         }
+        ports.declare(target, &protocol);
         let port = json!({
             "name": name,
             "port": published.unwrap_or(target),
@@ -129,7 +132,7 @@ impl Translator<'_> {
 impl Ports {
     pub(super) fn declare(&mut self, port: u16, protocol: &str) {
         let port = (port, protocol.to_owned());
-        if !self.declared.contains(&port) {
+        if self.index.insert(port.clone()) {
             self.declared.push(port);
         }
     }

@@ -149,3 +149,41 @@ fn services_that_share_volumes_are_placed_together() {
     ];
     assert_eq!(Vec::from_iter(groups), expected.map(|(services, placement)| (services.to_owned(), placement)));
 }
+
+#[test]
+fn input_that_multiplies_is_refused() {
+    let repeat = |count: usize, text: &str| (0..count).map(|n| text.replace('#', &n.to_string())).collect::<String>();
+    let service = |keys: String| format!("services: {{a: {{image: i, {keys}}}}}");
+    let services = |keys: &str| {
+        format!("services: {{a: {{image: $BIG}}, {}}}", repeat(900, &format!("s#: {{image: i, {keys}}}, ")))
+    };
+    let big = format!("BIG={}", "x".repeat(900_000));
+    for file in [
+        service(format!("environment: [{}]", repeat(3000, "V#=$BIG, "))),
+        service(format!("hostname: &a $BIG, command: [{}]", repeat(3000, "*a, "))),
+        services("environment: [BIG]"),
+        services("env_file: .env"),
+        services("extends: a"),
+        services("extends: {file: other.yaml, service: a}"),
+        services("ports: [1-1000]"),
+        services("expose: [1-1000]"),
+        service("ports: [1-1000/$BIG]".to_owned()),
+        format!("include: [{}]", repeat(3000, "other.yaml, ")),
+        service(format!("secrets: [{}]", repeat(900, "s#, ")))
+            + &format!("\nsecrets: {{{}}}", repeat(900, "s#: {file: .env}, ")),
+        service(format!(
+            "expose: [1-1000], deploy: {{endpoint_mode: vip}}, networks: {{default: {{aliases: [{}]}}}}",
+            repeat(3000, "n#, ")
+        )),
+    ] {
+        let files = [("compose.yaml", &*file), (".env", &big), ("other.yaml", "services: {a: {image: $BIG}}")];
+        let result = project(&files, &Options::default(), &[])
+            .and_then(|project| translate(&project, &Target::default()).map_err(|error| error.to_string()));
+        let error = result.err().unwrap_or_default();
+        assert!(error.contains("too much data"), "{file:.100}: {error:.200}");
+    }
+    let common = format!("services: {{{}}}", repeat(900, "s#: {image: i, environment: [A=1, B=2], expose: [80]}, "));
+    let file = format!("services: {{{}}}", repeat(900, "s#: {extends: {file: common.yaml, service: s#}}, "));
+    let large = project(&[("compose.yaml", &file), ("common.yaml", &common)], &Options::default(), &[]).unwrap();
+    assert_eq!(translate(&large, &Target::default()).unwrap().workloads.len(), 900);
+}
