@@ -1,6 +1,10 @@
 //! The certificate authority and the key for service-account tokens.
+//!
+//! The first certificate in `ca.crt` identifies the cluster, as in join tokens, and never changes. If it is not valid
+//! yet, a backdated copy with the same name and key follows it, for clients that check the validity of a trust anchor.
 
 use std::path::Path;
+use std::time::Duration;
 
 use corten_base::Timestamp;
 use rcgen::{
@@ -15,6 +19,10 @@ use super::leaf::{CertSpec, set_validity};
 use super::{Credentials, PkiError, files};
 
 const LIFETIME_DAYS: u32 = 3650;
+/// 2025-01-01 in Unix time. No correct clock is earlier, so a CA is valid from then, whatever the clock said at its creation.
+pub(super) const EARLIEST_SECOND: i64 = 1_735_689_600;
+/// Serial number of a backdated copy. The default derives from the key, and so would equal the original's.
+const BACKDATED_SERIAL: u64 = 2;
 const FRONT_PROXY_NAME: &str = "corten-front-proxy-ca";
 /// The PKCS #8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410).
 const ED25519_PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
@@ -33,7 +41,7 @@ impl Authority {
     pub(super) fn load(dir: Option<&Path>, now: Timestamp) -> Result<Self, PkiError> {
         let Some(dir) = dir else { return Self::generate(None, now) };
         let (certificate_file, key_file) = (dir.join("ca.crt"), dir.join("ca.key"));
-        let Some(pem) = files::read(&certificate_file)? else { return Self::generate(Some(dir), now) };
+        let Some(mut pem) = files::read(&certificate_file)? else { return Self::generate(Some(dir), now) };
         let Some(key) = files::read(&key_file)? else {
             let why = "the file is missing although ca.crt exists".to_owned();
             return Err(PkiError::Damaged { path: key_file, why });
@@ -59,6 +67,13 @@ impl Authority {
             .to_owned();
         let key_copy = KeyPair::from_pem(&key.serialize_pem())
             .map_err(|error| PkiError::Damaged { path: key_file.clone(), why: error.to_string() })?;
+        if now.as_second() >= EARLIEST_SECOND && valid_from(&pem).is_some_and(|start| start > now) {
+            let mut params = params(&name, now);
+            params.not_after = parsed.validity().not_after.to_datetime();
+            let copy = backdated(params, &key).map_err(|source| PkiError::Issue { subject: name.clone(), source })?;
+            pem = format!("{}\n{copy}", pem.trim_end());
+            files::write(&certificate_file, &pem)?;
+        }
         Ok(Self { issuer: Issuer::new(params(&name, now), key), key: key_copy, certificate, pem })
     }
 
@@ -95,7 +110,10 @@ impl Authority {
         params.not_after = parent.validity().not_after.to_datetime();
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
         let certificate = params.self_signed(&key()?).map_err(issue)?;
-        let pem = certificate.pem();
+        let mut pem = certificate.pem();
+        if valid_from(&self.pem).is_some_and(|start| start.as_second() < parent.validity().not_before.timestamp()) {
+            pem += &backdated(params.clone(), &key()?).map_err(issue)?;
+        }
         Ok(Self { issuer: Issuer::new(params, key()?), key: key()?, certificate: certificate.into(), pem })
     }
 
@@ -132,7 +150,30 @@ fn params(name: &str, now: Timestamp) -> CertificateParams {
     params.key_usages =
         vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::KeyCertSign];
     set_validity(&mut params, now, LIFETIME_DAYS);
+    backdate(&mut params);
     params
+}
+
+fn backdate(params: &mut CertificateParams) {
+    let earliest = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(EARLIEST_SECOND.unsigned_abs());
+    params.not_before = params.not_before.min(earliest);
+}
+
+/// Returns a copy of a CA certificate that is valid from [`EARLIEST_SECOND`], as PEM.
+fn backdated(mut params: CertificateParams, key: &KeyPair) -> Result<String, rcgen::Error> {
+    backdate(&mut params);
+    params.serial_number = Some(BACKDATED_SERIAL.into());
+    Ok(params.self_signed(key)?.pem())
+}
+
+/// Returns the earliest time at which one of the PEM certificates is valid.
+#[must_use]
+pub fn valid_from(pem: &str) -> Option<Timestamp> {
+    let start = |der: CertificateDer<'_>| {
+        let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
+        Timestamp::from_second(parsed.validity().not_before.timestamp()).ok()
+    };
+    CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).filter_map(start).min()
 }
 
 /// Loads or generates the service account token signing key.

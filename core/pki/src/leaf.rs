@@ -11,11 +11,13 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
 
-use super::authority::Authority;
+use super::authority::{Authority, EARLIEST_SECOND};
 use super::live::ReloadableCert;
 use super::{Credentials, PkiError, files};
 
 const LIFETIME_DAYS: u32 = 365;
+/// Allows for a clock that is ahead. Apple's clients reject a validity period of more than 825 days.
+const BACKDATE_DAYS: u32 = 365;
 /// A certificate is renewed when its remaining validity falls to this.
 const RENEW_BEFORE_SECONDS: i64 = 90 * 86_400;
 
@@ -106,9 +108,8 @@ impl CertSpec {
             && addresses == self.addresses
             && parsed.issuer().as_raw() == issuer.subject().as_raw()
             && *parsed.public_key().subject_public_key.data == *key.public_key_raw()
-            // Reissuing cannot help while the CA itself is not yet valid.
-            && (parsed.validity().not_before.timestamp() <= now.as_second()
-                || issuer.validity().not_before.timestamp() > now.as_second())
+            // A certificate that is issued while the clock is unset would expire when it is set.
+            && (parsed.validity().not_before.timestamp() <= now.as_second() || now.as_second() < EARLIEST_SECOND)
             && parsed.validity().not_after.timestamp() - now.as_second() > RENEW_BEFORE_SECONDS)
     }
 }
@@ -117,12 +118,12 @@ pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Sets the validity period from one day ago (to allow for clock skew) until `days` days from now.
+/// Sets the validity period from [`BACKDATE_DAYS`] ago until `days` days from now.
 pub(super) fn set_validity(params: &mut CertificateParams, now: Timestamp, days: u32) {
     const DAY: Duration = Duration::from_secs(86_400);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     let now = Duration::from_secs(u64::try_from(now.as_second()).unwrap_or(0));
-    params.not_before = epoch + now.saturating_sub(DAY);
+    params.not_before = epoch + now.saturating_sub(DAY * BACKDATE_DAYS);
     params.not_after = epoch + now + DAY * days;
 }
 

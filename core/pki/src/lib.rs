@@ -26,6 +26,7 @@ use std::sync::Arc;
 use corten_base::Timestamp;
 
 use authority::Authority;
+pub use authority::valid_from;
 pub use csr::SigningParams;
 use leaf::{CertSpec, Leaf};
 pub use node::{NodePki, NodeUsage, SigningRequest};
@@ -33,6 +34,8 @@ pub use trust::{ClusterCa, unverified_tls};
 
 /// The group with unrestricted access.
 pub const ADMINISTRATORS: &str = "system:masters";
+/// The group of all nodes.
+const NODES: &str = "system:nodes";
 /// The common name of the certificate that the API server presents to extension API servers.
 pub const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 /// The files that all servers of a cluster share. Each server issues its other certificates itself.
@@ -73,7 +76,7 @@ pub enum PkiError {
         source: std::io::Error,
     },
     /// A file has invalid contents.
-    #[error("{} is damaged: {why}; restore it from a backup, or remove the pki directory to generate new keys", path.display())]
+    #[error("{} is damaged: {why}; {}", path.display(), remedy(path))]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -103,6 +106,15 @@ pub enum PkiError {
     /// The client certificate verifier cannot be built.
     #[error("cannot set up the verification of client certificates")]
     Verifier(#[source] rustls::server::VerifierBuilderError),
+}
+
+fn remedy(damaged: &Path) -> &'static str {
+    if SHARED_FILES.iter().any(|name| damaged.ends_with(name)) {
+        "restore it from another server, a backup or a snapshot; or move the pki directory aside to generate new keys, \
+         which cuts off all other nodes and clients"
+    } else {
+        "delete this file, and the next start replaces it"
+    }
 }
 
 /// A certificate and its private key, both PEM.
@@ -270,9 +282,10 @@ impl Pki {
         tls::client(self.authority.certificate(), Some(self.kubelet_client.live()), tls::HTTP1)
     }
 
-    /// Returns a verifier that checks client certificates against the CA.
+    /// Returns a verifier that checks client certificates against the CA. It accepts a node's certificate before its
+    /// start, so that a node can renew one that was issued while the clock was ahead.
     pub fn client_verifier(&self) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, PkiError> {
-        tls::client_verifier(self.authority.certificate())
+        tls::api_client_verifier(self.authority.certificate())
     }
 
     /// Renews every certificate that is about to expire; new connections use the new certificates. Returns whether any
@@ -305,7 +318,7 @@ fn apiserver_spec(options: &PkiOptions) -> CertSpec {
 }
 
 fn node_client_spec(options: &PkiOptions) -> CertSpec {
-    CertSpec::client(&format!("system:node:{}", options.node_name), &["system:nodes"])
+    CertSpec::client(&format!("system:node:{}", options.node_name), &[NODES])
 }
 
 fn kubelet_spec(options: &PkiOptions) -> CertSpec {

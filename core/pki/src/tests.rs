@@ -64,6 +64,7 @@ fn error_names_the_damaged_file() {
         std::fs::write(&path, &text[..text.len() / 2]).expect("written");
         let error = Pki::open(dir.path(), &options("n1"), now()).err().expect("an error").to_string();
         assert!(error.contains(file) && error.contains("is damaged"), "{error}");
+        assert_eq!(error.contains("delete this file"), !SHARED_FILES.contains(&file), "{error}");
     }
     let dir = tempfile::tempdir().expect("a directory");
     Pki::open(dir.path(), &options("n1"), now()).expect("created");
@@ -201,4 +202,54 @@ fn certificates_issued_under_a_fast_clock_are_replaced() {
     let options = PkiOptions { names: vec!["a.test".into(), "fd00::1".into()], ..options("n1") };
     let pki = Pki::ephemeral(&options, now()).expect("created");
     assert_eq!([days(1), days(900), days(2), days(3)].map(|time| pki.renew(time).unwrap()), [false, true, true, false]);
+}
+
+fn is_accepted(pki: &Pki, credentials: &Credentials, time: Timestamp) -> bool {
+    let der = CertificateDer::from_pem_slice(credentials.certificate.as_bytes()).expect("PEM");
+    let time = rustls_pki_types::UnixTime::since_unix_epoch(time.as_duration().unsigned_abs());
+    pki.client_verifier().expect("a verifier").verify_client_cert(&der, &[], time).is_ok()
+}
+
+#[test]
+fn a_cluster_created_under_a_fast_clock_works_after_the_correction() {
+    for (ahead, keeps_credentials) in [(30, true), (5000, false)] {
+        let pki = Pki::ephemeral(&options("n1"), days(ahead)).expect("created");
+        assert!([pki.ca_pem(), pki.front_proxy_ca_pem()].iter().all(|pem| valid_from(pem).expect("a time") < now()));
+        assert_eq!(is_accepted(&pki, &pki.admin(), now()), keeps_credentials);
+        assert!(!pki.renew(Timestamp::UNIX_EPOCH).expect("the clock is unset"));
+        assert_eq!(pki.renew(now()).expect("renewed"), !keeps_credentials);
+        assert!(is_accepted(&pki, &pki.admin(), now()));
+    }
+}
+
+#[test]
+fn a_ca_that_is_not_valid_yet_is_backdated_once_and_keeps_its_identity() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let mut params = rcgen::CertificateParams::default();
+    params.not_before = rcgen::date_time_ymd(2026, 1, 30);
+    std::fs::write(dir.path().join("ca.crt"), params.self_signed(&key).expect("signed").pem()).expect("written");
+    std::fs::write(dir.path().join("ca.key"), key.serialize_pem()).expect("written");
+    let [ahead, unset, corrected, later] = [days(30), Timestamp::UNIX_EPOCH, now(), days(1)]
+        .map(|time| Pki::open(dir.path(), &options("n1"), time).expect("loaded"));
+    for pem in [Pki::ca_pem, Pki::front_proxy_ca_pem] {
+        assert_eq!(valid_from(pem(&unset)), Some(days(29)));
+        assert!(pem(&corrected).starts_with(pem(&ahead)) && valid_from(pem(&corrected)) < Some(now()));
+        assert_eq!(pem(&later), pem(&corrected));
+    }
+    assert_eq!(&ClusterCa::parse(corrected.ca_pem().to_owned()).expect("a certificate"), ahead.node().ca());
+}
+
+#[test]
+fn only_the_certificates_of_own_nodes_are_accepted_before_their_start() {
+    let [pki, other] = [(); 2].map(|()| Pki::ephemeral(&options("n1"), now()).expect("created"));
+    for (issuer, group, time, expected) in [
+        (&pki, NODES, now(), true),
+        (&pki, NODES, days(2000), false),
+        (&pki, "dev", now(), false),
+        (&other, NODES, now(), false),
+    ] {
+        let credentials = issuer.issue_client("system:node:n2", &[group], days(1000)).expect("issued");
+        assert_eq!(is_accepted(&pki, &credentials, time), expected, "{group} {time}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rustls::CertificateError::{ApplicationVerificationFailure, NotValidYetContext};
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, ring};
@@ -14,7 +15,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::live::ReloadableCert;
-use super::{ADMINISTRATORS, PkiError};
+use super::{ADMINISTRATORS, NODES, PkiError};
 
 /// ALPN protocol names.
 pub(super) const HTTP1: &[u8] = b"http/1.1";
@@ -47,11 +48,16 @@ fn roots(ca: &CertificateDer<'static>) -> Result<Arc<RootCertStore>, PkiError> {
 }
 
 /// Returns a client certificate verifier that also accepts clients without a certificate.
-pub(super) fn client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
+fn client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
     WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider())
         .allow_unauthenticated()
         .build()
         .map_err(PkiError::Verifier)
+}
+
+/// Returns the verifier with which the API server authenticates clients.
+pub(super) fn api_client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
+    Ok(Arc::new(Verifier { ca: client_verifier(ca)?, policy: Policy::Api }))
 }
 
 fn server(verifier: Arc<dyn ClientCertVerifier>, key: Arc<ReloadableCert>) -> Result<ServerConfig, PkiError> {
@@ -109,7 +115,7 @@ pub(super) fn client(
     Ok(Arc::new(config))
 }
 
-/// Which client certificates complete a handshake. The client must always hold the key.
+/// Which client certificates are accepted. The client must always hold the key.
 #[derive(Debug, PartialEq, Eq)]
 enum Policy {
     /// Any or none. The certificate is verified during authentication, so a client with an expired one gets
@@ -117,6 +123,8 @@ enum Policy {
     Deferred,
     /// Only valid certificates of [`ADMINISTRATORS`].
     Administrators,
+    /// Valid certificates, and those of nodes that are not valid yet.
+    Api,
 }
 
 #[derive(Debug)]
@@ -143,12 +151,19 @@ impl ClientCertVerifier for Verifier {
         if self.policy == Policy::Deferred {
             return Ok(ClientCertVerified::assertion());
         }
-        let verified = self.ca.verify_client_cert(end_entity, intermediates, now)?;
-        let is_administrator = x509_parser::parse_x509_certificate(end_entity).is_ok_and(|(_, certificate)| {
-            certificate.subject().iter_organization().any(|group| group.as_str() == Ok(ADMINISTRATORS))
-        });
-        let denied = Error::InvalidCertificate(rustls::CertificateError::ApplicationVerificationFailure);
-        is_administrator.then_some(verified).ok_or(denied)
+        let is_in = |name: &str| {
+            x509_parser::parse_x509_certificate(end_entity).is_ok_and(|(_, certificate)| {
+                certificate.subject().iter_organization().any(|group| group.as_str() == Ok(name))
+            })
+        };
+        match (&self.policy, self.ca.verify_client_cert(end_entity, intermediates, now)) {
+            (Policy::Administrators, Ok(_)) if !is_in(ADMINISTRATORS) => Err(ApplicationVerificationFailure.into()),
+            // The CA never postdates a certificate, so its clock was ahead.
+            (Policy::Api, Err(Error::InvalidCertificate(NotValidYetContext { not_before, .. }))) if is_in(NODES) => {
+                self.ca.verify_client_cert(end_entity, intermediates, not_before)
+            }
+            (_, result) => result,
+        }
     }
 
     fn verify_tls12_signature(

@@ -13,10 +13,17 @@ use super::live::ReloadableCert;
 use super::{Credentials, PkiError, tls};
 
 /// The certificate of a cluster's CA.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct ClusterCa {
     pub(super) der: CertificateDer<'static>,
     pub(super) pem: String,
+}
+
+/// A backdated copy that follows the certificate does not make it another CA.
+impl PartialEq for ClusterCa {
+    fn eq(&self, other: &Self) -> bool {
+        self.der == other.der
+    }
 }
 
 impl ClusterCa {

@@ -21,6 +21,8 @@ use crate::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, Error, KnownEpoch, Server
 
 /// Longest wait before the certificates are checked again, because the clock may be corrected.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// How far in the future a certificate may start because of ordinary clock skew.
+const MAX_POSTDATING: Duration = Duration::from_secs(120);
 const CONFIG_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// A node's access to a remote API server.
@@ -133,7 +135,7 @@ impl Worker {
     }
 
     /// Renews each certificate after two thirds of its lifetime, and the serving certificate at once if it is for
-    /// another address.
+    /// another address. One that was issued while the clock was ahead is due at once too.
     pub async fn renew_certificates(&self, dir: &Path, address: IpAddr) -> Infallible {
         let usages = [NodeUsage::Client, NodeUsage::Server(address)];
         let mut backoff = Backoff::new(Duration::from_secs(1), 2, Duration::from_secs(60));
@@ -145,7 +147,7 @@ impl Worker {
                 continue;
             };
             let failure = self.renew(dir, usage).await.err();
-            // A clock that is far ahead makes a new certificate due at once.
+            // A clock that is far off makes a new certificate due at once.
             let is_still_due = due(&usage).is_zero();
             self.faults.send_modify(|faults| faults.renewal = failure);
             if is_still_due {
@@ -212,7 +214,7 @@ impl Worker {
 
 /// Returns the time left until a certificate with this validity is due for renewal.
 fn until_renewal(validity: Option<(Timestamp, Timestamp)>, now: Timestamp) -> Duration {
-    let Some((from, to)) = validity else { return Duration::ZERO };
+    let Some((from, to)) = validity.filter(|(from, _)| *from <= now + MAX_POSTDATING) else { return Duration::ZERO };
     Duration::try_from(to.duration_since(now) - to.duration_since(from) / 3).unwrap_or_default()
 }
 
@@ -232,6 +234,7 @@ mod tests {
         let at = |second| Timestamp::from_second(second).unwrap();
         let left = |now| until_renewal(Some((at(1000), at(1900))), at(now)).as_secs();
         assert_eq!([900, 1000, 1599, 1600, 5000].map(left), [700, 600, 1, 0, 0]);
+        assert_eq!(left(0), 0, "it is not valid yet");
         assert_eq!(until_renewal(None, at(0)), Duration::ZERO);
     }
 }

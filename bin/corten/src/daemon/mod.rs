@@ -1,6 +1,7 @@
-//! The cluster process: startup, signals, and the restart that follows a change of the node's address or the
-//! cluster's settings.
+//! The cluster process: startup, signals, and the restart that follows a change of the node's address, the
+//! cluster's settings or the clock.
 
+mod clock;
 mod process;
 mod signals;
 
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use corten_base::Clock;
 use sd_notify::NotifyState;
 
 use crate::cluster::Cluster;
@@ -31,7 +33,7 @@ const MAX_WORKERS: usize = 4;
 /// Why the cluster stopped.
 enum Exit {
     Requested(Request),
-    /// The node's address or the cluster's settings changed.
+    /// The node's address or the cluster's settings changed, or the clock was set back.
     Reconfigure,
 }
 
@@ -148,6 +150,7 @@ async fn serve(
             () = failed.cancelled() => Err(anyhow!("a cluster component exited unexpectedly: see the log")),
             Err(error) = report_ready(settings, &cluster, mode) => Err(error),
             changed = address::changed(settings), if follow_address => changed.map(|()| Exit::Reconfigure),
+            () = clock::set_back(Clock::system()) => Ok(Exit::Reconfigure),
             config = cluster.config_changed(&shared) => {
                 tracing::info!(?config, "the cluster's settings changed; restarting");
                 settings.with_cluster_config(config).save().map(|()| Exit::Reconfigure)

@@ -30,8 +30,6 @@ const UNSUPPORTED_FILE_SYSTEMS: [&str; 12] =
 const MIN_RUN_FREE_BYTES: u64 = 256 << 10;
 /// 2025-01-01. An earlier clock was never set, and a CA created by it could already have expired.
 const MIN_CLOCK_SECONDS: i64 = 1_735_689_600;
-/// Certificates are backdated by this much.
-const MAX_CLOCK_SKEW_SECONDS: i64 = 86_400;
 
 /// All problems, the most severe first.
 pub(super) fn evaluate(facts: &HostInfo, settings: &Settings) -> Vec<Problem> {
@@ -104,12 +102,13 @@ fn cgroups(facts: &HostInfo) -> Option<Problem> {
 
 fn clock(facts: &HostInfo) -> Option<Problem> {
     let (now, remedy) = (facts.now, "set the clock, for example with `timedatectl set-ntp true`");
-    let Some(created) = facts.ca_created else {
+    let Some(start) = facts.ca_valid_from else {
         let message = format!("the clock says {now:.0}, so new certificates would be invalid");
         return (now.as_second() < MIN_CLOCK_SECONDS).then(|| Problem::new(Fatal, "ClockNotSet", message, remedy));
     };
-    (now.as_second() + MAX_CLOCK_SKEW_SECONDS < created.as_second()).then(|| {
-        let message = format!("the clock is behind {created:.0}, when the cluster's CA was created, so TLS fails");
+    (now < start || now.as_second() < MIN_CLOCK_SECONDS).then(|| {
+        let message = format!("the clock says {now:.0}, when the cluster's CA is not valid yet, so TLS fails");
+        let remedy = format!("{remedy}; if it is correct, restart corten, which backdates the CA");
         Problem::new(Error, "ClockBehind", message, remedy)
     })
 }
@@ -182,7 +181,7 @@ mod tests {
             run_free_bytes: Some(50 << 20),
             has_ca_bundle: true,
             now: "2026-06-01T00:00:00Z".parse().unwrap(),
-            ca_created: None,
+            ca_valid_from: None,
             has_node_ip: true,
             networks: vec![("192.168.1.0/24".parse().unwrap(), "eth0".into())],
         };
@@ -215,8 +214,8 @@ mod tests {
         check(|facts| facts.run_free_bytes = Some(0), "Error RunDirectoryFull");
         check(|facts| facts.has_ca_bundle = false, "Warning CABundleMissing");
         check(|facts| facts.now = corten_base::Timestamp::UNIX_EPOCH, "Fatal ClockNotSet");
-        check(|facts| facts.ca_created = "2026-06-01T12:00:00Z".parse().ok(), "");
-        check(|facts| facts.ca_created = "2026-06-03T00:00:00Z".parse().ok(), "Error ClockBehind");
+        check(|facts| facts.ca_valid_from = "2026-05-31T12:00:00Z".parse().ok(), "");
+        check(|facts| facts.ca_valid_from = "2026-06-03T00:00:00Z".parse().ok(), "Error ClockBehind");
         check(|facts| facts.has_node_ip = false, "Error NodeAddressMissing");
         check(|facts| facts.networks[0].0 = "10.42.0.0/24".parse().unwrap(), "Error AddressRangeOverlap");
         check(|facts| facts.networks[0].0 = "10.0.0.0/8".parse().unwrap(), "Warning AddressRangeOverlap");

@@ -28,7 +28,7 @@ pub(super) struct HostInfo {
     pub(super) run_free_bytes: Option<u64>,
     pub(super) has_ca_bundle: bool,
     pub(super) now: Timestamp,
-    pub(super) ca_created: Option<Timestamp>,
+    pub(super) ca_valid_from: Option<Timestamp>,
     pub(super) has_node_ip: bool,
     /// Directly connected networks and their interfaces, without the cluster's own.
     pub(super) networks: Vec<(Ipv4Net, String)>,
@@ -43,7 +43,6 @@ pub(super) fn read(settings: &Settings) -> HostInfo {
         !Path::new("/proc/self/ns").join(kind).exists()
             || read_text(format!("/proc/sys/user/max_{kind}_namespaces")).trim() == "0"
     };
-    let ca = fs::metadata(settings.pki_dir().join("ca.crt")).and_then(|file| file.modified());
     HostInfo {
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
         // Unlike /proc/filesystems, this also finds a module that is not loaded yet.
@@ -63,9 +62,20 @@ pub(super) fn read(settings: &Settings) -> HostInfo {
             .map(|disk| if disk.f_files > 0 && disk.f_ffree == 0 { 0 } else { disk.f_bfree * disk.f_frsize }),
         has_ca_bundle: corten_image::system_ca_certificates() > 0,
         now: Clock::system().now(),
-        ca_created: ca.ok().and_then(|time| time.try_into().ok()),
+        ca_valid_from: ca_valid_from(settings),
         has_node_ip: address::is_local(settings.node_ip),
         networks: networks(&read_text("/proc/net/route")),
+    }
+}
+
+/// Returns the time from which this machine can use the cluster's CA, if it has one.
+fn ca_valid_from(settings: &Settings) -> Option<Timestamp> {
+    let path = settings.pki_dir().join("ca.crt");
+    match corten_pki::valid_from(&fs::read_to_string(&path).unwrap_or_default()) {
+        // A worker does not check the validity of its trust anchor, and passes it to no client.
+        Some(_) if settings.server.is_some() => Some(Timestamp::UNIX_EPOCH),
+        Some(start) => Some(start),
+        None => fs::metadata(path).and_then(|file| file.modified()).ok()?.try_into().ok(),
     }
 }
 

@@ -108,11 +108,18 @@ impl Plan<'_> {
             ("requestheader-uid-headers", UID_HEADER),
             ("requestheader-username-headers", USER_HEADER),
         ];
-        let certificates = certificates.map(|(key, pem)| (key, pem.trim(), pem.to_owned()));
+        // A backdated copy may follow the CA's certificate. Each server signs its own, and any of them will do.
+        let end = "-----END CERTIFICATE-----";
+        let count = |text: &str| text.matches(end).count();
+        let certificates =
+            certificates.map(|(key, pem)| (key, pem.split_inclusive(end).next().unwrap_or(pem).trim(), pem.to_owned()));
         let lists = lists.map(|(key, item)| (key, item, json!([item]).to_string()));
         let mut is_current = true;
         for (key, required, value) in certificates.into_iter().chain(lists) {
-            if !object["data"][key].as_str().is_some_and(|stored| stored.contains(required)) {
+            if !object["data"][key]
+                .as_str()
+                .is_some_and(|stored| stored.contains(required) && count(stored) >= count(&value))
+            {
                 object["data"][key] = value.into();
                 is_current = false;
             }

@@ -51,6 +51,13 @@ fn certificates_are_renewed_without_a_restart() {
         run_pods(server, [pod("web", "node-2", "web")])?;
         assert_eq!(exec(server, "web", &["echo", "renewed"])?, "renewed");
         assert_eq!(worker.pid()?, pid);
+
+        // These certificates were issued while the clock was ahead.
+        let month = Duration::from_secs(30 * 86_400);
+        worker.kill()?;
+        reissue(lan, now + month, 12 * month)?;
+        worker.resume()?;
+        eventually("the serving certificate is valid", TIMEOUT, || exec(server, "web", &["echo", "renewed"]))?;
         wait_for_problems(worker, &[]).map(drop)
     });
 }
