@@ -300,8 +300,8 @@ impl Configuration {
         if let Some(worker) = self.previous.as_ref().filter(|saved| saved.server.is_some()) {
             ensure!(
                 worker.node_name == settings.node_name,
-                "this worker's certificates are for the node {:?}: to rename it, run `corten reset`, which deletes its \
-                 volumes, and join again",
+                "this worker's certificates are for the node {:?}: to rename it, run `corten down` and join with \
+                 another --data-dir",
                 worker.node_name
             );
         }

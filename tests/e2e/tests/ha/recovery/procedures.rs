@@ -156,7 +156,7 @@ pub(super) fn replace_a_lost_machine(application: &mut Application, spare: usize
     eventually("the lost volume is reported", 3 * TIMEOUT, || {
         let selector = format!("--field-selector=reason=FailedMount,involvedObject.name={database}");
         let events = kubectl(first, &["get", "events", &selector])?;
-        ensure!(events.contains(new.name()), "{events}");
+        ensure!(events.contains("data is missing") && events.contains(new.name()), "{events}");
         Ok(())
     })?;
     kubectl(first, &["wait", "--for=condition=Ready=false", "pod", &database])?;
