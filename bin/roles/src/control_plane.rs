@@ -124,7 +124,7 @@ pub struct ControlPlane {
     pki: Arc<Pki>,
     server: Arc<Server>,
     informers: Informers,
-    fence: Fence,
+    fence: Box<Fence>,
 }
 
 impl ControlPlane {
@@ -141,7 +141,7 @@ impl ControlPlane {
                 false => (datastore::open(&config).await?, open_pki(&config).await?),
             };
             let members = Members::start(&config, &store, &pki).await?;
-            let fence = Fence::new(&config, &store, &pki).await?;
+            let fence = Box::new(Fence::new(&config, &store, &pki).await?);
             let server =
                 Server::new(server_config(&config, &store, &pki)?).await.context("cannot start the API server")?;
             server.enable_admission_plugins(&config.admission_plugins);

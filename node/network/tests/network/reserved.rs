@@ -84,7 +84,7 @@ fn a_node_reaches_its_servers_despite_current_and_stale_rules() {
     let Some(machine) = Machine::new() else { return };
     machine.outside.run(|| [443, 7000, 8443].map(|port| serve_tcp("outside", port)));
     machine.run(|| async move {
-        let servers = vec![Server { address: Some(OUTSIDE), port: 8443 }, Server { address: None, port: 443 }];
+        let servers = [Server { address: Some(OUTSIDE), port: 8443 }, Server { address: None, port: 443 }];
         let responders = || [443, 8443].map(|port| responder((OUTSIDE, port)));
         let mut cluster = Cluster::start().await;
         claim(&cluster, &[OUTSIDE], "TCP", &[443, 7000, 8443]);

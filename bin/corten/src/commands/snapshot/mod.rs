@@ -67,7 +67,7 @@ pub(super) fn run(command: &Snapshot) -> anyhow::Result<ExitCode> {
         Snapshot::Save { .. } => save::run(&server, &config)?,
         Snapshot::List { output, .. } => list::run(&server, &config, location.is_none(), *output)?,
         Snapshot::Restore { force, .. } => {
-            restore::run(&server, &config, arguments.encryption_key_file.is_some(), *force)?
+            restore::run(&server, &config, arguments.encryption_key_file.is_some(), *force)?;
         }
     }
     Ok(ExitCode::SUCCESS)
