@@ -3,7 +3,6 @@
 //! Mounts are made in the private mount namespace of a short-lived thread and handed out detached, so the host's mount
 //! table never has them and they disappear with their descriptor, also after a crash.
 
-use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -113,9 +112,8 @@ fn mount_layers(layers: &[PathBuf], writable: Option<&WritableLayer>, mount_poin
 }
 
 fn mount_overlay(mount_point: &Path, lower: &[File], more_options: &str, flags: MountFlags) -> io::Result<()> {
-    let lower = lower.iter().map(fd_path).collect::<Vec<_>>().join(":");
-    let options = CString::new(format!("lowerdir={lower},{}{more_options}", WritableLayer::PLAIN_DIFF_OPTIONS))?;
-    Ok(mount("overlay", mount_point, "overlay", flags | MountFlags::NODEV, &*options)?)
+    let options = format!(",{}{more_options}", WritableLayer::PLAIN_DIFF_OPTIONS);
+    corten_shim::mount_overlay(mount_point, lower, &options, flags | MountFlags::NODEV)
 }
 
 fn attach(source: &OwnedFd, root: &Path, bind: &BindMount) -> io::Result<()> {
@@ -143,7 +141,7 @@ fn clone_tree(path: &Path) -> io::Result<OwnedFd> {
     cloned.map_err(|error| io::Error::new(error.kind(), format!("cannot mount {}: {error}", path.display())))
 }
 
-/// A short path without special characters, which keeps the mount options within one page.
+/// A short path without special characters.
 fn fd_path(file: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }

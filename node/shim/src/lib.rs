@@ -7,6 +7,7 @@
 pub mod bundle;
 mod executable;
 mod options;
+mod overlay;
 mod paths;
 mod socket_path;
 
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use corten_spec::{ContainerState, Exit, Identity, Propagation, User};
 pub use executable::Executable;
 pub use options::{ContainerOptions, ExecOptions, PodOptions, SharedMemory, Tmpfs, WritableLayer};
+pub use overlay::mount_overlay;
 pub use paths::normalize;
 pub use socket_path::SocketPath;
 

@@ -9,6 +9,7 @@ mod failures;
 mod fixture;
 mod host;
 mod image_volumes;
+mod layers;
 mod limits;
 mod mounts;
 mod pid_namespace;

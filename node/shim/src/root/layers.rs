@@ -33,12 +33,6 @@ fn idmapped(layer: &Path, dir: &Path, users: &UserNamespace) -> Result<OwnedFd> 
     Ok(copy)
 }
 
-/// Returns the `lowerdir` option. Naming layers by descriptor keeps it within one page and avoids special characters in
-/// paths.
-pub(super) fn lowerdir_option(layers: &[OwnedFd]) -> String {
-    format!("lowerdir={}", layers.iter().map(fd_path).collect::<Vec<_>>().join(":"))
-}
-
 /// Returns the descriptor's short `/proc/self/fd` path.
 pub(super) fn fd_path(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())

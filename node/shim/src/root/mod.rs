@@ -18,10 +18,10 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use corten_shim::{Container, Mount, SharedMemory, WritableLayer, normalize};
+use corten_shim::{Container, Mount, SharedMemory, WritableLayer, mount_overlay, normalize};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::mount::{
-    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount, mount_change, move_mount,
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_change, move_mount,
     open_tree, unmount,
 };
 
@@ -116,18 +116,16 @@ fn overlay(container: &Container, root: &Path, users: Option<&UserNamespace>) ->
     }
     let lower = layers::open(&container.layers, root, users)?;
     let (upper, work) = (layers::open_dir(&upper)?, layers::open_dir(&work)?);
-    let lowerdir = layers::lowerdir_option(&lower);
-    let mut options = format!("{lowerdir},upperdir={},workdir={}", layers::fd_path(&upper), layers::fd_path(&work));
+    let mut options = format!(",upperdir={},workdir={}", layers::fd_path(&upper), layers::fd_path(&work));
     if container.options.writable_layer.is_some() {
         options = format!("{options},{}", WritableLayer::PLAIN_DIFF_OPTIONS);
     }
     // `volatile` skips all syncs, including the one at unmount.
-    let preferred = sys::c_string(if layer.durable { options.clone() } else { format!("{options},volatile") });
-    let plain = sys::c_string(&options);
+    let preferred = if layer.durable { options.clone() } else { format!("{options},volatile") };
     let flags = if container.no_devices { MountFlags::NODEV } else { MountFlags::empty() };
-    mount("overlay", root, "overlay", flags, &*preferred)
-        .or_else(|_| mount("overlay", root, "overlay", flags, &*plain))
-        .map_err(errno_context(format!("cannot mount the image's {} layers", lower.len())))
+    mount_overlay(root, &lower, &preferred, flags)
+        .or_else(|_| mount_overlay(root, &lower, &options, flags))
+        .map_err(io_context(format!("cannot mount the image's {} layers", lower.len())))
 }
 
 fn clone_tree(path: &Path) -> rustix::io::Result<OwnedFd> {

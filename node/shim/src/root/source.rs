@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
-use corten_shim::{Mount, Propagation, ResolvedImage, Tmpfs};
+use corten_shim::{Mount, Propagation, ResolvedImage, Tmpfs, mount_overlay};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, OpenTreeFlags, UnmountFlags, fsconfig_create,
-    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount, open_tree, unmount,
+    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, open_tree, unmount,
 };
 
 use super::{Result, clone_file_mount, clone_tree, errno_context, io_context, layers};
@@ -109,9 +109,8 @@ fn image(files: &ResolvedImage, dir: &Path, users: Option<&UserNamespace>) -> Re
         _ => {}
     }
     // An overlay without an upper directory needs at least two layers.
-    let options = sys::c_string(layers::lowerdir_option(&all));
-    mount("overlay", dir, "overlay", MountFlags::RDONLY, &*options)
-        .map_err(errno_context(format!("cannot mount the image's {} layers", all.len())))?;
+    mount_overlay(dir, &all, "", MountFlags::RDONLY)
+        .map_err(io_context(format!("cannot mount the image's {} layers", all.len())))?;
     let image_root = rustix::fs::open(dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
     let part = image_root
         .map_err(errno_context("cannot open the image"))
