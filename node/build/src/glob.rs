@@ -2,6 +2,11 @@
 
 use crate::{Error, Result};
 
+/// The longest path. A compiled pattern is 32 times as large as its text.
+const MAX_PATTERN_BYTES: usize = 4095;
+/// Bytes that a substring search covers in the time of one comparison.
+const SEARCH_STRIDE: usize = 64;
+
 /// A compiled pattern.
 #[derive(Clone, Debug)]
 pub(crate) struct Glob {
@@ -27,9 +32,17 @@ enum Token {
     Optional,
 }
 
+fn check_length(pattern: &str) -> Result<()> {
+    if pattern.len() <= MAX_PATTERN_BYTES {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("the pattern \"{pattern:.40}…\" is longer than {MAX_PATTERN_BYTES} bytes")))
+}
+
 impl Glob {
     /// Compiles a path pattern: Go's `filepath.Match`, and `**` for any number of directories.
     pub(crate) fn path(pattern: &str) -> Result<Self> {
+        check_length(pattern)?;
         let invalid = || Error::invalid(format!("syntax error in pattern {pattern:?}"));
         let (mut chars, mut tokens) = (pattern.chars().peekable(), Vec::new());
         while let Some(letter) = chars.next() {
@@ -57,7 +70,8 @@ impl Glob {
     }
 
     /// Compiles the pattern of a variable modifier, in which `*` and `?` match any character.
-    pub(crate) fn text(pattern: &str) -> Self {
+    pub(crate) fn text(pattern: &str) -> Result<Self> {
+        check_length(pattern)?;
         let (mut chars, mut tokens) = (pattern.chars(), Vec::new());
         while let Some(letter) = chars.next() {
             tokens.push(match letter {
@@ -67,7 +81,7 @@ impl Glob {
                 _ => Token::Char(letter),
             });
         }
-        Self::new(tokens)
+        Ok(Self::new(tokens))
     }
 
     fn new(tokens: Vec<Token>) -> Self {
@@ -98,6 +112,13 @@ impl Glob {
             self.run(text, &mut ends);
         }
         ends
+    }
+
+    /// Estimates the comparisons that [`Self::prefixes`] needs at most.
+    pub(crate) fn cost(&self, text: &str) -> usize {
+        let fails_at_once = matches!(self.tokens.first(), Some(Token::Char(first)) if !text.starts_with(*first));
+        let repeats = !fails_at_once && self.tokens.iter().any(|token| matches!(token, Token::Name | Token::Text));
+        text.len() / SEARCH_STRIDE + (self.tokens.len() + 1).saturating_mul(if repeats { text.len() } else { 1 })
     }
 
     /// Simulates the automaton whose states are token positions. Returns whether a state is left at the end.

@@ -6,9 +6,16 @@ use crate::dockerfile::decode;
 use crate::glob::{Glob, clean};
 use crate::{Error, Result};
 
+/// Every path of a context is matched against all patterns.
+const MAX_PATTERNS: usize = 20_000;
+const MAX_TOTAL_BYTES: usize = 1 << 20;
+
 /// The patterns of an ignore file. The last one that matches a path or one of its parents decides.
 #[derive(Clone, Debug, Default)]
-pub struct Patterns(Vec<Pattern>);
+pub struct Patterns {
+    list: Vec<Pattern>,
+    bytes: usize,
+}
 
 #[derive(Clone, Debug)]
 struct Pattern {
@@ -44,7 +51,13 @@ impl Patterns {
         let text = clean(pattern);
         // A path outside the context matches nothing.
         if !text.is_empty() && !pattern.starts_with("../") {
-            self.0.push(Pattern { glob: Glob::path(&text)?, text, is_exception });
+            self.bytes += text.len();
+            if self.list.len() == MAX_PATTERNS || self.bytes > MAX_TOTAL_BYTES {
+                return Err(Error::invalid(format!(
+                    "more than {MAX_PATTERNS} patterns or {MAX_TOTAL_BYTES} bytes of them; use wildcards or directories"
+                )));
+            }
+            self.list.push(Pattern { glob: Glob::path(&text)?, text, is_exception });
         }
         Ok(())
     }
@@ -52,7 +65,7 @@ impl Patterns {
     /// Returns the normalized patterns, with `!` before exceptions.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
-        self.0
+        self.list
             .iter()
             .map(|pattern| format!("{}{}", if pattern.is_exception { "!" } else { "" }, pattern.text))
             .collect()
@@ -62,7 +75,7 @@ impl Patterns {
     #[must_use]
     pub fn matches(&self, path: &Path) -> bool {
         let path = path.to_string_lossy();
-        let last = self.0.iter().rfind(|pattern| pattern.glob.matches_or_parent(&path));
+        let last = self.list.iter().rfind(|pattern| pattern.glob.matches_or_parent(&path));
         !path.is_empty() && last.is_some_and(|pattern| !pattern.is_exception)
     }
 
@@ -70,7 +83,7 @@ impl Patterns {
     #[must_use]
     pub fn has_exception_below(&self, directory: &Path) -> bool {
         let directory = directory.to_string_lossy();
-        self.0.iter().any(|pattern| pattern.is_exception && pattern.glob.may_match_below(&directory))
+        self.list.iter().any(|pattern| pattern.is_exception && pattern.glob.may_match_below(&directory))
     }
 }
 
@@ -112,6 +125,14 @@ mod tests {
     fn invalid_patterns_name_their_line() {
         let error = Patterns::parse(b"a\n[b").unwrap_err();
         assert_eq!(error.to_string(), ".dockerignore:2: syntax error in pattern \"[b\"");
+    }
+
+    #[test]
+    fn too_many_or_too_long_patterns_are_refused() {
+        for (length, count, phrase) in [(1, 300_000, ":20001: more"), (4000, 300, ":263: more"), (5000, 1, "longer")] {
+            let error = Patterns::parse(("a".repeat(length) + "\n").repeat(count).as_bytes()).unwrap_err();
+            assert!(error.message.contains(phrase), "{error}");
+        }
     }
 
     #[test]

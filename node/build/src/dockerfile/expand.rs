@@ -2,34 +2,16 @@
 //!
 //! Spec: <https://docs.docker.com/reference/dockerfile/#environment-replacement>
 
-use std::cell::Cell;
 use std::iter::Peekable;
 use std::str::Chars;
 
+use super::Budget;
 use crate::glob::Glob;
 use crate::{Error, Result};
 
 /// Limit for the result, which repeated doubling would otherwise grow without bound.
 const MAX_EXPANDED_BYTES: usize = 8 << 20;
 const MAX_NESTING: usize = 64;
-/// Limit for all text of a plan. A few lines can repeat a large variable thousands of times.
-const MAX_TOTAL_BYTES: usize = 64 << 20;
-
-/// Counts the text that planning produces.
-#[derive(Default)]
-pub(crate) struct Budget(Cell<usize>);
-
-impl Budget {
-    pub(crate) fn charge(&self, bytes: usize) -> Result<()> {
-        self.0.set(self.0.get().saturating_add(bytes));
-        if self.0.get() <= MAX_TOTAL_BYTES {
-            return Ok(());
-        }
-        Err(Error::invalid(format!(
-            "the instructions and their variables exceed {MAX_TOTAL_BYTES} bytes after expansion"
-        )))
-    }
-}
 
 /// Variables in the order of their first assignment.
 #[derive(Clone, Debug, Default)]
@@ -47,8 +29,13 @@ impl Variables {
         }
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the memory of a copy.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.iter().map(|(name, value)| name.len() + value.len()).sum()
+        self.0.iter().map(|(name, value)| size_of::<(String, String)>() + name.len() + value.len()).sum()
     }
 
     /// Returns `NAME=value` for each variable.
@@ -103,7 +90,13 @@ struct Lexer<'a> {
     depth: usize,
 }
 
-impl Lexer<'_> {
+impl<'a> Lexer<'a> {
+    fn look_up(&self, name: &str) -> Result<Option<&'a str>, String> {
+        let Expander { variables, budget, .. } = self.expander;
+        budget.charge_comparisons(variables.count()).map_err(|error| error.message)?;
+        Ok(variables.get(name))
+    }
+
     /// Reads up to and including `stop`. Patterns keep their escapes.
     fn until(&mut self, stop: Option<char>, is_pattern: bool) -> Result<String, String> {
         let mut result = String::new();
@@ -152,6 +145,7 @@ impl Lexer<'_> {
 
     /// Appends the value of the reference after a `$`.
     fn substitute(&mut self, result: &mut String) -> Result<(), String> {
+        let before = result.len();
         if self.chars.next_if_eq(&'{').is_some() {
             self.depth += 1;
             if self.depth > MAX_NESTING {
@@ -161,11 +155,15 @@ impl Lexer<'_> {
             self.depth -= 1;
         } else {
             let name = self.name();
-            match self.expander.variables.get(&name) {
+            match self.look_up(&name)? {
                 Some(value) if !name.is_empty() => result.push_str(value),
                 _ if name.is_empty() || self.mode == Mode::Display => result.extend(["$", &name]),
                 _ => {}
             }
+        }
+        // A nested value may be left out of the word, which is charged at its end.
+        if self.depth > 0 {
+            self.expander.budget.charge(result.len() - before).map_err(|error| error.message)?;
         }
         check_size(result)
     }
@@ -185,7 +183,7 @@ impl Lexer<'_> {
             return Err("syntax error: bad substitution".to_owned());
         }
         let name = self.name();
-        let value = self.expander.variables.get(&name);
+        let value = self.look_up(&name)?;
         let has_colon = self.chars.next_if_eq(&':').is_some();
         let colon = if has_colon { ":" } else { "" };
         let modifier = self.chars.next().ok_or("syntax error: missing '}'")?;
@@ -207,6 +205,7 @@ impl Lexer<'_> {
         }
         let is_missing = value.is_none_or(|value| has_colon && value.is_empty());
         let text = value.unwrap_or_default();
+        let pattern = || Pattern::new(&word, self.expander.budget);
         Ok(match modifier {
             '+' if is_missing => String::new(),
             '+' => word,
@@ -219,25 +218,50 @@ impl Lexer<'_> {
                 ));
             }
             '#' => {
-                let ends = Glob::text(&word).prefixes(text);
+                let ends = pattern()?.prefixes(text)?;
                 text[*if is_doubled { ends.last() } else { ends.first() }.unwrap_or(&0)..].to_owned()
             }
-            '%' => {
-                let glob = Glob::text(&word);
-                let mut starts = (0..=text.len()).filter(|at| text.get(*at..).is_some_and(|rest| glob.matches(rest)));
-                text[..if is_doubled { starts.next() } else { starts.next_back() }.unwrap_or(text.len())].to_owned()
-            }
-            '/' => replace(text, &Glob::text(&word), &replacement, is_doubled)?,
+            '%' => remove_suffix(text, &pattern()?, is_doubled)?.to_owned(),
+            '/' => replace(text, &pattern()?, &replacement, is_doubled)?,
             _ => text.to_owned(),
         })
     }
 }
 
+/// The pattern of a modifier. Matching it is charged to the budget.
+struct Pattern<'a> {
+    glob: Glob,
+    budget: &'a Budget,
+}
+
+impl<'a> Pattern<'a> {
+    fn new(text: &str, budget: &'a Budget) -> Result<Self, String> {
+        Ok(Self { glob: Glob::text(text).map_err(|error| error.message)?, budget })
+    }
+
+    fn prefixes(&self, text: &str) -> Result<Vec<usize>, String> {
+        self.budget.charge_comparisons(self.glob.cost(text)).map_err(|error| error.message)?;
+        Ok(self.glob.prefixes(text))
+    }
+}
+
+/// Removes the shortest or the longest matching suffix.
+fn remove_suffix<'a>(text: &'a str, pattern: &Pattern<'_>, is_longest: bool) -> Result<&'a str, String> {
+    for step in 0..=text.len() {
+        if let Some((rest, suffix)) = text.split_at_checked(if is_longest { step } else { text.len() - step })
+            && pattern.prefixes(suffix)?.last() == Some(&suffix.len())
+        {
+            return Ok(rest);
+        }
+    }
+    Ok(text)
+}
+
 /// Replaces the first or all of the longest matches.
-fn replace(mut text: &str, glob: &Glob, replacement: &str, is_global: bool) -> Result<String, String> {
+fn replace(mut text: &str, pattern: &Pattern<'_>, replacement: &str, is_global: bool) -> Result<String, String> {
     let mut result = String::new();
     while let Some(first) = text.chars().next() {
-        if let Some(end) = glob.prefixes(text).pop().filter(|end| *end > 0) {
+        if let Some(end) = pattern.prefixes(text)?.pop().filter(|end| *end > 0) {
             result.push_str(replacement);
             check_size(&result)?;
             text = &text[end..];

@@ -2,17 +2,21 @@
 //!
 //! Spec: <https://docs.docker.com/reference/dockerfile/>
 
+mod budget;
 mod expand;
 mod instruction;
 mod words;
 
-pub(crate) use expand::{Budget, Expander, Variables};
+pub(crate) use budget::Budget;
+pub(crate) use expand::{Expander, Variables};
 pub(crate) use instruction::{Command, CommandLine, Instruction};
 pub(crate) use words::Heredoc;
 
 use crate::{Error, Location, MAX_DOCKERFILE_BYTES, Result};
 
 const MAX_INSTRUCTIONS: usize = 5000;
+/// Words and list items in all instructions, without here-documents. Each costs far more memory than its text.
+const MAX_WORDS: usize = 100_000;
 
 /// A parsed Dockerfile.
 #[derive(Debug)]
@@ -40,6 +44,7 @@ pub(crate) fn parse(file: &str, content: &[u8]) -> Result<Dockerfile> {
         seen.push(name);
         lines.next();
     }
+    let mut words = 0;
     while let Some((first, line)) = lines.find(|(_, line)| !is_blank_or_comment(line)) {
         let (mut joined, mut last, mut line) = (String::new(), first, line.trim_start());
         while let Some(head) = continued(line, dockerfile.escape) {
@@ -50,6 +55,11 @@ pub(crate) fn parse(file: &str, content: &[u8]) -> Result<Dockerfile> {
         let mut location = locate(first, last, joined.trim());
         if location.text.is_empty() {
             continue;
+        }
+        words += location.text.split_whitespace().count() + location.text.matches(',').count();
+        if words > MAX_WORDS {
+            let message = format!("the instructions have more than {MAX_WORDS} words; move long lists into files");
+            return Err(Error::syntax(message).at(&locate(first, last, &format!("{:.100}", location.text))));
         }
         let mut heredocs = instruction::heredocs(&location.text);
         for heredoc in &mut heredocs {
@@ -87,7 +97,7 @@ pub(crate) fn decode(file: &str, content: &[u8]) -> Result<String> {
     if !text.contains('\n') {
         return Ok(text.replace('\r', "\n"));
     }
-    Ok(text.split('\n').map(|line| line.trim_end_matches('\r')).collect::<Vec<_>>().join("\n"))
+    Ok(text.split('\n').flat_map(|line| ["\n", line.trim_end_matches('\r')]).skip(1).collect())
 }
 
 impl Dockerfile {

@@ -38,7 +38,7 @@ impl Heredoc {
 
 /// Returns an instruction followed by its here-documents.
 pub(crate) fn with_heredocs(text: &str, heredocs: &[Heredoc]) -> String {
-    heredocs.iter().fold(text.to_owned(), |text, heredoc| format!("{text}\n{}{}", heredoc.content, heredoc.name))
+    heredocs.iter().fold(text.to_owned(), |text, heredoc| text + "\n" + &heredoc.content + &heredoc.name)
 }
 
 /// Splits at white space outside quotes. The words keep their quotes and escapes. `<< EOF` is one word.

@@ -97,11 +97,14 @@ pub(crate) async fn build(
 impl Build {
     async fn execute(self: &Arc<Self>) -> Result<Built> {
         self.rlimits()?;
-        let name = Some(self.request.dockerfile_name.as_str()).filter(|name| !name.is_empty()).unwrap_or("Dockerfile");
         if self.request.dockerfile.is_empty() {
             return Err(Error::invalid("the Dockerfile cannot be empty"));
         }
-        let graph = self.resolve(Arc::new(dockerfile::parse(name, &self.request.dockerfile)?)).await?;
+        let parse = |Self { request, .. }: &Self| {
+            let name = Some(request.dockerfile_name.as_str()).filter(|name| !name.is_empty());
+            dockerfile::parse(name.unwrap_or("Dockerfile"), &request.dockerfile)
+        };
+        let graph = self.resolve(Arc::new(self.blocking(parse).await?)).await?;
         for (message, location) in graph.plan.warnings.clone() {
             self.report(Event::Warning { message, location }).await;
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::sync::{OnceCell, SetOnce};
 
 use super::{Build, Graph, Snapshot};
-use crate::dockerfile::Dockerfile;
+use crate::dockerfile::{Budget, Dockerfile};
 use crate::files::{Root, open_file};
 use crate::plan::{Planned, Source, built_key, is_image_id, plan};
 use crate::{ContextRequest, Error, Location, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, Patterns, Result};
@@ -31,7 +31,8 @@ impl Build {
         }
         loop {
             let (dockerfile, known) = (Arc::clone(&dockerfile), configs.clone());
-            let missing = match self.blocking(move |build| plan(&dockerfile, &build.request, &known)).await? {
+            let budget = Budget::new(self.cancel.clone());
+            let missing = match self.blocking(move |build| plan(&dockerfile, &build.request, &known, &budget)).await? {
                 Planned::NeedsImages(missing) => missing,
                 Planned::Done(plan) => {
                     let contexts = plan.contexts.keys().map(|name| (name.clone(), OnceCell::new())).collect();

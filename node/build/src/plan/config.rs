@@ -80,12 +80,14 @@ impl Editor<'_> {
         let words = |words: &[String]| words.iter().map(|word| expander.word(word)).collect::<Result<Vec<_>>>();
         let arguments = match &instruction.command {
             Command::Env(pairs) | Command::Label(pairs) => {
+                self.budget.charge_entries(pairs.len())?;
                 let pairs = pairs.iter().map(|(name, value)| Ok((expander.word(name)?, expander.word(value)?)));
                 let pairs = pairs.collect::<Result<Vec<_>>>()?;
                 for (name, value) in &pairs {
                     if name.is_empty() {
                         return Err(Error::invalid(format!("{} names can not be blank", instruction.keyword)));
                     } else if instruction.keyword == "ENV" {
+                        self.budget.charge_comparisons(self.variables.count())?;
                         set_env(config, name, value);
                         self.variables.set(name, value);
                     } else {
@@ -107,10 +109,14 @@ impl Editor<'_> {
             }
             Command::Expose(specs) => {
                 let mut ports = BTreeSet::new();
-                words(specs)?.join(" ").split_whitespace().try_for_each(|spec| add_ports(spec, &mut ports))?;
+                words(specs)?
+                    .join(" ")
+                    .split_whitespace()
+                    .try_for_each(|spec| add_ports(spec, &mut ports, self.budget))?;
                 add_to_set(config, "ExposedPorts", ports.into_iter().collect())
             }
             Command::Volume(paths) => {
+                self.budget.charge_entries(paths.len())?;
                 let paths = words(paths)?;
                 if paths.iter().any(|path| path.trim().is_empty()) {
                     return Err(Error::invalid("VOLUME specified can not be an empty string"));
@@ -135,7 +141,10 @@ impl Editor<'_> {
             }
             Command::Healthcheck(line) => healthcheck(config, instruction, line.as_ref())?,
             Command::Onbuild(trigger) => {
-                config["OnBuild"] = strings(&config["OnBuild"]).into_iter().chain([trigger.clone()]).collect();
+                match config["OnBuild"].as_array_mut() {
+                    Some(triggers) => triggers.push(trigger.as_str().into()),
+                    None => config["OnBuild"] = json!([trigger]),
+                }
                 trigger.clone()
             }
             _ => {
@@ -175,10 +184,18 @@ pub(super) fn set_env(config: &mut Value, name: &str, value: &str) {
         config["Env"] = json!([entry]);
         return;
     };
-    match entries.iter_mut().rfind(|old| old.as_str().is_some_and(|old| old.split('=').next() == Some(name))) {
+    match entries.iter_mut().rfind(|old| assigns(old, name)) {
         Some(old) => *old = entry,
         None => entries.push(entry),
     }
+}
+
+/// Whether an entry of `Env` sets this variable.
+pub(super) fn assigns(entry: &Value, name: &str) -> bool {
+    entry
+        .as_str()
+        .and_then(|entry| entry.strip_prefix(name))
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('='))
 }
 
 pub(super) fn remove(config: &mut Value, field: &str) {
@@ -226,7 +243,7 @@ fn add_to_set(config: &mut Value, field: &str, members: Vec<String>) -> String {
 }
 
 /// Adds the container ports of `[[ip:]host:]port[-port][/protocol]`.
-fn add_ports(spec: &str, ports: &mut BTreeSet<String>) -> Result<()> {
+fn add_ports(spec: &str, ports: &mut BTreeSet<String>, budget: &Budget) -> Result<()> {
     let container = spec.rsplit(':').next().unwrap_or_default();
     let (range, protocol) = container.split_once('/').unwrap_or((container, ""));
     let protocol = if protocol.is_empty() { "tcp".to_owned() } else { protocol.to_ascii_lowercase() };
@@ -235,7 +252,10 @@ fn add_ports(spec: &str, ports: &mut BTreeSet<String>) -> Result<()> {
     }
     let (low, high) = range.split_once('-').unwrap_or((range, range));
     match (low.parse::<u16>(), high.parse::<u16>()) {
-        (Ok(low), Ok(high)) if low <= high => ports.extend((low..=high).map(|port| format!("{port}/{protocol}"))),
+        (Ok(low), Ok(high)) if low <= high => {
+            budget.charge_entries(usize::from(high - low) + 1)?;
+            ports.extend((low..=high).map(|port| format!("{port}/{protocol}")));
+        }
         _ => return Err(Error::invalid(format!("invalid containerPort: {range}"))),
     }
     Ok(())

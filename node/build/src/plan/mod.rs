@@ -96,11 +96,15 @@ pub(crate) fn is_image_id(name: &str) -> bool {
 }
 
 /// Plans a build, given the configs of the images that are known so far.
-pub(crate) fn plan(dockerfile: &Dockerfile, request: &Request, images: &BTreeMap<String, Value>) -> Result<Planned> {
+pub(crate) fn plan(
+    dockerfile: &Dockerfile,
+    request: &Request,
+    images: &BTreeMap<String, Value>,
+    budget: &Budget,
+) -> Result<Planned> {
     request.platform.as_deref().map(check_platform).transpose()?;
     let first = dockerfile.instructions.iter().position(is_from).unwrap_or(dockerfile.instructions.len());
     let (preamble, rest) = dockerfile.instructions.split_at(first);
-    let budget = &Budget::default();
     let mut planner = Planner {
         request,
         budget,
@@ -127,6 +131,16 @@ pub(crate) fn plan(dockerfile: &Dockerfile, request: &Request, images: &BTreeMap
     }
     result?;
     planner.finish(dockerfile, preamble).map(Planned::Done)
+}
+
+/// Parses and plans a Dockerfile as if its base images were empty. The entry point for fuzzing.
+pub fn check_dockerfile(content: &[u8]) -> Result<()> {
+    let dockerfile = crate::dockerfile::parse("Dockerfile", content)?;
+    let mut images = BTreeMap::new();
+    while let Planned::NeedsImages(names) = plan(&dockerfile, &Request::default(), &images, &Budget::default())? {
+        images.extend(names.into_keys().map(|name| (name, Value::Null)));
+    }
+    Ok(())
 }
 
 fn is_from(instruction: &Instruction) -> bool {
@@ -212,6 +226,7 @@ impl<'a> Planner<'a> {
 
     /// The value of `ARG name[=default]`: the build argument, the default, or the global value.
     fn arg_value(&self, name: &str, default: Option<&str>, variables: &Variables) -> Result<Option<String>> {
+        self.budget.charge_comparisons(self.globals.count())?;
         Ok(match (self.request.build_args.get(name), default) {
             (Some(value), _) => Some(value.clone()),
             (None, Some(default)) => Some(self.expander(variables).word(default)?),

@@ -43,9 +43,7 @@ pub(super) fn plan(planner: &mut Planner<'_>, index: usize) -> Result<Stage> {
         }
         None => base(planner, index, from).map_err(|error| error.at(&from.location))?,
     };
-    let mut stage = start(planner, base, from);
-    let inherited = stage.image.to_string().len() + stage.variables.bytes();
-    planner.budget.charge(inherited).map_err(|error| error.at(&from.location))?;
+    let mut stage = start(planner, base, from).map_err(|error| error.at(&from.location))?;
     stage.ignores_cache = match &planner.request.no_cache {
         NoCache::None => false,
         NoCache::All => true,
@@ -98,7 +96,7 @@ fn base(planner: &mut Planner<'_>, index: usize, from: &Instruction) -> Result<S
 }
 
 /// Returns a stage with the settings of its base and the step for its `FROM`.
-fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Stage {
+fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Result<Stage> {
     planner.need(&base, String::new());
     let (mut variables, mut args) = (Variables::default(), Vec::new());
     let mut image = json!({"architecture": ARCHITECTURE, "config": {}, "os": "linux"});
@@ -122,6 +120,8 @@ fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Stage {
                     format!("base image {key} is for {}, but this host is {ARCHITECTURE}", image["architecture"]);
                 planner.plan.warnings.push((message, Some(from.location.clone())));
             }
+            let count = image["config"]["Env"].as_array().map_or(0, Vec::len);
+            planner.budget.charge_comparisons(count.saturating_mul(count) / 2)?;
             variables = config::environment(&image["config"]);
         }
         Source::Scratch if planner.request.is_classic => {}
@@ -138,7 +138,11 @@ fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Stage {
         action: Action::From(base),
         is_trigger: false,
     };
-    Stage { steps: vec![step], image, ignores_cache: false, variables, args }
+    planner.budget.charge_copy(&image)?;
+    planner
+        .budget
+        .charge(variables.bytes() + args.iter().map(|name| size_of::<String>() + name.len()).sum::<usize>())?;
+    Ok(Stage { steps: vec![step], image, ignores_cache: false, variables, args })
 }
 
 fn step(
@@ -155,6 +159,8 @@ fn step(
             if let Some(summary) = run::summary(instruction, line) {
                 name = format!("{name} ({})", expander.display(&summary));
             }
+            planner.budget.charge_copy(&scope.config["Shell"])?;
+            planner.budget.charge_comparisons(stage.args.len() * stage.variables.count())?;
             let (run, history) = run::plan(planner, &scope, instruction, line)?;
             (Action::Run(Box::new(run)), history)
         }
@@ -184,7 +190,7 @@ fn step(
             (if creates { Action::Workdir { path, user: setting("User") } } else { Action::Metadata }, history)
         }
     };
-    planner.budget.charge(history.len())?;
+    planner.budget.charge(size_of::<PlannedStep>() + history.len())?;
     let history = match instruction.command {
         _ if planner.request.is_classic => Some(classic::history(instruction, &history)),
         // BuildKit records no history for a trigger.
@@ -200,8 +206,10 @@ fn declare(planner: &mut Planner<'_>, stage: &mut Stage, args: &[(String, Option
     for (name, default) in args {
         history.extend([" ", name]);
         planner.declared.insert(name.clone());
+        planner.budget.charge_comparisons(stage.args.len().max(stage.variables.count()))?;
+        let mut env = stage.image["config"]["Env"].as_array().into_iter().flatten();
         // In the classic builder, `ENV` overrides even a later `ARG`.
-        if planner.request.is_classic && config::environment(&stage.image["config"]).get(name).is_some() {
+        if planner.request.is_classic && env.any(|entry| config::assigns(entry, name)) {
             continue;
         }
         if let Some(value) = planner.arg_value(name, default.as_deref(), &stage.variables)? {

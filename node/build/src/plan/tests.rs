@@ -8,7 +8,7 @@ use crate::dockerfile::parse;
 fn try_plan(text: &[u8], request: &Request) -> Result<Plan> {
     let (dockerfile, mut images) = (parse("Dockerfile", text)?, BTreeMap::new());
     loop {
-        match plan(&dockerfile, request, &images)? {
+        match plan(&dockerfile, request, &images, &Budget::default())? {
             Planned::Done(plan) => return Ok(plan),
             Planned::NeedsImages(names) => images.extend(names.into_keys().map(|name| {
                 let triggers =
@@ -291,6 +291,37 @@ fn repeating_a_large_variable_is_bounded() {
         let error = try_plan(format!("{start}{rest}").as_bytes(), &Request::default()).err().unwrap();
         assert!(error.message.ends_with("exceed 67108864 bytes after expansion"), "{error}");
     }
+}
+
+#[test]
+fn small_inputs_that_cost_much_are_refused() {
+    let names = |count: usize| (0..count).map(|n| format!(" a{n}=1")).collect::<Vec<_>>().concat();
+    let stages = (0..90).map(|n| format!("FROM ports\nCOPY --from={n} a b\n")).collect::<Vec<_>>().concat();
+    let large = format!("ENV A={}\n", "x".repeat(1 << 20));
+    for (text, phrase) in [
+        (format!("EXPOSE{}", " 1-65535".repeat(2000)), "bytes after expansion"),
+        (format!("EXPOSE 1-65535\n{stages}"), "bytes after expansion"),
+        (format!("ENV{}", names(300_000)), "more than 100000 words"),
+        (format!("LABEL{}", names(400_000)), "more than 100000 words"),
+        (format!("ARG{}\n{}", names(2000), "RUN a\n".repeat(100)), "comparisons"),
+        (format!("{large}USER ${{A%%*y}}"), "comparisons"),
+        (format!("{large}USER ${{A#$A}}"), "longer than 4095 bytes"),
+        (format!("{large}USER {}", "${PATH-$A}".repeat(1000)), "bytes after expansion"),
+    ] {
+        let error = check_dockerfile(format!("FROM scratch AS ports\n{text}").as_bytes()).unwrap_err();
+        assert!(error.message.contains(phrase), "{text:.40}: {:.200}", error.message);
+    }
+    check_dockerfile(b"FROM scratch AS ports\nEXPOSE 1-65535 1-65535/udp\nFROM ports").unwrap();
+}
+
+#[test]
+fn planning_stops_when_the_build_is_cancelled() {
+    let cancel = tokio_util::sync::CancellationToken::new();
+    let budget = Budget::new(cancel.clone());
+    cancel.cancel();
+    let dockerfile = parse("Dockerfile", b"FROM scratch\nEXPOSE 80").unwrap();
+    let error = plan(&dockerfile, &Request::default(), &BTreeMap::new(), &budget).err().unwrap();
+    assert_eq!(error.message, "the build was cancelled");
 }
 
 #[test]
