@@ -82,6 +82,7 @@ fn load(daemon: &Daemon) -> Result<()> {
         };
         if let Err(error) = loaded {
             tracing::warn!(container = id, %error, "cannot load a container; its files are kept");
+            daemon.volumes.unknown_users.lock().push(entry.path());
         }
     }
     Ok(())

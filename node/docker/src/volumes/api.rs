@@ -82,6 +82,13 @@ fn list(volumes: &Volumes, request: &Request) -> Result<Response> {
 fn prune(volumes: &Volumes, request: &Request) -> Result<Response> {
     let filters = request.filters(&["all", "label", "label!"])?;
     let includes_named = filters.boolean("all")?.unwrap_or(request.version < Version(1, 42));
+    if let Some(dir) = volumes.unknown_users.lock().iter().find(|dir| dir.exists()) {
+        return Err(Error::conflict(format!(
+            "cannot tell which volumes are unused, because the container in {} could not be loaded: repair or delete \
+             that directory, or use `docker volume rm`",
+            dir.display()
+        )));
+    }
     let (mut deleted, mut reclaimed) = (Vec::new(), 0);
     for volume in volumes.list() {
         let labels: Labels = volume.labels.unwrap_or_default();

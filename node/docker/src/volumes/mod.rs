@@ -32,6 +32,8 @@ pub(crate) struct Volumes {
     events: Arc<Events>,
     dir: PathBuf,
     all: Mutex<BTreeMap<String, Volume>>,
+    /// Directories of the containers that could not be loaded. They may refer to any volume.
+    pub(crate) unknown_users: Mutex<Vec<PathBuf>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -96,7 +98,7 @@ impl Volumes {
                 all.insert(name.clone(), record.unwrap_or_else(bare));
             }
         }
-        Ok(Self { config, events, dir, all: Mutex::new(all) })
+        Ok(Self { config, events, dir, all: Mutex::new(all), unknown_users: Mutex::default() })
     }
 
     /// Creates a volume unless it exists, and records that the container `user` refers to it. Returns its name.

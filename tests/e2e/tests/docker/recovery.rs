@@ -180,3 +180,17 @@ fn only_root_and_the_chosen_group_may_use_the_api() -> Result<()> {
     assert!(!socket.exists());
     Ok(())
 }
+
+#[test]
+fn prune_keeps_the_volumes_of_a_container_whose_record_is_damaged() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let id = host.sh("docker create --pull never -v /data busybox true")?;
+    let dir = host.sandbox.data_dir().join("corten-docker/containers").join(&id);
+    host.sandbox.kill()?;
+    std::fs::write(dir.join("container.json"), "{")?;
+    host.sandbox.start()?;
+    assert!(host.docker(["volume", "prune", "-f"]).fail()?.contains(&id));
+    std::fs::remove_dir_all(dir)?;
+    assert!(host.sh("docker volume prune -f")?.contains("Deleted Volumes"));
+    Ok(())
+}
