@@ -41,6 +41,8 @@ pub(crate) fn control_plane(settings: &Settings, clock: Clock, random: Random) -
         }),
         pki_dir: settings.pki_dir(),
         images_dir: settings.images_dir(),
+        eviction: settings.node.eviction.clone(),
+        registry_retention: settings.registry_retention,
         cluster_cidr: settings.ranges.cluster_cidr,
         node_cidr_mask_size: settings.node_cidr_mask_size,
         service_cidr: settings.ranges.service_cidr,

@@ -170,6 +170,9 @@ pub(crate) struct Settings {
     /// Size limit of the history journal in bytes. Not saved.
     #[serde(skip)]
     pub(crate) history_size: u64,
+    /// Time that the registry keeps replaced images; `None` for ever. Not saved.
+    #[serde(skip)]
+    pub(crate) registry_retention: Option<std::time::Duration>,
 }
 
 /// An external CRI runtime, such as containerd.
@@ -502,6 +505,7 @@ impl Settings {
             admission_plugins: Vec::new(),
             trusted_proxies: Vec::new(),
             history_size: 0,
+            registry_retention: None,
         }
     }
 }

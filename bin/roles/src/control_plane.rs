@@ -84,6 +84,10 @@ pub struct ControlPlaneConfig {
     pub pki_dir: PathBuf,
     /// Directory of the image store, which holds the registry's content.
     pub images_dir: PathBuf,
+    /// The eviction thresholds of this machine's node, which pushes must not cross.
+    pub eviction: corten_agent::settings::Eviction,
+    /// Time that the registry keeps an unused image after it lost its last tag; `None` for ever.
+    pub registry_retention: Option<Duration>,
     /// CIDR of pod IPs.
     pub cluster_cidr: Ipv4Net,
     /// Prefix length of each node's pod CIDR.
@@ -161,7 +165,7 @@ impl ControlPlane {
             crate::why::serve(&server, &config.clock);
             backup::start(&server, &store, &config, tasks);
             dashboard::serve(&server, config.random.clone());
-            registry::start(&server, &config, pki.apiserver_hosts(), tasks);
+            registry::start(&server, &store, &config, pki.apiserver_hosts(), tasks);
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use corten_apiserver::{Body, Caller, Extension, Incoming, Server};
 use corten_base::Tasks;
 use corten_registry::{Limits, Registry, User, Verb};
+use corten_store::Store;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use crate::ControlPlaneConfig;
+use crate::image_users::{self, StoredWorkloads};
+use crate::{ControlPlaneConfig, disk_reserve, repositories};
 
 /// Name of the document under `/corten/v1/` that holds the [`RegistryNames`].
 pub(crate) const NAMES_DOCUMENT: &str = "registry";
@@ -24,7 +26,13 @@ pub(crate) struct RegistryNames {
 }
 
 /// Adds the registry to a server. `hosts` are the names and addresses in the server's certificate.
-pub(crate) fn start(server: &Arc<Server>, config: &ControlPlaneConfig, hosts: Vec<String>, tasks: &Tasks) {
+pub(crate) fn start(
+    server: &Arc<Server>,
+    store: &Store,
+    config: &ControlPlaneConfig,
+    hosts: Vec<String>,
+    tasks: &Tasks,
+) {
     let (port, weak) = (config.port, Arc::downgrade(server));
     let with_port = move |host: String| match host.contains(':') {
         true => format!("[{host}]:{port}"),
@@ -35,12 +43,22 @@ pub(crate) fn start(server: &Arc<Server>, config: &ControlPlaneConfig, hosts: Ve
         let names = hosts.iter().cloned().chain(others.filter(|other| !hosts.contains(other))).map(with_port);
         path.is_empty().then(|| serde_json::json!(RegistryNames { names: names.collect() }))
     });
-    let registry =
-        Registry::start(config.images_dir.clone(), Limits::default(), config.random.clone(), tasks.cancelled());
+    let reserve = disk_reserve::for_pushes(config.eviction.clone());
+    let limits = Limits { reserve, retention: config.registry_retention, ..Limits::default() };
+    let workloads = Arc::new(StoredWorkloads(store.clone()));
+    let registry = Arc::new(Registry::start(
+        config.images_dir.clone(),
+        limits,
+        workloads,
+        config.random.clone(),
+        tasks.cancelled(),
+    ));
+    image_users::serve(server, store.clone());
+    repositories::serve(server, Arc::clone(&registry), config.node_name.clone());
     server.add_extension("/v2", Arc::new(RegistryExtension(registry)));
 }
 
-struct RegistryExtension(Registry);
+struct RegistryExtension(Arc<Registry>);
 
 impl Extension for RegistryExtension {
     fn handle(&self, caller: Option<Caller>, request: http::Request<Incoming>) -> BoxFuture<'_, http::Response<Body>> {
@@ -48,11 +66,19 @@ impl Extension for RegistryExtension {
     }
 }
 
-struct ClusterUser(Caller);
+pub(crate) struct ClusterUser(pub(crate) Caller);
 
 impl User for ClusterUser {
     fn name(&self) -> &str {
         self.0.name()
+    }
+
+    /// An editor can create any number of service accounts, so those of a namespace count as one.
+    fn tenant(&self) -> &str {
+        match self.name().rsplit_once(':') {
+            Some((namespace, _)) if namespace.starts_with("system:serviceaccount:") => namespace,
+            _ => self.name(),
+        }
     }
 
     fn authorize(&self, verb: Verb, repository: &str) -> Result<(), String> {

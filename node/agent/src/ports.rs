@@ -165,6 +165,18 @@ pub trait Images: Send + Sync + 'static {
     async fn list(&self) -> Result<Vec<Image>, PortError>;
     /// Removes an image under all its names. Idempotent.
     async fn remove(&self, id: &str) -> Result<(), PortError>;
+    /// Returns those of these images that must stay although no pod on this node uses them, each with the reason.
+    async fn still_needed(&self, _ids: &[String]) -> Result<Vec<(String, String)>, PortError> {
+        Ok(Vec::new())
+    }
+    /// Whether [`Self::is_superseded`] may be true. It does not use the network.
+    async fn may_be_superseded(&self, _reference: &str) -> bool {
+        false
+    }
+    /// Whether the node's image was built or imported under a name that has been pushed to the cluster's registry.
+    async fn is_superseded(&self, _reference: &str) -> bool {
+        false
+    }
     /// Removes data that belongs to no image, such as layers of a failed pull. External runtimes do this themselves.
     async fn sweep(&self) -> Result<(), PortError> {
         Ok(())

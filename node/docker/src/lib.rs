@@ -31,11 +31,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use corten_base::{Clock, Random};
-use corten_image::{ClusterRegistry, ImageStore, Registries};
+use corten_image::{ClusterRegistry, ImageKeys, ImageStore, ImageUsers, Registries};
 use corten_runtime::EngineConfig;
 use futures::future::BoxFuture;
 
 pub use server::Server;
+
+type FindImageUsers = dyn Fn(Vec<ImageKeys>) -> BoxFuture<'static, std::io::Result<ImageUsers>> + Send + Sync;
 
 /// Configuration of the Docker API.
 pub struct Config {
@@ -57,6 +59,8 @@ pub struct Config {
     pub load_registries: Arc<dyn Fn() -> corten_image::Result<Registries> + Send + Sync>,
     /// Returns the cluster's registry if the given `HOST` or `HOST:PORT` is one of its names.
     pub find_cluster_registry: Box<dyn Fn(String) -> BoxFuture<'static, Option<ClusterRegistry>> + Send + Sync>,
+    /// Returns the cluster's objects that name these images.
+    pub find_image_users: Box<FindImageUsers>,
     /// The node's network.
     pub network: Arc<corten_network::Network>,
     /// Source of time.

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use sha2::{Digest, Sha256};
@@ -14,6 +14,7 @@ use crate::{Blob, Error, Result};
 
 const CACHE_PREFIX: &str = "user.corten.";
 const MAX_CACHED_BYTES: usize = 128;
+const LARGE_DOCUMENT_BYTES: u64 = 32 << 10;
 
 /// A directory of blobs named by their SHA-256.
 #[derive(Clone, Debug)]
@@ -46,6 +47,14 @@ impl Blobs {
             return Err(Error::invalid(format!("blob {digest}"), why));
         }
         fs::read(&path).map_err(Error::io("read", path))
+    }
+
+    /// Parses a JSON document. Large ones take turns, because every starting container parses those of its image.
+    pub(crate) fn parse<T>(&self, digest: &str, parse: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+        static LARGE: Mutex<()> = Mutex::new(());
+        let is_large = self.path(digest)?.metadata().is_ok_and(|metadata| metadata.len() > LARGE_DOCUMENT_BYTES);
+        let _guard = is_large.then(|| LARGE.lock());
+        parse(&self.read(digest)?)
     }
 
     /// Reads and verifies a JSON document. A corrupt one is deleted, so that a pull replaces it.

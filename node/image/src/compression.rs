@@ -8,9 +8,9 @@ use bzip2::bufread::MultiBzDecoder;
 use flate2::bufread::MultiGzDecoder;
 use xz4rust::{XzDecoder, XzError, XzNextBlockResult};
 
+use crate::limits::max_window_log;
+
 const BUFFER_BYTES: usize = 128 << 10;
-/// 512 MiB. The library's default rejects the output of `zstd --long=28` and above.
-const MAX_ZSTD_WINDOW_LOG: u32 = 29;
 const MAX_XZ_DICTIONARY_BYTES: usize = 512 << 20;
 
 #[derive(Clone, Copy)]
@@ -25,19 +25,23 @@ enum Compression {
 /// Returns a reader of the uncompressed content of a plain, gzip, zstd, bzip2 or xz stream.
 pub fn decompress<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let (compression, input) = detect(input)?;
-    compression.decoder(Box::new(input))
+    compression.decoder(Box::new(input), max_window_log())
 }
 
-/// Like [`decompress`], but fails unless a layer may have this compression.
-pub(crate) fn decompress_layer<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+/// Like [`decompress`], but fails unless a layer may have this compression. `window_log` limits zstd's window.
+pub(crate) fn decompress_layer<'a>(input: impl Read + 'a, window_log: u32) -> io::Result<Box<dyn Read + 'a>> {
     let (compression, input) = detect(input)?;
-    compression.media_type().and_then(|_| compression.decoder(Box::new(input)))
+    compression.media_type().and_then(|_| compression.decoder(Box::new(input), window_log))
 }
 
 /// Removes the compression of a tar unless a layer may have it.
 pub(crate) fn to_layer<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let (compression, input) = detect(input)?;
-    if compression.media_type().is_ok() { Ok(Box::new(input)) } else { compression.decoder(Box::new(input)) }
+    if compression.media_type().is_ok() {
+        Ok(Box::new(input))
+    } else {
+        compression.decoder(Box::new(input), max_window_log())
+    }
 }
 
 /// OCI media type of a layer blob.
@@ -70,14 +74,14 @@ impl Compression {
         }
     }
 
-    fn decoder<'a>(self, input: Box<dyn Read + 'a>) -> io::Result<Box<dyn Read + 'a>> {
+    fn decoder<'a>(self, input: Box<dyn Read + 'a>, window_log: u32) -> io::Result<Box<dyn Read + 'a>> {
         let input = BufReader::with_capacity(BUFFER_BYTES, input);
         Ok(match self {
             Self::None => Box::new(input),
             Self::Gzip => Box::new(MultiGzDecoder::new(input)),
             Self::Zstd => {
                 let mut decoder = zstd::stream::read::Decoder::with_buffer(input)?;
-                decoder.window_log_max(MAX_ZSTD_WINDOW_LOG)?;
+                decoder.window_log_max(window_log)?;
                 Box::new(decoder)
             }
             Self::Bzip2 => Box::new(MultiBzDecoder::new(input)),

@@ -1,13 +1,11 @@
 //! Creates images from layers, for builds and commits.
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
-use crate::blobs::Hashing;
 use crate::store::Source;
 use crate::{Error, ImageRef, ImageStore, Lease, Result, compression, manifest};
 
@@ -129,15 +127,8 @@ impl Lease {
     /// Describes a held blob as a layer, for callers that wrote it with [`Lease::blob_writer`].
     pub fn describe_layer(&self, blob: &crate::Blob) -> Result<Layer> {
         let media_type = self.store.media_type(&blob.digest)?;
-        let diff_id = if media_type.ends_with(".tar") {
-            blob.digest.clone()
-        } else {
-            let mut sink = Hashing { sink: io::sink(), hash: Sha256::new() };
-            compression::decompress(self.store.blobs.open_blob(&blob.digest)?)
-                .and_then(|mut content| io::copy(&mut content, &mut sink))
-                .map_err(|error| Error::invalid("layer", error))?;
-            format!("sha256:{}", hex::encode(sink.hash.finalize()))
-        };
+        let diff_id =
+            if media_type.ends_with(".tar") { blob.digest.clone() } else { self.store.diff_id_of(&blob.digest)? };
         Ok(Layer { digest: blob.digest.clone(), size: blob.size, media_type: media_type.to_owned(), diff_id })
     }
 }

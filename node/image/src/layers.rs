@@ -8,11 +8,15 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::blobs::{digest_hex, digest_of};
+use sha2::{Digest, Sha256};
+
+use crate::blobs::{Hashing, digest_hex, digest_of};
+use crate::compression::decompress_layer;
+use crate::limits::{UNPACKERS, max_window_log};
 use crate::store::Target;
 use crate::{Error, ImageStore, Layer, Result, unpack};
 
@@ -38,7 +42,10 @@ impl ImageStore {
     pub(crate) fn unpack_chain(&self, digests: &[String], diff_ids: &[String]) -> Result<Vec<PathBuf>> {
         self.complete_chain(diff_ids, |index, directory, parents| {
             let blob = self.blobs.open_blob(&digests[index])?;
-            let unpack = |temporary: &Path| unpack::layer(&blob, temporary, parents);
+            let unpack = |temporary: &Path| {
+                let _slot = UNPACKERS.acquire();
+                unpack::uncompressed(self.while_space_lasts(content_of(&blob)?), temporary, parents)
+            };
             self.unpack_layer(&blob, &digests[index], &diff_ids[index], directory, unpack)
         })
     }
@@ -49,10 +56,7 @@ impl ImageStore {
         diff_ids: &[String],
         mut create: impl FnMut(usize, &Path, &[File]) -> Result<()>,
     ) -> Result<Vec<PathBuf>> {
-        if diff_ids.len() > MAX_LAYERS {
-            let why = format!("it has {} layers, and overlayfs mounts at most {MAX_LAYERS}", diff_ids.len());
-            return Err(Error::invalid("the image", why));
-        }
+        check_layer_count(diff_ids.len())?;
         let directories = self.chain_directories(diff_ids)?;
         let mut parents = Vec::new();
         for (index, directory) in directories.iter().enumerate() {
@@ -85,17 +89,22 @@ impl ImageStore {
         }
         let temporary = self.scratch.temp_path();
         fs::create_dir(temporary.path()).map_err(Error::io("create", temporary.path()))?;
-        let found = unpack(temporary.path())?;
-        if found != diff_id {
-            let why = format!("its content is {found}, the config says {diff_id}");
-            return Err(Error::invalid(format!("layer {digest}"), why));
-        }
+        check_diff_id(digest, &unpack(temporary.path())?, diff_id)?;
         self.unsynced.mark(directory)?;
         match fs::rename(temporary.path(), directory) {
             // The same layer may have been unpacked from a blob with other compression.
             Err(error) if !directory.exists() => Err(Error::io("rename to", directory)(error)),
             _ => Ok(()),
         }
+    }
+
+    /// Hashes the uncompressed content of a layer blob.
+    pub(crate) fn diff_id_of(&self, digest: &str) -> Result<String> {
+        let _slot = UNPACKERS.acquire();
+        let blob = self.blobs.open_blob(digest)?;
+        let mut sink = Hashing { sink: io::sink(), hash: Sha256::new() };
+        io::copy(&mut content_of(&blob)?, &mut sink).map_err(|error| Error::invalid("layer", error))?;
+        Ok(format!("sha256:{}", hex::encode(sink.hash.finalize())))
     }
 
     /// Returns the size of the files in each layer of a chain, lowest first. A layer that is not unpacked counts with
@@ -130,6 +139,24 @@ impl ImageStore {
         }
         Ok(directories)
     }
+}
+
+pub(crate) fn check_layer_count(count: usize) -> Result<()> {
+    if count <= MAX_LAYERS {
+        return Ok(());
+    }
+    Err(Error::invalid("the image", format!("it has {count} layers, and overlayfs mounts at most {MAX_LAYERS}")))
+}
+
+pub(crate) fn check_diff_id(digest: &str, found: &str, stated: &str) -> Result<()> {
+    if found == stated {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("layer {digest}"), format!("its content is {found}, the config says {stated}")))
+}
+
+fn content_of(blob: &File) -> Result<impl Read> {
+    decompress_layer(blob, max_window_log()).map_err(|error| Error::invalid("layer", error))
 }
 
 /// Adds up the regular files below a directory, counting hard links once.

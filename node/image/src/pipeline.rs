@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::compression::decompress_layer;
+use crate::limits::{STREAMING_UNPACKERS, STREAMING_WINDOW_LOG, max_window_log};
 use crate::manifest::Manifest;
 use crate::{Error, ImageStore, Progress, Result, unpack};
 
@@ -61,8 +62,9 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Unpacks the layers that have no directory, and returns the new directories.
+    /// Unpacks the layers that have no directory, and returns the directories whose content it has received.
     pub(crate) async fn unpack(&self, progress: &(dyn Fn(Progress<'_>) + Sync)) -> BTreeSet<PathBuf> {
+        let Some(slot) = STREAMING_UNPACKERS.try_acquire() else { return BTreeSet::new() };
         let (store, manifest) = (self.store.clone(), self.manifest.clone());
         let sources: Vec<_> = self
             .feeds
@@ -77,7 +79,7 @@ impl<'a> Pipeline<'a> {
             if let Err(error) = unpack_all(&store, &manifest, &sources, &reporter, &mut created) {
                 tracing::debug!(%error, "cannot unpack during the download");
             }
-            drop((store, reporter));
+            drop((store, reporter, slot));
             let _ = finish.send(created);
         });
         let (layers, mut reported) = (&self.manifest.layers, 0);
@@ -127,16 +129,20 @@ fn unpack_all(
         let (digest, mut source) = (&manifest.layers[index].digest, sources[index].clone());
         let file = source.open().map_err(Error::io("open", digest))?;
         let blob = Follower { file: &file, source, position };
+        let mut has_content = false;
         store.unpack_layer(&file, digest, &diff_ids[index], directory, |temporary| {
+            has_content = true;
             thread::scope(|scope| {
                 let (sender, chunks) = mpsc::sync_channel(QUEUE_LENGTH);
                 let decompressor = thread::Builder::new().name("decompress".to_owned());
                 let spawned = decompressor.spawn_scoped(scope, move || decompress_into(blob, &sender));
                 spawned.map_err(Error::io("start a thread for", digest))?;
-                unpack::uncompressed(Chunks { chunks, current: Cursor::default() }, temporary, parents)
+                let content = store.while_space_lasts(Chunks { chunks, current: Cursor::default() });
+                unpack::uncompressed(content, temporary, parents)
             })
         })?;
-        created.insert(directory.to_owned());
+        // Another pull may have created the directory meanwhile.
+        created.extend(has_content.then(|| directory.to_owned()));
         Ok(())
     })?;
     position.send_replace((sources.len(), 0));
@@ -182,7 +188,7 @@ impl Subscription {
 }
 
 fn decompress_into(blob: impl Read, sender: &mpsc::SyncSender<io::Result<Vec<u8>>>) {
-    let copied = decompress_layer(blob).and_then(|mut content| {
+    let copied = decompress_layer(blob, STREAMING_WINDOW_LOG.min(max_window_log())).and_then(|mut content| {
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
             if content.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? == 0 || sender.send(Ok(chunk)).is_err() {

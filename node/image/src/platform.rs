@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Deserialize;
 
-use crate::manifest::{self, Descriptor, Document, Manifest, nullable};
+use crate::manifest::{self, Descriptor, Document, MAX_DOCUMENT_BYTES, Manifest, nullable};
 use crate::{Error, Result};
 
 /// Indexes and manifests that are examined for one image.
@@ -58,12 +58,17 @@ where
     let mut rejected = BTreeSet::new();
     let mut has_choice = roots.len() > 1;
     let mut stack = if has_choice { candidates(roots, wanted, &mut rejected) } else { roots };
+    let mut bytes = 0;
     for _ in 0..MAX_DOCUMENTS {
         let Some(Descriptor { digest, platform, .. }) = stack.pop() else {
             let found = if rejected.is_empty() { "none".to_owned() } else { Vec::from_iter(rejected).join(", ") };
             return Err(Error::invalid(name, format!("no match for platform {wanted} (found: {found})")));
         };
         let content = load(DocumentRequest::Manifest(digest.clone())).await?;
+        bytes += content.len() as u64;
+        if bytes > MAX_DOCUMENT_BYTES {
+            return Err(Error::invalid(name, format!("its indexes and manifests exceed {MAX_DOCUMENT_BYTES} bytes")));
+        }
         match Document::parse(&format!("manifest {digest}"), &content)? {
             Document::Index(entries) => {
                 has_choice = true;

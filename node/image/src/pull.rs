@@ -1,19 +1,22 @@
 //! Pulls an image: resolves its name, selects a manifest, downloads and unpacks the missing layers, and names it.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::blobs::digest_hex;
 use crate::download::{Download, DownloadError};
+use crate::layers::check_layer_count;
 use crate::manifest::{Descriptor, Manifest};
 use crate::pipeline::{Feed, Pipeline};
 use crate::platform::{self, DocumentRequest, Platform, Selected};
+use crate::provenance::BlobSource;
 use crate::registry::{Client, Failover, Resolved};
 use crate::share::Offer;
 use crate::store::{Source, Target};
-use crate::{Error, Image, ImageRef, ImageStore, Origin, Registries, Result};
+use crate::{Error, Image, ImageRef, ImageStore, Origin, Registries, Result, limits};
 
 /// Shared by running pulls and imports, so that their blobs and layers are not swept.
 pub(crate) const LOCK: &str = "pull.lock";
@@ -94,7 +97,9 @@ pub enum Progress<'a> {
 impl ImageStore {
     /// Pulls and unpacks an image. The registry is always asked, so success proves that the credentials give access.
     pub async fn pull(&self, reference: &ImageRef, options: PullOptions<'_>) -> Result<Image> {
-        let mut pull = Pull { store: self, reference, options: &options, clients: Vec::new(), copy: None };
+        let mut pull = Pull::new(self, reference, &options);
+        let repository = reference.clone();
+        pull.reusable = pull.with_store(move |store| store.readable_with(&repository)).await?;
         let clients = options.registries.clients(reference, options.login.as_ref(), options.stall_timeout);
         pull.clients = Box::pin(clients).await.map_err(|why| pull.error(why))?;
         Box::pin(pull.run()).await
@@ -103,18 +108,11 @@ impl ImageStore {
     /// Pulls an imported image from other nodes that all offer it.
     pub(crate) async fn copy(&self, reference: &ImageRef, offer: Offer, clients: Vec<Client>) -> Result<Image> {
         let options = PullOptions::default();
-        let mut pull = Pull { store: self, reference, options: &options, clients, copy: None };
-        pull.copy = Some(PeerCopy { offer, reusable: pull.with_store(|store| store.shared_blobs()).await? });
+        let mut pull = Pull { clients, copy: Some(offer), ..Pull::new(self, reference, &options) };
+        // The copy is served in turn, so a node could otherwise obtain a private layer by naming its digest.
+        pull.reusable = pull.with_store(|store| store.shared_blobs()).await?;
         Box::pin(pull.run()).await
     }
-}
-
-/// A pull from other nodes.
-struct PeerCopy {
-    offer: Offer,
-    /// The blobs of imported images. Others are downloaded even if the store has them: the copy is served in turn, so a
-    /// node could otherwise obtain a private layer by naming its digest.
-    reusable: BTreeSet<String>,
 }
 
 struct Pull<'a> {
@@ -122,10 +120,17 @@ struct Pull<'a> {
     reference: &'a ImageRef,
     options: &'a PullOptions<'a>,
     clients: Vec<Client>,
-    copy: Option<PeerCopy>,
+    /// Set for a pull from other nodes.
+    copy: Option<Offer>,
+    /// Stored content that this pull is known to have access to.
+    reusable: BTreeSet<String>,
 }
 
-impl Pull<'_> {
+impl<'a> Pull<'a> {
+    fn new(store: &'a ImageStore, reference: &'a ImageRef, options: &'a PullOptions<'a>) -> Self {
+        Self { store, reference, options, clients: Vec::new(), copy: None, reusable: BTreeSet::new() }
+    }
+
     async fn run(&self) -> Result<Image> {
         self.reference.digest().map(digest_hex).transpose()?;
         let _lock = self.with_store(|store| store.lock_shared(LOCK)).await?;
@@ -143,6 +148,7 @@ impl Pull<'_> {
         let (name, wanted) = (self.reference.to_string(), self.options.platform.as_ref());
         let Selected { digest, manifest, content } =
             platform::select(&name, vec![start], wanted, |request| self.load(request, &root)).await?;
+        check_layer_count(manifest.layers.len())?;
         (self.options.progress)(Progress::Resolved { digest: &root.digest, id: &manifest.config.digest });
         if let Some(image) = self.pushed_image(&root.digest, &manifest).await? {
             return Ok(image);
@@ -152,13 +158,16 @@ impl Pull<'_> {
         if digest != root.digest {
             names.insert(0, (by_digest.parse()?, digest.clone()));
         }
-        let source = self.copy.as_ref().map_or(Source::Registry, |copy| Source::Peer(copy.offer.time));
+        let source = self.copy.as_ref().map_or(Source::Registry, |offer| Source::Peer(offer.time));
         let mut documents = vec![(digest, content)];
         if self.copy.is_some() {
             documents.extend(root.content.map(|content| (root.digest, content)));
         }
         for _ in 0..MAX_ROUNDS {
-            self.fetch_all(&manifest).await?;
+            let unpacked = self.fetch_all(&manifest).await?;
+            if !self.verify(&manifest, unpacked).await? {
+                continue;
+            }
             let (names, documents, remote) = (names.clone(), documents.clone(), remote.clone());
             let tagged = self.with_store(move |store| {
                 for (digest, content) in documents {
@@ -197,7 +206,7 @@ impl Pull<'_> {
     }
 
     async fn resolve(&self) -> Result<Resolved> {
-        if let Some(PeerCopy { offer: Offer { digest, .. }, .. }) = &self.copy {
+        if let Some(Offer { digest, .. }) = &self.copy {
             return Ok(Resolved { digest: digest.clone(), content: Some(self.manifest(digest).await?) });
         }
         let mut endpoints = Failover::new(&self.clients);
@@ -215,19 +224,23 @@ impl Pull<'_> {
     }
 
     async fn load(&self, request: DocumentRequest, root: &Resolved) -> Result<Vec<u8>> {
-        match (request, &root.content) {
-            (DocumentRequest::Manifest(digest), Some(content)) if digest == root.digest => Ok(content.clone()),
-            (DocumentRequest::Manifest(digest), _) => self.manifest(&digest).await,
-            (DocumentRequest::Config(config), _) => {
-                self.download(&config, None).await?;
-                self.with_store(move |store| store.blobs.read(&config.digest)).await
+        let digest = match request {
+            DocumentRequest::Manifest(digest) => digest,
+            DocumentRequest::Config(config) => {
+                self.download_config(&config).await?;
+                return self.with_store(move |store| store.blobs.read(&config.digest)).await;
             }
-        }
+        };
+        let content = match &root.content {
+            Some(content) if digest == root.digest => content.clone(),
+            _ => self.manifest(&digest).await?,
+        };
+        limits::check_manifest(&format!("manifest {digest}"), &content).map(|()| content)
     }
 
     async fn manifest(&self, digest: &str) -> Result<Vec<u8>> {
         digest_hex(digest)?;
-        if let Some(content) = self.stored_document(digest).await?.filter(|_| self.may_reuse(digest)) {
+        if let Some(content) = self.stored_document(digest).await?.filter(|_| self.reusable.contains(digest)) {
             return Ok(content);
         }
         let mut endpoints = Failover::new(&self.clients);
@@ -245,8 +258,8 @@ impl Pull<'_> {
         self.with_store(move |store| Ok(store.blobs.read_or_evict(&digest))).await
     }
 
-    /// Downloads the missing blobs, and unpacks the layers meanwhile.
-    async fn fetch_all(&self, manifest: &Manifest) -> Result<()> {
+    /// Downloads the missing blobs, and unpacks the layers meanwhile. Returns the directories that it created.
+    async fn fetch_all(&self, manifest: &Manifest) -> Result<BTreeSet<PathBuf>> {
         self.stored_document(&manifest.config.digest).await?;
         for blob in manifest.blobs() {
             if !self.store.blobs.path(&blob.digest)?.exists() {
@@ -256,7 +269,11 @@ impl Pull<'_> {
             }
         }
         // The layers are downloaded even if this fails, for the next attempt.
-        let config = self.download(&manifest.config, None).await;
+        let config = self.download_config(&manifest.config).await;
+        let has_config = config.is_ok();
+        if has_config {
+            self.check_config(&manifest.config).await?;
+        }
         let pipeline = Pipeline::new(self.store, manifest);
         let downloads = async {
             let download = |index| self.download(&manifest.layers[index], Some(pipeline.feed(index)));
@@ -268,19 +285,56 @@ impl Pull<'_> {
             }
             result
         };
-        let (result, directories) = futures::join!(downloads, pipeline.unpack(self.options.progress));
-        if result.is_err() {
-            self.with_store(move |store| store.discard(directories)).await?;
+        let unpack = async { if has_config { pipeline.unpack(self.options.progress).await } else { BTreeSet::new() } };
+        match futures::join!(downloads, unpack) {
+            (Ok(()), directories) => Ok(directories),
+            (Err(error), directories) => self.with_store(move |store| store.discard(directories)).await.and(Err(error)),
         }
-        result
+    }
+
+    /// Verifies the layers, and discards an invalid image. Returns false if a blob was removed meanwhile.
+    async fn verify(&self, manifest: &Manifest, mut unpacked: BTreeSet<PathBuf>) -> Result<bool> {
+        let manifest = manifest.clone();
+        self.with_store(move |store| match store.verify_layers(&manifest, &unpacked) {
+            Ok(()) => Ok(true),
+            Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(false),
+            Err(error) => {
+                unpacked.extend(manifest.blobs().filter_map(|blob| store.blobs.path(&blob.digest).ok()));
+                store.discard_leftovers(unpacked);
+                Err(error)
+            }
+        })
+        .await
+    }
+
+    async fn download_config(&self, config: &Descriptor) -> Result<()> {
+        if self.copy.is_none() {
+            limits::check_size(&format!("image config {}", config.digest), config.size)?;
+        }
+        self.download(config, None).await
+    }
+
+    /// Discards a config that exceeds a limit. An image that root has imported on another node is exempt.
+    async fn check_config(&self, config: &Descriptor) -> Result<()> {
+        if self.copy.is_some() || self.reusable.contains(&config.digest) {
+            return Ok(());
+        }
+        let digest = config.digest.clone();
+        self.with_store(move |store| {
+            let check = |content: &[u8]| limits::check_config(&format!("image config {digest}"), content);
+            let path = store.blobs.path(&digest)?;
+            store.blobs.parse(&digest, check).inspect_err(|_| store.discard_leftovers([path].into()))
+        })
+        .await
     }
 
     async fn download(&self, blob: &Descriptor, feed: Option<&Feed>) -> Result<()> {
-        let _guard = self.store.downloads.lock(&blob.digest).await;
+        // By registry, so that a slow one does not hold up the pulls from others.
+        let registry = self.reference.registry();
+        let _guard = self.store.downloads.lock(&format!("{registry} {}", blob.digest)).await;
         let path = self.store.blobs.path(&blob.digest)?;
-        // The cluster's registry accepts a manifest without such a layer, so it must show that the repository has it.
         let is_cluster = self.options.registries.is_cluster();
-        if path.exists() && self.may_reuse(&blob.digest) && (!is_cluster || blob.urls.is_empty()) {
+        if path.exists() && self.may_reuse(blob).await {
             feed.inspect(|feed| feed.complete(&path));
             return Ok(());
         }
@@ -288,7 +342,7 @@ impl Pull<'_> {
         let external: Vec<_> = urls.filter_map(|url| Client::external(url, self.options.stall_timeout)).collect();
         let mut endpoints = Failover::new(self.clients.iter().chain(&external));
         let temporary = self.store.scratch.temp_path();
-        let mut download = Download::new(blob, temporary.create()?);
+        let mut download = Download::new(self.store, blob, temporary.create()?);
         loop {
             let client = endpoints.next().await.map_err(|why| self.error(format!("blob {}: {why}", blob.digest)))?;
             let progress = |received| {
@@ -298,6 +352,8 @@ impl Pull<'_> {
             match download.attempt(client, progress).await {
                 Ok(()) => {
                     self.store.blobs.commit(&temporary, &blob.digest)?;
+                    let private = self.options.login.as_ref().map(|_| BlobSource::Registry(registry.to_owned()));
+                    self.store.record_source(&blob.digest, &private.unwrap_or(BlobSource::Public));
                     feed.inspect(|feed| feed.complete(&path));
                     return Ok(());
                 }
@@ -307,8 +363,24 @@ impl Pull<'_> {
         }
     }
 
-    fn may_reuse(&self, digest: &str) -> bool {
-        self.copy.as_ref().is_none_or(|copy| copy.reusable.contains(digest))
+    /// Whether this pull could download a stored blob anyway.
+    async fn may_reuse(&self, blob: &Descriptor) -> bool {
+        // The cluster's registry accepts only manifests whose blobs were uploaded, except for layers with URLs.
+        if self.options.registries.is_cluster() {
+            return blob.urls.is_empty();
+        }
+        if self.reusable.contains(&blob.digest) {
+            return true;
+        }
+        match self.store.source_of(&blob.digest).filter(|_| self.copy.is_none()) {
+            Some(BlobSource::Public) => true,
+            // Any other registry could claim to have it.
+            Some(BlobSource::Registry(registry)) if registry == self.reference.registry() => {
+                let Some(client) = self.clients.iter().find(|client| client.has_worked()) else { return false };
+                Box::pin(client.confirms_blob(&blob.digest)).await
+            }
+            _ => false,
+        }
     }
 
     fn report(&self, blob: &Descriptor, received: u64) {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use crate::store::Target;
 use crate::temporary::TempPath;
-use crate::{Error, ImageRef, ImageStore, Result, pull};
+use crate::{Error, ImageRef, ImageStore, ImageUsers, Result, pull};
 
 const USE_LOCK: &str = "use.lock";
 /// A shorter ID prefix is more likely a mistyped name, such as `db`.
@@ -58,13 +58,19 @@ impl ImageStore {
     /// Removes an image by name, ID or ID prefix. If the name is one of several tags, removes only that tag.
     ///
     /// `in_use` returns the IDs of the images that containers use, each with a description of one such container. No
-    /// container starts between that call and the removal.
+    /// container starts between that call and the removal. A tag or image that has one of `users` is refused too.
     pub fn remove_named(
         &self,
         name: &str,
+        users: &ImageUsers,
         in_use: impl FnOnce() -> Result<BTreeMap<String, String>, String>,
     ) -> Result<Removed> {
         let refuse = |why: String| Error::Remove { name: name.to_owned(), why };
+        let check_user = |user: Option<&String>| {
+            user.map_or(Ok(()), |user| {
+                Err(refuse(format!("{user} names it, and this may be its last copy; use --force")))
+            })
+        };
         let use_lock = self.lock_exclusive(USE_LOCK)?;
         let targets = self.targets()?;
         let reference = name.parse::<ImageRef>().ok();
@@ -74,6 +80,7 @@ impl ImageStore {
             Some((target, reference)) => {
                 let tags = targets.iter().filter(|other| other.config == target.config && !other.name.contains('@'));
                 if reference.digest().is_none() && tags.count() > 1 {
+                    check_user(users.get(&target.name))?;
                     return self.untag(&reference, target).map(|()| Removed::Tag(target.name.clone()));
                 }
                 &target.config
@@ -85,6 +92,7 @@ impl ImageStore {
             return Err(refuse(format!("container {container:.12} uses it; remove the container first")));
         }
         self.check_unused(&targets, id, &in_use().map_err(refuse)?).map_err(refuse)?;
+        check_user(self.image_keys()?.get(id).and_then(|image| image.user(users)))?;
         let parts = self.remove_references(|target| target.config == *id)?;
         let trash = self.move_to_trash(parts)?;
         drop(use_lock);

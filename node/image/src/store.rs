@@ -16,7 +16,7 @@ use crate::manifest::{self, Config, Manifest};
 use crate::share::Import;
 use crate::temporary::ScratchDir;
 use crate::unsynced::UnsyncedLayers;
-use crate::{Error, ImageRef, Result};
+use crate::{DiskReserve, Error, ImageRef, Result};
 
 /// Maximum length of a file name in bytes.
 const MAX_FILE_NAME_BYTES: usize = 255;
@@ -121,10 +121,11 @@ impl Target {
 pub struct ImageStore {
     root: PathBuf,
     pub(crate) blobs: Blobs,
-    /// One lock per digest, so that concurrent pulls download a shared blob once.
+    /// One lock per registry and digest, so that concurrent pulls download a shared blob once.
     pub(crate) downloads: Arc<KeyedMutex>,
     pub(crate) scratch: Arc<ScratchDir>,
     pub(crate) unsynced: UnsyncedLayers,
+    pub(crate) reserve: DiskReserve,
 }
 
 impl ImageStore {
@@ -141,7 +142,7 @@ impl ImageStore {
         let layers = root.join("layers");
         fs::set_permissions(&layers, fs::Permissions::from_mode(0o700)).map_err(Error::io("chmod", layers))?;
         let unsynced = UnsyncedLayers::open(&root)?;
-        let store = Self { root, blobs, downloads: Arc::default(), scratch, unsynced };
+        let store = Self { root, blobs, downloads: Arc::default(), scratch, unsynced, reserve: DiskReserve::default() };
         store.release_stale_leases()?;
         Ok(store)
     }
@@ -373,11 +374,11 @@ impl ImageStore {
     }
 
     pub(crate) fn manifest(&self, digest: &str) -> Result<Manifest> {
-        manifest::parse(&format!("manifest {digest}"), &self.blobs.read(digest)?)
+        self.blobs.parse(digest, |content| manifest::parse(&format!("manifest {digest}"), content))
     }
 
     pub(crate) fn config(&self, digest: &str) -> Result<Config> {
-        Config::parse(&format!("image config {digest}"), &self.blobs.read(digest)?)
+        self.blobs.parse(digest, |content| Config::parse(&format!("image config {digest}"), content))
     }
 
     pub(crate) fn describe(&self, target: &Target) -> Result<Image> {

@@ -291,3 +291,74 @@ async fn registry_failures_are_errors_and_leave_no_image() {
     let refused = message(refused);
     assert!(refused.contains("refused") || refused.contains("connect"), "{refused}");
 }
+
+/// Returns the content of `app:v1` with this config and one layer.
+fn custom(config: &Value, layer: &[u8], annotations: &Value) -> Content {
+    let config = config.to_string().into_bytes();
+    let descriptor = |bytes: &[u8]| json!({"digest": digest(bytes), "size": bytes.len()});
+    let manifest = json!({"config": descriptor(&config), "layers": [descriptor(layer)], "annotations": annotations});
+    let manifest = manifest.to_string().into_bytes();
+    let paths = [
+        (format!("manifests/{}", digest(&manifest)), manifest.clone()),
+        ("manifests/v1".to_owned(), manifest),
+        (format!("blobs/{}", digest(&config)), config),
+        (format!("blobs/{}", digest(layer)), layer.to_vec()),
+    ];
+    paths.into_iter().map(|(path, body)| (format!("/v2/app/{path}"), ("application/json", body))).collect()
+}
+
+fn name(port: u16, repository: &str) -> ImageRef {
+    format!("127.0.0.1:{port}/{repository}:v1").parse().expect("a reference")
+}
+
+#[tokio::test]
+async fn naming_the_digests_of_a_private_image_does_not_yield_its_layers() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = ImageStore::open(dir.path()).expect("a store");
+    let private = image(<[u8]>::to_vec);
+    let layer = blob(&private, "v1", "layers/0");
+    let mut without_layer = private.clone();
+    let (_, tar) = without_layer.remove(&layer).expect("a layer");
+    let renamed = |content: Content, to: &'static str| {
+        content.into_iter().map(move |(path, body)| (path.replace("app", to), body))
+    };
+    // A download of this layer would fail, but the registry confirms it.
+    let confirmed = || image(|layer| vec![1; layer.len()]);
+    let mut content = private.clone();
+    content.extend(renamed(without_layer.clone(), "bare").chain(renamed(confirmed(), "sibling")));
+    let port = serve(content);
+    let login = || PullOptions { login: Some(("team-b".into(), "secret".into())), ..PullOptions::default() };
+    store.pull(&name(port, "app"), login()).await.expect("pulled");
+
+    let by_diff_id = custom(&json!({"rootfs": {"diff_ids": [digest(&tar)]}}), &[0; 1024], &Value::Null);
+    let without_layer = name(serve(without_layer), "app");
+    for (forged, phrase) in [
+        (&name(port, "bare"), "404"),
+        (&without_layer, "404"),
+        (&name(serve(confirmed()), "app"), "digest mismatch"),
+        (&name(serve(by_diff_id), "app"), "the config says"),
+    ] {
+        let error = store.pull(forged, PullOptions::default()).await.expect_err(phrase).to_string();
+        assert!(error.contains(phrase), "{error}");
+        assert_eq!(store.find(&forged.to_string()).expect("looked"), None);
+    }
+    store.pull(&name(port, "sibling"), login()).await.expect("its own registry vouches for a layer");
+    store.pull(&name(serve(private), "app"), PullOptions::default()).await.expect("pulled");
+    store.pull(&without_layer, PullOptions::default()).await.expect("a public layer is shared");
+}
+
+#[tokio::test]
+async fn documents_that_would_exhaust_memory_are_refused() {
+    let many = |count: usize| Value::Object((0..count).map(|number| (number.to_string(), json!(""))).collect());
+    for (run, annotations, phrase) in [
+        (Value::Null, many(70_000), "JSON values; the limit is 65536"),
+        (json!({"Labels": many(160_000)}), Value::Null, "JSON values; the limit is 150000"),
+        (json!({"Env": vec!["A="; 10_000]}), Value::Null, "bytes of environment"),
+        (json!({"Labels": {"a": "x".repeat(4 << 20)}}), Value::Null, "bytes; the limit is 4194304"),
+    ] {
+        let config = json!({"config": run, "rootfs": {"diff_ids": [digest(&[0; 1024])]}});
+        let (_dir, _, result) = pull(serve(custom(&config, &[0; 1024], &annotations)), "app:v1").await;
+        let error = result.expect_err(phrase).to_string();
+        assert!(error.contains(phrase), "{error}");
+    }
+}

@@ -3,7 +3,7 @@
 //! A blob becomes a candidate when it is pushed or a manifest that refers to it is deleted, and is examined after a
 //! grace period. Candidates are not saved, so after a start all blobs are examined once.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use crate::Workloads;
 use crate::error::Result;
+use crate::graph::{Digests, Graph, without_parts};
 use crate::manifest::Manifest;
 use crate::names::{Digest, Name};
 use crate::repository::Repository;
@@ -21,8 +23,8 @@ use crate::storage::Storage;
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// The candidates of all repositories. Those of a repository are changed only under its lock.
-#[derive(Default)]
 pub(crate) struct Collector {
+    pub(crate) workloads: Arc<dyn Workloads>,
     repositories: Mutex<HashMap<Name, Candidates>>,
     changed: Notify,
 }
@@ -51,6 +53,10 @@ impl Candidates {
 }
 
 impl Collector {
+    pub(crate) fn new(workloads: Arc<dyn Workloads>) -> Arc<Self> {
+        Arc::new(Self { workloads, repositories: Mutex::default(), changed: Notify::new() })
+    }
+
     /// Keeps a blob for at least `grace`.
     pub(crate) fn keep(&self, name: &Name, digest: &Digest, grace: Duration) {
         let until = Instant::now() + grace;
@@ -114,7 +120,7 @@ impl Collector {
                 continue;
             }
             let collector = Arc::clone(&self);
-            if let Err(error) = storage.write(&name, move |repository| collector.collect(repository)).await {
+            if let Err(error) = storage.with_manifests(&name, move |repository| collector.collect(repository)).await {
                 tracing::warn!(repository = %name, error = error.message, "cannot remove unreferenced blobs");
                 self.update(&name, |candidates| {
                     candidates.take_due(Instant::now());
@@ -133,95 +139,42 @@ impl Collector {
 
     fn collect(&self, repository: &Repository) -> Result<()> {
         let due = self.update(&repository.name, |candidates| candidates.take_due(Instant::now()));
-        let mut manifests = BTreeMap::new();
-        for digest in repository.manifest_digests()? {
-            manifests.extend(repository.manifest(&digest)?.map(|manifest| (digest, Links::from(manifest))));
-        }
-        let tagged = repository.tags_by_manifest()?.into_keys().collect();
-        let deleted = due.deleted.into_iter().map(|(digest, (_, children))| (digest, children)).collect();
-        let mut blobs: BTreeSet<_> = due.blobs.into_keys().collect();
-        for (digest, links) in take_orphans(&mut manifests, &tagged, deleted) {
-            repository.remove_manifest(&digest)?;
-            blobs.extend(links.blobs.into_iter().chain([digest]));
-        }
-        if due.all_blobs.is_some() {
-            blobs.extend(repository.blobs()?);
-        }
-        for used in manifests.iter().flat_map(|(digest, links)| links.blobs.iter().chain([digest])) {
-            blobs.remove(used);
-        }
+        let graph = Graph::read(repository)?;
+        let deleted = due.deleted.iter().flat_map(|(digest, (_, children))| children.iter().chain([digest]));
+        let orphans = graph.unreferenced(&graph.reachable(deleted));
+        let orphans = graph.unused(&orphans, &*self.workloads)?;
+        let blobs = match due.all_blobs {
+            Some(_) => repository.blobs()?.into_iter().collect(),
+            None => due.blobs.into_keys().collect(),
+        };
+        self.garbage(repository, &graph, orphans, blobs)?.remove(repository)
+    }
+
+    /// Adds the parts of `manifests` to `blobs`, and leaves out those that another manifest or a push needs.
+    pub(crate) fn garbage(
+        &self,
+        repository: &Repository,
+        graph: &Graph,
+        manifests: Digests,
+        mut blobs: Digests,
+    ) -> Result<Garbage> {
+        let all: Digests = repository.blobs()?.into_iter().collect();
+        blobs.extend(&all - &without_parts(repository, all.clone(), &manifests)?);
         self.update(&repository.name, |waiting| blobs.retain(|blob| !waiting.blobs.contains_key(blob)));
-        repository.unlink(&blobs)?;
+        Ok(Garbage { blobs: without_parts(repository, blobs, &(&graph.manifests - &manifests))?, manifests })
+    }
+}
+
+/// Content that nothing needs.
+pub(crate) struct Garbage {
+    pub(crate) manifests: Digests,
+    pub(crate) blobs: Digests,
+}
+
+impl Garbage {
+    pub(crate) fn remove(&self, repository: &Repository) -> Result<()> {
+        self.manifests.iter().try_for_each(|digest| repository.remove_manifest(digest))?;
+        repository.unlink(&self.blobs)?;
         repository.remove_if_empty()
-    }
-}
-
-/// The references of a manifest.
-struct Links {
-    blobs: Vec<Digest>,
-    children: Vec<Digest>,
-    subject: Option<Digest>,
-}
-
-impl From<Manifest> for Links {
-    fn from(Manifest { blobs, children, subject, .. }: Manifest) -> Self {
-        Self { blobs, children, subject }
-    }
-}
-
-/// Removes and returns the children and referrers of deleted manifests, recursively. A manifest stays if it has a tag,
-/// an index or a subject.
-fn take_orphans(
-    manifests: &mut BTreeMap<Digest, Links>,
-    tagged: &BTreeSet<Digest>,
-    mut deleted: Vec<(Digest, Vec<Digest>)>,
-) -> Vec<(Digest, Links)> {
-    let mut orphans = Vec::new();
-    while let Some((gone, mut dependents)) = deleted.pop() {
-        let referrers = manifests.iter().filter(|(_, links)| links.subject.as_ref() == Some(&gone));
-        dependents.extend(referrers.map(|(digest, _)| digest.clone()));
-        for digest in dependents {
-            let subject = manifests.get(&digest).and_then(|links| links.subject.as_ref());
-            let is_used = tagged.contains(&digest)
-                || subject.is_some_and(|subject| manifests.contains_key(subject))
-                || manifests.values().any(|links| links.children.contains(&digest));
-            if !is_used && let Some(links) = manifests.remove(&digest) {
-                deleted.push((digest.clone(), links.children.clone()));
-                orphans.push((digest, links));
-            }
-        }
-    }
-    orphans
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_unused_dependents_of_a_deleted_index_are_orphans() {
-        let digest = |name: &str| Digest::of(name.as_bytes());
-        // Name, children, subject, and whether it is an orphan.
-        let rows = [
-            ("amd64", "", None, true),
-            ("attestation", "", Some("amd64"), true),
-            ("nested", "leaf", None, true),
-            ("leaf", "", None, true),
-            ("signature", "", Some("index"), true),
-            ("tagged", "", None, false),
-            ("shared", "", None, false),
-            ("other index", "shared", None, false),
-            ("sbom", "", Some("tagged"), false),
-            ("early referrer", "", Some("not pushed yet"), false),
-        ];
-        let list = |names: &str| names.split_whitespace().map(digest).collect::<Vec<_>>();
-        let mut manifests = BTreeMap::from(rows.map(|(name, children, subject, _)| {
-            (digest(name), Links { blobs: Vec::new(), children: list(children), subject: subject.map(digest) })
-        }));
-        let deleted = vec![(digest("index"), list("attestation amd64 nested tagged shared sbom"))];
-        assert_eq!(take_orphans(&mut manifests, &[digest("tagged")].into(), deleted).len(), 5);
-        for (name, _, _, is_orphan) in rows {
-            assert_eq!(manifests.contains_key(&digest(name)), !is_orphan, "{name}");
-        }
     }
 }

@@ -104,6 +104,12 @@ impl From<io::Error> for Error {
     }
 }
 
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        Self::other(error.message)
+    }
+}
+
 impl From<corten_image::Error> for Error {
     fn from(error: corten_image::Error) -> Self {
         Code::Unknown.error(corten_base::chain(&error))

@@ -10,9 +10,11 @@
 
 mod collector;
 mod error;
+mod graph;
 mod handlers;
 mod manifest;
 mod names;
+mod prune;
 mod ranges;
 mod repository;
 mod response;
@@ -20,14 +22,19 @@ mod route;
 mod server;
 mod storage;
 mod uploads;
+mod usage;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_image::DiskReserve;
 use http_body_util::combinators::UnsyncBoxBody;
 
+pub use prune::{Prune, Pruned};
 pub use server::Registry;
+pub use usage::{RepositoryUsage, Usage, stored_bytes};
 
 /// A request body.
 pub type Incoming = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
@@ -36,10 +43,18 @@ pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// An authenticated user.
 pub trait User: Send + Sync {
-    /// Returns the name that owns uploads and to which limits apply.
+    /// Returns the name that owns uploads.
     fn name(&self) -> &str;
+    /// Returns the name to which limits apply. Users that one person can create at will must share it.
+    fn tenant(&self) -> &str;
     /// Authorizes an action on a repository. The error is the message for the client.
     fn authorize(&self, verb: Verb, repository: &str) -> Result<(), String>;
+}
+
+/// The objects that run images, or may run them again.
+pub trait Workloads: Send + Sync {
+    /// Returns those of these manifest and config digests that an object names. Blocks.
+    fn named(&self, digests: &BTreeSet<String>) -> std::io::Result<BTreeSet<String>>;
 }
 
 /// An action on a repository.
@@ -62,13 +77,15 @@ pub struct Limits {
     pub blob_bytes: u64,
     /// Size of a manifest or index.
     pub manifest_bytes: usize,
-    /// Disk space that pushes must leave free, because the cluster's state is usually on the same file system.
-    pub min_free_bytes: u64,
+    /// Disk space that pushes must leave free, because pods and the cluster's state are usually on the same file system.
+    pub reserve: DiskReserve,
+    /// Total size of the large lists that are being sent.
+    pub list_bytes: usize,
     /// Open uploads of all users.
     pub uploads: usize,
-    /// Open uploads of one user.
+    /// Open uploads of one tenant.
     pub uploads_per_user: usize,
-    /// Requests of one user that are served at a time, including the transfer of their responses.
+    /// Requests of one tenant that are served at a time, including the transfer of their responses.
     pub requests_per_user: usize,
     /// Time that a request waits for its turn, or for the next part of its body.
     pub stall_timeout: Duration,
@@ -78,6 +95,8 @@ pub struct Limits {
     pub push_grace: Duration,
     /// Time that the content of a deleted manifest is kept, for clients that delete it themselves or push it again.
     pub delete_grace: Duration,
+    /// Time that an unused manifest is kept after it lost its last tag; `None` for ever.
+    pub retention: Option<Duration>,
 }
 
 impl Default for Limits {
@@ -85,7 +104,8 @@ impl Default for Limits {
         Self {
             blob_bytes: 32 << 30,
             manifest_bytes: 4 << 20,
-            min_free_bytes: 512 << 20,
+            reserve: DiskReserve::default(),
+            list_bytes: 32 << 20,
             uploads: 1024,
             uploads_per_user: 256,
             requests_per_user: 64,
@@ -93,6 +113,7 @@ impl Default for Limits {
             upload_idle_timeout: Duration::from_secs(10 * 60),
             push_grace: Duration::from_secs(60 * 60),
             delete_grace: Duration::from_secs(30),
+            retention: None,
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corten_image::{MAX_MANIFEST_VALUES, count_values};
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -21,7 +23,7 @@ const NON_DISTRIBUTABLE: [&str; 2] =
 #[derive(Debug)]
 pub(crate) struct Manifest {
     pub(crate) media_type: &'static str,
-    /// The config and the layers.
+    /// The config, then the layers.
     pub(crate) blobs: Vec<Digest>,
     /// The blobs that the repository must have: all but the non-distributable layers that have `urls`.
     pub(crate) required_blobs: BTreeSet<Digest>,
@@ -68,6 +70,18 @@ impl Descriptor {
 }
 
 impl Manifest {
+    /// Refuses a new document that would take much memory when it is parsed.
+    pub(crate) fn check_complexity(content: &[u8]) -> Result<()> {
+        let count = count_values(content);
+        if count <= MAX_MANIFEST_VALUES {
+            return Ok(());
+        }
+        let why = format!(
+            "it has {count} JSON values, and the limit is {MAX_MANIFEST_VALUES}; use fewer annotations or entries"
+        );
+        Err(Code::ManifestInvalid.error(why).with_status(StatusCode::PAYLOAD_TOO_LARGE))
+    }
+
     /// Parses a document. Its type is taken from `mediaType`, else from `content_type`, else from its fields.
     pub(crate) fn parse(content_type: &str, content: &[u8]) -> Result<Self> {
         let invalid = |why: &str| Code::ManifestInvalid.error(why);

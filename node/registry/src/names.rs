@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use corten_image::ImageRef;
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
@@ -20,7 +21,7 @@ pub(crate) struct Tag(String);
 
 /// `ALGORITHM:HEX`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Digest(String);
+pub(crate) struct Digest(Arc<str>);
 
 /// The last path segment of a manifest's URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +43,11 @@ impl Name {
                 "{text:?} must be NAMESPACE/NAME, with at most 255 lowercase letters, digits and separators (. _ - /)"
             ))
         })
+    }
+
+    /// Returns the first component.
+    pub(crate) fn namespace(&self) -> &str {
+        self.0.split('/').next().unwrap_or_default()
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -70,14 +76,14 @@ impl Digest {
         let (algorithm, hex) = text.split_once(':').unwrap_or_default();
         let is_valid = ALGORITHMS.contains(&(algorithm, hex.len()))
             && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        is_valid.then(|| Self(text.to_owned())).ok_or_else(|| {
+        is_valid.then(|| Self(text.into())).ok_or_else(|| {
             Code::DigestInvalid
                 .error(format!("{text:?} must be sha256:, sha384: or sha512: and the hash in lowercase hexadecimal"))
         })
     }
 
     pub(crate) fn of(content: &[u8]) -> Self {
-        Self(format!("sha256:{}", hex::encode(Sha256::digest(content))))
+        Self(format!("sha256:{}", hex::encode(Sha256::digest(content))).into())
     }
 
     /// Fails unless `name` is a supported algorithm.
@@ -106,7 +112,7 @@ impl Digest {
 
     /// Fails unless the content that was received has this digest.
     pub(crate) fn verify(&self, received: &str) -> Result<()> {
-        if self.0 == received {
+        if self.as_str() == received {
             return Ok(());
         }
         Err(Code::DigestInvalid

@@ -3,6 +3,7 @@
 //! ```text
 //! <images>/registry/<name, + for />/manifests/<digest>   the media type of a manifest
 //! <images>/registry/<name, + for />/tags/<tag>           the digest of a manifest
+//! <images>/registry/<name, + for />/untagged/<digest>    empty; modified when the manifest last lost a tag
 //! <images>/registry/<name, + for />/blobs/<digest>       content whose digest is not SHA-256; a mount is a hard link
 //! ```
 //!
@@ -14,8 +15,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use corten_base::sync_dir;
 use corten_image::{BlobWriter, ImageStore, Lease};
@@ -27,6 +29,9 @@ use crate::names::{Digest, Name, Reference, Tag};
 const BLOBS: &str = "blobs";
 const MANIFESTS: &str = "manifests";
 const TAGS: &str = "tags";
+const UNTAGGED: &str = "untagged";
+/// Start of the names of the repositories' leases.
+pub(crate) const LEASE_PREFIX: &str = "registry-";
 /// The file that is being written. There is one writer at a time.
 const TEMPORARY: &str = "tmp";
 
@@ -40,7 +45,7 @@ pub(crate) struct Repository {
 pub(crate) struct Stored {
     pub(crate) digest: Digest,
     pub(crate) media_type: String,
-    pub(crate) content: Vec<u8>,
+    pub(crate) file: File,
 }
 
 /// Returns the sorted names of the repositories in `parent`.
@@ -97,6 +102,12 @@ impl Repository {
         digests.iter().map(|digest| Digest::parse(digest)).chain(files.into_iter().map(Ok)).collect()
     }
 
+    /// Returns the total size of those of these blobs that the repository has.
+    pub(crate) fn size_of<'a>(&self, digests: impl IntoIterator<Item = &'a Digest>) -> Result<u64> {
+        let size = |digest| self.blob(digest)?.map_or(Ok(0), |file| Ok(file.metadata()?.len()));
+        digests.into_iter().map(size).sum()
+    }
+
     /// Unlinks blobs. The store deletes those that nothing else uses.
     pub(crate) fn unlink<'a>(&self, digests: impl IntoIterator<Item = &'a Digest>) -> Result<()> {
         let (leased, files): (Vec<&Digest>, Vec<_>) = digests.into_iter().partition(|digest| digest.is_sha256());
@@ -125,30 +136,50 @@ impl Repository {
         let Some(media_type) = none_if_missing(fs::read_to_string(self.manifest_path(&digest)))? else {
             return Ok(None);
         };
-        let mut content = Vec::new();
         let missing = || Code::Unknown.error(format!("the content of {digest} is missing; push it again"));
-        self.blob(&digest)?.ok_or_else(missing)?.read_to_end(&mut content)?;
-        Ok(Some(Stored { digest, media_type, content }))
+        let file = self.blob(&digest)?.ok_or_else(missing)?;
+        Ok(Some(Stored { digest, media_type, file }))
     }
 
     pub(crate) fn manifest(&self, digest: &Digest) -> Result<Option<Manifest>> {
-        let stored = self.stored(&Reference::Digest(digest.clone()))?;
+        let Some(mut stored) = self.stored(&Reference::Digest(digest.clone()))? else { return Ok(None) };
+        let mut content = Vec::new();
+        stored.file.read_to_end(&mut content)?;
         let damaged =
             |error: Error| Code::Unknown.error(format!("delete the damaged manifest {digest}: {}", error.message));
-        stored.map(|stored| Manifest::parse(&stored.media_type, &stored.content).map_err(damaged)).transpose()
+        Manifest::parse(&stored.media_type, &content).map(Some).map_err(damaged)
+    }
+
+    /// Returns when a manifest was last pushed.
+    pub(crate) fn pushed_at(&self, digest: &Digest) -> Result<SystemTime> {
+        Ok(self.manifest_path(digest).metadata()?.modified()?)
+    }
+
+    /// Returns when a manifest last lost a tag, if it did so after its last push.
+    pub(crate) fn untagged_at(&self, digest: &Digest) -> Result<Option<SystemTime>> {
+        Ok(none_if_missing(self.untagged_path(digest).metadata().and_then(|metadata| metadata.modified()))?)
     }
 
     /// Stores a manifest whose blobs and children have been checked.
-    pub(crate) fn put_manifest(&self, stored: &Stored, tags: &[Tag]) -> Result<()> {
-        let mut content = self.store.blob_writer()?;
-        content.write_all(&stored.content)?;
-        self.add_blob(&stored.digest, content)?;
-        self.write(&self.manifest_path(&stored.digest), &stored.media_type)?;
-        tags.iter().try_for_each(|tag| self.write(&self.tag_path(tag), stored.digest.as_str()))
+    pub(crate) fn put_manifest(
+        &self,
+        digest: &Digest,
+        media_type: &str,
+        content: BlobWriter,
+        tags: &[Tag],
+    ) -> Result<()> {
+        self.add_blob(digest, content)?;
+        self.write(&self.manifest_path(digest), media_type)?;
+        for tag in tags {
+            self.record_untagging(tag)?;
+            self.write(&self.tag_path(tag), digest.as_str())?;
+        }
+        remove(&self.untagged_path(digest)).map(drop)
     }
 
     /// Removes a manifest whose tags have been removed. Its content stays linked.
     pub(crate) fn remove_manifest(&self, digest: &Digest) -> Result<()> {
+        remove(&self.untagged_path(digest))?;
         remove(&self.manifest_path(digest)).map(drop)
     }
 
@@ -170,6 +201,7 @@ impl Repository {
 
     /// Returns whether the tag existed.
     pub(crate) fn remove_tag(&self, tag: &Tag) -> Result<bool> {
+        self.record_untagging(tag)?;
         remove(&self.tag_path(tag))
     }
 
@@ -180,6 +212,16 @@ impl Repository {
             none_if_missing(fs::remove_dir_all(&self.dir))?;
         }
         Ok(())
+    }
+
+    /// Records that a tag is about to leave its manifest.
+    fn record_untagging(&self, tag: &Tag) -> Result<()> {
+        let Some(digest) = self.resolve(tag)? else { return Ok(()) };
+        match fs::create_dir_all(self.dir.join(UNTAGGED)).and_then(|()| File::create(self.untagged_path(&digest))) {
+            // Deletions must work on a full disk. Retention keeps a manifest without this record.
+            Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     fn create(&self) -> io::Result<()> {
@@ -222,7 +264,7 @@ impl Repository {
 
     /// A hash, because the name alone may fill a file name.
     fn lease_name(&self) -> String {
-        Digest::of(self.name.as_str().as_bytes()).as_str().replace("sha256:", "registry-")
+        Digest::of(self.name.as_str().as_bytes()).as_str().replace("sha256:", LEASE_PREFIX)
     }
 
     fn blob_path(&self, digest: &Digest) -> PathBuf {
@@ -231,6 +273,10 @@ impl Repository {
 
     fn manifest_path(&self, digest: &Digest) -> PathBuf {
         self.dir.join(MANIFESTS).join(digest.as_str())
+    }
+
+    fn untagged_path(&self, digest: &Digest) -> PathBuf {
+        self.dir.join(UNTAGGED).join(digest.as_str())
     }
 
     fn tag_path(&self, tag: &Tag) -> PathBuf {

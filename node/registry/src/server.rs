@@ -22,11 +22,13 @@ use tokio_util::sync::CancellationToken;
 use crate::collector::Collector;
 use crate::error::{Code, Result};
 use crate::handlers::{Handlers, Request};
+use crate::names::Name;
+use crate::prune::enforce_retention;
 use crate::response::{self, Response};
 use crate::route::{Route, route};
 use crate::storage::Storage;
 use crate::uploads::Uploads;
-use crate::{Body, Incoming, Limits, User};
+use crate::{Body, Incoming, Limits, User, Verb, Workloads};
 
 /// Limits for reading the rest of a rejected request. Clients that are still sending see an early response as a broken
 /// connection.
@@ -37,8 +39,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A registry, without its transport.
 pub struct Registry {
-    handlers: Handlers,
-    /// The request slots of each user who has a request in progress.
+    pub(crate) handlers: Arc<Handlers>,
+    /// The request slots of each tenant that has a request in progress.
     slots: Mutex<HashMap<String, Weak<Semaphore>>>,
 }
 
@@ -46,12 +48,24 @@ impl Registry {
     /// Creates the registry of the image store in `images_dir`, and collects its garbage until `cancel` fires. Only
     /// one registry may use a store at a time.
     #[must_use]
-    pub fn start(images_dir: PathBuf, limits: Limits, random: Random, cancel: CancellationToken) -> Self {
-        let (storage, collector) = (Storage::new(images_dir), Arc::<Collector>::default());
+    pub fn start(
+        images_dir: PathBuf,
+        limits: Limits,
+        workloads: Arc<dyn Workloads>,
+        random: Random,
+        cancel: CancellationToken,
+    ) -> Self {
+        let storage = Storage::new(images_dir, limits.reserve.clone());
+        let collector = Collector::new(workloads);
         let collect = Arc::clone(&collector).run(Arc::clone(&storage), limits.push_grace);
-        tokio::spawn(cancel.run_until_cancelled_owned(collect));
+        tokio::spawn(cancel.clone().run_until_cancelled_owned(collect));
         let uploads = Uploads::new(limits.clone(), random);
-        Self { handlers: Handlers { storage, collector, uploads, limits }, slots: Mutex::default() }
+        let list_bytes = Arc::new(Semaphore::new(limits.list_bytes));
+        let handlers = Arc::new(Handlers { storage, collector, uploads, list_bytes, limits });
+        if let Some(retention) = handlers.limits.retention {
+            tokio::spawn(cancel.run_until_cancelled_owned(enforce_retention(Arc::clone(&handlers), retention)));
+        }
+        Self { handlers, slots: Mutex::default() }
     }
 
     /// Handles a request for a path under `/v2`. `user` is `None` if the client has no valid credentials.
@@ -80,6 +94,13 @@ impl Registry {
         .boxed()
     }
 
+    /// Returns the repositories in which a user may do something.
+    pub(crate) async fn repositories(&self, user: &dyn User, verb: Verb) -> Result<Vec<Name>> {
+        let mut names = self.handlers.storage.repositories(|_| Ok(true)).await?;
+        names.retain(|name| user.authorize(verb, name.as_str()).is_ok());
+        Ok(names)
+    }
+
     async fn dispatch(&self, user: Option<&dyn User>, head: &Parts, body: &mut Incoming) -> Result<Response> {
         let user = user.ok_or_else(|| {
             Code::Unauthorized.error("log in with any user name and a current token of the cluster as the password")
@@ -88,7 +109,7 @@ impl Registry {
         if let Route::Repository(name, operation) = &route {
             user.authorize(operation.verb(), name.as_str()).map_err(|why| Code::Denied.error(why))?;
         }
-        let slot = self.acquire_slot(user.name()).await?;
+        let slot = self.acquire_slot(user.tenant()).await?;
         let request = Request { user, head, body };
         let response = match route {
             Route::Version => response::json("application/json", Vec::new(), &serde_json::json!({})),

@@ -1,13 +1,14 @@
 //! The image store and the directory of repositories. Neither is opened until the first request.
 
 use std::fs;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use corten_base::{KeyedMutex, try_blocking};
-use corten_image::ImageStore;
-use http::StatusCode;
-use tokio::sync::OnceCell;
+use corten_image::{BlobWriter, DiskReserve, DiskSpace, ImageStore};
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::error::{Code, Result};
 use crate::names::Name;
@@ -15,17 +16,33 @@ use crate::repository::{self, Repository};
 
 /// The directory of repositories, inside that of the image store.
 const DIRECTORY: &str = "registry";
+/// Namespaces that may have manifests in memory at a time.
+const MAX_PARSERS: usize = 4;
 
 pub(crate) struct Storage {
     images_dir: PathBuf,
     store: OnceCell<ImageStore>,
     /// One lock per repository.
     writers: KeyedMutex,
+    /// One lock per namespace, so that none takes all `parsers`.
+    namespaces: KeyedMutex,
+    parsers: Arc<Semaphore>,
+    reserve: DiskReserve,
+    /// Bytes that are being written, which the file system may not count yet.
+    pending_bytes: AtomicU64,
 }
 
 impl Storage {
-    pub(crate) fn new(images_dir: PathBuf) -> Arc<Self> {
-        Arc::new(Self { images_dir, store: OnceCell::new(), writers: KeyedMutex::default() })
+    pub(crate) fn new(images_dir: PathBuf, reserve: DiskReserve) -> Arc<Self> {
+        Arc::new(Self {
+            images_dir,
+            store: OnceCell::new(),
+            writers: KeyedMutex::default(),
+            namespaces: KeyedMutex::default(),
+            parsers: Arc::new(Semaphore::new(MAX_PARSERS)),
+            reserve,
+            pending_bytes: AtomicU64::new(0),
+        })
     }
 
     /// Whether the registry has ever been used.
@@ -68,6 +85,21 @@ impl Storage {
         .await
     }
 
+    /// Like [`Self::write`], for work that parses manifests. It must have only one in memory at a time.
+    pub(crate) async fn with_manifests<T: Send + 'static>(
+        &self,
+        name: &Name,
+        work: impl FnOnce(&Repository) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let guard = self.namespaces.lock(name.namespace()).await;
+        let permit = Arc::clone(&self.parsers).acquire_owned().await.map_err(|error| Code::Unknown.error(error))?;
+        self.write(name, move |repository| {
+            let _held = (guard, permit);
+            work(repository)
+        })
+        .await
+    }
+
     /// Returns the sorted names of the repositories that `keep` accepts.
     pub(crate) async fn repositories(
         &self,
@@ -86,14 +118,32 @@ impl Storage {
         .await
     }
 
-    /// Fails if writing `bytes` would leave less than `min_free` on the disk. Blocks.
-    pub(crate) fn check_space(&self, bytes: u64, min_free: u64) -> Result<()> {
-        let stats = rustix::fs::statvfs(&self.images_dir).map_err(std::io::Error::from)?;
-        if stats.f_bavail.saturating_mul(stats.f_frsize) >= min_free.saturating_add(bytes) {
-            return Ok(());
-        }
-        let why = format!("a push must leave {} MiB free on the server's disk; delete images", min_free >> 20);
-        Err(Code::Unknown.error(why).with_status(StatusCode::INSUFFICIENT_STORAGE))
+    /// Returns the free and the reserved space. Blocks.
+    pub(crate) fn space(&self) -> Result<(DiskSpace, DiskSpace)> {
+        Ok(self.reserve.measure(&self.images_dir)?)
+    }
+
+    /// Fails if the writes in progress use the reserve. Blocks.
+    pub(crate) fn check_space(&self) -> Result<()> {
+        let bytes = self.pending_bytes.load(Ordering::SeqCst);
+        self.reserve.check(&self.images_dir, bytes).map_err(|error| {
+            io::Error::new(error.kind(), format!("{error}; run `corten registry prune`, or delete images")).into()
+        })
+    }
+
+    /// Writes data unless that would use the reserve. Blocks.
+    pub(crate) fn append(&self, writer: &mut BlobWriter, data: &[u8]) -> Result<()> {
+        self.pending_bytes.fetch_add(data.len() as u64, Ordering::SeqCst);
+        let result = self.check_space().and_then(|()| Ok(writer.write_all(data)?));
+        self.pending_bytes.fetch_sub(data.len() as u64, Ordering::SeqCst);
+        result
+    }
+
+    /// Starts a temporary file, unless the disk is full.
+    pub(crate) async fn blob_writer(self: &Arc<Self>) -> Result<BlobWriter> {
+        let store = self.store().await?;
+        let storage = Arc::clone(self);
+        try_blocking(move || storage.check_space().and_then(|()| Ok(store.blob_writer()?))).await
     }
 
     fn dir(&self) -> PathBuf {

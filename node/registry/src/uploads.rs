@@ -11,9 +11,9 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::Limits;
 use crate::error::{Code, Error, Result};
 use crate::names::Name;
+use crate::{Limits, User};
 
 /// Exclusive access to an upload.
 pub(crate) type UploadGuard = OwnedMutexGuard<Upload>;
@@ -27,6 +27,7 @@ pub(crate) struct Uploads {
 
 struct Session {
     user: String,
+    tenant: String,
     repository: Name,
     upload: Arc<AsyncMutex<Upload>>,
     /// Stops the idle timer.
@@ -58,7 +59,7 @@ impl Uploads {
     /// Starts an upload that only this user can continue.
     pub(crate) async fn start(
         self: &Arc<Self>,
-        user: &str,
+        user: &dyn User,
         repository: &Name,
         writer: BlobWriter,
     ) -> Result<UploadGuard> {
@@ -68,7 +69,7 @@ impl Uploads {
         let guard = Arc::clone(&upload).lock_owned().await;
         let Limits { uploads, uploads_per_user, upload_idle_timeout, .. } = self.limits;
         let mut sessions = self.sessions.lock();
-        let of_user = sessions.values().filter(|session| session.user == user).count();
+        let of_user = sessions.values().filter(|session| session.tenant == user.tenant()).count();
         if sessions.len() >= uploads || of_user >= uploads_per_user {
             return Err(Code::TooManyRequests.error(format!(
                 "at most {uploads} uploads may be open, and {uploads_per_user} of one user; finish or cancel some"
@@ -77,8 +78,14 @@ impl Uploads {
         let (ended, timer) =
             (CancellationToken::new(), expire(Arc::downgrade(self), Arc::clone(&upload), upload_idle_timeout));
         tokio::spawn(ended.clone().run_until_cancelled_owned(timer));
-        let (user, repository) = (user.to_owned(), repository.clone());
-        sessions.insert(id, Session { user, repository, upload, _timer: ended.drop_guard() });
+        let session = Session {
+            user: user.name().to_owned(),
+            tenant: user.tenant().to_owned(),
+            repository: repository.clone(),
+            upload,
+            _timer: ended.drop_guard(),
+        };
+        sessions.insert(id, session);
         Ok(guard)
     }
 

@@ -9,14 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use corten_image::{ImageRef, ImageStore, Progress, PullOptions, Registries, Removed};
+use corten_image::{ImageRef, ImageStore, ImageUsers, Progress, PullOptions, Registries, Removed};
+use corten_roles::{image_users, repositories};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{DataDir, Output};
 use crate::options::file;
-use crate::registries;
 use crate::settings::{Settings, images_dir};
+use crate::{control, registries};
 use progress::Reporter;
 
 #[derive(clap::Subcommand)]
@@ -90,6 +91,9 @@ pub(super) enum Image {
     },
     /// Remove images that no container uses
     Rm {
+        /// Also remove a built or imported image that a workload or its rollback history names
+        #[arg(short, long)]
+        force: bool,
         /// Image names, IDs or ID prefixes
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
@@ -118,10 +122,18 @@ pub(super) fn run(command: Image) -> anyhow::Result<ExitCode> {
         }
         Image::Import { file, name, .. } => import(data_dir, &file, name.as_ref()).map(|()| ExitCode::SUCCESS),
         Image::Ls { output, .. } => {
-            let images = open_existing(data_dir)?.map(|store| store.list()).transpose()?;
-            list(&images.unwrap_or_default(), output).map(|()| ExitCode::SUCCESS)
+            let store = open_existing(data_dir)?;
+            list(&store.as_ref().map(ImageStore::list).transpose()?.unwrap_or_default(), output)?;
+            let store = store.as_ref().filter(|_| output == Output::Text);
+            if let Some(bytes @ 1..) = store.map(repositories::stored_bytes).transpose()? {
+                eprintln!(
+                    "The cluster's registry has {} on this machine; see `corten registry ls`.",
+                    format_size(bytes)
+                );
+            }
+            Ok(ExitCode::SUCCESS)
         }
-        Image::Rm { images, .. } => remove(data_dir, &images),
+        Image::Rm { images, force, .. } => remove(data_dir, &images, force),
     }
 }
 
@@ -184,16 +196,27 @@ fn import(data_dir: &Path, file: &Path, name: Option<&ImageRef>) -> anyhow::Resu
     Ok(())
 }
 
-fn remove(data_dir: &Path, images: &[String]) -> anyhow::Result<ExitCode> {
+fn remove(data_dir: &Path, images: &[String], force: bool) -> anyhow::Result<ExitCode> {
     let store = open_existing(data_dir)?;
+    let users = store.as_ref().filter(|_| !force).map(|store| workloads(data_dir, store)).transpose();
+    let users = users.inspect_err(|error| eprintln!("warning: cannot check which images workloads need: {error:#}"));
+    let users = users.ok().flatten().unwrap_or_default();
     Ok(for_each(images, |name| {
         let store = store.as_ref().with_context(|| format!("cannot remove {name}: no such image"))?;
-        match store.remove_named(name, || used_images(data_dir).map_err(|error| format!("{error:#}")))? {
+        match store.remove_named(name, &users, || used_images(data_dir).map_err(|error| format!("{error:#}")))? {
             Removed::Tag(tag) => say!("Untagged {tag}"),
             Removed::Image(id) => say!("Removed {id}"),
         }
         Ok(())
     }))
+}
+
+/// Returns the objects that name the built and imported images.
+fn workloads(data_dir: &Path, store: &ImageStore) -> anyhow::Result<ImageUsers> {
+    let Some(settings) = Settings::load(data_dir)? else { return Ok(ImageUsers::new()) };
+    ensure!(crate::instance::find(&settings.run_dir)?.is_some(), "the cluster is not running");
+    let images: Vec<_> = store.image_keys()?.into_values().filter(|image| image.is_local).collect();
+    control::query(&settings.run_dir, async |client| Ok(image_users::find(client, &images).await?))
 }
 
 fn used_images(data_dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {

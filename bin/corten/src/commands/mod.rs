@@ -17,6 +17,7 @@ mod join;
 mod join_server;
 mod member;
 pub(crate) mod oci;
+mod registry;
 mod reset;
 mod search_logs;
 mod shutdown;
@@ -101,6 +102,8 @@ enum Command {
     /// Manage container images on this machine
     #[command(subcommand)]
     Image(image::Image),
+    /// Show or free the disk space of the cluster's image registry
+    Registry(registry::Arguments),
     /// Run a Compose file as cluster workloads
     Compose(Box<compose::Arguments>),
     /// Run OCI bundles; a runc-compatible runtime for containerd, Podman and Docker
@@ -141,6 +144,7 @@ impl Cli {
             Command::Build(arguments) => build::run(&arguments),
             Command::Containers(command) => containers::run(&command),
             Command::Image(image) => image::run(image),
+            Command::Registry(arguments) => registry::run(&arguments),
             Command::Compose(arguments) => compose::run(&arguments),
             Command::Oci(arguments) => oci::run(*arguments),
             Command::Version(arguments) => version::run(&arguments),

@@ -16,7 +16,7 @@ pub(super) fn saved() -> impl Iterator<Item = &'static str> {
     SAVED.into_iter().chain(DATASTORE_OPTIONS).chain(SNAPSHOT_OPTIONS).chain(AUDIT_OPTIONS).chain(super::edge_options())
 }
 
-const SAVED: [&str; 23] = [
+const SAVED: [&str; 24] = [
     "history-size",
     "config",
     "node-name",
@@ -35,6 +35,7 @@ const SAVED: [&str; 23] = [
     "pod-logs-dir",
     "pod-manifest-path",
     "private-registry",
+    "registry-retention",
     "docker-socket",
     "docker-group",
     "build-cache-size",

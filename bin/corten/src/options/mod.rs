@@ -55,7 +55,7 @@ pub(crate) fn edge_options() -> impl Iterator<Item = &'static str> {
     INGRESS_OPTIONS.into_iter().chain(OIDC_OPTIONS)
 }
 
-const SERVER_OPTIONS: [&str; 13] = [
+const SERVER_OPTIONS: [&str; 14] = [
     "api-port",
     "cluster-cidr",
     "disable-controllers",
@@ -66,6 +66,7 @@ const SERVER_OPTIONS: [&str; 13] = [
     "node-cidr-mask-size",
     "overlay",
     "overlay-port",
+    "registry-retention",
     "scheduler-config",
     "service-cidr",
     "tls-san",
@@ -144,6 +145,10 @@ pub(crate) struct Options {
     /// Disk space for the history of changes on this server; 0 switches it off and deletes it
     #[arg(long, value_name = "QUANTITY", default_value = "128Mi", value_parser = history_size)]
     history_size: u64,
+    /// Time after which the registry deletes an image that has lost its tag and that no workload names, such as 168h; 0
+    /// keeps all
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = corten_agent::settings::parse_duration)]
+    registry_retention: std::time::Duration,
     /// Directory of static pod manifests [default: manifests in the data directory]
     #[arg(long, value_name = "DIR")]
     pod_manifest_path: Option<PathBuf>,
@@ -237,6 +242,7 @@ impl Configuration {
             admission_plugins: options.enable_admission_plugins.clone(),
             trusted_proxies: options.ingress.ingress_trusted_proxies.clone(),
             history_size: options.history_size,
+            registry_retention: Some(options.registry_retention).filter(|time| !time.is_zero()),
             inherited: self.inherited.clone(),
             node_ip: options.node_ip.map_or_else(detect, Ok)?,
             tls_sans: options.tls_san.clone(),

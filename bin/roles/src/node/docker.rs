@@ -25,6 +25,7 @@ pub(super) fn serve(
         &builtin.docker;
     let failed = |error: &anyhow::Error| tracing::warn!(error = format!("{error:#}"), "cannot serve a Docker socket");
     let listener = sockets::bind(socket).inspect_err(failed).ok()?;
+    let workloads = Arc::clone(&cluster);
     let config = Config {
         data_dir: data_dir.clone(),
         mount_dir: mount_dir.clone(),
@@ -37,6 +38,10 @@ pub(super) fn serve(
         find_cluster_registry: Box::new(move |name| {
             let cluster = Arc::clone(&cluster);
             Box::pin(async move { cluster.registry_named(&name).await })
+        }),
+        find_image_users: Box::new(move |images| {
+            let workloads = Arc::clone(&workloads);
+            Box::pin(async move { workloads.users(&images).await })
         }),
         network,
         clock: node.clock.clone(),

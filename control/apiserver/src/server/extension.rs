@@ -68,6 +68,12 @@ impl Server {
         self.extensions.write().push((prefix, extension));
     }
 
+    /// Returns a user as an extension sees it, for a route that authorizes in the same way.
+    #[must_use]
+    pub fn caller(&self, user: Identity) -> Caller {
+        Caller { user, authorizer: Arc::clone(&self.handlers.authorizer) }
+    }
+
     pub(super) fn extension(&self, path: &str) -> Option<Arc<dyn Extension>> {
         let matches = |prefix| path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         self.extensions.read().iter().find(|(prefix, _)| matches(*prefix)).map(|(_, found)| Arc::clone(found))

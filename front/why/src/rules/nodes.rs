@@ -38,7 +38,12 @@ pub(super) fn examine(cx: &Context<'_>, node: &Object) -> Diagnosis {
             "memory",
             "Find the largest pods with `kubectl top pods -A --sort-by=memory`, and limit or move them.",
         ),
-        ("DiskPressure", "disk space", "Free space on the file system of its data directory."),
+        (
+            "DiskPressure",
+            "disk space",
+            "Free space on the file system of its data directory. `corten image ls` and `corten registry ls` show what \
+             images take.",
+        ),
         ("PIDPressure", "process IDs", "Find the pod that leaks processes, or raise kernel.pid_max."),
     ];
     let mut diagnosis = Diagnosis::default();

@@ -149,6 +149,9 @@ impl EvictionManager {
             // An invalid reference matches no image.
             used.extend(self.config.images.find(&reference).await.ok().flatten().map(|image| image.id));
         }
+        let unused = all.iter().filter(|image| !image.pinned && !used.contains(&image.id));
+        let unused: Vec<String> = unused.map(|image| image.id.clone()).collect();
+        used.extend(self.config.images.still_needed(&unused).await?.into_iter().map(|(id, _)| id));
         let min_age = self.config.node.images.min_age;
         for id in self.image_gc.select_for_removal(&all, &used, self.config.clock.now(), min_age, bytes) {
             // The sweep may have freed enough, and layers take more space than the image size reports.

@@ -100,8 +100,9 @@ async fn fetch_one(
         events.warning(container, "InspectFailed", message);
         missing(error)
     })?;
+    let must_pull = policy == "Always" || (policy != "Never" && puller.images.is_superseded(reference).await);
     let may_use = |credentials: &[Credential]| {
-        let image = found.as_ref().filter(|_| policy != "Always");
+        let image = found.as_ref().filter(|_| !must_pull);
         image.is_some_and(|image| puller.records.allows(reference, &image.id, credentials))
     };
     let (mut secrets, mut is_usable) = (PullSecrets::default(), may_use(&[]));
@@ -120,7 +121,7 @@ async fn fetch_one(
             events.warning(container, "Failed", "Error: ErrImageNeverPull");
             Err(missing(PortError { reason: "ErrImageNeverPull", message }))
         }
-        _ => pull(puller, request, &secrets, events).await.map_err(missing),
+        _ => pull(puller, pod, request, &secrets, events).await.map_err(missing),
     }
 }
 
@@ -147,7 +148,9 @@ pub(crate) async fn find_present(
 }
 
 async fn find_one(puller: &ImagePuller, request: &ImageRequest<'_>) -> Option<Image> {
-    if request.policy == "Always" {
+    if request.policy == "Always"
+        || (request.policy != "Never" && puller.images.may_be_superseded(request.reference).await)
+    {
         return None;
     }
     let image = puller.images.find(request.reference).await.ok().flatten()?;
@@ -156,6 +159,7 @@ async fn find_one(puller: &ImagePuller, request: &ImageRequest<'_>) -> Option<Im
 
 async fn pull(
     puller: &ImagePuller,
+    pod: &Pod,
     request: &ImageRequest<'_>,
     secrets: &PullSecrets,
     events: &Events,
@@ -170,7 +174,7 @@ async fn pull(
     }
     events.normal(container, "Pulling", format!("Pulling image \"{reference}\""));
     let start = tokio::time::Instant::now();
-    match puller.pull(reference, &secrets.credentials).await {
+    match puller.pull(pod.metadata.namespace.as_deref().unwrap_or_default(), reference, &secrets.credentials).await {
         Ok(Pulled { image, node }) => {
             let took = start.elapsed();
             let mut message =

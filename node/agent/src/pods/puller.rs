@@ -6,10 +6,14 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::credentials::Credential;
 use super::pull_records::PullRecords;
 use crate::ports::{Image, Images, PortError, SharedPull};
+
+/// Each pull holds documents and buffers. The limit is per namespace, because a slow registry can prolong a pull at will.
+const MAX_PULLS_PER_NAMESPACE: usize = 8;
 
 /// Image reference, and user names with passwords.
 type Key = (String, Vec<(String, String)>);
@@ -28,20 +32,34 @@ pub(crate) struct ImagePuller {
     pub(super) images: Arc<dyn Images>,
     pub(super) records: Arc<PullRecords>,
     in_progress: Mutex<HashMap<Key, WeakShared<Pull>>>,
+    /// The pull slots of each namespace that is pulling.
+    slots: Mutex<HashMap<String, Arc<Semaphore>>>,
 }
 
 impl ImagePuller {
     pub(crate) fn new(images: Arc<dyn Images>, records: Arc<PullRecords>) -> Self {
-        Self { images, records, in_progress: Mutex::default() }
+        Self { images, records, in_progress: Mutex::default(), slots: Mutex::default() }
     }
 
     /// Starts a pull, or joins one in progress. A pull is cancelled when its last waiter leaves, unless it uses
     /// credentials: the image might arrive anyway, with no record of who may use it.
-    pub(super) async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Pulled, PortError> {
-        self.join(reference, credentials).await
+    pub(super) async fn pull(
+        &self,
+        namespace: &str,
+        reference: &str,
+        credentials: &[Credential],
+    ) -> Result<Pulled, PortError> {
+        let permit = self.slots_of(namespace).acquire_owned().await.ok();
+        self.join(reference, credentials, permit).await
     }
 
-    fn join(&self, reference: &str, credentials: &[Credential]) -> Shared<Pull> {
+    fn slots_of(&self, namespace: &str) -> Arc<Semaphore> {
+        let mut all = self.slots.lock();
+        all.retain(|_, slots| Arc::strong_count(slots) > 1);
+        Arc::clone(all.entry(namespace.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(MAX_PULLS_PER_NAMESPACE))))
+    }
+
+    fn join(&self, reference: &str, credentials: &[Credential], permit: Option<OwnedSemaphorePermit>) -> Shared<Pull> {
         let key: Key = (reference.to_owned(), credentials.iter().map(|credential| credential.login.clone()).collect());
         let mut all = self.in_progress.lock();
         // A finished pull stays alive until its waiters have read the result, but new callers must not join it.
@@ -51,7 +69,11 @@ impl ImagePuller {
         }
         let (images, records) = (Arc::clone(&self.images), Arc::clone(&self.records));
         let (reference, credentials) = (reference.to_owned(), credentials.to_vec());
-        let pull = async move { pull(&*images, &records, &reference, &credentials).await }.boxed().shared();
+        let pull = async move {
+            let _permit = permit;
+            pull(&*images, &records, &reference, &credentials).await
+        };
+        let pull = pull.boxed().shared();
         if !key.1.is_empty() {
             tokio::spawn(pull.clone());
         }
@@ -146,6 +168,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn the_pulls_of_one_namespace_are_limited_and_do_not_delay_others() {
+        let registry = Arc::new(Registry::default());
+        let dir = tempfile::tempdir().expect("a directory");
+        let pulls = ImagePuller::new(registry.clone(), Arc::new(PullRecords::new(dir.path())));
+        let names: Vec<_> = (0..20).map(|number| format!("web:{number}")).collect();
+        let all = names.iter().map(|name| pulls.pull("a", name, &[])).chain([pulls.pull("b", "other", &[])]);
+        tokio::time::timeout(Duration::from_millis(500), futures::future::join_all(all)).await.expect_err("pending");
+        assert_eq!(registry.0.lock()[MAX_PULLS_PER_NAMESPACE..], ["other"]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn pods_that_start_together_pull_an_image_once() {
         // The order of the pulls is asserted, and writing their records must not change it.
         corten_base::run_blocking_inline();
@@ -154,25 +187,25 @@ mod tests {
         let pulls = ImagePuller::new(registry.clone(), Arc::new(PullRecords::new(dir.path())));
         let credentials = [Credential::for_test("jane", "new")];
         // The caller that started the pull leaves before it ends.
-        let impatient = tokio::time::timeout(Duration::from_millis(500), pulls.pull("web:1", &[]));
+        let impatient = tokio::time::timeout(Duration::from_millis(500), pulls.pull("a", "web:1", &[]));
         let (cancelled, one, other, authenticated, _) = tokio::join!(
             impatient,
-            pulls.pull("web:1", &[]),
-            pulls.pull("web:1", &[]),
-            pulls.pull("web:1", &credentials),
-            pulls.pull("web:2", &[]),
+            pulls.pull("a", "web:1", &[]),
+            pulls.pull("a", "web:1", &[]),
+            pulls.pull("a", "web:1", &credentials),
+            pulls.pull("a", "web:2", &[]),
         );
         assert!(cancelled.is_err());
         for result in [one, other, authenticated] {
             assert_eq!(result.expect_err("every waiter gets the error").message, "not found");
         }
         assert_eq!(*registry.0.lock(), ["web:1", "jane@web:1", "web:2"]);
-        let _ = pulls.pull("web:1", &[]).await;
+        let _ = pulls.pull("a", "web:1", &[]).await;
         assert_eq!(registry.0.lock().len(), 4, "what has failed is tried again");
         let both = [Credential::for_test("joe", "old"), credentials[0].clone()];
-        let _ = pulls.pull("web:3", &both).await;
+        let _ = pulls.pull("a", "web:3", &both).await;
         assert_eq!(registry.0.lock()[4..], ["joe@web:3", "jane@web:3"], "one after the other");
-        let gone = tokio::time::timeout(Duration::from_millis(500), pulls.pull("web:4", &both)).await;
+        let gone = tokio::time::timeout(Duration::from_millis(500), pulls.pull("a", "web:4", &both)).await;
         assert!(gone.is_err());
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(registry.0.lock()[6..], ["joe@web:4", "jane@web:4"], "it continues without waiters");

@@ -187,6 +187,26 @@ impl Default for Eviction {
     }
 }
 
+impl Eviction {
+    /// Returns the free bytes below which a disk of this capacity is under pressure.
+    #[must_use]
+    pub fn min_free_bytes(&self, capacity: u64) -> u64 {
+        self.highest_threshold(Resource::Disk, capacity)
+    }
+
+    /// Like [`Self::min_free_bytes`], for inodes.
+    #[must_use]
+    pub fn min_free_inodes(&self, capacity: u64) -> u64 {
+        self.highest_threshold(Resource::Inodes, capacity)
+    }
+
+    fn highest_threshold(&self, resource: Resource, capacity: u64) -> u64 {
+        let all = self.hard.iter().chain(self.soft.iter().map(|(threshold, _)| threshold));
+        let matching = all.filter(|threshold| threshold.signal.resource == resource);
+        matching.map(|threshold| threshold.min_available.resolve(capacity)).max().unwrap_or(0)
+    }
+}
+
 /// Pairs each soft threshold with its grace period.
 ///
 /// # Errors

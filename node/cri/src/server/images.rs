@@ -154,6 +154,12 @@ impl ImageService for Server {
             if let Some(why) = in_use(&image.id, &self.images.list().await.map_err(status)?, used) {
                 return Err(Status::failed_precondition(why));
             }
+            // `crictl rmi --prune` sends this request for every image without a container.
+            if let Some((id, why)) =
+                self.images.still_needed(std::slice::from_ref(&image.id)).await.map_err(status)?.pop()
+            {
+                return Err(Status::failed_precondition(format!("image {id} is needed: {why}")));
+            }
             self.images.remove(&image.id).await.map_err(status)?;
         }
         Ok(Response::new(RemoveImageResponse {}))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use corten_base::blocking;
 use corten_build::{Built, ContextRequest, Event, MAX_DOCKERFILE_BYTES, Output, Request};
-use corten_image::{ImageRef, Login, Tree};
+use corten_image::{ImageRef, Login, Origin, Tree};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -59,6 +59,11 @@ impl Job {
     pub(super) async fn run(self, request: Request) -> corten_build::Result<Built> {
         let (daemon, tags, output) = (Arc::clone(&self.daemon), request.tags.clone(), request.output);
         let reporter = self.reporter.clone();
+        for tag in tags.iter().filter(|_| output == Output::Image) {
+            if let Some(warning) = precedence_warning(&daemon, tag).await {
+                reporter.warn(warning).await;
+            }
+        }
         let built = backend(&daemon).await?.builder.build(request, Arc::new(self)).await?;
         if output == Output::Image {
             let config: Value = serde_json::from_slice(&built.config).unwrap_or_default();
@@ -140,6 +145,23 @@ impl corten_build::Client for Job {
     async fn progress(&self, event: Event) {
         self.reporter.event(event).await;
     }
+}
+
+/// Says which image pods get, if a registry may have one of the same name.
+async fn precedence_warning(daemon: &Daemon, tag: &ImageRef) -> Option<String> {
+    let name = tag.familiar();
+    if (daemon.config.find_cluster_registry)(tag.registry().to_owned()).await.is_some() {
+        return Some(format!("if the cluster's registry has {name}, pods run that image until this build is pushed"));
+    }
+    let store = daemon.config.store.clone();
+    let wanted = tag.clone();
+    let was_pulled = blocking(move || store.origin_of(&wanted)).await.ok()? == Some(Origin::Pulled);
+    (was_pulled || !["docker.io", "localhost"].contains(&tag.registry())).then(|| {
+        format!(
+            "pods of all namespaces run this build instead of the registry's {name}, even with imagePullPolicy: \
+             Always, until it is removed from every node"
+        )
+    })
 }
 
 /// Returns the host in a full image name or a registry's URL, under the name by which BuildKit asks for credentials.

@@ -1,8 +1,8 @@
 //! `DELETE /images/NAME` and `POST /images/prune`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use corten_image::{ImageRef, NamedImage, Removal};
+use corten_image::{ImageRef, ImageUsers, NamedImage, Removal};
 use serde_json::{Value, json};
 
 use super::inspect::{self, Described, labels_of};
@@ -20,6 +20,7 @@ pub(super) async fn remove(daemon: &Daemon, request: &Request, name: &str) -> Re
         return Err(Error::bad_request("image name cannot be blank"));
     }
     let platform = inspect::platform_in(request, "platforms")?;
+    let workloads = if request.flag("force") { ImageUsers::new() } else { workloads_of(daemon, name).await? };
     let (removal, pods) = begin(daemon).await?;
     let (containers, name, force) = (daemon.containers.views(), name.to_owned(), request.flag("force"));
     let (id, plan, labels) = with_store(daemon, move |store| {
@@ -33,6 +34,7 @@ pub(super) async fn remove(daemon: &Daemon, request: &Request, name: &str) -> Re
         };
         let users = Users { running: container(true), stopped: container(false), pod: pods.get(&image.id) };
         let (plan, labels) = (plan(&image, &name, &users, force)?, labels_of(store, &image));
+        check_workloads(&plan, &name, &workloads)?;
         if plan.delete {
             removal.remove(std::slice::from_ref(&image.id), &pods).map_err(conflict)?;
         } else {
@@ -49,6 +51,7 @@ pub(super) async fn prune(daemon: &Daemon, request: &Request) -> Result<Response
     let (dangling_only, until) = (filters.boolean("dangling")?.unwrap_or(true), filters.until(daemon.now())?);
     // Measuring layers may be slow, and its results are cached, so it is done before containers are kept from starting.
     with_store(daemon, Described::read_all).await?;
+    let unneeded = unneeded_by_workloads(daemon).await?;
     let (removal, pods) = begin(daemon).await?;
     let containers = daemon.containers.views();
     let (removed, reclaimed) = with_store(daemon, move |store| {
@@ -59,6 +62,7 @@ pub(super) async fn prune(daemon: &Daemon, request: &Request) -> Result<Response
             let is_used =
                 pods.contains_key(id) || pinned.contains_key(id) || containers.iter().any(|view| view.image_id == *id);
             !is_used
+                && unneeded.contains(id)
                 && (!dangling_only || image.names.tags.is_empty())
                 && until.is_none_or(|until| image.created().is_some_and(|created| created <= until))
                 && filters.matches_labels(&image.labels())
@@ -76,6 +80,38 @@ pub(super) async fn prune(daemon: &Daemon, request: &Request) -> Result<Response
     daemon.events.emit("image", "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
     let records = Some(records).filter(|records| !records.is_empty());
     Ok(response::json(&json!({"ImagesDeleted": records, "SpaceReclaimed": reclaimed})))
+}
+
+/// Returns the objects that name an image which no registry may have. The user has asked to remove this very image, so
+/// an unreachable cluster does not prevent that.
+async fn workloads_of(daemon: &Daemon, name: &str) -> Result<ImageUsers> {
+    let id = super::resolve(daemon, name).await?;
+    let image = with_store(daemon, move |store| Ok(store.image_keys()?.remove(&id))).await?;
+    let users = (daemon.config.find_image_users)(image.into_iter().filter(|image| image.is_local).collect()).await;
+    Ok(users
+        .inspect_err(|error| tracing::warn!(%error, name, "cannot list the workloads of an image"))
+        .unwrap_or_default())
+}
+
+/// Fails if the plan removes a name that a workload has.
+fn check_workloads(plan: &Plan, text: &str, workloads: &ImageUsers) -> Result<()> {
+    match workloads.iter().find(|(key, _)| plan.delete || plan.untag.iter().any(|name| name.to_string() == **key)) {
+        None => Ok(()),
+        Some((_, user)) => Err(Error::conflict(format!(
+            "conflict: unable to delete {text} (must be forced) - {user} names the image, and this may be its last copy"
+        ))),
+    }
+}
+
+/// Returns the IDs of the images that no object of the cluster names.
+async fn unneeded_by_workloads(daemon: &Daemon) -> Result<BTreeSet<String>> {
+    let mut images = with_store(daemon, |store| Ok(store.image_keys()?)).await?;
+    let users = (daemon.config.find_image_users)(images.values().cloned().collect()).await.map_err(|error| {
+        let why = format!("cannot ask the API server which images workloads need: {error}; use `docker rmi` instead");
+        Error::new(http::StatusCode::SERVICE_UNAVAILABLE, why)
+    })?;
+    images.retain(|_, image| image.user(&users).is_none());
+    Ok(images.into_keys().collect())
 }
 
 /// Keeps pods from starting containers, and returns the images that they use.

@@ -12,7 +12,7 @@ use super::client::{MAX_REDIRECTS, Transport, is_same_server, redirect};
 use super::failure::{Failure, read_body};
 use super::proxy::is_loopback;
 
-const MAX_TOKEN_RESPONSE_BYTES: u64 = 1 << 20;
+const MAX_TOKEN_RESPONSE_BYTES: u64 = 256 << 10;
 
 #[derive(Clone)]
 pub(super) enum Credential {

@@ -18,7 +18,8 @@ use super::proxy;
 use super::tls::Tls;
 use crate::ImageRef;
 use crate::blobs::{digest_hex, digest_of};
-use crate::manifest::{MAX_DOCUMENT_BYTES, SCHEMA_1};
+use crate::limits::MAX_PULLED_DOCUMENT_BYTES;
+use crate::manifest::SCHEMA_1;
 
 pub(super) const MAX_REDIRECTS: usize = 10;
 /// Maximum number of authentication challenges for one request.
@@ -123,7 +124,7 @@ impl Client {
         let response = self.request(Method::GET, "manifests", version, manifest_headers()).await?;
         let response = self.require_success(response).await?;
         check_manifest_type(&response)?;
-        let content = read_body(response, MAX_DOCUMENT_BYTES).await?;
+        let content = read_body(response, MAX_PULLED_DOCUMENT_BYTES).await?;
         let digest = digest_of(&content);
         if version.contains(':') && digest != version {
             return Err(Failure::permanent(format!("digest mismatch: received {digest}")));
@@ -140,6 +141,12 @@ impl Client {
             response = self.request(Method::GET, "blobs", digest, HeaderMap::new()).await?;
         }
         self.require_success(response).await
+    }
+
+    /// Whether the endpoint confirms that the repository has a blob.
+    pub(crate) async fn confirms_blob(&self, digest: &str) -> bool {
+        let response = self.request(Method::HEAD, "blobs", digest, HeaderMap::new()).await;
+        response.is_ok_and(|response| response.status() == StatusCode::OK)
     }
 
     /// Requests the URL of an external client, and returns the response whatever its status.
@@ -164,7 +171,7 @@ impl Client {
     }
 
     /// Whether any request has succeeded.
-    pub(super) fn has_worked(&self) -> bool {
+    pub(crate) fn has_worked(&self) -> bool {
         self.has_worked.load(Ordering::Relaxed)
     }
 

@@ -37,6 +37,12 @@ impl ClusterRegistry {
         self.port == HTTPS_PORT || registry.contains(':')
     }
 
+    /// Whether `registry` states this one's port, as do the names of servers that have left the cluster.
+    #[must_use]
+    pub fn has_port_of(&self, registry: &str) -> bool {
+        registry.ends_with(&format!(":{}", self.port))
+    }
+
     /// Whether `registry` is this one. `names` are its `HOST:PORT` pairs besides the one that this node uses.
     #[must_use]
     pub fn has_name(&self, registry: &str, names: &[String]) -> bool {
@@ -46,11 +52,19 @@ impl ClusterRegistry {
 
     /// Whether the registry has a manifest for the name.
     pub async fn contains(&self, reference: &ImageRef) -> Result<bool> {
+        // A pull reports other errors.
+        Ok(self.status(reference).await? != StatusCode::NOT_FOUND)
+    }
+
+    /// Like [`Self::contains`], but false after any error.
+    pub async fn confirms(&self, reference: &ImageRef) -> bool {
+        self.status(reference).await.is_ok_and(|status| status.is_success())
+    }
+
+    async fn status(&self, reference: &ImageRef) -> Result<StatusCode> {
         let failed = |why: String| Error::Pull { reference: reference.to_string(), why: self.with_address(&why) };
         let response = self.client(reference).await.map_err(failed)?.head_manifest(reference.version()).await;
-        let response = response.map_err(|failure| failed(failure.message))?;
-        // A pull reports other errors.
-        Ok(response.status() != StatusCode::NOT_FOUND)
+        Ok(response.map_err(|failure| failed(failure.message))?.status())
     }
 
     pub(crate) async fn client(&self, reference: &ImageRef) -> Result<Client, String> {

@@ -73,6 +73,12 @@ impl ImageStore {
         }
     }
 
+    /// Returns how the image with exactly this name got into the store.
+    #[must_use]
+    pub fn origin_of(&self, name: &ImageRef) -> Option<Origin> {
+        self.target(&name.to_string()).map(|target| target.origin)
+    }
+
     /// Finds the imported image for a name.
     fn offer(&self, reference: &ImageRef) -> Result<Option<(Offer, Target)>> {
         let name = reference.to_string();

@@ -25,7 +25,6 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
 use crate::blobs::Hashing;
-use crate::compression::decompress_layer;
 use crate::{Error, Result};
 use attributes::{Attributes, path_in, timestamps};
 use paths::{clean, open_directory, resolve};
@@ -34,14 +33,9 @@ use reader::{Entry, Kind, Reader};
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const DEFAULT_DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 /// Memory for deferred directory times. Beyond it they are set early, and a later entry may change them.
-const MAX_DEFERRED_BYTES: usize = 64 << 20;
+const MAX_DEFERRED_BYTES: usize = 16 << 20;
 
-/// Unpacks a layer into `directory`, on top of the layers `lower` (lowest first). Returns its diff ID.
-pub(crate) fn layer(blob: impl Read, directory: &Path, lower: &[File]) -> Result<String> {
-    uncompressed(decompress_layer(blob).map_err(|error| Error::invalid("layer", error))?, directory, lower)
-}
-
-/// Like [`layer`], for a plain tar.
+/// Unpacks a plain tar into `directory`, on top of the layers `lower` (lowest first). Returns its diff ID.
 pub(crate) fn uncompressed(content: impl Read, directory: &Path, lower: &[File]) -> Result<String> {
     let mut content = Hashing { sink: content, hash: Sha256::new() };
     let mut reader = Reader::new(&mut content);
@@ -58,6 +52,20 @@ pub(crate) fn uncompressed(content: impl Read, directory: &Path, lower: &[File])
     // Padding after the last entry belongs to the digest.
     io::copy(&mut content, &mut io::sink()).map_err(|error| Error::invalid("layer", error))?;
     Ok(format!("sha256:{}", hex::encode(content.hash.finalize())))
+}
+
+/// Decodes a layer without unpacking it, and returns the paths of its entries. The entry point for fuzzing.
+pub fn list_layer(blob: impl Read) -> io::Result<Vec<PathBuf>> {
+    let mut reader = Reader::new(crate::compression::decompress_layer(blob, crate::limits::STREAMING_WINDOW_LOG)?);
+    let mut content = File::from(rustix::fs::memfd_create("entry", rustix::fs::MemfdFlags::CLOEXEC)?);
+    let mut paths = Vec::new();
+    while let Some(entry) = reader.next_entry()? {
+        if let Kind::File(Some(sparse)) = &entry.kind {
+            reader.extract(Some(sparse), &mut content)?;
+        }
+        paths.push(clean(&entry.path));
+    }
+    Ok(paths)
 }
 
 struct Unpacker<'a> {

@@ -53,7 +53,7 @@ fn files_directories_and_links_are_unpacked() {
         ("etc/hard", "etc/motd", EntryType::Link),
         ("deep/er/file", "x", EntryType::Regular),
     ]);
-    layer(blob, dir.path(), &[]).expect("unpacked");
+    uncompressed(blob, dir.path(), &[]).expect("unpacked");
     let at = |name: &str| dir.path().join(name);
     assert_eq!(fs::read_to_string(at("etc/link")).expect("readable"), "hello");
     assert_eq!(fs::metadata(at("etc/hard")).expect("there").nlink(), 2);
@@ -68,7 +68,7 @@ fn whiteouts_take_overlayfs_form() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     let blob = tar_of(&[("a/.wh.gone", "", EntryType::Regular), ("b/.wh..wh..opq", "", EntryType::Regular)]);
-    layer(blob, dir.path(), &[]).expect("unpacked");
+    uncompressed(blob, dir.path(), &[]).expect("unpacked");
     let gone = fs::symlink_metadata(dir.path().join("a/gone")).expect("there");
     assert!(gone.file_type().is_char_device() && gone.rdev() == 0);
     let mut mark = [0; 1];
@@ -97,7 +97,7 @@ fn whiteouts_hide_only_lower_layers() {
         (".wh.file", "", EntryType::Regular),
         (".wh..wh.plnk", "", EntryType::Regular),
     ]);
-    layer(blob, dir.path(), &[]).expect("unpacked");
+    uncompressed(blob, dir.path(), &[]).expect("unpacked");
     let at = |name: &str| dir.path().join(name);
     assert!(opaque(at("before")) && opaque(at("after")), "the lower layers' contents are hidden");
     assert!(!opaque(dir.path().to_owned()));
@@ -129,7 +129,7 @@ fn overlayfs_xattrs_are_dropped() {
     let mut blob = builder.into_inner().expect("a tar");
     blob.rewind().expect("seekable");
     let dir = tempfile::tempdir().expect("a directory");
-    layer(blob, dir.path(), &[]).expect("unpacked");
+    uncompressed(blob, dir.path(), &[]).expect("unpacked");
     let has = |name: &str| {
         let mut value = [0; 16];
         rustix::fs::getxattr(dir.path().join("file"), name, &mut value[..]).is_ok()
@@ -157,7 +157,7 @@ fn no_entry_reaches_outside() {
     ];
     for attack in attacks {
         fs::create_dir(&dir).expect("a directory");
-        let _ = layer(tar_of(attack), &dir, &[]);
+        let _ = uncompressed(tar_of(attack), &dir, &[]);
         assert!(!outer.path().join("escaped").exists(), "{attack:?}");
         assert!(!Path::new("/escaped").exists(), "{attack:?}");
         fs::remove_dir_all(&dir).expect("removed");
@@ -170,7 +170,7 @@ fn a_whiteout_must_name_an_entry() {
         let outer = tempfile::tempdir().unwrap();
         let directory = outer.path().join("layer");
         fs::create_dir(&directory).unwrap();
-        let error = layer(tar_of(&[(name, "", EntryType::Regular)]), &directory, &[]).unwrap_err();
+        let error = uncompressed(tar_of(&[(name, "", EntryType::Regular)]), &directory, &[]).unwrap_err();
         assert!(error.to_string().contains("invalid whiteout"), "{name}: {error}");
     }
 }

@@ -1,7 +1,12 @@
 //! Paginated lists: repositories, tags, referrers and manifests.
 
-use http::header::{HeaderName, LINK};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::StatusCode;
+use http::header::{CONTENT_TYPE, HeaderName, LINK};
 use serde_json::{Value, json};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use url::form_urlencoded::Serializer;
 
 use super::{Handlers, Request};
@@ -17,6 +22,8 @@ const FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters-applied
 const ARTIFACT_TYPE: &str = "artifactType";
 /// A page ends with the entry that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
+/// Smaller lists of manifests are always sent, whatever others are reading.
+const LARGE_LIST_BYTES: u32 = 256 << 10;
 
 impl Handlers {
     /// Lists the repositories that have a manifest and that the user may list.
@@ -46,39 +53,68 @@ impl Handlers {
         let filter = request.parameter(ARTIFACT_TYPE).map(|filter| filter.replace(' ', "+"));
         let applied = filter.is_some().then(|| (FILTERS_APPLIED, ARTIFACT_TYPE.to_owned()));
         let page = Page { filter, ..Page::parse(&request)? };
+        let budget = Arc::clone(&self.list_bytes);
         let list = move |repository: &Repository| {
             let path = format!("/v2/{}/referrers/{subject}", repository.name);
-            page.fill(&path, &repository.manifest_digests()?, Digest::as_str, |digest| {
-                let referrer = repository.manifest(digest)?.filter(|found| found.subject.as_ref() == Some(&subject));
-                let referrer = referrer.filter(|found| page.filter.is_none() || found.artifact_type == page.filter);
-                Ok(referrer.map(|referrer| referrer.descriptor(digest)))
-            })
+            let (entries, mut headers) =
+                page.fill(&path, &repository.manifest_digests()?, Digest::as_str, |digest| {
+                    let referrer =
+                        repository.manifest(digest)?.filter(|found| found.subject.as_ref() == Some(&subject));
+                    let referrer = referrer.filter(|found| page.filter.is_none() || found.artifact_type == page.filter);
+                    Ok(referrer.map(|referrer| referrer.descriptor(digest)))
+                })?;
+            headers.extend(applied);
+            respond(budget, OCI_INDEX, headers, json!({"schemaVersion": 2, "mediaType": OCI_INDEX}), entries)
         };
-        let (entries, mut headers) = self.storage.read(name, list).await?;
-        headers.extend(applied);
-        Ok(response::json(
-            OCI_INDEX,
-            headers,
-            &json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}),
-        ))
+        self.storage.with_manifests(name, list).await
     }
 
     /// Lists all manifests with their tags.
     pub(super) async fn list_manifests(&self, name: &Name, request: Request<'_>) -> Result<Response> {
+        let budget = Arc::clone(&self.list_bytes);
         let page = Page::parse(&request)?;
         let list = move |repository: &Repository| {
             repository.require()?;
             let path = format!("/v2/{}/_corten/manifests/list", repository.name);
             let tags = repository.tags_by_manifest()?;
-            page.fill(&path, &repository.manifest_digests()?, Digest::as_str, |digest| {
+            let (entries, headers) = page.fill(&path, &repository.manifest_digests()?, Digest::as_str, |digest| {
                 let Some(manifest) = repository.manifest(digest)? else { return Ok(None) };
                 let mut entry = manifest.descriptor(digest);
                 entry["tags"] = tags.get(digest).into_iter().flatten().map(Tag::as_str).collect();
                 Ok(Some(entry))
-            })
+            })?;
+            respond(budget, JSON, headers, json!({"name": repository.name.as_str()}), entries)
         };
-        let (entries, headers) = self.storage.read(name, list).await?;
-        Ok(response::json(JSON, headers, &json!({"name": name.as_str(), "manifests": entries})))
+        self.storage.with_manifests(name, list).await
+    }
+}
+
+/// Responds with a list of manifests. Their annotations can make it large, and a client may never read it.
+fn respond(
+    budget: Arc<Semaphore>,
+    content_type: &str,
+    mut headers: Vec<(HeaderName, String)>,
+    mut document: Value,
+    entries: Vec<Value>,
+) -> Result<Response> {
+    document["manifests"] = Value::Array(entries);
+    let text = document.to_string().into_boxed_str();
+    let excess = u32::try_from(text.len()).unwrap_or(u32::MAX).saturating_sub(LARGE_LIST_BYTES);
+    let busy = |_| Code::TooManyRequests.error("too many large lists are being sent; ask for fewer entries with `n`");
+    let body = Charged { text, _permit: budget.try_acquire_many_owned(excess).map_err(busy)? };
+    headers.push((CONTENT_TYPE, content_type.to_owned()));
+    Ok(response::bytes(StatusCode::OK, headers, Bytes::from_owner(body)))
+}
+
+/// A body that holds its share of the budget until the transport has sent it.
+struct Charged {
+    text: Box<str>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
     }
 }
 

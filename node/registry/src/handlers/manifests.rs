@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use corten_base::try_blocking;
+use corten_image::BlobWriter;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderName, LOCATION};
 
@@ -24,15 +26,16 @@ impl Handlers {
         request: Request<'_>,
     ) -> Result<Response> {
         let read = move |repository: &Repository| {
-            repository.stored(&reference)?.ok_or_else(|| unknown(repository, &reference))
+            let stored = repository.stored(&reference)?.ok_or_else(|| unknown(repository, &reference))?;
+            Ok((stored.file.metadata()?.len(), stored))
         };
-        let Stored { digest, media_type, content } = self.storage.read(name, read).await?;
+        let (size, Stored { digest, media_type, file }) = self.storage.read(name, read).await?;
         let mut headers = content_headers(&digest);
         if request.has_cached(&digest) {
             return Ok(response::empty(StatusCode::NOT_MODIFIED, headers));
         }
         headers.push((CONTENT_TYPE, media_type));
-        Ok(response::bytes(StatusCode::OK, headers, content.into()))
+        Ok(response::file(StatusCode::OK, headers, file, 0..size))
     }
 
     pub(super) async fn put_manifest(
@@ -43,12 +46,14 @@ impl Handlers {
     ) -> Result<Response> {
         let mut tags = tag_parameters(&request)?;
         let mut headers: Vec<_> = tags.iter().map(|tag| (TAG, tag.as_str().to_owned())).collect();
-        let content = self.read_manifest(&mut request).await?;
+        let writer = self.receive_manifest(&mut request).await?;
         let content_type = request.header(CONTENT_TYPE).unwrap_or_default().to_owned();
-        let (storage, collector, limits) =
-            (Arc::clone(&self.storage), Arc::clone(&self.collector), self.limits.clone());
+        let collector = Arc::clone(&self.collector);
+        let grace = self.limits.delete_grace;
         let put = move |repository: &Repository| -> Result<_> {
             let name = &repository.name;
+            let content = std::fs::read(writer.path())?;
+            Manifest::check_complexity(&content)?;
             let digest = match reference {
                 Reference::Tag(tag) => {
                     tags.push(tag);
@@ -58,15 +63,13 @@ impl Handlers {
             };
             let manifest = Manifest::parse(&content_type, &content)?;
             check_references(repository, &manifest)?;
-            storage.check_space(content.len() as u64, limits.min_free_bytes)?;
             // In case the content is stored, but not its record.
-            collector.keep(name, &digest, limits.delete_grace);
-            let stored = Stored { digest, media_type: manifest.media_type.to_owned(), content };
-            repository.put_manifest(&stored, &tags)?;
-            collector.manifest_pushed(name, &stored.digest, &manifest);
-            Ok((stored.digest, manifest.subject))
+            collector.keep(name, &digest, grace);
+            repository.put_manifest(&digest, manifest.media_type, writer, &tags)?;
+            collector.manifest_pushed(name, &digest, &manifest);
+            Ok((digest, manifest.subject))
         };
-        let (digest, subject) = self.storage.write(name, put).await?;
+        let (digest, subject) = self.storage.with_manifests(name, put).await?;
         headers.extend([(LOCATION, format!("/v2/{name}/manifests/{digest}")), (CONTENT_DIGEST, digest.to_string())]);
         headers.extend(subject.map(|subject| (SUBJECT, subject.to_string())));
         Ok(response::empty(StatusCode::CREATED, headers))
@@ -88,20 +91,25 @@ impl Handlers {
             }
             _ => Err(unknown(repository, &reference)),
         };
-        self.storage.write(name, delete).await?;
+        self.storage.with_manifests(name, delete).await?;
         Ok(response::empty(StatusCode::ACCEPTED, Vec::new()))
     }
 
-    async fn read_manifest(&self, request: &mut Request<'_>) -> Result<Vec<u8>> {
-        let (mut content, max_bytes) = (Vec::new(), self.limits.manifest_bytes);
+    /// Writes the body to a temporary file, so that slow and waiting requests hold no memory.
+    async fn receive_manifest(&self, request: &mut Request<'_>) -> Result<BlobWriter> {
+        let mut writer = self.storage.blob_writer().await?;
+        let max_bytes = self.limits.manifest_bytes;
+        let mut size = 0;
         while let Some(chunk) = request.next_chunk(self.limits.stall_timeout, Code::ManifestInvalid).await? {
-            if content.len() + chunk.len() > max_bytes {
+            size += chunk.len();
+            if size > max_bytes {
                 let why = format!("it may have at most {max_bytes} bytes");
                 return Err(Code::ManifestInvalid.error(why).with_status(StatusCode::PAYLOAD_TOO_LARGE));
             }
-            content.extend_from_slice(&chunk);
+            let storage = Arc::clone(&self.storage);
+            writer = try_blocking(move || storage.append(&mut writer, &chunk).map(|()| writer)).await?;
         }
-        Ok(content)
+        Ok(writer)
     }
 }
 

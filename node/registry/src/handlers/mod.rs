@@ -13,6 +13,7 @@ use http::StatusCode;
 use http::header::{CONTENT_LENGTH, ETAG, HeaderName, IF_NONE_MATCH};
 use http::request::Parts;
 use http_body_util::BodyExt;
+use tokio::sync::Semaphore;
 
 use crate::collector::Collector;
 use crate::error::{Code, Result};
@@ -28,6 +29,8 @@ pub(crate) struct Handlers {
     pub(crate) storage: Arc<Storage>,
     pub(crate) collector: Arc<Collector>,
     pub(crate) uploads: Arc<Uploads>,
+    /// One permit for each byte of the large lists that are being sent.
+    pub(crate) list_bytes: Arc<Semaphore>,
     pub(crate) limits: Limits,
 }
 

@@ -1,7 +1,6 @@
 //! Blob uploads, monolithic, chunked and streamed, and cross-repository mounts.
 
 use std::fs::File;
-use std::io::Write;
 use std::sync::Arc;
 
 use corten_base::try_blocking;
@@ -29,9 +28,7 @@ impl Handlers {
         }
         request.parameter("digest-algorithm").as_deref().map_or(Ok(()), Digest::check_algorithm)?;
         let digest = digest_parameter(&request)?;
-        let store = self.storage.store().await?;
-        let writer = try_blocking(move || -> Result<_> { Ok(store.blob_writer()?) }).await?;
-        let upload = self.uploads.start(request.user.name(), name, writer).await?;
+        let upload = self.uploads.start(request.user, name, self.storage.blob_writer().await?).await?;
         let Some(digest) = digest else { return Ok(response::empty(StatusCode::ACCEPTED, progress(name, &upload))) };
         // The client does not know the ID of this upload, so it cannot continue it after a failure.
         let id = upload.id.clone();
@@ -87,7 +84,9 @@ impl Handlers {
         let may_read = |source: &Name| request.user.authorize(Verb::Pull, source.as_str()).is_ok();
         let Some(source) = sources.into_iter().find(may_read) else { return Ok(None) };
         let (collector, grace) = (Arc::clone(&self.collector), self.limits.push_grace);
+        let storage = Arc::clone(&self.storage);
         let link = move |repository: &Repository| -> Result<_> {
+            storage.check_space()?;
             collector.keep(&repository.name, &digest, grace);
             Ok(repository.mount(&digest, &source)?.then_some(digest))
         };
@@ -137,16 +136,13 @@ impl Handlers {
 
     /// Writes to the upload's file. A failure ends the upload.
     async fn write(&self, mut upload: UploadGuard, data: Vec<u8>) -> Result<UploadGuard> {
-        let (storage, uploads, min_free) =
-            (Arc::clone(&self.storage), Arc::clone(&self.uploads), self.limits.min_free_bytes);
+        let storage = Arc::clone(&self.storage);
+        let uploads = Arc::clone(&self.uploads);
         upload.last_active = Instant::now();
         // The guard moves along, so that the next request waits for this write even if this request is cancelled.
-        try_blocking(move || {
-            let space = storage.check_space(data.len() as u64, min_free);
-            match space.and_then(|()| Ok(upload.writer()?.write_all(&data)?)) {
-                Ok(()) => Ok(upload),
-                Err(error) => uploads.end(&mut upload).and(Err::<_, Error>(error)),
-            }
+        try_blocking(move || match upload.writer().and_then(|writer| storage.append(writer, &data)) {
+            Ok(()) => Ok(upload),
+            Err(error) => uploads.end(&mut upload).and(Err::<_, Error>(error)),
         })
         .await
     }

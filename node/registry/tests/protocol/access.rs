@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use corten_image::ImageStore;
+use corten_registry::Limits;
 use futures::stream;
 use serde_json::json;
 
-use crate::common::{Fixture, digest, limits};
+use crate::common::{Fixture, digest};
 
 #[tokio::test]
 async fn every_operation_needs_its_verb() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     let challenge = registry.call("GET", "").user(None).fails(401, "UNAUTHORIZED").await;
     assert_eq!(challenge.header("www-authenticate"), "Basic realm=\"corten\"");
     assert_eq!(challenge.header("docker-distribution-api-version"), "registry/2.0");
@@ -45,7 +46,7 @@ async fn every_operation_needs_its_verb() {
 
 #[tokio::test]
 async fn a_digest_gives_no_access_to_other_blobs_of_the_store() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     let image = registry.image("a/x", "{}", "private").await;
     let manifest = registry.push("a/x", Some("v1"), &image).await;
     let lease = ImageStore::open(registry.dir()).unwrap().temporary_lease().unwrap();
@@ -75,7 +76,7 @@ async fn a_digest_gives_no_access_to_other_blobs_of_the_store() {
 
 #[tokio::test(start_paused = true)]
 async fn the_body_of_an_anonymous_request_is_read_up_to_the_size_of_a_manifest() {
-    let (registry, chunks) = (Fixture::new(limits()), Arc::new(AtomicUsize::new(0)));
+    let (registry, chunks) = (Fixture::new(Limits::default()), Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&chunks);
     let endless = stream::repeat_with(move || {
         counter.fetch_add(1, Ordering::Relaxed);

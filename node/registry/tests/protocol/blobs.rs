@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use corten_image::{DiskReserve, DiskSpace};
 use corten_registry::Limits;
 use futures::{StreamExt, stream};
 
-use crate::common::{Fixture, digest, eventually, limits};
+use crate::common::{Fixture, digest, eventually};
 
 fn chunks<const N: usize>(
     parts: [Result<&'static str, &'static str>; N],
@@ -15,7 +16,7 @@ fn chunks<const N: usize>(
 
 #[tokio::test]
 async fn a_streamed_blob_is_served_whole_and_in_ranges() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     let parts: Vec<String> = (0..100_000).map(|number| format!("{number:07}")).collect();
     let (content, location) = (parts.concat(), registry.upload("a/b").await);
     let patched = registry.call("PATCH", &location).stream(stream::iter(parts).map(Ok)).expect(202).await;
@@ -47,7 +48,7 @@ async fn a_streamed_blob_is_served_whole_and_in_ranges() {
 
 #[tokio::test]
 async fn chunks_must_be_in_order_and_resume_after_an_interruption() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     let location = registry.upload("a").await;
     let chunk = |range, content| registry.call("PATCH", &location).header("content-range", range).body(content);
     assert_eq!(chunk("3-5", "def").fails(416, "BLOB_UPLOAD_INVALID").await.header("range"), "0-0");
@@ -67,7 +68,7 @@ async fn chunks_must_be_in_order_and_resume_after_an_interruption() {
 
 #[tokio::test]
 async fn failed_uploads_leave_nothing() {
-    let registry = Fixture::new(Limits { blob_bytes: 5, ..limits() });
+    let registry = Fixture::new(Limits { blob_bytes: 5, ..Limits::default() });
     let single = |digest: &str| registry.call("POST", &format!("a/blobs/uploads/?digest={digest}"));
     single(&digest("other")).body("abc").fails(400, "DIGEST_INVALID").await;
     single(&format!("sha512:{}", "0".repeat(128))).body("abc").fails(400, "DIGEST_INVALID").await;
@@ -88,15 +89,17 @@ async fn failed_uploads_leave_nothing() {
     for location in locations {
         registry.call("PATCH", &location).fails(404, "BLOB_UPLOAD_UNKNOWN").await;
     }
-    let registry = registry.restart(Limits { min_free_bytes: u64::MAX, ..limits() });
-    registry.call("PATCH", &registry.upload("a").await).body("abc").expect(507).await;
+    let reserve = DiskReserve::new(|capacity| DiskSpace { inodes: 0, ..capacity });
+    let registry = registry.restart(Limits { reserve, ..Limits::default() });
+    registry.call("POST", "a/blobs/uploads/").expect(507).await;
+    registry.call("PUT", "a/manifests/v1").body("{}").expect(507).await;
     assert_eq!(["tmp", "blobs", "leases", "registry"].map(|dir| registry.files(dir).len()), [0; 4]);
 }
 
 #[tokio::test]
 async fn stalled_and_abandoned_uploads_expire() {
     let (stall_timeout, upload_idle_timeout) = (Duration::from_millis(50), Duration::from_secs(600));
-    let registry = Fixture::new(Limits { stall_timeout, upload_idle_timeout, ..limits() });
+    let registry = Fixture::new(Limits { stall_timeout, upload_idle_timeout, ..Limits::default() });
     let location = registry.upload("a").await;
     registry.call("PATCH", &location).stream(chunks([Ok("abc")]).chain(stream::pending())).expect(408).await;
     let advance = async |seconds| {
@@ -116,8 +119,13 @@ async fn stalled_and_abandoned_uploads_expire() {
 #[tokio::test]
 async fn uploads_and_requests_are_limited_per_user() {
     let stall_timeout = Duration::from_millis(50);
-    let registry =
-        Fixture::new(Limits { uploads: 3, uploads_per_user: 2, requests_per_user: 1, stall_timeout, ..limits() });
+    let registry = Fixture::new(Limits {
+        uploads: 3,
+        uploads_per_user: 2,
+        requests_per_user: 1,
+        stall_timeout,
+        ..Limits::default()
+    });
     registry.push_blob("a", "abc").await;
     let start = |user| registry.call("POST", "a/blobs/uploads/").user(user);
     let first = registry.upload("a").await;

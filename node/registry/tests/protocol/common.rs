@@ -1,15 +1,18 @@
 //! A registry without a transport, and its users.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::Random;
-use corten_registry::{Incoming, Limits, Registry, User, Verb};
+use corten_registry::{Incoming, Limits, Prune, Pruned, Registry, User, Verb, Workloads};
 use futures::{Stream, StreamExt};
 use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -26,6 +29,10 @@ impl User for TestUser {
         self.0
     }
 
+    fn tenant(&self) -> &str {
+        self.0.trim_end_matches("-viewer")
+    }
+
     fn authorize(&self, verb: Verb, repository: &str) -> Result<(), String> {
         let namespace = repository.split('/').next();
         let is_viewer = self.0.strip_suffix("-viewer") == namespace && matches!(verb, Verb::Pull | Verb::List);
@@ -33,14 +40,20 @@ impl User for TestUser {
     }
 }
 
+/// The digests that workloads name; `None` while the cluster is unavailable.
+pub(crate) struct Named(pub(crate) Mutex<Option<BTreeSet<String>>>);
+
+impl Workloads for Named {
+    fn named(&self, digests: &BTreeSet<String>) -> std::io::Result<BTreeSet<String>> {
+        self.0.lock().as_ref().map(|named| named & digests).ok_or_else(|| std::io::Error::other("no quorum"))
+    }
+}
+
 pub(crate) struct Fixture {
+    pub(crate) named: Arc<Named>,
     registry: Registry,
     _stop: DropGuard,
     dir: tempfile::TempDir,
-}
-
-pub(crate) fn limits() -> Limits {
-    Limits { min_free_bytes: 0, ..Limits::default() }
 }
 
 impl Fixture {
@@ -50,8 +63,9 @@ impl Fixture {
 
     fn in_dir(dir: tempfile::TempDir, limits: Limits) -> Self {
         let stop = CancellationToken::new();
-        let registry = Registry::start(dir.path().to_owned(), limits, Random::system(), stop.clone());
-        Self { registry, _stop: stop.drop_guard(), dir }
+        let named = Arc::new(Named(Mutex::new(Some(BTreeSet::new()))));
+        let registry = Registry::start(dir.path().to_owned(), limits, named.clone(), Random::system(), stop.clone());
+        Self { named, registry, _stop: stop.drop_guard(), dir }
     }
 
     pub(crate) fn restart(self, limits: Limits) -> Self {
@@ -93,6 +107,10 @@ impl Fixture {
     pub(crate) async fn image(&self, repository: &str, config: &str, layer: &str) -> Value {
         let (config, layer) = (self.push_blob(repository, config).await, self.push_blob(repository, layer).await);
         json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer]})
+    }
+
+    pub(crate) async fn prune(&self, user: &'static str, request: Prune) -> Vec<Pruned> {
+        self.registry.prune(&TestUser(user), &request).await.expect("pruned")
     }
 
     pub(crate) fn stores(&self, content: &str) -> bool {

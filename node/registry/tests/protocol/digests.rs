@@ -6,7 +6,7 @@ use corten_registry::Limits;
 use serde_json::json;
 use sha2::{Digest, Sha384, Sha512};
 
-use crate::common::{Fixture, MANIFEST, digest, eventually, index, limits};
+use crate::common::{Fixture, MANIFEST, digest, eventually, index};
 
 fn sha512(content: &str) -> String {
     format!("sha512:{}", hex::encode(Sha512::digest(content)))
@@ -19,7 +19,7 @@ async fn push_blob(registry: &Fixture, repository: &str, content: &str) -> Strin
 
 #[tokio::test]
 async fn the_last_request_of_an_upload_chooses_the_algorithm() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     for wanted in [sha512("abcdef"), format!("sha384:{}", hex::encode(Sha384::digest("abcdef")))] {
         for (content, status) in [("abcx", 400), ("abcd", 201), ("abcd", 201)] {
             let location = registry.upload("a").await;
@@ -36,7 +36,7 @@ async fn the_last_request_of_an_upload_chooses_the_algorithm() {
 
 #[tokio::test]
 async fn each_digest_of_the_same_content_is_mounted_and_deleted_on_its_own() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     let original = push_blob(&registry, "a/x", "same").await;
     registry.push_blob("a/x", "same").await;
     let mount = |target: &str| registry.call("POST", &format!("{target}/blobs/uploads/?mount={}", sha512("same")));
@@ -51,7 +51,7 @@ async fn each_digest_of_the_same_content_is_mounted_and_deleted_on_its_own() {
 
 #[tokio::test]
 async fn manifests_are_tagged_by_parameter_and_collected() {
-    let registry = Fixture::new(Limits { delete_grace: Duration::ZERO, ..limits() });
+    let registry = Fixture::new(Limits { delete_grace: Duration::ZERO, ..Limits::default() });
     push_blob(&registry, "a", "{}").await;
     let image = json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": {"digest": sha512("{}")}}).to_string();
     let list = index(&[&sha512(&image)]).to_string();

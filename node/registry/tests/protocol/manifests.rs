@@ -3,7 +3,7 @@
 use corten_registry::Limits;
 use serde_json::{Value, json};
 
-use crate::common::{CONFIG, Fixture, INDEX, MANIFEST, digest, index, limits};
+use crate::common::{CONFIG, Fixture, INDEX, MANIFEST, digest, index};
 
 /// Follows the links from a first page, and returns one field of each page.
 async fn pages(registry: &Fixture, path: &str, field: &str) -> Value {
@@ -18,7 +18,7 @@ async fn pages(registry: &Fixture, path: &str, field: &str) -> Value {
 
 #[tokio::test]
 async fn manifests_round_trip_byte_for_byte_and_survive_a_restart() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     let mut image = registry.image("a/b", "{}", "layer").await;
     image["unknown"] = json!([1.50, "é"]);
     image.as_object_mut().unwrap().remove("mediaType");
@@ -28,7 +28,7 @@ async fn manifests_round_trip_byte_for_byte_and_survive_a_restart() {
     let list = index(&[&digest(&text)]);
     registry.push("a/b", Some("all"), &list).await;
 
-    let registry = registry.restart(limits());
+    let registry = registry.restart(Limits::default());
     for path in ["a/b/manifests/v1", &put.header("location")] {
         let got = registry.call("GET", path).expect(200).await;
         assert_eq!([&got.body, &got.header("content-type")], [&text, docker]);
@@ -44,7 +44,7 @@ async fn manifests_round_trip_byte_for_byte_and_survive_a_restart() {
 
 #[tokio::test]
 async fn invalid_manifests_are_rejected() {
-    let registry = Fixture::new(Limits { manifest_bytes: 1000, ..limits() });
+    let registry = Fixture::new(Limits { manifest_bytes: 1000, ..Limits::default() });
     let image = registry.image("a", "{}", "layer").await;
     let put = |path: &str, body: &str| registry.call("PUT", path).body(body);
     put("a/manifests/v1", "blablabla").fails(400, "MANIFEST_INVALID").await;
@@ -62,7 +62,7 @@ async fn invalid_manifests_are_rejected() {
 
 #[tokio::test]
 async fn tags_and_repositories_are_paginated_and_deleted() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     for repository in ["b/x", "a-b", "a/x"] {
         registry.push(repository, Some("v1"), &registry.image(repository, "{}", "layer").await).await;
     }
@@ -94,7 +94,7 @@ async fn tags_and_repositories_are_paginated_and_deleted() {
 
 #[tokio::test]
 async fn referrers_are_listed_and_filtered_before_their_subject_exists() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     let (subject, sbom) = (digest("subject"), "application/spdx+json");
     let path = format!("a/referrers/{subject}");
     let none = registry.call("GET", &path).expect(200).await;
@@ -134,7 +134,7 @@ async fn referrers_are_listed_and_filtered_before_their_subject_exists() {
 
 #[tokio::test]
 async fn only_non_distributable_layers_with_urls_may_be_missing() {
-    let registry = Fixture::new(limits());
+    let registry = Fixture::new(Limits::default());
     let mut image = registry.image("a", "{}", "layer").await;
     registry.push_blob("b", "external").await;
     let (foreign, urls) = ("application/vnd.oci.image.layer.nondistributable.v1.tar", ["https://layers.invalid/1"]);
@@ -148,4 +148,22 @@ async fn only_non_distributable_layers_with_urls_may_be_missing() {
         registry.call("PUT", "a/manifests/v1").body(&image.to_string()).expect(status).await;
     }
     registry.call("GET", &format!("a/blobs/{}", digest("external"))).fails(404, "BLOB_UNKNOWN").await;
+}
+
+#[tokio::test]
+async fn annotations_cannot_exhaust_memory() {
+    let registry = Fixture::new(Limits { list_bytes: 1 << 20, ..Limits::default() });
+    let mut document = index(&[]);
+    document["annotations"] = (0..70_000).map(|number| (number.to_string(), "")).collect();
+    registry.call("PUT", "a/manifests/many").body(&document.to_string()).fails(413, "MANIFEST_INVALID").await;
+    assert_eq!(registry.files("tmp").len(), 0);
+
+    document["annotations"] = json!({"a": "x".repeat(1 << 20)});
+    registry.push("a", None, &document).await;
+    registry.push("b", None, &index(&[])).await;
+    let unread = registry.call("GET", "a/_corten/manifests/list").send().await;
+    registry.call("GET", "a/_corten/manifests/list").expect(429).await;
+    registry.call("GET", "b/_corten/manifests/list").expect(200).await;
+    drop(unread);
+    registry.call("GET", "a/_corten/manifests/list").expect(200).await;
 }

@@ -231,6 +231,24 @@ fn images_in_use_survive_rmi_and_prune() -> Result<()> {
     fails(&host, &format!("docker rmi {busybox}"), "image is being used by stopped container")?;
     assert_eq!(host.sh(&format!("docker rmi -f {busybox}"))?, format!("Deleted: {busybox}"));
     assert_eq!(host.sh("docker start -a first")?, "again");
+
+    // Only an old ReplicaSet names the first version, by digest as compose does.
+    let old = host.sh("echo 1 > file; tar c file | docker import - localhost/app:1")?;
+    let corten = |args: &[&str]| host.sandbox.corten_image(args).args(["--data-dir"]).args([host.sandbox.data_dir()]);
+    let listed = corten(&["ls", "-o", "json"]).run()?;
+    let pinned = listed.split('"').find(|name| name.starts_with("localhost/app@")).context("no digest")?;
+    host.sh(&format!(
+        "kubectl create deployment app --replicas=0 --image={pinned}
+        kubectl wait --for=jsonpath={{.status.observedGeneration}}=1 deployment/app
+        echo 2 > file; tar c file | docker import - localhost/app:1
+        kubectl set image deployment/app '*=localhost/app:1'
+        docker tag localhost/app:1 spare; docker system prune -af"
+    ))?;
+    fails(&host, &format!("docker rmi {old}"), "(must be forced) - replicasets/default/app-")?;
+    fails(&host, "docker rmi localhost/app:1", "deployments/default/app names the image")?;
+    host.sh("docker rmi spare; docker rmi -f localhost/app:1")?;
+    assert!(corten(&["rm", &old]).fail()?.contains("use --force"));
+    assert_eq!(corten(&["rm", "--force", &old]).run()?, format!("Removed {old}\n"));
     Ok(())
 }
 

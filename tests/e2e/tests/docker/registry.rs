@@ -49,6 +49,9 @@ impl Client<'_> {
             .env("CURL_CA_BUNDLE", &ca)
             .env("NO_PROXY", "*")
             .env("no_proxy", "*")
+            .env("CORTEN", self.server.program())
+            .env("RUN", self.server.run_dir())
+            .env("DATA", self.server.data_dir())
             .env("R", self.registry())
             .env("BUSYBOX", self.tools.join("busybox.tar"))
             .env("IMAGES", self.server.data_dir().join("images"));
@@ -99,13 +102,19 @@ fn a_pushed_image_runs_on_every_node() -> Result<()> {
 
     import_busybox(worker, &tools, &format!("{app}:1"))?;
     run(server, "imported", worker, &format!("{app}:1"), Some("Always"), "none")?;
+    worker
+        .corten_image(["tag", &format!("{app}:1"), "localhost/spare", "--data-dir"])
+        .args([worker.data_dir()])
+        .run()?;
+    let error = worker.corten_image(["rm", &format!("{app}:1"), "--data-dir"]).args([worker.data_dir()]).fail()?;
+    ensure!(error.contains("pods/default/imported names it"), "{error}");
     let push = |version: u8| {
         laptop.sh(&format!("crane mutate $R/team/base --env VERSION={version} -t {app}:1 >&2; crane digest {app}:1"))
     };
     laptop.sh("kubectl create namespace team; login ci edit; crane push $BUSYBOX $R/team/base")?;
     let first = push(1)?;
     run(server, "first-on-server", server, &format!("{app}:1"), None, "1")?;
-    run(server, "first-on-worker", worker, &format!("{app}:1"), Some("Always"), "1")?;
+    run(server, "first-on-worker", worker, &format!("{app}:1"), None, "1")?;
     push(2)?;
     run(server, "present", worker, &format!("{app}:1"), None, "1")?;
     run(server, "second-on-server", server, &format!("{app}:1"), Some("Always"), "2")?;
@@ -200,6 +209,9 @@ fn the_docker_api_pulls_as_the_node_and_pushes_as_the_user() -> Result<()> {
     let Some(host) = Host::start()? else { return Ok(()) };
     let client = Client { machine: &host.sandbox, server: &host.sandbox, tools: &host.tools };
     let script = r#"kubectl create namespace team
+        echo FROM busybox | DOCKER_BUILDKIT=0 docker build -t $R/team/app:1 -t other.test/app -t app - > built
+        grep -q "registry has $R/team/app:1, pods run that" built
+        same "$(grep -o "instead of the registry's [^,]*" built)" "instead of the registry's other.test/app:latest"
         docker tag busybox $R/team/app:1
         fails 'no basic auth credentials' docker push $R/team/app:1
         login ci corten:registry-editor
@@ -220,4 +232,72 @@ fn the_docker_api_pulls_as_the_node_and_pushes_as_the_user() -> Result<()> {
         fails "$R/v2/team/external: 404 not found" docker pull $R/team/external
         same "$(grep -c 127.0.0.1:1/ error)" 0"#;
     client.sh(&format!("export DOCKER_HOST='unix://{}'; {script}", host.socket().display())).map(drop)
+}
+
+#[test]
+fn a_full_registry_evicts_nothing_and_prunes_only_what_no_workload_names() -> Result<()> {
+    let Some((tools, server)) = Sandbox::tool("CORTEN_DOCKER").zip(Sandbox::new()) else { return Ok(()) };
+    // Pushes stop at 550 MiB. The disk is mostly empty, so it takes little memory.
+    server.limit_disk(640)?;
+    server.up().args(["--detach", "--eviction-hard=nodefs.available<440Mi"]).run()?;
+    let client = Client { machine: &server, server: &server, tools: &tools };
+    client.sh(r#"kubectl create namespace team; login ci edit; crane push $BUSYBOX $R/team/base
+        truncate -s 300M zeros; tar cf - zeros | gzip -1 > zeros.tgz
+        crane mutate $R/team/base --append zeros.tgz -t $R/team/bomb"#)?;
+    create(&server, "bomb", &server, &format!("{}/team/bomb", client.registry()), None)?;
+    expect_status(&server, "bomb", "453 must stay free")?;
+    client.sh(r#"kubectl delete pod bomb
+        push() { head -c $1 /dev/urandom > file; tar cf layer.tar file; crane mutate $R/team/base --append layer.tar -t $R/team/app; }
+        for version in replicaset revision cronjob unused current; do push 1M; echo $R/team/app@$(crane digest $R/team/app) > $version; done
+        kubectl create deployment web --replicas=0 --image=$(cat replicaset)
+        kubectl create deployment db --replicas=0 --image=$(cat revision) --dry-run=client -o yaml |
+            sed 's/Deployment/StatefulSet/; /strategy/d' | kubectl create -f -
+        kubectl wait --for=jsonpath={.status.observedGeneration}=1 deployment/web statefulset/db
+        kubectl set image deployment/web statefulset/db "*=$R/team/app"
+        kubectl create cronjob report --schedule='0 0 29 2 *' --image=$(cat cronjob)
+
+        # Each fits, but not all together.
+        for number in 1 2 3 4 5 6 7 8; do
+            upload=$(as ci -X POST -o /dev/null -w '%header{location}' https://$R/v2/team/app/blobs/uploads/)
+            echo https://$R$upload >> uploads
+        done
+        for upload in $(cat uploads); do head -c 14M /dev/zero | as ci -X PATCH -T - -o /dev/null -w '%{http_code}\n' $upload >> codes & done
+        wait
+        same "$(sort -u codes | xargs)" '202 507'
+        test $(df -m --output=avail $DATA | tail -1) -ge 549
+        fails 'corten registry prune' push 90M
+
+        $CORTEN registry ls > usage
+        grep -Eq '^team/app +1 +5 ' usage; grep -q 'refuses pushes below 550.0 MiB' usage
+        $CORTEN image ls --data-dir $DATA 2>&1 | grep 'corten registry ls'
+        login reader view
+        for account in ci reader; do
+            cp $KUBECONFIG $account.yaml
+            kubectl --kubeconfig $account.yaml config set-credentials $account --token $(cat $account.token)
+            kubectl --kubeconfig $account.yaml config set-context --current --user $account
+        done
+        fails 'in which you may delete' $CORTEN registry prune team --kubeconfig reader.yaml
+        same "$R/$($CORTEN registry prune --dry-run --data-dir $DATA | grep @)" $(cat unused)
+        same "$R/$($CORTEN registry prune --kubeconfig ci.yaml | grep @)" $(cat unused)
+        fails MANIFEST_UNKNOWN crane manifest $(cat unused)
+        same "$(kubectl get nodes -o 'jsonpath={..conditions[?(@.type=="DiskPressure")].status}')" False
+
+        # Another service account has no uploads of its own.
+        as ci -X POST "https://$R/v2/team/app/blobs/uploads/?n=[1-256]" > /dev/null
+        login second edit
+        as second -X POST https://$R/v2/team/app/blobs/uploads/ | grep TOOMANYREQUESTS
+
+        # The node's copy of one image becomes the last.
+        for version in replicaset revision; do docker -H unix://$RUN/docker.sock pull $(cat $version); done
+        as ci -f -X DELETE https://$R/v2/team/app/manifests/$(cut -d@ -f2 revision)
+        kubectl delete cronjob report"#)?;
+
+    server.kill()?;
+    let collect = ["--image-gc-high-threshold=1", "--image-gc-low-threshold=0", "--minimum-image-ttl-duration=0"];
+    server.up().args(["--detach", "--registry-retention=1s"]).args(collect).run()?;
+    eventually("retention and image garbage collection", TIMEOUT, || {
+        client.sh(r#"fails MANIFEST_UNKNOWN crane manifest $(cat cronjob)
+            same "$($CORTEN image ls -o json --data-dir $DATA | grep -o "$R[^\"]*")" $(cat revision)"#)
+    })?;
+    client.sh("for version in replicaset current; do crane validate --remote $(cat $version); done").map(drop)
 }

@@ -9,12 +9,15 @@ use async_trait::async_trait;
 use corten_agent::ports::{self, Image, PortError, SharedPull, SharedResponse};
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_client::Informer;
-use corten_image::{ClusterRegistry, ImageRef, ImageStore, PullOptions, Registries};
+use corten_image::{ClusterRegistry, ImageKeys, ImageRef, ImageStore, ImageUsers, Origin, PullOptions, Registries};
 use corten_pki::NodePki;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::Containers;
-use super::images::{image, port_error, pull_failed};
+use super::images::{image, port_error, pull_failed, store_call};
+use crate::image_users;
 use crate::node::servers::api_servers;
 use crate::registry::{NAMES_DOCUMENT, RegistryNames};
 
@@ -22,6 +25,8 @@ use crate::registry::{NAMES_DOCUMENT, RegistryNames};
 const NAMES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that each server has to say whether it has an image.
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for all servers to say whether they have an image that this node has too. Evictions wait for it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 const EXTERNAL_RUNTIME: &str = "this node's external runtime does not use the node's credentials for the cluster's \
     registry: configure it to trust the cluster's CA, and give the pod imagePullSecrets with a token";
 
@@ -52,7 +57,7 @@ impl Containers {
         let (host, port) = uri.host().zip(uri.port_u16()).with_context(|| format!("{url} has no host or port"))?;
         let images = Arc::new(ClusterImages {
             local: Arc::clone(&self.images),
-            store: self.builtin_images.as_ref().map(|images| images.store.clone()),
+            store: self.builtin_images.as_ref().map(|images| images.pull_store()),
             registry: ClusterRegistry::new(host.to_owned(), port, pki.peer_tls()?, pki.ca().pem())?,
             pki: pki.clone(),
             slices,
@@ -111,6 +116,37 @@ impl ClusterImages {
         result.unwrap_or_else(|| Ok(Some(self.registry.clone())))
     }
 
+    /// Whether a server confirms that it has the image.
+    async fn is_pushed(&self, reference: &ImageRef) -> bool {
+        let registries = self.registries(reference.registry());
+        let lookups: FuturesUnordered<_> =
+            registries.iter().map(|registry| Box::pin(registry.confirms(reference))).collect();
+        tokio::time::timeout(CONFIRM_TIMEOUT, lookups.any(std::future::ready)).await.unwrap_or(false)
+    }
+
+    /// Whether a name may be in the cluster's registry, judging without the network.
+    fn may_be_in_registry(&self, reference: &ImageRef) -> bool {
+        let names = self.names.lock();
+        let name = reference.registry();
+        self.registry.may_be(name)
+            && (names.is_empty() || self.registry.has_port_of(name) || self.registry.has_name(name, &names))
+    }
+
+    /// Whether an image can be pulled again. That is assumed for other registries than the cluster's.
+    async fn is_replaceable(&self, image: &ImageKeys) -> bool {
+        for name in &image.pulled_as {
+            if self.registry.has_port_of(name.registry()) && !self.is_pushed(name).await {
+                return false;
+            }
+        }
+        !image.is_local
+    }
+
+    /// Returns the objects that name these images.
+    pub(crate) async fn users(&self, images: &[ImageKeys]) -> std::io::Result<ImageUsers> {
+        image_users::find(&self.client, images).await
+    }
+
     /// Parses a reference if it names the cluster's registry.
     async fn in_registry(&self, reference: &str) -> Option<ImageRef> {
         let reference: ImageRef = reference.parse().ok()?;
@@ -166,6 +202,44 @@ impl ports::Images for ClusterImages {
 
     async fn remove(&self, id: &str) -> Result<(), PortError> {
         self.local.remove(id).await
+    }
+
+    async fn still_needed(&self, ids: &[String]) -> Result<Vec<(String, String)>, PortError> {
+        let Some(store) = self.store.clone().filter(|_| !ids.is_empty()) else { return Ok(Vec::new()) };
+        let (mut images, pinned) = store_call(move || Ok((store.image_keys()?, store.pinned_images()?))).await?;
+        let in_docker = ids.iter().filter(|id| pinned.contains_key(*id));
+        let mut needed: Vec<_> = in_docker.map(|id| (id.clone(), "a Docker container uses it".to_owned())).collect();
+        let is_ours = |name: &ImageRef| self.registry.has_port_of(name.registry());
+        images.retain(|id, image| ids.contains(id) && (image.is_local || image.pulled_as.iter().any(is_ours)));
+        let users = self.users(&images.values().cloned().collect::<Vec<_>>()).await;
+        let deadline = tokio::time::Instant::now() + CONFIRM_TIMEOUT;
+        for (id, image) in images {
+            let why = match users.as_ref().map(|users| image.user(users)) {
+                Ok(None) => continue,
+                Ok(Some(user)) => format!("{user} names it"),
+                Err(error) => format!("its users are unknown ({error})"),
+            };
+            if tokio::time::timeout_at(deadline, self.is_replaceable(&image)).await != Ok(true) {
+                needed.push((id, format!("{why}, and this may be its last copy; use `corten image rm --force`")));
+            }
+        }
+        Ok(needed)
+    }
+
+    async fn may_be_superseded(&self, reference: &str) -> bool {
+        let name =
+            reference.parse::<ImageRef>().ok().filter(|name| name.digest().is_none() && self.may_be_in_registry(name));
+        let Some((name, store)) = name.zip(self.store.clone()) else { return false };
+        store_call(move || Ok(store.origin_of(&name))).await.is_ok_and(|origin| origin == Some(Origin::Imported))
+    }
+
+    async fn is_superseded(&self, reference: &str) -> bool {
+        if self.may_be_superseded(reference).await
+            && let Some(name) = self.in_registry(reference).await
+        {
+            return self.is_pushed(&name).await;
+        }
+        false
     }
 
     async fn sweep(&self) -> Result<(), PortError> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use corten_agent::ports::{self, Image, PodState, PortError, SharedPull, SharedResponse};
-use corten_image::{Error, ImageRef, ImageStore, Origin, PeerPull, PeerResponse, PullOptions};
+use corten_image::{DiskReserve, Error, ImageRef, ImageStore, Origin, PeerPull, PeerResponse, PullOptions};
 
 use crate::node::config::LoadRegistries;
 use crate::node::peers::Peers;
@@ -14,6 +14,7 @@ use crate::node::peers::Peers;
 /// Implements the `Images` port.
 pub(crate) struct Images {
     pub(crate) store: ImageStore,
+    pub(crate) reserve: DiskReserve,
     /// Runtime of the CRI socket's pods, whose images the agent's garbage collection must not remove.
     pub(crate) cri_runtime: Option<Arc<dyn ports::Runtime>>,
     pub(crate) node_name: String,
@@ -24,6 +25,11 @@ pub(crate) struct Images {
 }
 
 impl Images {
+    /// Returns the store for the pulls of pods.
+    pub(super) fn pull_store(&self) -> ImageStore {
+        self.store.clone().with_reserve(self.reserve.clone())
+    }
+
     /// Starts to share imported images. Only the first call has an effect.
     pub(crate) fn share_with(&self, peers: Peers) {
         self.peers.get_or_init(|| peers);
@@ -99,7 +105,7 @@ impl ports::Images for Images {
         let load = Arc::clone(&self.load_registries);
         let registries = store_call(move || load()).await.map_err(pull_failed)?;
         let options = PullOptions { registries, login: credential.cloned(), ..PullOptions::default() };
-        self.store.pull(&reference, options).await.map(image).map_err(port_error).map_err(pull_failed)
+        self.pull_store().pull(&reference, options).await.map(image).map_err(port_error).map_err(pull_failed)
     }
 
     async fn list(&self) -> Result<Vec<Image>, PortError> {
@@ -152,7 +158,7 @@ impl ports::Images for Images {
             let imported = store_call(move || store.find_import(&reference)).await.map_err(pull_failed)?;
             return Ok(imported.map_or(SharedPull::Disabled, |stored| found(stored, self.node_name.clone())));
         };
-        let pulled = Box::pin(peers.client.pull(&self.store, &reference, ready)).await;
+        let pulled = Box::pin(peers.client.pull(&self.pull_store(), &reference, ready)).await;
         Ok(match pulled.map_err(port_error).map_err(pull_failed)? {
             PeerPull::Local(stored) => found(stored, self.node_name.clone()),
             PeerPull::Copied(stored, node) => found(stored, node),

@@ -58,8 +58,16 @@ async fn open_builtin(config: &NodeConfig, builtin: &BuiltinRuntime, limits: Res
     let (agent_dir, load_registries) = (config.agent_dir.clone(), Arc::clone(&builtin.load_registries));
     let runtime = Arc::new(Runtime::new(Arc::clone(&engine), store.clone()));
     let (node_name, peers) = (config.network.node_name.clone(), OnceLock::new());
-    let images =
-        Arc::new(Images { store, cri_runtime: cri_runtime.clone(), node_name, agent_dir, load_registries, peers });
+    let reserve = crate::disk_reserve::for_pulls(config.settings.eviction.clone());
+    let images = Arc::new(Images {
+        store,
+        reserve,
+        cri_runtime: cri_runtime.clone(),
+        node_name,
+        agent_dir,
+        load_registries,
+        peers,
+    });
     Ok(Containers {
         runtime,
         engine: Some(engine),

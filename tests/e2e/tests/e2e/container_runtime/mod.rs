@@ -341,6 +341,8 @@ fn query_cri_server(sandbox: &Sandbox) -> Result<()> {
     let id = container(sandbox)?.0;
     let ip = get(sandbox, &["pod/web"])?["status"]["podIP"].as_str().context("no address")?.to_owned();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    sandbox.import("v2")?;
+    kubectl(sandbox, &["create", "deployment", "idle", "--replicas=0", "--image=localhost/testbox:v2"])?;
     let stream = runtime.block_on(as_crictl(&socket, &id, &ip))?;
 
     // A streaming URL is valid only once, and only on the node.
@@ -403,6 +405,11 @@ async fn as_crictl(socket: &Path, id: &str, ip: &str) -> Result<String> {
     let request = RemoveImageRequest { image: Some(ImageSpec { image: name, ..ImageSpec::default() }) };
     let refused = images.remove_image(request).await.err().context("an image in use was removed")?;
     ensure!(refused.code() == Code::FailedPrecondition, "{refused}");
+    let request =
+        RemoveImageRequest { image: Some(ImageSpec { image: "localhost/testbox:v2".into(), ..ImageSpec::default() }) };
+    let refused =
+        images.remove_image(request).await.err().context("the last copy of a workload's image was removed")?;
+    ensure!(refused.message().contains("deployments/demo/idle names it"), "{refused}");
 
     let request = StopPodSandboxRequest { pod_sandbox_id: found[0].pod_sandbox_id.clone() };
     let refused = runtime.stop_pod_sandbox(request).await.err().context("a pod managed by the agent was stopped")?;

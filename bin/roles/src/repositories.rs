@@ -1,0 +1,61 @@
+//! `/corten/v1/repositories`: GET measures this server's registry, and POST prunes it. RBAC applies to each repository.
+
+use std::sync::Arc;
+
+use corten_agent::settings::parse_duration;
+use corten_api::status::Status;
+use corten_apiserver::{RouteRequest, Server};
+use corten_registry::{Prune, Registry};
+pub use corten_registry::{Pruned, RepositoryUsage, Usage, stored_bytes};
+use futures::FutureExt;
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::registry::ClusterUser;
+
+/// Name of the route under `/corten/v1/`.
+pub const ROUTE: &str = "repositories";
+
+pub(crate) fn serve(server: &Arc<Server>, registry: Arc<Registry>, server_name: String) {
+    let weak = Arc::downgrade(server);
+    server.add_route(ROUTE, move |request| {
+        let user = weak.upgrade().map(|server| ClusterUser(server.caller(request.user.clone())));
+        let registry = Arc::clone(&registry);
+        let server_name = server_name.clone();
+        async move {
+            let user = user.filter(|_| request.path.is_empty()).ok_or_else(Status::no_such_path)?;
+            let mut document = handle(&registry, &user, &request).await?;
+            document["server"] = server_name.into();
+            Ok(request.respond(&document))
+        }
+        .boxed()
+    });
+}
+
+async fn handle(registry: &Registry, user: &ClusterUser, request: &RouteRequest) -> Result<Value, Status> {
+    match request.method {
+        Method::GET => Ok(json!(registry.usage(user).await.map_err(Status::internal)?)),
+        Method::POST => {
+            let pruned = registry.prune(user, &parse(&request.query)?).await.map_err(Status::internal)?;
+            Ok(json!({"repositories": pruned}))
+        }
+        _ => Err(Status::method_not_allowed()),
+    }
+}
+
+fn parse(query: &str) -> Result<Prune, Status> {
+    let mut prune = Prune::default();
+    for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        match &*name {
+            "prefix" => prune.prefix = Some(value.trim_end_matches('/').to_owned()),
+            "olderThan" => prune.older_than = parse_duration(&value).map_err(Status::bad_request)?,
+            "dryRun" => prune.dry_run = true,
+            _ => {
+                return Err(Status::bad_request(format!(
+                    "unknown parameter {name:?}: use prefix, olderThan and dryRun"
+                )));
+            }
+        }
+    }
+    Ok(prune)
+}

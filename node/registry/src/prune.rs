@@ -1,0 +1,172 @@
+//! Removes manifests that have no tag and that no workload names, on request or after the retention period.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use corten_base::Clock;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Result;
+use crate::graph::{Digests, Graph};
+use crate::handlers::Handlers;
+use crate::names::{Digest, Name};
+use crate::repository::Repository;
+use crate::{Registry, User, Verb};
+
+const MAX_RETENTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
+const MIN_RETENTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request to prune.
+#[derive(Clone, Debug, Default)]
+pub struct Prune {
+    /// A repository, or the first components of several; `None` for all in which the user may delete.
+    pub prefix: Option<String>,
+    /// Keeps the manifests that were pushed or had a tag within this time.
+    pub older_than: Duration,
+    /// Only reports.
+    pub dry_run: bool,
+}
+
+/// The result for one repository.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Pruned {
+    /// Its name.
+    pub repository: String,
+    /// Digests of the removed manifests.
+    pub manifests: Vec<String>,
+    /// Size of the removed blobs. Those that another repository or an image of the node has stay on the disk.
+    pub bytes: u64,
+    /// Number of manifests that only workloads kept.
+    pub in_use: usize,
+    /// Why it could not be pruned.
+    pub error: Option<String>,
+}
+
+/// How long manifests without a tag are kept.
+#[derive(Clone, Copy)]
+struct Policy {
+    /// After they lost their tag.
+    untagged: Duration,
+    /// After a push by digest.
+    never_tagged: Duration,
+    /// After a push by digest, if an older index lists them. A new one may be about to.
+    push_grace: Duration,
+}
+
+/// The time since a manifest was pushed, and since it lost a tag.
+struct Age {
+    pushed: Duration,
+    untagged: Option<Duration>,
+}
+
+impl Registry {
+    /// Prunes the selected repositories in which the user may delete.
+    pub async fn prune(&self, user: &dyn User, request: &Prune) -> io::Result<Vec<Pruned>> {
+        let push_grace = self.handlers.limits.push_grace;
+        let policy =
+            Policy { untagged: request.older_than, never_tagged: request.older_than.max(push_grace), push_grace };
+        let mut results = Vec::new();
+        for name in self.repositories(user, Verb::Delete).await? {
+            if request.prefix.as_ref().is_none_or(|prefix| format!("{name}/").starts_with(&format!("{prefix}/"))) {
+                results.push(prune(&self.handlers, &name, policy, request.dry_run).await);
+            }
+        }
+        Ok(results)
+    }
+}
+
+/// Removes the manifests that lost their tags more than `retention` ago, until it is dropped.
+pub(crate) async fn enforce_retention(handlers: Arc<Handlers>, retention: Duration) {
+    let policy = Policy { untagged: retention, never_tagged: Duration::MAX, push_grace: handlers.limits.push_grace };
+    loop {
+        tokio::time::sleep((retention / 4).clamp(MIN_RETENTION_INTERVAL, MAX_RETENTION_INTERVAL)).await;
+        let names = handlers.storage.repositories(|_| Ok(true)).await;
+        let names = names.inspect_err(|error| tracing::warn!(error = error.message, "cannot list the repositories"));
+        for name in names.unwrap_or_default() {
+            if let Some(error) = prune(&handlers, &name, policy, false).await.error {
+                tracing::warn!(repository = %name, error, "cannot apply --registry-retention");
+            }
+        }
+    }
+}
+
+async fn prune(handlers: &Handlers, name: &Name, policy: Policy, dry_run: bool) -> Pruned {
+    let collector = Arc::clone(&handlers.collector);
+    let work = move |repository: &Repository| {
+        let graph = Graph::read(repository)?;
+        // File times come from the system's clock.
+        let ages = ages(repository, &graph, Clock::system().now().into())?;
+        let expired = graph.unreferenced(&expired(&graph, &ages, policy));
+        let unused = graph.unused(&expired, &*collector.workloads)?;
+        let garbage = collector.garbage(repository, &graph, unused, Digests::new())?;
+        let bytes = repository.size_of(&garbage.blobs)?;
+        let manifests: Vec<_> = garbage.manifests.iter().map(Digest::to_string).collect();
+        if !dry_run && !manifests.is_empty() {
+            garbage.remove(repository)?;
+            tracing::info!(repository = %repository.name, manifests = manifests.len(), bytes, "pruned untagged manifests");
+        }
+        Ok(Pruned { in_use: expired.len() - manifests.len(), manifests, bytes, ..Pruned::default() })
+    };
+    let result = handlers.storage.with_manifests(name, work).await;
+    let pruned = result.unwrap_or_else(|error| Pruned { error: Some(error.message), ..Pruned::default() });
+    Pruned { repository: name.to_string(), ..pruned }
+}
+
+fn ages(repository: &Repository, graph: &Graph, now: SystemTime) -> Result<BTreeMap<Digest, Age>> {
+    let since = |time| now.duration_since(time).unwrap_or_default();
+    let mut ages = BTreeMap::new();
+    for digest in &graph.manifests {
+        let untagged = repository.untagged_at(digest)?.map(since);
+        ages.insert(digest.clone(), Age { pushed: since(repository.pushed_at(digest)?), untagged });
+    }
+    Ok(ages)
+}
+
+/// Returns the manifests that their age does not protect.
+fn expired(graph: &Graph, ages: &BTreeMap<Digest, Age>, policy: Policy) -> Digests {
+    // The time since the last push of a manifest's index or subject.
+    let mut parents: BTreeMap<&Digest, Duration> = BTreeMap::new();
+    for (digest, age) in ages {
+        for dependent in graph.dependents.get(digest).into_iter().flatten() {
+            parents.entry(dependent).and_modify(|newest| *newest = age.pushed.min(*newest)).or_insert(age.pushed);
+        }
+    }
+    let is_expired = |digest: &Digest, age: &Age| match (age.untagged, parents.get(digest)) {
+        (Some(untagged), _) => untagged >= policy.untagged,
+        (None, Some(parent)) => age.pushed >= policy.push_grace.min(*parent) || graph.referrers.contains(digest),
+        (None, None) => age.pushed >= policy.never_tagged,
+    };
+    ages.iter().filter(|(digest, age)| is_expired(digest, age)).map(|(digest, _)| digest.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_counts_from_the_loss_of_the_tag_and_spares_pushes_in_progress() {
+        let digest = |name: &str| Digest::of(name.as_bytes());
+        let seconds = Duration::from_secs;
+        // Name, seconds since the push and since the loss of the tag, and whether it has expired.
+        let rows = [
+            ("index", 30, Some(20), true),
+            ("child", 31, None, true),
+            ("child of the next index too", 5, None, false),
+            ("just replaced", 9000, Some(5), false),
+            ("pushed by digest", 9000, None, false),
+        ];
+        let mut graph = Graph::default();
+        graph.dependents.insert(digest("index"), vec![digest(rows[1].0), digest(rows[2].0)]);
+        let ages = rows.map(|(name, pushed, untagged, _)| {
+            (digest(name), Age { pushed: seconds(pushed), untagged: untagged.map(seconds) })
+        });
+        let policy = Policy { untagged: seconds(10), never_tagged: Duration::MAX, push_grace: seconds(3600) };
+        let expired = expired(&graph, &ages.into(), policy);
+        for (name, .., is_expired) in rows {
+            assert_eq!(expired.contains(&digest(name)), is_expired, "{name}");
+        }
+    }
+}
