@@ -23,3 +23,4 @@ mod translate;
 
 pub use commands::{Arguments, Connection, Host, run};
 pub use images::{BuildRequest, Images, LocalImage};
+pub use load::check::check_file;

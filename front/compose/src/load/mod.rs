@@ -4,6 +4,7 @@
 //! selects the services.
 
 mod budget;
+pub(crate) mod check;
 mod dotenv;
 mod files;
 mod interpolate;

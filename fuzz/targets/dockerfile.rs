@@ -1,0 +1,17 @@
+//! A Dockerfile is planned or refused in bounded time and memory, and so is the same text as an ignore file.
+#![no_main]
+
+use std::path::Path;
+
+use corten_build::{Patterns, check_dockerfile};
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|input: &[u8]| {
+    if let Some(location) = check_dockerfile(input).err().and_then(|error| error.location) {
+        assert!((1..=location.end_line).contains(&location.line), "{location:?}");
+    }
+    if let Ok(patterns) = Patterns::parse(input) {
+        assert!(!patterns.matches(Path::new("")), "the context itself is never ignored");
+        let _ = patterns.matches(Path::new("src/é/main.rs"));
+    }
+});
