@@ -91,9 +91,10 @@ impl Sandbox {
     }
 }
 
-/// A zombie has no namespaces.
+/// A thread that has exited has no namespaces. The last one, which need not be the first, releases the process's files.
 fn is_alive(pid: i32) -> bool {
-    Path::new(&format!("/proc/{pid}/ns/net")).exists()
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.any(|thread| thread.path().join("ns/net").exists())
 }
 
 fn wait_for_exit(pid: i32, timeout: Duration) -> Result<()> {
