@@ -147,6 +147,8 @@ pub(super) fn restore_on_a_new_machine(application: &mut Application, spare: usi
 /// The third server and its disk are gone. Its database must not start again empty.
 pub(super) fn replace_a_lost_machine(application: &mut Application, spare: usize) -> Result<()> {
     application.lan.hosts[2].power_off()?;
+    // Sandboxes share a file system, on which the new machine would find the volume.
+    application.lan.hosts[2].corten("reset", ["--yes"]).run()?;
     let database = application.lose_disk("node-3")?;
     application.lan.hosts.swap(2, spare);
     application.lan.hosts[2].rename("node-3");
