@@ -9,6 +9,8 @@ use crate::requirements::{self, Unmet};
 use crate::run::{Cargo, step, target};
 use crate::{dashboard, docker, extensions, ha, ingress, lint, monitoring, setup, testbox, tidy, upgrade};
 
+const THREADS: &str = "NEXTEST_TEST_THREADS";
+
 /// A profile of `.config/nextest.toml`, with the clients that it needs beyond those of the main tests.
 pub(crate) struct Suite(&'static str, &'static [&'static [Client]]);
 
@@ -131,6 +133,9 @@ fn nextest(suite: &Suite, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
     build.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     report(&unmet, on_unmet)?;
     step("tests");
+    if std::env::var_os(THREADS).is_none() && std::thread::available_parallelism()?.get() == 2 {
+        tests = tests.env(THREADS, "3");
+    }
     let filter = requirements::filter_expression(&unmet);
     tests.args(["run", "--workspace", "--profile", suite.0, "--run-ignored", "all", "-E", &filter]).args(filters).run()
 }
