@@ -13,7 +13,7 @@ const ENTRY_BYTES: usize = 160;
 /// Less than a second, and enough to set 10,000 variables.
 const MAX_COMPARISONS: usize = 60_000_000;
 
-/// What planning has used so far. Every charge fails once a limit is exceeded or the build is cancelled.
+/// The resources that planning has used. Every charge fails once a limit is exceeded or the build is cancelled.
 #[derive(Default)]
 pub(crate) struct Budget {
     bytes: Cell<usize>,

@@ -16,7 +16,7 @@ use reqwest::Url;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use super::http::STALL_TIMEOUT;
 use super::{is_http, without_credentials};
@@ -125,13 +125,12 @@ impl Repository {
             command.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", format!("http.{server}.extraHeader"));
             command.env("GIT_CONFIG_VALUE_0", authorization);
         }
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        let group = ProcessGroup::start().map_err(|error| format!("cannot run /bin/sh, which git needs: {error}"))?;
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(group.id.as_raw_pid());
         let mut child =
             command.spawn().map_err(|error| format!("cannot run git, which the node must have: {error}"))?;
-        let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
         let (stdout, stderr) = tokio::join!(read_start(child.stdout.take()), read_start(child.stderr.take()));
         let status = child.wait().await.map_err(|error| error.to_string())?;
-        group.0 = None;
         if status.success() { Ok(stdout) } else { Err(format!("git {} failed: {stderr}", arguments[0])) }
     }
 
@@ -161,13 +160,25 @@ impl Repository {
 }
 
 /// Kills `git` and its helpers when a transfer is cancelled.
-struct ProcessGroup(Option<Pid>);
+struct ProcessGroup {
+    id: Pid,
+    /// Kills the group if corten dies, which closes its standard input. Git's own protocol has no timeout.
+    _leader: Child,
+}
+
+impl ProcessGroup {
+    fn start() -> io::Result<Self> {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", "read line; kill -9 0"]).env_clear().process_group(0);
+        let leader = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let id = leader.id().and_then(|id| Pid::from_raw(id.cast_signed())).ok_or(io::ErrorKind::NotFound)?;
+        Ok(Self { id, _leader: leader })
+    }
+}
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        if let Some(leader) = self.0 {
-            let _ = kill_process_group(leader, Signal::KILL);
-        }
+        let _ = kill_process_group(self.id, Signal::KILL);
     }
 }
 

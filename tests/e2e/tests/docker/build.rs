@@ -282,6 +282,10 @@ fn repositories_and_urls_are_contexts_and_sources() -> Result<()> {
     };
     wait_for_connections(1)?;
     kill_process(Pid::from_raw(client.pid().cast_signed()).unwrap(), Signal::KILL)?;
+    wait_for_connections(0)?;
+    let _client = host.sandbox.in_background(&host.program(["sh", "-c", &script]), &host.work_dir().join("output"))?;
+    wait_for_connections(1)?;
+    host.sandbox.kill()?;
     wait_for_connections(0)
 }
 
