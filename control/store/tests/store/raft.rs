@@ -99,6 +99,8 @@ async fn cluster(count: usize) -> Vec<Server> {
         let invitation = servers[0].store().invitation().await.unwrap();
         servers[number].join(invitation).await.unwrap();
     }
+    // Waits for the last promotion to complete; no member has this ID. Until then, the previous voters need a quorum too.
+    servers[0].store().remove_member(0).await.unwrap();
     servers
 }
 
