@@ -14,7 +14,7 @@ use crate::{ImageRef, ImageStore, Result};
 const SOURCE_KEY: &str = "source";
 const PUBLIC: &str = "*";
 
-/// Who could download a stored blob again.
+/// The clients that could download a stored blob again.
 pub(crate) enum BlobSource {
     /// Any pod: it needed no credentials but the node's.
     Public,

@@ -14,7 +14,7 @@ use crate::identity::SERVICE_ACCOUNT_PREFIX;
 pub(crate) struct Budget {
     /// The unit, for messages.
     what: &'static str,
-    /// What counts as a user, for messages.
+    /// The kind of holder, for messages.
     holder: &'static str,
     pub(crate) per_user: usize,
     /// In total, and by user.

@@ -30,7 +30,7 @@ const MAX_CLOCK_SKEW_SECONDS: i64 = 120;
 /// Serializes directory creation: pods that share a claim may start concurrently.
 static CREATE_LOCK: Mutex<()> = Mutex::new(());
 
-/// What a PersistentVolume says about its directory.
+/// The state of a directory, as its PersistentVolume records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Pending,
