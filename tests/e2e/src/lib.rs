@@ -15,6 +15,7 @@ pub mod disk;
 pub mod docker;
 pub mod golden;
 pub mod manual;
+pub mod memory_limit;
 pub mod reference;
 pub mod releases;
 pub mod servers;

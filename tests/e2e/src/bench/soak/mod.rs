@@ -1,6 +1,5 @@
 //! The soak test: steady churn under a memory limit, during which the server's resources must not grow.
 
-mod cgroup;
 mod churn;
 
 use std::fs;
@@ -13,7 +12,7 @@ use corten_testkit::Sandbox;
 
 use super::figures::percentile;
 use super::machine;
-use cgroup::MemoryLimit;
+use crate::memory_limit::MemoryLimit;
 
 const MIB: f64 = 1_048_576.0;
 const MEMORY_LIMIT: u64 = 256 << 20;

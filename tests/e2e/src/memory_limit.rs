@@ -9,20 +9,21 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 /// The cgroup. Drop it after its processes have ended.
-pub(super) struct MemoryLimit {
+pub struct MemoryLimit {
     cgroup: PathBuf,
     events: &'static str,
     files: TempDir,
 }
 
 impl MemoryLimit {
-    pub(super) fn new(bytes: u64) -> Result<Self> {
+    /// Creates the cgroup, without swap.
+    pub fn new(bytes: u64) -> Result<Self> {
         let (root, max, swap, events) = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
             ("/sys/fs/cgroup", "memory.max", "memory.swap.max", "memory.events")
         } else {
             ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.swappiness", "memory.oom_control")
         };
-        let cgroup = Path::new(root).join(format!("corten-soak-{}", std::process::id()));
+        let cgroup = Path::new(root).join(format!("corten-limit-{}", std::process::id()));
         fs::create_dir(&cgroup).with_context(|| format!("cannot create {}: run as root", cgroup.display()))?;
         let limit = Self { cgroup, events, files: tempfile::tempdir_in("/var/tmp")? };
         fs::write(limit.cgroup.join(max), bytes.to_string())?;
@@ -33,7 +34,7 @@ impl MemoryLimit {
     }
 
     /// Returns a script that runs a program in the cgroup. The program is copied there, so that its pages count too.
-    pub(super) fn wrap(&self, program: &Path) -> Result<PathBuf> {
+    pub fn wrap(&self, program: &Path) -> Result<PathBuf> {
         let [copy, script] = ["corten", "limited"].map(|name| self.files.path().join(name));
         let enter = format!("set -e; echo $$ > {}/cgroup.procs", self.cgroup.display());
         let copied = Command::new("sh")
@@ -48,7 +49,7 @@ impl MemoryLimit {
     }
 
     /// Fails unless the process is in the cgroup, and nothing there was killed.
-    pub(super) fn check(&self, pid: u32) -> Result<()> {
+    pub fn check(&self, pid: u32) -> Result<()> {
         let has_line =
             |file, line: &str| fs::read_to_string(self.cgroup.join(file)).map(|text| text.lines().any(|it| it == line));
         ensure!(has_line(self.events, "oom_kill 0")?, "a process was killed at the memory limit");
