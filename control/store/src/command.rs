@@ -123,6 +123,12 @@ impl Membership {
     pub(crate) fn is_voter(&self, id: u64) -> bool {
         self.voters.iter().any(|voters| voters.contains(&id))
     }
+
+    /// Whether a member is among the voters from before the change that is under way, if there is one. Until then, the
+    /// cluster does not yet tolerate the failures that the new member is for.
+    pub(crate) fn is_promoted(&self, id: u64) -> bool {
+        self.voters.first().is_some_and(|voters| voters.contains(&id))
+    }
 }
 
 /// A member's vote in an election.

@@ -70,7 +70,7 @@ impl Node {
     fn update_role(&self) {
         let id = self.identity.member;
         let is_only_voter = self.state.borrow().membership.voters.iter().flatten().all(|voter| *voter == id);
-        let is_voter = self.state.borrow().membership.is_voter(id);
+        let is_voter = self.state.borrow().membership.is_promoted(id);
         let mut silence = self.last_contact.lock().elapsed();
         if self.is_leader() {
             let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;

@@ -1,11 +1,13 @@
 //! Membership changes, which the leader carries out one at a time.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
+use tokio::sync::OwnedMutexGuard;
 
 use super::Node;
 use super::client::{Lane, Target};
@@ -47,7 +49,7 @@ impl Node {
         if self.clients.announced(id, peer.address) {
             self.relay_address(id, &peer);
         }
-        let Ok(_changing) = self.changing.try_lock() else { return Response::Retry };
+        let Ok(changing) = Arc::clone(&self.changing).try_lock_owned() else { return Response::Retry };
         let Some(membership) = self.settled_membership().await else { return Response::Retry };
         if self.is_removed(id) {
             return Response::Removed;
@@ -71,7 +73,7 @@ impl Node {
         } else {
             return Response::Retry;
         };
-        self.change(change, &name, what).await
+        self.change(changing, change, &name, what).await
     }
 
     /// Passes a member's new address on. If all members have moved, it may know only this one.
@@ -85,7 +87,7 @@ impl Node {
 
     /// Handles [`Request::Remove`].
     pub(super) async fn remove(&self, id: u64) -> Response {
-        let Ok(_changing) = self.changing.try_lock() else { return Response::Retry };
+        let Ok(changing) = Arc::clone(&self.changing).try_lock_owned() else { return Response::Retry };
         let Some(membership) = self.settled_membership().await else { return Response::Retry };
         let Some(peer) = membership.members.get(&id) else { return Response::Done };
         if let Err(why) = check_removal(&self.members().await, id) {
@@ -94,13 +96,14 @@ impl Node {
         let ids = BTreeSet::from([id]);
         let change =
             if membership.is_voter(id) { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
-        self.change(change, &peer.name, "removed a member").await
+        self.change(changing, change, &peer.name, "removed a member").await
     }
 
     /// Completes a change of the voters that an earlier leader began.
     pub(super) async fn complete_change(&self) {
-        if let Ok(_changing) = self.changing.try_lock() {
-            self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), "", "completed a change of the voters").await;
+        if let Ok(changing) = Arc::clone(&self.changing).try_lock_owned() {
+            let change = ChangeMembers::AddVoterIds(BTreeSet::new());
+            self.change(changing, change, "", "completed a change of the voters").await;
         }
     }
 
@@ -119,14 +122,27 @@ impl Node {
         (membership.voters.len() == 1).then_some(membership)
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Peer>, member: &str, what: &str) -> Response {
-        match self.raft.change_membership(change, false).await {
-            Ok(_) => {
-                tracing::info!(member, "{what}");
-                Response::Done
+    /// Runs in a task, because a change of the voters has two steps. A requester that disconnects between them would
+    /// leave a joint configuration, which needs a quorum of both the old and the new voters.
+    async fn change(
+        &self,
+        changing: OwnedMutexGuard<()>,
+        change: ChangeMembers<u64, Peer>,
+        member: &str,
+        what: &'static str,
+    ) -> Response {
+        let (raft, member) = (self.raft.clone(), member.to_owned());
+        let task = tokio::spawn(async move {
+            let _changing = changing;
+            match raft.change_membership(change, false).await {
+                Ok(_) => {
+                    tracing::info!(member, "{what}");
+                    Response::Done
+                }
+                Err(error) => Response::Failed(error.to_string()),
             }
-            Err(error) => Response::Failed(error.to_string()),
-        }
+        });
+        task.await.unwrap_or_else(|error| Response::Failed(error.to_string()))
     }
 }
 

@@ -98,7 +98,7 @@ struct Node {
     /// When a leader was last heard from or elected.
     last_contact: Mutex<Instant>,
     /// Held during a membership change.
-    changing: tokio::sync::Mutex<()>,
+    changing: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -256,7 +256,6 @@ impl Node {
         let raft = raft.map_err(io::Error::other)?;
         // The metrics are empty until openraft has handled a request.
         raft.is_initialized().await.map_err(io::Error::other)?;
-        let (last_contact, changing) = (Mutex::new(Instant::now()), tokio::sync::Mutex::default());
         let node = Self {
             identity,
             peer,
@@ -269,8 +268,8 @@ impl Node {
             clock,
             state,
             role,
-            last_contact,
-            changing,
+            last_contact: Mutex::new(Instant::now()),
+            changing: Arc::default(),
         };
         let node = Arc::new(node);
 
