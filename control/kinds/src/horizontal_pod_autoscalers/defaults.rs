@@ -7,7 +7,7 @@ use corten_api::api::autoscaling::v2::{
 };
 
 /// Default target CPU utilization, in percent of requests.
-const DEFAULT_CPU_UTILIZATION: i32 = 80;
+pub(super) const DEFAULT_CPU_UTILIZATION: i32 = 80;
 const DEFAULT_PERIOD_SECONDS: i32 = 15;
 
 pub(super) fn autoscaler(autoscaler: &mut HorizontalPodAutoscaler) {

@@ -34,6 +34,10 @@ impl View for HorizontalPodAutoscalersV1 {
         let old: Vec<Value> = take(annotations, METRICS_ANNOTATION).unwrap_or_default();
         let mut metrics: Vec<v2::MetricSpec> = old.iter().filter_map(spec_from_v1).collect();
         metrics.extend(spec.target_cpu_utilization_percentage.map(defaults::cpu_metric));
+        // Upstream's conversion adds the default too, so an apply in another version does not count the target as removed.
+        if metrics.is_empty() {
+            metrics.push(defaults::cpu_metric(defaults::DEFAULT_CPU_UTILIZATION));
+        }
         let behavior = take(annotations, BEHAVIOR_ANNOTATION);
         let conditions = take(annotations, CONDITIONS_ANNOTATION);
         let current: Option<Vec<Value>> = take(annotations, CURRENT_METRICS_ANNOTATION);
@@ -50,7 +54,7 @@ impl View for HorizontalPodAutoscalersV1 {
             spec: v2::HorizontalPodAutoscalerSpec {
                 behavior,
                 max_replicas: spec.max_replicas,
-                metrics: Some(metrics).filter(|metrics| !metrics.is_empty()),
+                metrics: Some(metrics),
                 min_replicas: spec.min_replicas,
                 scale_target_ref: v2::CrossVersionObjectReference {
                     api_version: spec.scale_target_ref.api_version,
