@@ -15,6 +15,8 @@ pub(crate) const REGISTER: u32 = 8;
 pub(crate) const STATUS_DNAT: u32 = 0x20;
 /// The state bits of a packet that does not open a connection.
 pub(crate) const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
+/// The state bit of a packet that opens a connection.
+pub(crate) const NEW: u32 = 8;
 
 const EXPRESSION_NAME: u16 = 1;
 const EXPRESSION_DATA: u16 = 2;
@@ -331,6 +333,12 @@ impl Rule<'_, '_> {
         self.compare(REGISTER, true, &[protocol]);
         self.conntrack_original(libc::NFT_CT_PROTO_DST, REGISTER);
         self.compare(REGISTER, true, &port.to_be_bytes());
+    }
+
+    /// Ends the rule unless the destination address before DNAT was inside (or outside) of a range.
+    pub(crate) fn original_destination_in(&mut self, range: Range, inside: bool) {
+        self.conntrack_original(libc::NFT_CT_DST_IP, REGISTER);
+        self.compare_range(range, inside);
     }
 
     /// Loads a field of the connection's original direction.

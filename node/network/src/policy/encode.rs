@@ -2,7 +2,7 @@
 //!
 //! Both directions are filtered in the prerouting hook, after DNAT. It sees every packet that a pod sends and every
 //! packet that is forwarded to one, but not those that the node itself sends. Of these, the output hook filters the
-//! ingress proxy's connections to external addresses of Services, because any route can name such an address.
+//! ingress proxy's connections to Services outside of the Service range, because any route can name such an address.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,13 +13,12 @@ use super::plan::{Chain, Changes, Element};
 use super::profile::Shape;
 use super::spec::Direction;
 use crate::netlink::{Attributes, Batch};
-use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, REGISTER, Rule, Verdict};
+use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, NEW, REGISTER, Rule, Verdict};
 use crate::nftables::{
     self, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE,
     NEW_SET, NEW_TABLE,
 };
-use crate::services::MASQUERADE_MARK;
-use crate::{Protocol, dns, links};
+use crate::{Config, Protocol, Range, dns, links};
 
 /// The main table.
 pub(super) const TABLE: &str = "corten-policy";
@@ -61,10 +60,29 @@ pub(super) struct Transaction {
     rules: usize,
 }
 
+/// The inputs of the rules that do not depend on policies.
+#[derive(Clone, Copy)]
+pub(super) struct Skeleton {
+    dns_address: Ipv4Addr,
+    service_range: Range,
+    ingress_user: u32,
+}
+
+impl Skeleton {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { dns_address: config.dns_address, service_range: config.service_range, ingress_user: config.ingress_user }
+    }
+}
+
 /// Returns the number of rules in a table whose profiles have these shapes.
 pub(super) fn rule_count(profiles: impl Iterator<Item = BTreeSet<Shape>>) -> usize {
     let mut transaction = Transaction::new(TABLE);
-    transaction.create_skeleton(Ipv4Addr::UNSPECIFIED, 0);
+    let unspecified = Ipv4Addr::UNSPECIFIED;
+    transaction.create_skeleton(Skeleton {
+        dns_address: unspecified,
+        service_range: (unspecified, 32),
+        ingress_user: 0,
+    });
     profiles.for_each(|shapes| transaction.create_profile(Chain { direction: Direction::Ingress, number: 0 }, &shapes));
     transaction.rules
 }
@@ -86,7 +104,7 @@ impl Transaction {
     }
 
     /// Creates the table with the chains, sets and rules that do not depend on policies.
-    pub(super) fn create_skeleton(&mut self, dns_address: Ipv4Addr, ingress_user: u32) {
+    pub(super) fn create_skeleton(&mut self, Skeleton { dns_address, service_range, ingress_user }: Skeleton) {
         self.push(NEW_TABLE, CREATE, |_| {});
         // The stand-in comes second, so that it sees the packets that have just missed the main table.
         let offset = i32::from(self.table == STAND_IN);
@@ -120,11 +138,13 @@ impl Transaction {
         for direction in [Direction::Egress, Direction::Ingress] {
             self.rule(FILTER, |rule| rule.verdict(Verdict::Jump(direction.name())));
         }
-        // The service rules mark the first packet to a node port, host port, external IP or load balancer.
+        // A node port, host port, external IP, load balancer, or cluster IP of an additional ServiceCIDR.
         self.rule(PROXY, |rule| {
-            rule.has_mark(MASQUERADE_MARK);
+            rule.has_state(NEW);
+            rule.has_dnat_status();
             rule.meta(Meta::SocketUser, REGISTER);
             rule.compare(REGISTER, true, &ingress_user.to_ne_bytes());
+            rule.original_destination_in(service_range, false);
             rule.verdict(Verdict::Jump(Direction::Ingress.name()));
         });
     }

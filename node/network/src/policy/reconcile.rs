@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Status;
 use super::cache::{Cache, Policies, UnknownPods};
+use super::encode::Skeleton;
 use super::table::{self, KernelState, Table};
 use crate::netlink::Events;
 use crate::problems::Source;
@@ -91,7 +92,7 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
             },
         }
     }
-    let mut table = Table::new(state.config.dns_address, state.config.ingress_user)?;
+    let mut table = Table::new(Skeleton::new(&state.config))?;
     let mut events = Events::nftables(table.port_id()?)?;
     let is_tampered = AtomicBool::new(false);
     loop {

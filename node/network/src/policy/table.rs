@@ -1,11 +1,10 @@
 //! Writes the policy table to the kernel. Blocks.
 
 use std::io;
-use std::net::Ipv4Addr;
 
 use super::cache::View;
 use super::conntrack;
-use super::encode::{self, STAND_IN, TABLE, Transaction};
+use super::encode::{self, STAND_IN, Skeleton, TABLE, Transaction};
 use super::plan::{Changes, Plan};
 use super::profile::MAX_GRANTS;
 use crate::Problem;
@@ -16,8 +15,7 @@ use crate::nftables::{self, GET_RULE, GET_TABLE, IP};
 pub(super) struct Table {
     /// Kept open, because closing it after a transaction takes milliseconds.
     socket: Socket,
-    dns_address: Ipv4Addr,
-    ingress_user: u32,
+    skeleton: Skeleton,
     plan: Plan,
     pub(super) kernel: KernelState,
 }
@@ -33,11 +31,10 @@ pub(super) enum KernelState {
 
 impl Table {
     /// Changes nothing yet: the rules of an earlier process stay until the first sync replaces them.
-    pub(super) fn new(dns_address: Ipv4Addr, ingress_user: u32) -> io::Result<Self> {
+    pub(super) fn new(skeleton: Skeleton) -> io::Result<Self> {
         Ok(Self {
             socket: Socket::netfilter_unreported()?,
-            dns_address,
-            ingress_user,
+            skeleton,
             plan: Plan::default(),
             kernel: KernelState::Outdated,
         })
@@ -96,7 +93,7 @@ impl Table {
         let replaced = [STAND_IN, TABLE].into_iter().try_for_each(|table| {
             let mut transaction = Transaction::new(table);
             transaction.delete_table();
-            transaction.create_skeleton(self.dns_address, self.ingress_user);
+            transaction.create_skeleton(self.skeleton);
             transaction.apply(&contents);
             self.socket.commit(&transaction.finish())
         });

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::fixture::{SILENCE, app, has_table, namespace, pod, policy, run, web_accepts_clients};
 use crate::common::api::{service, slice};
 use crate::common::shell::sh;
-use crate::common::{NODE, config, until};
+use crate::common::{NODE, OUTSIDE, config, until};
 
 #[test]
 fn ingress_follows_selectors_and_blocks() {
@@ -219,12 +219,17 @@ fn packets_with_another_pods_source_are_dropped() {
 }
 
 #[test]
-fn the_ingress_proxy_cannot_bypass_a_policy_through_a_node_port() {
+fn the_ingress_proxy_cannot_bypass_a_policy_through_an_address_that_it_does_not_know() {
     run(|mut world| async move {
         world.local(pod("web", "web")).await;
         let address = world.address("web");
         world.api.apply(service("web", "10.43.0.20", 80, json!({ "ports": [{ "port": 80, "nodePort": 30080 }] })));
         world.api.apply(slice("web", "TCP", 80, &[(&address.to_string(), true)]));
+        // From an additional ServiceCIDR.
+        let additional = (Ipv4Addr::new(10, 99, 0, 20), 80);
+        world.api.apply(service("other", &additional.0.to_string(), 80, json!({})));
+        world.api.apply(slice("other", "TCP", 80, &[(&address.to_string(), true)]));
+        sh(&format!("ip route add 10.99.0.0/16 via {OUTSIDE}"));
         let connects = |user: u32, to: (Ipv4Addr, u16)| {
             let attempt = std::thread::spawn(move || {
                 rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(user)).expect("a user");
@@ -233,10 +238,11 @@ fn the_ingress_proxy_cannot_bypass_a_policy_through_a_node_port() {
             attempt.join().expect("a result")
         };
         let proxy = config().ingress_user;
-        until("the node port is open", || connects(proxy, (NODE, 30080))).await;
+        until("the node port is open", || connects(proxy, (NODE, 30080)) && connects(proxy, additional)).await;
         world.api.apply(web_accepts_clients());
         until("the policy applies", || !connects(proxy, (NODE, 30080))).await;
-        assert!(connects(0, (NODE, 30080)), "other processes of the node are admitted");
+        assert!(!connects(proxy, additional));
+        assert!(connects(0, (NODE, 30080)) && connects(0, additional), "other processes of the node are admitted");
         assert!(connects(proxy, (address, 80)), "as a backend");
         assert!(connects(proxy, (Ipv4Addr::new(10, 43, 0, 20), 80)), "as an authentication service");
     });
