@@ -32,7 +32,9 @@ impl<'a> LocalPort<'a> {
     /// Whether a claim for one of the node's addresses takes effect. Its rule would hide the claim for any address.
     pub(super) fn admits(&self, frontend: Frontend, claim: &Claim, listeners: &BTreeSet<Frontend>) -> bool {
         let is_free = !listeners.contains(&frontend) && !listeners.contains(&frontend.on_any_address());
-        is_free && self.any.is_none_or(|any| claim.kind <= any.kind)
+        let hides_balancer = claim.kind == Kind::ExternalIp
+            && self.balancer.is_some_and(|(_, balancer)| balancer.targets != claim.targets);
+        is_free && !hides_balancer && self.any.is_none_or(|any| claim.kind <= any.kind)
     }
 
     /// Whether the claim for any address must not apply to this frontend.

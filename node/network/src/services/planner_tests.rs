@@ -191,3 +191,19 @@ fn an_update_contains_only_the_changed_frontend() {
     assert_eq!(old.to_string(), "external-1\n  node tcp 30500 #0 -> 10.42.0.2:80\n");
     assert_eq!(new.to_string(), "external-1\n  node tcp 30500 #0 -> 10.42.0.3:80\nhairpin\n  10.42.0.3\n");
 }
+
+#[test]
+fn an_external_ip_does_not_hide_a_load_balancer_on_another_address_of_the_node() {
+    let secondary = Ipv4Addr::new(192, 0, 2, 9);
+    let frontend = |address| Frontend { address, protocol: Protocol::Tcp, port: 8080 };
+    let claim = |kind, pod| Claim::new(kind, vec![Target { address: Ipv4Addr::new(10, 42, 0, pod), port: 80 }]);
+    let mut planner = Planner::new(Some(NODE));
+    planner.set_addresses([secondary].into());
+    planner.set_claims(Owner::Service(Key::new("b", "web")), vec![(frontend(NODE), claim(Kind::LoadBalancer, 2))]);
+    for (pod, takes_effect) in [(3, false), (2, true)] {
+        let claims = vec![(frontend(secondary), claim(Kind::ExternalIp, pod))];
+        planner.set_claims(Owner::Service(Key::new("a", "rival")), claims);
+        planner.update(false, |_| BTreeSet::new());
+        assert_eq!(planner.targets(frontend(secondary)).is_some(), takes_effect);
+    }
+}
