@@ -103,7 +103,8 @@ impl ImageStore {
         let _slot = UNPACKERS.acquire();
         let blob = self.blobs.open_blob(digest)?;
         let mut sink = Hashing { sink: io::sink(), hash: Sha256::new() };
-        io::copy(&mut content_of(&blob)?, &mut sink).map_err(|error| Error::invalid("layer", error))?;
+        io::copy(&mut self.within_capacity(content_of(&blob)?), &mut sink)
+            .map_err(|error| Error::invalid("layer", error))?;
         Ok(format!("sha256:{}", hex::encode(sink.hash.finalize())))
     }
 

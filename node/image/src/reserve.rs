@@ -78,7 +78,29 @@ impl ImageStore {
 
     /// Wraps a tar that is being unpacked, whose size no manifest states.
     pub(crate) fn while_space_lasts(&self, content: impl Read) -> impl Read {
-        Checked { store: self, content, unchecked: 0 }
+        Checked { store: self, content: self.within_capacity(content), unchecked: 0 }
+    }
+
+    /// Wraps a tar that must fit the file system. Content that writes nothing could otherwise hold an unpacker for hours.
+    pub(crate) fn within_capacity(&self, content: impl Read) -> impl Read {
+        let capacity =
+            rustix::fs::statvfs(self.root()).map_or(0, |stats| stats.f_blocks.saturating_mul(stats.f_frsize));
+        // A tmpfs without a limit reports no size.
+        Capped { content, remaining: if capacity == 0 { u64::MAX } else { capacity } }
+    }
+}
+
+struct Capped<R> {
+    content: R,
+    remaining: u64,
+}
+
+impl<R: Read> Read for Capped<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.content.read(buffer)?;
+        let too_large = || io::Error::other("its uncompressed content is larger than the node's file system");
+        self.remaining = self.remaining.checked_sub(count as u64).ok_or_else(too_large)?;
+        Ok(count)
     }
 }
 
@@ -95,5 +117,18 @@ impl<R: Read> Read for Checked<'_, R> {
             self.unchecked = 0;
         }
         self.content.read(buffer).inspect(|count| self.unchecked += count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn content_ends_with_an_error_beyond_the_capacity() {
+        let read =
+            |bytes| io::copy(&mut Capped { content: io::repeat(0).take(bytes), remaining: 100 }, &mut io::sink());
+        assert_eq!(read(100).unwrap(), 100);
+        assert!(read(u64::MAX).unwrap_err().to_string().contains("larger than the node's file system"));
     }
 }

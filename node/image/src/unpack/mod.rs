@@ -32,6 +32,8 @@ use reader::{Entry, Kind, Reader};
 
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const DEFAULT_DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
+/// Far more than any blocking factor of tar causes.
+const MAX_PADDING_BYTES: u64 = 64 << 20;
 /// Memory for deferred directory times. Beyond it they are set early, and a later entry may change them.
 const MAX_DEFERRED_BYTES: usize = 16 << 20;
 
@@ -50,7 +52,13 @@ pub(crate) fn uncompressed(content: impl Read, directory: &Path, lower: &[File])
     }
     unpacker.set_directory_times().map_err(Error::io("set times in", directory))?;
     // Padding after the last entry belongs to the digest.
-    io::copy(&mut content, &mut io::sink()).map_err(|error| Error::invalid("layer", error))?;
+    let padding = io::copy(&mut content.by_ref().take(MAX_PADDING_BYTES + 1), &mut io::sink());
+    if padding.map_err(|error| Error::invalid("layer", error))? > MAX_PADDING_BYTES {
+        return Err(Error::invalid(
+            "layer",
+            format!("more than {} MiB follow its last entry", MAX_PADDING_BYTES >> 20),
+        ));
+    }
     Ok(format!("sha256:{}", hex::encode(content.hash.finalize())))
 }
 

@@ -174,3 +174,10 @@ fn a_whiteout_must_name_an_entry() {
         assert!(error.to_string().contains("invalid whiteout"), "{name}: {error}");
     }
 }
+
+#[test]
+fn endless_padding_is_refused() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let error = uncompressed(io::repeat(0), directory.path(), &[]).expect_err("refused");
+    assert!(corten_base::chain(&error).contains("more than 64 MiB follow"), "{error}");
+}
