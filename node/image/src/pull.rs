@@ -34,6 +34,9 @@ pub struct PullOptions<'a> {
     pub login: Option<(String, String)>,
     /// The platform to select from an index, instead of this machine's.
     pub platform: Option<Platform>,
+    /// Leaves the name with an image that was built or imported here and is yet to be pushed. The pulled image is then
+    /// found with [`ImageStore::find_superseding`].
+    pub keeps_unpushed: bool,
     /// Time without data after which a request is retried.
     pub stall_timeout: Duration,
     /// Receives progress updates.
@@ -46,6 +49,7 @@ impl Default for PullOptions<'_> {
             registries: Registries::default(),
             login: None,
             platform: None,
+            keeps_unpushed: false,
             stall_timeout: Duration::from_secs(30),
             progress: &|_| {},
         }
@@ -158,7 +162,11 @@ impl<'a> Pull<'a> {
         if digest != root.digest {
             names.insert(0, (by_digest.parse()?, digest.clone()));
         }
-        let source = self.copy.as_ref().map_or(Source::Registry, |offer| Source::Peer(offer.time));
+        let source = match &self.copy {
+            Some(offer) => Source::Peer(offer.time),
+            None if self.options.keeps_unpushed => Source::RegistryForPods,
+            None => Source::Registry,
+        };
         let mut documents = vec![(digest, content)];
         if self.copy.is_some() {
             documents.extend(root.content.map(|content| (root.digest, content)));

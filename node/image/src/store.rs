@@ -67,6 +67,8 @@ pub enum Origin {
 #[derive(Clone, Copy)]
 pub(crate) enum Source {
     Registry,
+    /// Like a registry, but an import that has not been pushed keeps its name.
+    RegistryForPods,
     Import,
     /// Like an import, but from a tag, build or commit.
     Tag,
@@ -78,7 +80,7 @@ impl Source {
     /// Returns the import record of a name that previously had the record `previous`.
     fn import(self, manifest: &str, previous: Option<&Import>) -> Option<Import> {
         let (time, is_copy) = match self {
-            Self::Registry => return None,
+            Self::Registry | Self::RegistryForPods => return None,
             Self::Peer(time) => (time, true),
             Self::Import | Self::Tag => {
                 let now = u64::try_from(Clock::system().now().as_microsecond()).unwrap_or(0);
@@ -91,7 +93,7 @@ impl Source {
 }
 
 /// Content of a reference file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) manifest: String,
@@ -107,12 +109,20 @@ pub(crate) struct Target {
     /// Time of the latest [`Source::Tag`] of this name and image, in microseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tag_time: Option<u64>,
+    /// Digest of the manifest that [`Source::RegistryForPods`] gave for this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) superseded_by: Option<String>,
 }
 
 impl Target {
     pub(crate) fn matches(&self, reference: &ImageRef) -> bool {
         // The digest in a name may be that of an index.
         self.name == reference.to_string() || reference.digest() == Some(&self.manifest)
+    }
+
+    /// Whether the image was built or imported on this node, and has not been pushed under this name.
+    fn is_unpushed(&self) -> bool {
+        self.remote.is_none() && self.import().is_some_and(|import| !import.is_copy)
     }
 }
 
@@ -160,6 +170,13 @@ impl ImageStore {
         // Pod startup waits for this, so skip reading the other images.
         targets.retain(|target| target.config == id);
         Ok(self.images(&targets).pop())
+    }
+
+    /// Returns the pulled image that pods run in place of the unpushed one with this name.
+    pub fn find_superseding(&self, name: &ImageRef) -> Result<Option<Image>> {
+        let manifest =
+            self.target(&name.to_string()).filter(Target::is_unpushed).and_then(|target| target.superseded_by);
+        manifest.map_or(Ok(None), |manifest| self.find(&name.with_digest(&manifest)))
     }
 
     /// Returns all images, sorted by ID.
@@ -240,7 +257,8 @@ impl ImageStore {
     /// by digest. Returns `None` if a blob is missing, which happens when another image that shared it was removed
     /// concurrently.
     pub(crate) fn tag(&self, named: &[(ImageRef, String)], source: Source) -> Result<Option<Vec<Image>>> {
-        let origin = if matches!(source, Source::Registry) { Origin::Pulled } else { Origin::Imported };
+        let is_pull = matches!(source, Source::Registry | Source::RegistryForPods);
+        let origin = if is_pull { Origin::Pulled } else { Origin::Imported };
         let lock = self.lock()?;
         let Some(targets) = self.complete_targets(named, origin)? else { return Ok(None) };
         // Do not hold the lock while unpacking. Concurrent removals are detected below.
@@ -277,6 +295,14 @@ impl ImageStore {
         if imports.is_some_and(|(previous, new)| new.is_copy && previous.offer() > new.offer()) {
             return Ok(before);
         }
+        if matches!(source, Source::RegistryForPods)
+            && let Some(before) =
+                before.as_ref().filter(|before| before.is_unpushed() && before.config != target.config)
+        {
+            let superseded_by = Some(target.manifest.clone());
+            self.write(&Target { name: name.with_digest(&target.manifest), ..target })?;
+            return self.replace(&Target { superseded_by, ..before.clone() }).map(|()| None);
+        }
         if let Some(mut before) = before.filter(|before| before.manifest != target.manifest) {
             // The importing node keeps every version, so a replaced copy may be collected.
             if before.config != target.config && imports.is_some_and(|(previous, _)| previous.is_copy) {
@@ -300,7 +326,7 @@ impl ImageStore {
             }
             let config = manifest.config.digest;
             let (name, manifest) = (name.to_string(), digest.clone());
-            targets.push(Target { name, manifest, config, origin, import: None, remote: None, tag_time: None });
+            targets.push(Target { name, manifest, config, origin, ..Target::default() });
         }
         Ok(Some(targets))
     }

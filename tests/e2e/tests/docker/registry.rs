@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use corten_e2e::memory_limit::MemoryLimit;
 use corten_testkit::{Lan, Sandbox, eventually};
 use serde_json::json;
 
@@ -300,4 +301,49 @@ fn a_full_registry_evicts_nothing_and_prunes_only_what_no_workload_names() -> Re
             same "$($CORTEN image ls -o json --data-dir $DATA | grep -o "$R[^\"]*")" $(cat revision)"#)
     })?;
     client.sh("for version in replicaset current; do crane validate --remote $(cat $version); done").map(drop)
+}
+
+#[test]
+fn a_pod_that_starts_between_a_build_and_its_push_does_not_change_what_is_pushed() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let server = &host.sandbox;
+    let client = Client { machine: server, server, tools: &host.tools };
+    let sh = |script: &str| client.sh(&format!("export DOCKER_HOST='unix://{}'; {script}", host.socket().display()));
+    let app = format!("{}/team/app:1", client.registry());
+    let build = |version: u8| sh(&format!("printf 'FROM busybox\nENV VERSION={version}' | docker build -q -t {app} -"));
+    sh("kubectl create namespace team; login ci edit; docker login $R -u any --password-stdin < ci.token")?;
+    build(1)?;
+    sh(&format!("docker push {app}"))?;
+    build(2)?;
+    run(server, "pulled", server, &app, None, "1")?;
+    run(server, "present", server, &app, Some("Never"), "1")?;
+    sh(&format!("docker push {app}; crane config {app} | grep VERSION=2"))?;
+    run(server, "pushed", server, &app, None, "2")
+}
+
+#[test]
+fn an_editor_cannot_exhaust_a_server_with_one_gibibyte() -> Result<()> {
+    let Some((tools, mut server)) = Sandbox::tool("CORTEN_DOCKER").zip(Sandbox::new()) else { return Ok(()) };
+    let limit = MemoryLimit::new(1 << 30)?;
+    server.import("v1")?;
+    let program = server.set_program(&limit.wrap(server.program())?);
+    let started = server.start();
+    server.set_program(&program);
+    let client = Client { machine: &server, server: &server, tools: &tools };
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/exhaust_memory.py");
+    let result = started.and_then(|()| {
+        let output = client.sh(&format!(
+            r#"kubectl create namespace team >&2; login ci edit
+            kubectl -n team run target --image=localhost/testbox:v1 --overrides='{{"spec": {{"serviceAccountName": "ci"}}}}' >&2
+            kubectl -n team wait --for=condition=Ready pod/target >&2
+            python3 {} {} $CURL_CA_BUNDLE $(cat ci.token)"#,
+            script.display(),
+            server.address()
+        ));
+        limit.check(server.pid()?.try_into()?).and(output)
+    });
+    // The cgroup can be removed only after its processes.
+    drop(server);
+    assert_eq!(result?, "streams 101\ntoo many values 413\nwithin the limits 201");
+    Ok(())
 }

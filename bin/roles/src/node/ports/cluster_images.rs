@@ -77,10 +77,7 @@ impl ClusterImages {
         }
         if !self.registry.has_name(name, &[]) {
             // Read for every pull, because the server may have restarted with other names.
-            match self.download_names().await {
-                Ok(RegistryNames { names }) => *self.names.lock() = names,
-                Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot get the registry's names"),
-            }
+            self.refresh_names().await;
         }
         let is_named = self.registry.has_name(name, &self.names.lock());
         is_named.then(|| self.registries(name).swap_remove(0))
@@ -132,10 +129,16 @@ impl ClusterImages {
             && (names.is_empty() || self.registry.has_port_of(name) || self.registry.has_name(name, &names))
     }
 
+    /// Parses a reference if it may be a tag of the cluster's registry, and returns it with the node's store.
+    fn registry_tag(&self, reference: &str) -> Option<(ImageRef, ImageStore)> {
+        let name = reference.parse::<ImageRef>().ok();
+        name.filter(|name| name.digest().is_none() && self.may_be_in_registry(name)).zip(self.store.clone())
+    }
+
     /// Whether an image can be pulled again. That is assumed for other registries than the cluster's.
     async fn is_replaceable(&self, image: &ImageKeys) -> bool {
         for name in &image.pulled_as {
-            if self.registry.has_port_of(name.registry()) && !self.is_pushed(name).await {
+            if self.may_be_in_registry(name) && !self.is_pushed(name).await {
                 return false;
             }
         }
@@ -151,6 +154,13 @@ impl ClusterImages {
     async fn in_registry(&self, reference: &str) -> Option<ImageRef> {
         let reference: ImageRef = reference.parse().ok()?;
         self.registry_named(reference.registry()).await.map(|_| reference)
+    }
+
+    async fn refresh_names(&self) {
+        match self.download_names().await {
+            Ok(RegistryNames { names }) => *self.names.lock() = names,
+            Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot get the registry's names"),
+        }
     }
 
     async fn download_names(&self) -> anyhow::Result<RegistryNames> {
@@ -170,7 +180,8 @@ impl ports::Images for ClusterImages {
                 let found = self.find_registry(&parsed).await.ok().flatten();
                 let registry = found.unwrap_or_else(|| self.registries(parsed.registry()).swap_remove(0));
                 let registries = Registries::default().with_cluster(parsed.registry(), registry);
-                let options = PullOptions { registries, ..PullOptions::default() };
+                // A pod may start between `docker build` and `docker push`.
+                let options = PullOptions { registries, keeps_unpushed: true, ..PullOptions::default() };
                 store.pull(&parsed, options).await.map(image).map_err(port_error).map_err(pull_failed)
             }
             (Some(_), None) => {
@@ -193,6 +204,11 @@ impl ports::Images for ClusterImages {
     }
 
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {
+        if let Some((name, store)) = self.registry_tag(reference)
+            && let Some(pushed) = store_call(move || store.find_superseding(&name)).await?
+        {
+            return Ok(Some(image(pushed)));
+        }
         self.local.find(reference).await
     }
 
@@ -209,7 +225,8 @@ impl ports::Images for ClusterImages {
         let (mut images, pinned) = store_call(move || Ok((store.image_keys()?, store.pinned_images()?))).await?;
         let in_docker = ids.iter().filter(|id| pinned.contains_key(*id));
         let mut needed: Vec<_> = in_docker.map(|id| (id.clone(), "a Docker container uses it".to_owned())).collect();
-        let is_ours = |name: &ImageRef| self.registry.has_port_of(name.registry());
+        self.refresh_names().await;
+        let is_ours = |name: &ImageRef| self.may_be_in_registry(name);
         images.retain(|id, image| ids.contains(id) && (image.is_local || image.pulled_as.iter().any(is_ours)));
         let users = self.users(&images.values().cloned().collect::<Vec<_>>()).await;
         let deadline = tokio::time::Instant::now() + CONFIRM_TIMEOUT;
@@ -227,10 +244,10 @@ impl ports::Images for ClusterImages {
     }
 
     async fn may_be_superseded(&self, reference: &str) -> bool {
-        let name =
-            reference.parse::<ImageRef>().ok().filter(|name| name.digest().is_none() && self.may_be_in_registry(name));
-        let Some((name, store)) = name.zip(self.store.clone()) else { return false };
-        store_call(move || Ok(store.origin_of(&name))).await.is_ok_and(|origin| origin == Some(Origin::Imported))
+        let Some((name, store)) = self.registry_tag(reference) else { return false };
+        let is_local =
+            move || Ok(store.origin_of(&name) == Some(Origin::Imported) && store.find_superseding(&name)?.is_none());
+        store_call(is_local).await.unwrap_or(false)
     }
 
     async fn is_superseded(&self, reference: &str) -> bool {
