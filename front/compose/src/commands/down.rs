@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::Value;
 
-use super::Invocation;
+use super::{Invocation, bind_record};
 use crate::cluster::{Cluster, Kind};
 use crate::json::{items, label, name, text};
 use crate::load;
@@ -31,6 +31,11 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         (invocation.cluster().await?, Vec::new())
     };
     let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+    if arguments.volumes {
+        bind_record::delete(&cluster).await?;
+    } else {
+        bind_record::update(&cluster, &workloads).await?;
+    }
     // Services with data stop last, because the others may use them while they shut down.
     let (with_data, others): (Vec<&Value>, Vec<&Value>) = workloads.iter().partition(|workload| has_data(workload));
     for group in [others, with_data] {

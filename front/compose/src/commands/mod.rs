@@ -1,5 +1,6 @@
 //! The command line, with one file per command. The steps of `up` are in `up/`.
 
+mod bind_record;
 mod convert;
 mod down;
 mod exec;

@@ -507,11 +507,17 @@ fn a_project_runs_on_two_nodes() -> Result<()> {
     let file = "services: {files: {image: 'localhost/testbox:v1', volumes: ['./files:/files']}}";
     let files = || compose(&host, &["-f", "-", "up", "--wait"]).input(file);
     files().run()?;
-    let on_worker =
-        lan.hosts[0].inside([host.sandbox.program()]).args(["compose", "-p", "demo", "-f", "-", "up", "-d"]);
-    let on_worker = on_worker.args(["--data-dir"]).args([lan.hosts[0].data_dir()]);
-    let error = on_worker.args(["--kubeconfig"]).args([host.sandbox.kubeconfig()]).input(file).fail()?;
+    let fails_on_worker = || {
+        let up = lan.hosts[0].inside([host.sandbox.program()]).args(["compose", "-p", "demo", "-f", "-", "up", "-d"]);
+        let up = up.args(["--data-dir"]).args([lan.hosts[0].data_dir()]);
+        up.args(["--kubeconfig"]).args([host.sandbox.kubeconfig()]).input(file).fail()
+    };
+    let error = fails_on_worker()?;
     assert!(error.contains("files would move from node-1 to node-2"), "{error}");
+    compose(&host, &["down"]).run()?;
+    let error = fails_on_worker()?;
+    assert!(error.contains("files would start on an empty") && error.contains("/files on node-1"), "{error}");
+    files().run()?;
     std::fs::remove_dir(host.work_dir().join("files"))?;
     kubectl(&host, &["delete", "pod", "-l", "compose.corten.dev/service=files"])?;
     eventually("the mount fails", TIMEOUT, || {

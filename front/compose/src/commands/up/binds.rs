@@ -3,6 +3,7 @@
 //! Invariant: `up` creates a missing source, and gives its `hostPath` a type. The node then never creates it, so a
 //! machine that replaces this one does not start the service on an empty directory.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
@@ -12,6 +13,7 @@ use anyhow::bail;
 use serde_json::{Value, json};
 
 use crate::cluster::Kind;
+use crate::commands::bind_record::{self, Location};
 use crate::json::{items, name, text};
 use crate::translate::{HOSTNAME, Manifests};
 
@@ -36,8 +38,44 @@ pub(super) fn check(manifests: &Manifests, live: &[Value], removed: &[&Value]) -
     Ok(warnings)
 }
 
+/// Like [`check`], for services that `down` removed. Their data may have been copied since, so only an empty directory
+/// is refused.
+pub(super) fn check_recorded(
+    manifests: &Manifests,
+    live: &[Value],
+    locations: &BTreeMap<String, Location>,
+) -> anyhow::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for workload in manifests.workloads.iter().filter(|workload| live.iter().all(|old| name(old) != workload.id)) {
+        let (service, to) = (&workload.id, node(&workload.object));
+        let Some(Location { node: from, sources }) = locations.get(service).filter(|old| old.node != to) else {
+            continue;
+        };
+        for Bind { source, target, .. } in binds(&workload.object) {
+            let Some(previous) = sources.get(target) else { continue };
+            if is_empty(source) {
+                bail!(
+                    "{service} would start on an empty {source} on {to}, but its data is in {previous} on {from}: run `up` \
+                     on {from}, or copy the data here; to start empty, run `kubectl delete configmap {} -n {}`",
+                    bind_record::NAME,
+                    name(&manifests.namespace)
+                );
+            }
+            warnings.push(format!("{service} now mounts {source} on {to} in place of {previous} on {from}"));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Returns where a workload has data in bind mounts, if it has any.
+pub(in crate::commands) fn location(workload: &Value) -> Option<Location> {
+    let writable = binds(workload).filter(|bind| bind.is_writable);
+    let sources: BTreeMap<_, _> = writable.map(|bind| (bind.target.to_owned(), bind.source.to_owned())).collect();
+    (!sources.is_empty()).then(|| Location { node: node(workload).to_owned(), sources })
+}
+
 fn compare(old: &Value, new: &Value) -> anyhow::Result<Vec<String>> {
-    let [from, to] = [old, new].map(|workload| text(&workload["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME]));
+    let [from, to] = [old, new].map(node);
     let service = name(new);
     let mut warnings = Vec::new();
     for before in binds(old) {
@@ -48,8 +86,7 @@ fn compare(old: &Value, new: &Value) -> anyhow::Result<Vec<String>> {
         else {
             continue;
         };
-        let is_missing = matches!(Path::new(source).try_exists(), Ok(false));
-        let is_empty = is_missing || fs::read_dir(source).is_ok_and(|mut entries| entries.next().is_none());
+        let is_empty = is_empty(source);
         let previous = before.source;
         if from != to && (before.is_writable || is_empty) {
             bail!(
@@ -61,7 +98,7 @@ fn compare(old: &Value, new: &Value) -> anyhow::Result<Vec<String>> {
             );
         }
         // The output of a one-off service is commonly deleted between runs.
-        if is_missing && source == previous && Kind::of(old) != Kind::Job {
+        if is_missing(source) && source == previous && Kind::of(old) != Kind::Job {
             bail!(
                 "the bind mount {source} of {service} is missing: restore it, or create the directory to start empty"
             );
@@ -120,6 +157,18 @@ fn create(path: &Path) -> std::io::Result<&'static str> {
     }
 }
 
+fn is_missing(path: &str) -> bool {
+    matches!(Path::new(path).try_exists(), Ok(false))
+}
+
+fn is_empty(path: &str) -> bool {
+    is_missing(path) || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+}
+
+fn node(workload: &Value) -> &str {
+    text(&workload["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME])
+}
+
 fn volumes(workload: &Value) -> &[Value] {
     items(&workload["spec"]["template"]["spec"]["volumes"])
 }
@@ -168,6 +217,24 @@ mod tests {
                 assert!(result.contains(expected), "{node} {before} {after}: {result}");
             }
         }
+    }
+
+    #[test]
+    fn a_removed_service_does_not_start_empty_on_another_node() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("full/empty")).unwrap();
+        for (node, mounts, expected) in [
+            ("node-1", "@/gone:/d", "Ok([])"),
+            ("node-2", "@/gone:/d", "would start on an empty"),
+            ("node-2", "@/full/empty:/d", "would start on an empty"),
+            ("node-2", "@/full:/d", "now mounts /"),
+        ] {
+            let manifests = manifests(dir.path(), "a", mounts);
+            let old = Location { node: node.to_owned(), ..location(&manifests.workloads[0].object).unwrap() };
+            let result = format!("{:?}", check_recorded(&manifests, &[], &[("a".to_owned(), old)].into()));
+            assert!(result.contains(expected), "{node} {mounts}: {result}");
+        }
+        assert!(location(&manifests(dir.path(), "a", "@/full:/d:ro, /run/x:/x").workloads[0].object).is_none());
     }
 
     #[test]

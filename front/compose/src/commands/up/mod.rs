@@ -1,6 +1,6 @@
 //! `up`: builds and pulls images, checks everything that can be checked, rolls the services out, and prunes.
 
-mod binds;
+pub(super) mod binds;
 mod build;
 mod fill;
 mod preflight;
@@ -16,7 +16,7 @@ use kube::api::ListParams;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Invocation, logs, warn};
+use super::{Invocation, bind_record, logs, warn};
 use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{condition, items, label, name, text};
 use crate::load::is_enabled;
@@ -94,6 +94,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     preflight::check_mounts(&project, &draft, kept)?;
     warn(&binds::check(&draft, &live, removed)?);
     if target.has_other_nodes {
+        warn(&binds::check_recorded(&draft, &live, &bind_record::read(&cluster).await?)?);
         preflight::check_volume_nodes(&cluster, &draft, connection.node.as_deref()).await?;
     }
     preflight::check_ports(&cluster, &draft, removed, node.is_some()).await?;
