@@ -26,7 +26,8 @@ const RENEW_BEFORE_SECONDS: i64 = 90 * 86_400;
 pub(super) struct CertSpec {
     /// Common name.
     pub(super) name: String,
-    groups: Vec<String>,
+    /// Organization. rcgen writes each attribute of a subject only once.
+    group: Option<String>,
     pub(super) names: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
     usage: ExtendedKeyUsagePurpose,
@@ -34,10 +35,10 @@ pub(super) struct CertSpec {
 
 impl CertSpec {
     /// Returns the spec of a client certificate.
-    pub(super) fn client(user: &str, groups: &[&str]) -> Self {
+    pub(super) fn client(user: &str, group: Option<&str>) -> Self {
         Self {
             name: user.to_owned(),
-            groups: groups.iter().map(|&group| group.to_owned()).collect(),
+            group: group.map(str::to_owned),
             names: Vec::new(),
             addresses: Vec::new(),
             usage: ExtendedKeyUsagePurpose::ClientAuth,
@@ -52,14 +53,14 @@ impl CertSpec {
         let mut addresses = addresses.to_vec();
         addresses.sort_unstable();
         addresses.dedup();
-        Self { name: name.to_owned(), groups: Vec::new(), names, addresses, usage: ExtendedKeyUsagePurpose::ServerAuth }
+        Self { name: name.to_owned(), group: None, names, addresses, usage: ExtendedKeyUsagePurpose::ServerAuth }
     }
 
     pub(super) fn params(&self, now: Timestamp) -> Result<CertificateParams, rcgen::Error> {
         let mut params = CertificateParams::new(self.names.clone())?;
         params.subject_alt_names.extend(self.addresses.iter().copied().map(SanType::IpAddress));
         let mut subject = DistinguishedName::new();
-        for group in &self.groups {
+        if let Some(group) = &self.group {
             subject.push(DnType::OrganizationName, group.as_str());
         }
         subject.push(DnType::CommonName, self.name.as_str());
@@ -96,14 +97,10 @@ impl CertSpec {
         }
         names.sort_unstable();
         addresses.sort_unstable();
-        let mut groups: Vec<&str> =
-            parsed.subject().iter_organization().filter_map(|group| group.as_str().ok()).collect();
-        groups.sort_unstable();
-        let mut expected_groups: Vec<&str> = self.groups.iter().map(String::as_str).collect();
-        expected_groups.sort_unstable();
+        let groups = parsed.subject().iter_organization().filter_map(|group| group.as_str().ok());
         let subject = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         Ok(subject == Some(self.name.as_str())
-            && groups == expected_groups
+            && groups.eq(self.group.as_deref())
             && names == self.names
             && addresses == self.addresses
             && parsed.issuer().as_raw() == issuer.subject().as_raw()

@@ -166,14 +166,14 @@ impl Pki {
         let authority = Authority::load(dir, now)?;
         let leaf = |file: &str, spec: CertSpec| Leaf::load(dir, file, spec, &authority, now);
         let front_proxy_authority = authority.front_proxy()?;
-        let front_proxy_spec = CertSpec::client(FRONT_PROXY_CLIENT, &[]);
+        let front_proxy_spec = CertSpec::client(FRONT_PROXY_CLIENT, None);
         Ok(Self {
             service_account_key: authority::signing_key(dir)?,
             apiserver: leaf("apiserver", apiserver_spec(options))?,
-            admin: leaf("admin", CertSpec::client("kubernetes-admin", &[ADMINISTRATORS]))?,
+            admin: leaf("admin", CertSpec::client("kubernetes-admin", Some(ADMINISTRATORS)))?,
             kubelet_client: leaf(
                 "apiserver-kubelet-client",
-                CertSpec::client("kube-apiserver-kubelet-client", &[ADMINISTRATORS]),
+                CertSpec::client("kube-apiserver-kubelet-client", Some(ADMINISTRATORS)),
             )?,
             kubelet: leaf("kubelet", kubelet_spec(options))?,
             node_client: Leaf::load(None, "", node_client_spec(options), &authority, now)?,
@@ -209,9 +209,9 @@ impl Pki {
         &self.service_account_key
     }
 
-    /// Issues a client certificate for `user` and `groups`, valid for one year.
-    pub fn issue_client(&self, user: &str, groups: &[&str], now: Timestamp) -> Result<Credentials, PkiError> {
-        self.authority.issue(&CertSpec::client(user, groups), now)
+    /// Issues a client certificate for `user` and `group`, valid for one year.
+    pub fn issue_client(&self, user: &str, group: Option<&str>, now: Timestamp) -> Result<Credentials, PkiError> {
+        self.authority.issue(&CertSpec::client(user, group), now)
     }
 
     /// Issues a serving certificate, valid for one year.
@@ -318,7 +318,7 @@ fn apiserver_spec(options: &PkiOptions) -> CertSpec {
 }
 
 fn node_client_spec(options: &PkiOptions) -> CertSpec {
-    CertSpec::client(&format!("system:node:{}", options.node_name), &[NODES])
+    CertSpec::client(&format!("system:node:{}", options.node_name), Some(NODES))
 }
 
 fn kubelet_spec(options: &PkiOptions) -> CertSpec {

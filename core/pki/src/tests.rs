@@ -97,7 +97,7 @@ fn all_configurations_can_be_built() {
     pki.kubelet_client_tls().expect("client");
     pki.client_verifier().expect("verifier");
     pki.issue_server("x", &["x.example".to_owned()], &[], now()).expect("server certificate");
-    pki.issue_client("jane", &["dev"], now()).expect("client certificate");
+    pki.issue_client("jane", Some("dev"), now()).expect("client certificate");
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn only_the_certificates_of_own_nodes_are_accepted_before_their_start() {
         (&pki, "dev", now(), false),
         (&other, NODES, now(), false),
     ] {
-        let credentials = issuer.issue_client("system:node:n2", &[group], days(1000)).expect("issued");
+        let credentials = issuer.issue_client("system:node:n2", Some(group), days(1000)).expect("issued");
         assert_eq!(is_accepted(&pki, &credentials, time), expected, "{group} {time}");
     }
 }

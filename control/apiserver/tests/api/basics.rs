@@ -395,10 +395,10 @@ async fn certificates_and_tokens_are_verified_over_tls() {
     };
     let now = Clock::system().now();
     let old = now - Duration::from_secs(3 * 365 * 86_400);
-    let issue = |groups: &[&str], at| api.pki.issue_client("somebody", groups, at).expect("issued");
+    let issue = |group, at| api.pki.issue_client("somebody", group, at).expect("issued");
     assert_eq!(request_status(Some(api.pki.admin()), None).await, "200");
-    assert_eq!(request_status(Some(issue(&[], now)), None).await, "403");
-    assert_eq!(request_status(Some(issue(&["system:masters"], old)), None).await, "401", "expired");
+    assert_eq!(request_status(Some(issue(None, now)), None).await, "403");
+    assert_eq!(request_status(Some(issue(Some("system:masters"), old)), None).await, "401", "expired");
     assert_eq!(request_status(None, None).await, "403", "anonymous");
     assert_eq!(request_status(None, Some("nonsense")).await, "401");
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});

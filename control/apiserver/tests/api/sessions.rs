@@ -32,7 +32,7 @@ impl Cluster {
     }
 
     fn certificate(&self, user: &str) -> Credentials {
-        self.api.pki.issue_client(user, &[], self.clock.now()).expect("a certificate")
+        self.api.pki.issue_client(user, None, self.clock.now()).expect("a certificate")
     }
 
     async fn code(&self, certificate: Option<&Credentials>, headers: &[(&str, &str)]) -> Result<String, u16> {

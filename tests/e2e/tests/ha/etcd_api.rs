@@ -234,7 +234,7 @@ fn the_api_is_off_by_default_and_only_for_administrators() -> Result<()> {
     Program::new(["cp", "-r"]).args([&sandbox.data_dir().join("pki"), &copy]).run()?;
     let options =
         PkiOptions { node_name: "a".into(), addresses: vec![], service_address: [10, 0, 0, 1].into(), names: vec![] };
-    let credentials = Pki::open(&copy, &options, now)?.issue_client("system:node:a", &["system:nodes"], now)?;
+    let credentials = Pki::open(&copy, &options, now)?.issue_client("system:node:a", Some("system:nodes"), now)?;
     fs::write(node.with_extension("crt"), credentials.certificate)?;
     fs::write(node.with_extension("key"), credentials.key)?;
     for identity in [None, Some(&*node)] {

@@ -29,7 +29,8 @@ impl<'a> Etcd<'a> {
         let options =
             PkiOptions { node_name: "etcd".into(), addresses: vec![], service_address: address, names: vec![] };
         let pki = Pki::ephemeral(&options, now)?;
-        let (server, client) = (pki.issue_server("etcd", &[], &[address], now)?, pki.issue_client("corten", &[], now)?);
+        let (server, client) =
+            (pki.issue_server("etcd", &[], &[address], now)?, pki.issue_client("corten", None, now)?);
         let mut etcd = Self { host, tools, members: [None, None, None] };
         fs::create_dir(etcd.file(""))?;
         fs::write(etcd.file("ca.crt"), pki.ca_pem())?;
