@@ -6,6 +6,7 @@ mod accept;
 mod atomic_file;
 mod backoff;
 mod blocking;
+pub mod budget;
 mod clock;
 mod connection_limiter;
 mod error;

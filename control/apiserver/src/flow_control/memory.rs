@@ -31,9 +31,9 @@ const BYTES_PER_VALUE: usize = 128;
 
 /// The budgets of a server.
 pub(crate) struct RequestMemory {
-    bodies: Arc<Budget>,
-    lists: Arc<Budget>,
-    streams: Arc<Budget>,
+    bodies: Budget,
+    lists: Budget,
+    streams: Budget,
     decoded: Arc<Semaphore>,
 }
 
@@ -63,7 +63,7 @@ impl RequestMemory {
 
     /// Charges a list that cannot be sent from the stored bytes. A user can always have two, whatever their size.
     pub(crate) fn charge_list(&self, user: &str, bytes: usize) -> Result<Option<Share>, Status> {
-        (bytes > FREE_LIST_BYTES).then(|| self.lists.take(user, bytes.min(self.lists.per_user / 2))).transpose()
+        (bytes > FREE_LIST_BYTES).then(|| self.lists.take(user, bytes.min(self.lists.per_user() / 2))).transpose()
     }
 
     /// Charges a connection to a backend. The limit is by namespace, because an editor can act as any number of service

@@ -91,8 +91,12 @@ mod tests {
             [(false, Message::Binary(Bytes::from_static(b"alive\n"))), (true, Message::text("YWxpdmUK"))]
         {
             let (near, far) = tokio::io::duplex(1024);
-            let sending =
-                tokio::spawn(send(near, text(StatusCode::OK, "alive\n").into_body(), as_text, Share::with_spare(0)));
+            let sending = tokio::spawn(send(
+                near,
+                text(StatusCode::OK, "alive\n").into_body(),
+                as_text,
+                crate::serve::budget::session_with_spare(0),
+            ));
             let client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
             let received: Vec<_> = client.filter_map(|message| std::future::ready(message.ok())).collect().await;
             let [first, message, Message::Close(Some(_))] = &received[..] else { panic!("{received:?}") };

@@ -16,7 +16,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
-use super::budget::{CHUNK, Share};
+use super::budget::{CHUNK, Exhausted, Share};
 
 /// A message can exist as frames, reassembled and decoded.
 const COPIES: usize = 3;
@@ -85,7 +85,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
         let count = buffer.filled().len() - before;
         let growth = (self.buffered.fetch_add(count, Ordering::Relaxed) + count).saturating_sub(self.peak);
         if growth > 0 {
-            self.share.grow(COPIES * growth).map_err(|error| io::Error::new(io::ErrorKind::OutOfMemory, error))?;
+            self.share.grow(COPIES * growth).map_err(|Exhausted| io::Error::from(io::ErrorKind::OutOfMemory))?;
             self.peak += growth;
         }
         Poll::Ready(Ok(()))
@@ -115,7 +115,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_message_beyond_the_budget_ends_the_connection() {
         let (near, far) = tokio::io::duplex(CHUNK);
-        let (_sink, mut source) = accept(near, Share::with_spare(COPIES << 20)).await;
+        let (_sink, mut source) = accept(near, crate::serve::budget::session_with_spare(COPIES << 20)).await;
         tokio::spawn(async move {
             let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
             for mebibytes in [1, 1, 1, 2] {

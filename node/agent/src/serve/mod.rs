@@ -45,7 +45,7 @@ use crate::config::Config;
 use crate::lookup::{ContainerView, Lookup, PodView};
 use crate::stats::Stats;
 use auth::{User, WebhookAuth};
-use budget::Budget;
+use budget::{Budget, Exhausted, SESSION_BYTES};
 pub use images::SHARED_IMAGES_PATH;
 pub use inventory::ListDockerContainers;
 
@@ -87,7 +87,7 @@ impl Node {
             extra_metrics: Arc::default(),
             auth,
             image_limits: Arc::default(),
-            stream_budget: Budget::for_this_machine(),
+            stream_budget: budget::for_this_machine(),
         }
     }
 }
@@ -181,8 +181,8 @@ async fn session(
     names: &[&str],
     request: Request<Incoming>,
 ) -> Result<HttpResponse, Box<HttpResponse>> {
-    let share = node.stream_budget.open_session(namespace);
-    let share = share.map_err(|error| text(StatusCode::TOO_MANY_REQUESTS, error.to_string()))?;
+    let share = node.stream_budget.take(namespace, SESSION_BYTES);
+    let share = share.map_err(|Exhausted| budget::refusal(&node.stream_budget))?;
     Ok(match (kind, names) {
         ("containerLogs", [pod, container]) => {
             let (pod, container) = find_container(node, namespace, pod, container)?;

@@ -188,7 +188,7 @@ mod tests {
                     Err("connection refused".to_owned())
                 }
             };
-            serve(near, &[0x1234, 7], Share::with_spare(0), connect).await;
+            serve(near, &[0x1234, 7], crate::serve::budget::session_with_spare(0), connect).await;
         });
         let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
         client.send(message(0, b"ping")).await.expect("sends");

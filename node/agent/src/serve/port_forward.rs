@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::lookup::PodView;
 use crate::ports::Runtime;
-use crate::serve::budget::{CHUNK, STREAM_BYTES, Share};
+use crate::serve::budget::{self, CHUNK, STREAM_BYTES, Share};
 use crate::serve::spdy::{self, Output, Stream};
 use crate::serve::upgrade::{self, Protocol};
 use crate::serve::{HttpResponse, Node, Query, port_channels, text, websocket};
@@ -55,9 +55,8 @@ pub(crate) fn handle(
         _ => Vec::new(),
     };
     // The second share is for the streams inside a tunnel.
-    let inner = match share.grow(2 * STREAM_BYTES * ports.len()).and_then(|()| share.another(0)) {
-        Ok(inner) => inner,
-        Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+    let Ok(inner) = share.grow(2 * STREAM_BYTES * ports.len()).and_then(|()| share.another(0)) else {
+        return budget::refusal(&node.stream_budget);
     };
     let (response, upgraded) = upgrade::accept(&mut request, protocol);
     let target = Target { runtime: Arc::clone(node.lookup.runtime()), uid: pod.uid.clone() };

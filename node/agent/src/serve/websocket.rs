@@ -185,7 +185,7 @@ mod tests {
     async fn received_messages(subprotocol: &'static str, status: &'static str) -> Vec<String> {
         let (near, far) = tokio::io::duplex(1024);
         let options = StreamOptions { stdin: false, stdout: true, stderr: false, tty: false };
-        let (remote, serving) = remote(near, subprotocol, options, Share::with_spare(0)).await;
+        let (remote, serving) = remote(near, subprotocol, options, crate::serve::budget::session_with_spare(0)).await;
         for (channel, text) in [(Channel::Stdout, "hello"), (Channel::Error, status)] {
             remote.output.send((channel, Bytes::from_static(text.as_bytes()))).await.expect("taken");
         }

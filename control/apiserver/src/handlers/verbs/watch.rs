@@ -52,7 +52,7 @@ pub(crate) struct Watches {
     remote: Mutex<CancellationToken>,
     cache: Arc<EventCache>,
     batching: WatchBatching,
-    limit: Arc<Budget>,
+    limit: Budget,
 }
 
 impl Watches {

@@ -217,7 +217,7 @@ mod tests {
         tokio::spawn(async move {
             let options = StreamOptions { stdin, stdout: true, stderr: !tty, tty };
             let (remote, protocol) =
-                remote(far, options, crate::serve::budget::Share::with_spare(1 << 20)).await.expect("opened");
+                remote(far, options, crate::serve::budget::session_with_spare(1 << 20)).await.expect("opened");
             run(Ok(command), remote, SessionKind::Exec).await;
             let _ = protocol.await;
         });

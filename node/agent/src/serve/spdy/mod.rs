@@ -283,7 +283,7 @@ mod tests {
         let (near, far) = tokio::io::duplex(4096);
         let mut client = Client::new(near);
         let options = StreamOptions { stdin: true, stdout: true, stderr: false, tty: false };
-        let serving = tokio::spawn(remote(far, options, Share::with_spare(1 << 20)));
+        let serving = tokio::spawn(remote(far, options, crate::serve::budget::session_with_spare(1 << 20)));
         client.open(1, "error").await;
         client.open(3, "stdin").await;
         client.open(5, "stdout").await;
@@ -312,7 +312,7 @@ mod tests {
     async fn client_that_opens_no_streams_times_out() {
         let (_near, far) = tokio::io::duplex(4096);
         let options = StreamOptions { stdin: false, stdout: true, stderr: false, tty: false };
-        assert!(remote(far, options, Share::with_spare(1 << 20)).await.is_none());
+        assert!(remote(far, options, crate::serve::budget::session_with_spare(1 << 20)).await.is_none());
     }
 
     #[tokio::test]
@@ -320,7 +320,7 @@ mod tests {
         for (affordable, accepted) in [(2 * STREAM_LIMIT, STREAM_LIMIT), (3, 3)] {
             let (near, far) = tokio::io::duplex(4096);
             let mut client = Client::new(near);
-            let (mut streams, _task) = accept(far, Share::with_spare(affordable * STREAM_BYTES));
+            let (mut streams, _task) = accept(far, crate::serve::budget::session_with_spare(affordable * STREAM_BYTES));
             let mut outputs = Vec::new();
             for stream in (1..).step_by(2).take(accepted) {
                 client.open(stream, "error").await;
