@@ -1,6 +1,7 @@
 //! Compiles Ingresses and Gateway API objects into the routing table of the proxies.
 //!
 //! Architecture invariant: no table is published before all of its inputs are known, so a restart withdraws no route.
+//! The only exception is a namespace whose Secrets change faster than they can be read.
 
 mod acme;
 mod annotations;
@@ -8,6 +9,7 @@ mod inputs;
 mod object;
 mod plan;
 mod publish;
+mod rounds;
 mod secret;
 mod sources;
 
@@ -26,6 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use acme::AcmeConfig;
 use plan::Plan;
+use rounds::FetchRounds;
 use sources::Sources;
 
 /// The namespace of the controller's own objects.
@@ -105,20 +108,31 @@ impl Controller {
 
     async fn keep_planning(&self, sources: &Arc<Sources>) {
         let mut backends = None;
+        let mut rounds = FetchRounds::default();
         loop {
             if sources.is_synced() {
                 let is_used = plan::is_used(&sources.inputs.lock());
                 backends = is_used.then(|| backends.take().unwrap_or_else(|| sources.watch_backends()));
             }
             if sources.is_synced() {
-                let (started, plan) = (Instant::now(), self.plan(sources, backends.is_some()));
+                let started = Instant::now();
+                let mut plan = self.plan(sources, backends.is_some());
                 let pause = started.elapsed() * THROTTLE_FACTOR;
-                if !plan.unknown_secrets.is_empty() {
-                    sources.fetch_secrets(&plan.unknown_secrets).await;
+                let unknown = std::mem::take(&mut plan.unknown_secrets);
+                if !rounds.must_wait_for(&unknown) {
+                    // An unknown Secret may have a certificate.
+                    plan.orders.retain(|key, _| !unknown.contains(key));
+                    sources.inputs.lock().cluster.secrets.retain(|key, _| plan.used_secrets.contains(key));
+                    self.plans.send_replace(Some(Arc::new(plan)));
+                    sleep(pause).await;
+                }
+                match sources.fetch_secrets(&unknown).await {
+                    Ok(()) => rounds.record(&unknown),
+                    Err(_) => sleep(RETRY_DELAY).await,
+                }
+                if !unknown.is_empty() {
                     continue;
                 }
-                self.plans.send_replace(Some(Arc::new(plan)));
-                sleep(pause).await;
             }
             let _ = timeout(REFRESH_INTERVAL, sources.changed.notified()).await;
         }
@@ -131,9 +145,6 @@ impl Controller {
             inputs.cluster = inputs::Cluster::default();
         }
         let mut plan = plan::plan(&inputs, &self.config, self.clock.now());
-        if plan.unknown_secrets.is_empty() {
-            inputs.cluster.secrets.retain(|key, _| plan.used_secrets.contains(key));
-        }
         inputs.cluster.used_services = std::mem::take(&mut plan.used_services);
         plan
     }

@@ -18,11 +18,11 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::NAMESPACE;
 use crate::inputs::{Cluster, Inputs, host_ports};
 use crate::object::{Fields, Kind, Metadata, Object, Objects};
 use crate::plan::OWNERS_CONFIG_MAP;
 use crate::secret::Secret;
-use crate::{NAMESPACE, RETRY_DELAY};
 
 /// Secrets can have a megabyte each.
 const SECRET_PAGE_SIZE: u32 = 20;
@@ -222,15 +222,16 @@ impl Sources {
     }
 
     /// Reads Secrets into the cache. The caller plans again, and so asks again for those that are still missing.
-    pub(crate) async fn fetch_secrets(&self, keys: &HashSet<Key>) {
+    pub(crate) async fn fetch_secrets(&self, keys: &HashSet<Key>) -> kube::Result<()> {
         for key in keys {
             self.inputs.lock().cluster.fetching.insert(key.clone());
             let api = Api::<core::Secret>::namespaced(self.informers.client().clone(), &key.namespace);
-            let Ok(secret) = api.get_opt(&key.name).await else { return tokio::time::sleep(RETRY_DELAY).await };
+            let secret = api.get_opt(&key.name).await?;
             let cluster = &mut self.inputs.lock().cluster;
             if cluster.fetching.remove(key) {
                 cluster.secrets.insert(key.clone(), secret.as_ref().map(Secret::new).map(Arc::new));
             }
         }
+        Ok(())
     }
 }

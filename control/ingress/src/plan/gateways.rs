@@ -37,8 +37,8 @@ pub(super) struct Listener<'a> {
     /// Why it is not accepted.
     pub(super) rejection: Option<Problem>,
     unresolved: Option<Problem>,
-    /// The hosts of its sites.
-    pub(super) hosts: BTreeSet<&'a str>,
+    /// The hosts of its sites, each with the namespace that asks for it.
+    pub(super) hosts: BTreeSet<(&'a str, &'a str)>,
     pub(super) attached_routes: usize,
 }
 
@@ -100,7 +100,7 @@ impl<'a> Gateway<'a> {
             rejection: self.rejection.clone().or_else(|| self.open(planner, spec, port, host).err()),
             unresolved: (!kinds.iter().all(is_http_route))
                 .then(|| problem("InvalidRouteKinds", "only HTTPRoute is supported")),
-            hosts: [host].into(),
+            hosts: [(host, self.object.namespace())].into(),
             attached_routes: 0,
         };
         for reference in spec["tls"].list("certificateRefs").iter().filter(|_| listener.rejection.is_none()) {
@@ -184,10 +184,13 @@ impl<'a> Listener<'a> {
         if let Some(rejection) = &self.rejection {
             return Some(problem("Invalid", &rejection.message));
         }
-        for host in &self.hosts {
-            let site = planner.sites.site(host, self.port);
-            site.is_deep_wildcard = true;
-            site.add_certificates(&self.certificates);
+        for (host, namespace) in &self.hosts {
+            match planner.sites.with_certificates(host, self.port, namespace, &self.certificates) {
+                Ok(site) => site.is_deep_wildcard = true,
+                Err(excess) => {
+                    warnings.insert(problem(excess.reason, format!("namespace {namespace}: {}", excess.message)));
+                }
+            }
         }
         if self.spec["protocol"] == "HTTPS" && self.certificates.is_empty() {
             return Some(problem(

@@ -13,6 +13,8 @@ use crate::object::{Fields, Kind, Object};
 
 /// Its key `owners` has a line `HOST NAMESPACE` for each host.
 pub(crate) const OWNERS_CONFIG_MAP: &str = "corten-ingress-hosts";
+/// A ConfigMap holds 1 MiB.
+const MAX_RECORD_BYTES: usize = 1_000_000;
 /// The host of rules that name none. All namespaces share it.
 pub(super) const ANY_HOST: &str = "*";
 
@@ -64,8 +66,22 @@ impl<'a> Hosts<'a> {
         corrected.filter(|is_corrected| *is_corrected).count() > 0
     }
 
+    /// If the hosts do not fit, those of the namespaces with the most are left out. Only age protects these.
     pub(super) fn changed_record(&self) -> Option<String> {
-        let record: String = self.claims.iter().flat_map(|(host, claim)| [host, " ", claim.assumed, "\n"]).collect();
+        let line_bytes = |(host, namespace): &(&str, &str)| host.len() + namespace.len() + 2;
+        let mut owners = Vec::from_iter(self.claims.iter().map(|(host, claim)| (*host, claim.assumed)));
+        let mut bytes: HashMap<&str, usize> = HashMap::new();
+        owners.iter().for_each(|owner| *bytes.entry(owner.1).or_default() += line_bytes(owner));
+        if bytes.values().sum::<usize>() > MAX_RECORD_BYTES {
+            owners.sort_by_key(|(_, namespace)| (bytes[namespace], *namespace));
+            let mut total = 0;
+            owners.retain(|owner| {
+                total += line_bytes(owner);
+                total <= MAX_RECORD_BYTES
+            });
+            owners.sort_unstable();
+        }
+        let record: String = owners.into_iter().flat_map(|(host, namespace)| [host, " ", namespace, "\n"]).collect();
         (record != self.record).then_some(record)
     }
 }

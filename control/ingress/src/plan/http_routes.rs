@@ -89,7 +89,7 @@ impl<'a> HttpRoute<'a> {
                         result = result.or(Err(conflict));
                         continue;
                     }
-                    gateway.listeners[at].hosts.insert(host);
+                    gateway.listeners[at].hosts.insert((host, self.object.namespace()));
                 }
                 self.listeners.insert((index, at));
                 result = Ok(());
@@ -140,10 +140,11 @@ impl<'a> HttpRoute<'a> {
         listener: &Listener<'a>,
         candidates: &[Candidate],
     ) -> Option<Problem> {
+        let has_host = |name: &&str| listener.hosts.range((*name, "")..).next().is_some_and(|(host, _)| host == name);
         let hosts: BTreeSet<&'a str> = match self.hostnames.iter().any(|name| name.starts_with('*')) {
             _ if listener.rejection.is_some() => return None,
-            true => listener.hosts.clone(),
-            false => self.hostnames.iter().copied().filter(|name| listener.hosts.contains(name)).collect(),
+            true => listener.hosts.iter().map(|(host, _)| *host).collect(),
+            false => self.hostnames.iter().copied().filter(has_host).collect(),
         };
         let mut failure = None;
         for host in hosts {

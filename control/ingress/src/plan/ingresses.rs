@@ -3,7 +3,7 @@
 //! Spec: <https://kubernetes.io/docs/concepts/services-networking/ingress/>. Where that leaves a choice, the behaviour
 //! is that of ingress-nginx.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use corten_client::Key;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::hosts::{self, ANY_HOST};
 use super::ingress_classes::{self, Selection};
-use super::sites::{self, Candidate};
+use super::sites::{self, Candidate, KEY_BYTES};
 use super::{HTTP_PORT, HTTPS_PORT, Planner, Problem, Problems, problem, references};
 use crate::annotations::Canary;
 use crate::object::{Fields, Kind, Object};
@@ -154,19 +154,26 @@ impl<'a> Ingress<'a> {
     fn read_tls(&mut self, planner: &mut Planner<'a>, own_hosts: &[&'a str], certificates: &mut Certificates<'a>) {
         let object: &'a Arc<Object> = self.object;
         let (entries, uses_acme) = (object.spec.list("tls"), object.options().uses_acme);
+        let own_wildcards = Vec::from_iter(own_hosts.iter().filter(|host| host.starts_with('*')));
         for entry in entries.iter().chain((uses_acme && entries.is_empty()).then_some(&Value::Null)) {
             let names = Some(entry.texts("hosts")).filter(|it| !it.is_empty()).unwrap_or_else(|| own_hosts.to_vec());
             let key = match entry.text("secretName") {
                 "" => Key::new(object.namespace(), format!("{}-tls", object.metadata.name)),
                 name => Key::new(object.namespace(), name),
             };
+            // Entries and hosts multiply, in memory and in time.
+            let bytes = (names.len() + own_wildcards.len()) * (KEY_BYTES + key.namespace.len() + key.name.len());
+            if let Err(excess) = planner.sites.charge(object.namespace(), bytes + names.len() * own_wildcards.len()) {
+                // The namespace's rules are refused too, so none is served without TLS.
+                self.problems.insert(excess);
+                return;
+            }
             if uses_acme {
                 self.problems.extend(names.iter().filter_map(|name| planner.order(object, &key, name).err()));
             }
             let found =
                 planner.certificate(&key, &names, &mut self.problems).map_err(|it| self.problems.insert(it)).ok();
-            let wildcards =
-                own_hosts.iter().filter(|it| it.starts_with('*') && names.iter().any(|name| hosts::covers(it, name)));
+            let wildcards = own_wildcards.iter().copied().filter(|it| names.iter().any(|name| hosts::covers(it, name)));
             for host in names.iter().chain(wildcards) {
                 certificates.entry((object.namespace(), host)).or_default().extend(found.clone());
             }
@@ -176,6 +183,7 @@ impl<'a> Ingress<'a> {
     fn publish(self, planner: &mut Planner<'a>, certificates: &Certificates<'a>) {
         let Self { object, rules, mut problems, is_served } = self;
         let (options, mut ports) = (object.options(), &[HTTP_PORT][..]);
+        let mut secured = HashSet::new();
         for (host, mut candidate) in rules {
             let wildcard = (!certificates.is_empty()).then(|| hosts::wildcard(host)).flatten();
             let tls = [host]
@@ -185,10 +193,10 @@ impl<'a> Ingress<'a> {
             if let Some(keys) = tls {
                 ports = &[HTTP_PORT, HTTPS_PORT];
                 planner.plan.table.settings.ports.insert(HTTPS_PORT, true);
-                problems.extend(planner.sites.add(host, HTTPS_PORT, object, candidate.clone()).err());
-                if let Some(site) = planner.sites.existing(host, HTTPS_PORT) {
-                    site.add_certificates(keys);
+                if secured.insert(host) {
+                    problems.extend(planner.sites.with_certificates(host, HTTPS_PORT, object.namespace(), keys).err());
                 }
+                problems.extend(planner.sites.add(host, HTTPS_PORT, object, candidate.clone()).err());
             } else if planner.config.trusted_proxies.is_empty()
                 && options.route.access.authentication.as_ref().is_some_and(|it| it.has_sessions)
             {

@@ -58,7 +58,7 @@ pub(crate) struct Plan {
     pub(crate) lacks_pool_service: bool,
     pub(crate) used_services: HashSet<Key>,
     pub(crate) used_secrets: HashSet<Key>,
-    /// The plan is void unless this is empty.
+    /// The plan treats these as missing, so it is void until they have been read.
     pub(crate) unknown_secrets: HashSet<Key>,
 }
 
@@ -107,6 +107,8 @@ struct Planner<'a> {
     sites: Sites<'a>,
     /// The size of the table's other entries, by namespace.
     reference_bytes: HashMap<String, usize>,
+    /// The number of used Secrets, by namespace.
+    secret_counts: HashMap<String, usize>,
     plan: Plan,
 }
 
@@ -136,6 +138,7 @@ impl<'a> Planner<'a> {
             hosts,
             sites: Sites::default(),
             reference_bytes: HashMap::new(),
+            secret_counts: HashMap::new(),
             plan: Plan::default(),
         };
         ingresses::plan(&mut planner);
@@ -149,7 +152,8 @@ impl<'a> Planner<'a> {
 
     fn finish(mut self) -> Plan {
         if let Some(acme) = self.config.acme.as_ref().filter(|_| !self.plan.orders.is_empty()) {
-            let thumbprint = self.secret(&acme.account_secret()).and_then(|secret| secret.get("thumbprint"));
+            let thumbprint =
+                self.secret(&acme.account_secret()).ok().flatten().and_then(|secret| secret.get("thumbprint"));
             let settings = &mut self.plan.table.settings;
             settings.acme_thumbprint = thumbprint;
             settings.acme_hosts = self.plan.orders.values().flat_map(|order| order.hosts.clone()).collect();

@@ -17,6 +17,8 @@ use crate::secret::{Secret, Tls};
 
 /// The share of the table that the certificates, identity providers and endpoints of one namespace may fill.
 const MAX_NAMESPACE_BYTES: usize = 16 << 20;
+/// The Secrets that the routes of one namespace may name. Each is read, also if it does not exist.
+const MAX_NAMESPACE_SECRETS: usize = 4096;
 /// The encoded size of an entry without its content.
 const ENTRY_BYTES: usize = 512;
 const ENDPOINT_BYTES: usize = 24;
@@ -28,13 +30,21 @@ pub(crate) fn is_object_name(name: &str) -> bool {
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn secret(&mut self, key: &Key) -> Option<&'a Arc<Secret>> {
+    /// Returns `None` if it does not exist.
+    pub(super) fn secret(&mut self, key: &Key) -> Result<Option<&'a Arc<Secret>>, String> {
         let known = self.inputs.cluster.secrets.get(key);
-        if is_object_name(&key.namespace) && is_object_name(&key.name) {
+        if is_object_name(&key.namespace) && is_object_name(&key.name) && !self.plan.used_secrets.contains(key) {
+            let count = self.secret_counts.entry(key.namespace.clone()).or_default();
+            if *count == MAX_NAMESPACE_SECRETS {
+                return Err(format!(
+                    "routes name more than {MAX_NAMESPACE_SECRETS} Secrets of its namespace; remove some"
+                ));
+            }
+            *count += 1;
             self.plan.used_secrets.insert(key.clone());
             self.plan.unknown_secrets.extend(known.is_none().then(|| key.clone()));
         }
-        known?.as_ref()
+        Ok(known.and_then(Option::as_ref))
     }
 
     fn service(&mut self, key: &Key) -> Option<&'a Service> {
@@ -129,7 +139,8 @@ impl<'a> Planner<'a> {
         let invalid = |why: &str| problem("InvalidCertificateRef", format!("cannot use TLS Secret {key}: {why}"));
         let absence =
             if self.plan.orders.contains_key(key) { "it has not been issued yet" } else { "it does not exist" };
-        let tls = self.secret(key).ok_or_else(|| invalid(absence))?.tls().map_err(|why| invalid(why))?;
+        let secret = self.secret(key).map_err(|why| invalid(&why))?.ok_or_else(|| invalid(absence))?;
+        let tls = secret.tls().map_err(|why| invalid(why))?;
         if tls.not_after < self.now {
             warnings.insert(problem("CertificateExpired", format!("TLS Secret {key} expired at {}", tls.not_after)));
         }
@@ -148,7 +159,10 @@ impl<'a> Planner<'a> {
     pub(super) fn order(&mut self, object: &'a Arc<Object>, key: &Key, host: &'a str) -> Result<(), Problem> {
         let refuse =
             |why: &str| Err(problem("CertificateFailed", format!("cannot order a certificate for {host}: {why}")));
-        let current = self.secret(key).cloned();
+        let current = match self.secret(key) {
+            Ok(current) => current.cloned(),
+            Err(why) => return refuse(&format!("Secret {key}: {why}")),
+        };
         let users_own = current.as_ref().filter(|secret| secret.acme_directory.is_none());
         let is_sufficient = |tls: &Tls| is_valid_for(tls, host) && self.now < tls.renewal_time();
         if users_own.is_some_and(|secret| secret.tls().is_ok_and(is_sufficient)) {
@@ -194,7 +208,7 @@ impl<'a> Planner<'a> {
     }
 
     fn provider(&mut self, object: &Object, key: &Key, has_sessions: bool) -> Result<(), String> {
-        let mut provider = self.secret(key).ok_or("it does not exist")?.provider(has_sessions)?;
+        let mut provider = self.secret(key)?.ok_or("it does not exist")?.provider(has_sessions)?;
         // A change of any of these ends all sessions.
         let client = &provider.registration;
         let context =

@@ -1,7 +1,7 @@
 //! Collects the rules of each host and port, and puts them in their order of precedence.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use corten_routes::{PathMatch, Rule, Site};
@@ -15,6 +15,10 @@ const MAX_NAMESPACE_BYTES: usize = 16 << 20;
 const MAX_REFUSED_SITES: usize = 1024;
 /// The encoded size of a rule without options.
 const RULE_BYTES: usize = 1024;
+/// The encoded size of a site without its host, rules and certificates.
+const SITE_BYTES: usize = 128;
+/// The size of a certificate's key in a list, without its text.
+pub(super) const KEY_BYTES: usize = 24;
 /// The estimated size of a compiled regular expression.
 const REGEX_BYTES: usize = 4096;
 
@@ -28,7 +32,7 @@ pub(super) struct Sites<'a> {
 #[derive(Default)]
 pub(super) struct Draft<'a> {
     pub(super) is_deep_wildcard: bool,
-    pub(super) certificates: Vec<String>,
+    certificates: Vec<String>,
     /// Each with its namespace.
     rules: Vec<(&'a str, Candidate)>,
     /// The namespaces that have further rules here, beyond their limit.
@@ -48,12 +52,34 @@ pub(super) struct Candidate {
 }
 
 impl<'a> Sites<'a> {
-    pub(super) fn site(&mut self, host: &'a str, port: u16) -> &mut Draft<'a> {
+    fn site(&mut self, host: &'a str, port: u16) -> &mut Draft<'a> {
         self.drafts.entry((host, port)).or_default()
     }
 
-    pub(super) fn existing(&mut self, host: &'a str, port: u16) -> Option<&mut Draft<'a>> {
-        self.drafts.get_mut(&(host, port))
+    /// Returns a site with these certificates, for which `namespace` is charged.
+    pub(super) fn with_certificates(
+        &mut self,
+        host: &'a str,
+        port: u16,
+        namespace: &'a str,
+        keys: &[String],
+    ) -> Result<&mut Draft<'a>, Problem> {
+        self.charge(namespace, SITE_BYTES + host.len())?;
+        self.charge(namespace, keys.iter().map(|key| KEY_BYTES + key.len()).sum())?;
+        let site = self.site(host, port);
+        site.certificates.extend_from_slice(keys);
+        Ok(site)
+    }
+
+    /// Accounts for a part of a namespace's sites.
+    pub(super) fn charge(&mut self, namespace: &'a str, bytes: usize) -> Result<(), Problem> {
+        let used = self.bytes.entry(namespace).or_default();
+        *used += bytes;
+        if *used <= MAX_NAMESPACE_BYTES {
+            return Ok(());
+        }
+        let limit = MAX_NAMESPACE_BYTES >> 20;
+        Err(problem("TooManyRules", format!("the rules of this namespace exceed {limit} MiB; remove some")))
     }
 
     /// Adds a rule. Among equals, the first has precedence.
@@ -65,20 +91,15 @@ impl<'a> Sites<'a> {
         candidate: Candidate,
     ) -> Result<(), Problem> {
         let regex_bytes = if matches!(candidate.rule.matches.path, PathMatch::Regex(_)) { REGEX_BYTES } else { 0 };
-        let bytes = self.bytes.entry(object.namespace()).or_default();
-        *bytes += RULE_BYTES + regex_bytes + object.options().bytes + candidate.path_length + candidate.bytes;
-        if *bytes > MAX_NAMESPACE_BYTES {
+        let bytes = RULE_BYTES + regex_bytes + object.options().bytes + candidate.path_length + candidate.bytes;
+        if let Err(excess) = self.charge(object.namespace(), bytes) {
             let refused = self.refused_sites.entry(object.namespace()).or_default();
             let is_new = !self.drafts.contains_key(&(host, port));
             *refused += usize::from(is_new);
             if !is_new || *refused <= MAX_REFUSED_SITES {
                 self.site(host, port).incomplete.insert(object.namespace());
             }
-            let limit = MAX_NAMESPACE_BYTES >> 20;
-            return Err(problem(
-                "TooManyRules",
-                format!("the rules of this namespace exceed {limit} MiB; remove some"),
-            ));
+            return Err(excess);
         }
         self.site(host, port).rules.push((object.namespace(), candidate));
         Ok(())
@@ -86,7 +107,9 @@ impl<'a> Sites<'a> {
 
     pub(super) fn finish(self) -> BTreeMap<Arc<str>, Arc<Site>> {
         let site = |((host, port), draft): ((&str, u16), Draft<'_>)| {
-            let Draft { is_deep_wildcard, certificates, mut rules, incomplete } = draft;
+            let Draft { is_deep_wildcard, mut certificates, mut rules, incomplete } = draft;
+            let mut seen = HashSet::new();
+            certificates.retain(|key| seen.insert(key.clone()));
             rules.sort_by_key(|(_, Candidate { rule: Rule { matches, .. }, host_rank, path_length, .. })| {
                 let path = (matches!(matches.path, PathMatch::Exact(_)), *path_length);
                 Reverse((*host_rank, path, matches.method.is_some(), matches.headers.len(), matches.query.len()))
@@ -110,16 +133,6 @@ fn refuse_incomplete(mut rules: Vec<(&str, Candidate)>, incomplete: &BTreeSet<&s
         false => rule,
     });
     rules.chain((!incomplete.is_empty()).then(Rule::default)).collect()
-}
-
-impl Draft<'_> {
-    pub(super) fn add_certificates(&mut self, keys: &[String]) {
-        for key in keys {
-            if !self.certificates.contains(key) {
-                self.certificates.push(key.clone());
-            }
-        }
-    }
 }
 
 /// Returns the match of a path prefix, and its length.

@@ -168,3 +168,54 @@ fn the_hosts_and_certificates_of_one_namespace_cannot_fill_the_table() {
     assert!((100..400).contains(&table.certificates.len()) && table.sites.len() < 1200);
     assert!(table.sites.contains_key("b:80") && table.endpoints.contains_key("b/web:80"));
 }
+
+/// Plans an Ingress of namespace `a` with a path on each host, beside a small one of `b`. The Secrets exist if `are_valid`.
+fn plan_beside_another(hosts: &[String], secrets: &[String], are_valid: bool) -> Plan {
+    let paths = json!([{"path": "/", "backend": {"service": {"name": "web", "port": {"number": 80}}}}]);
+    let rules = Value::from_iter(hosts.iter().map(|host| json!({"host": host, "http": {"paths": paths}})));
+    let tls = Value::from_iter(secrets.iter().map(|name| json!({"secretName": name})));
+    let spec = json!({"rules": rules, "tls": tls});
+    let mut inputs = load(&large_ingress("b", &["b"], 1));
+    let ingress = json!({"kind": "Ingress", "metadata": {"namespace": "a", "name": "i"}, "spec": spec});
+    let mut ingress: Object = serde_json::from_value(ingress).unwrap();
+    ingress.metadata.creation_timestamp = inputs.all(Kind::Ingress).next().unwrap().metadata.creation_timestamp;
+    inputs.objects.get_mut(&Kind::Ingress).unwrap().insert(ingress.metadata.key(), Arc::new(ingress));
+    let generated = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
+    let data = json!({"tls.crt": generated.cert.pem(), "tls.key": generated.signing_key.serialize_pem()});
+    let (_, valid) = secret(core::Secret::from_value(json!({"metadata": {}, "stringData": data})).unwrap());
+    inputs
+        .cluster
+        .secrets
+        .extend(secrets.iter().filter(|_| are_valid).map(|name| (Key::new("a", name), valid.clone())));
+    let plan = plan(&inputs, &Config::default(), Timestamp::MAX);
+    assert!(matches!(plan.table.sites["b:80"].rules[0].action, Action::Forward(_)));
+    plan
+}
+
+fn names(count: usize, length: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{number:a>length$}")).collect()
+}
+
+#[test]
+fn tls_entries_that_apply_to_every_host_count_against_the_namespace() {
+    for (hosts, secrets) in [(names(5000, 8), vec!["s".to_owned(); 5000]), (names(1000, 8), names(300, 250))] {
+        let table = plan_beside_another(&hosts, &secrets, true).table;
+        let keys = table.sites.values().flat_map(|site| &site.certificates);
+        assert!(keys.map(String::len).sum::<usize>() < 16 << 20);
+        assert_eq!(table.sites[&*format!("{}:80", hosts[0])].rules, [Rule::default()], "not served without TLS");
+    }
+    let table = plan_beside_another(&names(1000, 8), &names(2, 8), true).table;
+    assert_eq!(table.sites["aaaaaaa0:443"].certificates, ["a/aaaaaaa0", "a/aaaaaaa1"]);
+}
+
+#[test]
+fn the_record_of_owners_leaves_out_only_the_largest_namespace() {
+    let owners = plan_beside_another(&names(4300, 250), &[], false).owners.unwrap();
+    assert!((990_000..1 << 20).contains(&owners.len()) && owners.lines().any(|line| line == "b b"));
+}
+
+#[test]
+fn a_namespace_can_name_a_limited_number_of_secrets() {
+    let plan = plan_beside_another(&names(1, 8), &names(5000, 8), false);
+    assert_eq!(plan.unknown_secrets.iter().filter(|key| key.namespace == "a").count(), 4096);
+}
