@@ -32,6 +32,7 @@ mod logging;
 mod mounts;
 mod network_namespace;
 mod options;
+mod orphans;
 mod other_servers;
 mod preflight;
 mod ranges;

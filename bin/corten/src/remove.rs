@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 
 use crate::files::remove;
 use crate::instance::{ClusterProcess, Lock};
+use crate::orphans::Orphans;
 use crate::settings::{KEY_FILE, Settings};
 use crate::{cluster_files, instance, known_servers, kubeconfig, mounts, network_namespace};
 
@@ -50,8 +51,7 @@ const RUN_DIR_ENTRIES: [&str; 10] = [
 pub(crate) struct ExistingCluster {
     pub(crate) settings: Settings,
     pub(crate) running: Option<ClusterProcess>,
-    /// Number of pods that run although the cluster process is gone.
-    pub(crate) orphans: usize,
+    pub(crate) orphans: Orphans,
     /// The network namespace with its links and rules; `None` if this process cannot reach it.
     pub(crate) namespace: Option<File>,
 }
@@ -107,15 +107,15 @@ pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<Exi
             data_dir.display()
         );
     }
-    let orphans = if running.is_some() { 0 } else { count_orphans(&settings).unwrap_or(0) };
+    let orphans = if running.is_some() { Orphans::default() } else { Orphans::count(&settings).unwrap_or_default() };
     Ok(Some(ExistingCluster { settings, running, orphans, namespace }))
 }
 
 impl ExistingCluster {
     /// A notice about orphaned pods, if there are any.
     pub(crate) fn orphan_notice(&self) -> Option<String> {
-        (self.orphans > 0)
-            .then(|| format!("The cluster's process was gone already; {}: ending them.", still_running(self.orphans)))
+        (!self.orphans.is_empty())
+            .then(|| format!("The cluster's process was gone already; {}: ending them.", self.orphans))
     }
 
     /// Stops the cluster process, if there is one.
@@ -126,26 +126,6 @@ impl ExistingCluster {
         let lock = Lock::acquire(&self.settings)?;
         Ok(StoppedCluster { settings: self.settings, namespace: self.namespace, _lock: lock })
     }
-}
-
-/// Counts the pods that still run without a cluster process.
-pub(crate) fn count_orphans(settings: &Settings) -> anyhow::Result<usize> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        match &settings.foreign_runtime {
-            Some(external) => corten_cri::running_pods(&external.socket, &settings.owner())
-                .await
-                .with_context(|| format!("cannot list the cluster's running pods at {}", external.socket.display())),
-            None => {
-                let mut count = 0;
-                // Each running Docker container is a pod of its engine.
-                for engine in [settings.engine(), settings.cri_engine(), settings.docker().engine] {
-                    count += corten_runtime::running_pods(&engine).await;
-                }
-                Ok(count)
-            }
-        }
-    })
 }
 
 /// Removes the sockets and pods that the new settings would orphan.
@@ -196,11 +176,6 @@ fn purge_runtime(settings: &Settings) -> anyhow::Result<()> {
         }
         corten_runtime::purge(&settings.engine()).await.context("cannot remove the containers")
     })
-}
-
-/// Formats a count of running pods for messages.
-pub(crate) fn still_running(pods: usize) -> String {
-    if pods == 1 { "1 pod still runs".to_owned() } else { format!("{pods} pods still run") }
 }
 
 impl StoppedCluster {
@@ -324,8 +299,8 @@ mod tests {
         fs::create_dir_all(&run).expect("created");
         Settings::with_dirs(&data, &run).save().expect("saved");
         let mut found = find(&data, &run).expect("readable").expect("a cluster");
-        assert_eq!((found.orphans, found.orphan_notice()), (0, None));
-        found.orphans = 2;
+        assert_eq!(found.orphan_notice(), None);
+        found.orphans.pods = 2;
         let notice = found.orphan_notice().unwrap_or_default();
         assert!(notice.contains("was gone already; 2 pods still run"), "{notice}");
     }

@@ -20,8 +20,9 @@ use serde::{Deserialize, Serialize};
 use crate::cluster_config::{ClusterConfig, Membership};
 use crate::options::Values;
 use crate::options::datastore::Datastore;
+use crate::orphans::Orphans;
 use crate::ranges::Ranges;
-use crate::{files, formats, remove};
+use crate::{files, formats};
 
 /// Cluster DNS domain.
 pub(crate) const DOMAIN: &str = "cluster.local";
@@ -380,7 +381,7 @@ impl Settings {
         if before.pod_locations() != self.pod_locations() {
             self.check_relocation(
                 &before,
-                remove::count_orphans(&before).context("stop the cluster first with `corten down`")?,
+                Orphans::count(&before).context("stop the cluster first with `corten down`")?,
             )?;
         }
         Ok(Some(before))
@@ -391,15 +392,15 @@ impl Settings {
         (&self.run_dir, &self.cgroup_root, self.foreign_runtime.as_ref().map(|external| &*external.socket))
     }
 
-    /// Fails if these settings would orphan pods that were started with `before`. `pods` is the number that still run.
-    fn check_relocation(&self, before: &Self, pods: usize) -> anyhow::Result<()> {
+    /// Fails if these settings would orphan pods that were started with `before`.
+    fn check_relocation(&self, before: &Self, orphans: Orphans) -> anyhow::Result<()> {
         let (old, new) = (before.pod_locations(), self.pod_locations());
         // A pod whose supervisor does not respond still has its directory.
         let has_any = |engine: corten_runtime::EngineConfig| {
             fs::read_dir(engine.run_dir.join("pods")).is_ok_and(|mut entries| entries.next().is_some())
         };
-        let has_pods =
-            pods > 0 || [before.engine(), before.cri_engine(), before.docker().engine].into_iter().any(has_any);
+        let has_pods = !orphans.is_empty()
+            || [before.engine(), before.cri_engine(), before.docker().engine].into_iter().any(has_any);
         if has_pods && (old.0, old.1) != (new.0, new.1) {
             anyhow::bail!(
                 "pods of the cluster in {} still run below --run-dir {} and --cgroup-root {}: \
@@ -409,11 +410,10 @@ impl Settings {
                 before.cgroup_root.display()
             );
         }
-        if pods > 0 && old.2 != new.2 {
+        if !orphans.is_empty() && old.2 != new.2 {
             let runtime = old.2.map_or("corten's own".to_owned(), |socket| socket.display().to_string());
             anyhow::bail!(
-                "{} in the cluster's previous container runtime ({runtime}): stop them first with `corten down`",
-                remove::still_running(pods)
+                "{orphans} in the cluster's previous container runtime ({runtime}): stop them first with `corten down`"
             );
         }
         Ok(())
@@ -550,8 +550,8 @@ mod tests {
             (settings("/no/run", None, ""), false),
             (settings("/elsewhere", Some("/a.sock"), "/a.sock"), false),
         ] {
-            assert_eq!(now.check_relocation(&before, 1).is_ok(), allowed, "{now:?}");
-            now.check_relocation(&before, 0).expect("nothing runs");
+            assert_eq!(now.check_relocation(&before, Orphans { pods: 1, containers: 0 }).is_ok(), allowed, "{now:?}");
+            now.check_relocation(&before, Orphans::default()).expect("nothing runs");
         }
     }
 

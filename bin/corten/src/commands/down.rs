@@ -8,6 +8,7 @@ use anyhow::{Context, bail, ensure};
 use super::ClusterDirs;
 use crate::daemon::{Executable, Request};
 use crate::instance::ClusterProcess;
+use crate::orphans::Orphans;
 use crate::remove::{self, ExistingCluster};
 use crate::report::Report;
 use crate::settings::Settings;
@@ -35,7 +36,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(report) = found.orphan_notice() {
         say!("{report}");
     }
-    let was_running = found.running.is_some() || found.orphans > 0;
+    let was_running = found.running.is_some() || !found.orphans.is_empty();
     let deadline = arguments.timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds.into()));
     if was_running && let Err(error) = stop_pods(&found, deadline) {
         eprintln!("warning: cannot give the pods their preStop hooks and full grace periods: {error:#}");
@@ -61,7 +62,7 @@ fn stop_pods(found: &ExistingCluster, deadline: Option<Instant>) -> anyhow::Resu
             return wait(running, settings, deadline);
         }
         running.stop()?;
-        if remove::count_orphans(settings)? == 0 {
+        if Orphans::count(settings)?.is_empty() {
             return Ok(());
         }
     }

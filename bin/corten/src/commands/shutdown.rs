@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use anyhow::bail;
 
 use super::ClusterDirs;
+use crate::instance;
+use crate::orphans::Orphans;
 use crate::settings::Settings;
-use crate::{instance, remove};
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
@@ -20,10 +21,10 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(running) = &running {
         running.shut_down()?;
     }
-    let pods = Settings::load(&data_dir)?.map_or(Ok(0), |settings| remove::count_orphans(&settings))?;
-    if pods > 0 {
+    let orphans = Settings::load(&data_dir)?.as_ref().map(Orphans::count).transpose()?.unwrap_or_default();
+    if !orphans.is_empty() {
         let why = if running.is_some() { "after the grace period" } else { "though their cluster's process is gone" };
-        bail!("{} {why}: `corten down` stops the remaining pods", remove::still_running(pods));
+        bail!("{orphans} {why}: `corten down` stops the remaining pods");
     }
     say!("{}", if running.is_some() { "all pods have ended" } else { "no cluster was running" });
     Ok(ExitCode::SUCCESS)

@@ -13,8 +13,9 @@ use serde::Serialize;
 
 use super::{ClusterDirs, Output};
 use crate::host::{self, Problem, Severity};
+use crate::orphans::Orphans;
 use crate::settings::Settings;
-use crate::{control, instance, remove};
+use crate::{control, instance};
 
 /// LSB init script exit code for "not running".
 const NOT_RUNNING: u8 = 3;
@@ -47,16 +48,10 @@ struct Status {
     pods: BTreeMap<String, usize>,
     #[serde(skip)]
     pods_unknown: bool,
-    /// Pods that run although the cluster's process is gone.
-    #[serde(skip_serializing_if = "is_zero")]
-    orphaned_pods: usize,
+    #[serde(flatten)]
+    orphans: Orphans,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     problems: Vec<Problem>,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
-fn is_zero(count: &usize) -> bool {
-    *count == 0
 }
 
 #[derive(Serialize)]
@@ -85,7 +80,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     } else {
         let settings = Settings::load(&data_dir)?.filter(|saved| saved.run_dir == run_dir);
         let settings = settings.unwrap_or_else(|| Settings::with_dirs(&data_dir, &run_dir));
-        status.orphaned_pods = remove::count_orphans(&settings)?;
+        status.orphans = Orphans::count(&settings)?;
     }
     match arguments.output {
         Output::Json => say!("{}", serde_json::to_string_pretty(&status)?),
@@ -148,12 +143,11 @@ fn node(node: &Node) -> NodeStatus {
 
 fn print(status: &Status) {
     let Some(pid) = status.pid else {
-        match status.orphaned_pods {
-            0 => say!("No cluster runs here. `corten up` starts one."),
-            pods => say!(
-                "The cluster's process is gone, but {}. `corten up` adopts them, `corten down` stops them.",
-                remove::still_running(pods)
-            ),
+        let orphans = status.orphans;
+        if orphans.is_empty() {
+            say!("No cluster runs here. `corten up` starts one.");
+        } else {
+            say!("The cluster's process is gone, but {orphans}. `corten up` adopts them, `corten down` stops them.");
         }
         return;
     };
