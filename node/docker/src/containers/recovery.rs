@@ -13,7 +13,6 @@ use super::record::{self, Record, Status};
 use super::{directory, health, lifecycle, remove};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
-use crate::volumes::NewVolume;
 use crate::{Config, records};
 
 /// Whether there is anything to recover.
@@ -93,7 +92,7 @@ fn register(daemon: &Daemon, record: Record) -> Result<()> {
         return Err(Error::internal(format!("a newer release wrote it, in format {}", record.version)));
     }
     for name in record.mounts.iter().filter_map(|mount| mount.volume()) {
-        daemon.volumes.create(NewVolume { name: name.to_owned(), ..NewVolume::default() }, Some(&record.id))?;
+        daemon.volumes.adopt(name, &record.id);
         if record.state.status.run().is_some() {
             daemon.volumes.adopt_mount(name, &record.id);
         }

@@ -6,7 +6,7 @@ mod options;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corten_base::Timestamp;
@@ -92,10 +92,7 @@ impl Volumes {
             if name.starts_with(TRASH_PREFIX) {
                 records::remove_dir(&entry.path())?;
             } else if ids::is_valid_name(&name) && entry.path().join("_data").is_dir() {
-                // The files matter more than the record, which a power loss may have damaged.
-                let record = records::load(&entry.path().join(RECORD_FILE)).ok().flatten();
-                let bare = || Volume::new(name.clone(), config.clock.now(), None, None);
-                all.insert(name.clone(), record.unwrap_or_else(bare));
+                all.insert(name.clone(), Volume::load(&dir, &name, config.clock.now()));
             }
         }
         Ok(Self { config, events, dir, all: Mutex::new(all), unknown_users: Mutex::default() })
@@ -123,6 +120,13 @@ impl Volumes {
         }
         all.get_mut(&name).into_iter().for_each(|volume| volume.users.extend(user.map(str::to_owned)));
         Ok(name)
+    }
+
+    /// Records that a container of an earlier process refers to a volume. A lost volume is not created again, so that
+    /// the container does not start empty.
+    pub(crate) fn adopt(&self, name: &str, user: &str) {
+        let lost = || Volume::load(&self.dir, name, self.config.clock.now());
+        self.all.lock().entry(name.to_owned()).or_insert_with(lost).users.insert(user.to_owned());
     }
 
     /// Removes a container's references. With `remove_anonymous`, also its anonymous volumes that have no other user.
@@ -183,6 +187,12 @@ impl Volumes {
 }
 
 impl Volume {
+    /// The files matter more than the record, which a power loss may have damaged.
+    fn load(volumes_dir: &Path, name: &str, now: Timestamp) -> Self {
+        let record = records::load(&volumes_dir.join(name).join(RECORD_FILE)).ok().flatten();
+        record.unwrap_or_else(|| Self::new(name.to_owned(), now, None, None))
+    }
+
     fn new(name: String, created: Timestamp, labels: Option<Labels>, options: Option<Labels>) -> Self {
         let [labels, options] = [labels, options].map(|map| map.filter(|map| !map.is_empty()));
         Self { name, created, labels, options, users: BTreeSet::new(), holders: Arc::default() }

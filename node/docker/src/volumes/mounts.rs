@@ -23,8 +23,17 @@ impl Volumes {
     /// Returns the directory for a container to mount, which is valid until [`Self::release_mounts`].
     pub(crate) fn acquire(&self, name: &str, container: &str) -> Result<PathBuf> {
         let volume = self.get(name)?;
-        let Some(options) = &volume.options else { return Ok(self.mount_point(name)) };
         let failed = |why| Error::internal(format!("error while mounting volume {name}: {why}"));
+        let Some(options) = &volume.options else {
+            let data = self.mount_point(name);
+            if data.is_dir() {
+                return Ok(data);
+            }
+            let path = data.display();
+            return Err(failed(format!(
+                "its data is missing: restore {path}, or create that directory to start empty"
+            )));
+        };
         let file_system = FileSystem::parse(options).map_err(failed)?;
         if let Some(directory) = file_system.host_directory() {
             return Ok(directory.to_owned());

@@ -96,7 +96,7 @@ fn a_mounted_volume_outlives_a_crash_and_a_reset_keeps_its_files() -> Result<()>
              docker run -d --init -v share:/share busybox sleep 999
              docker exec first touch /memory/shared")?;
     host.sandbox.kill()?;
-    assert!(host.sandbox.corten("shutdown", [""; 0]).fail()?.contains("2 pods still run"));
+    assert!(host.sandbox.corten("shutdown", [""; 0]).fail()?.contains("2 Docker containers still run"));
     host.sandbox.start()?;
     let list = "docker run --rm -v memory:/memory busybox ls /memory";
     assert_eq!(host.sh(&format!("{list}; {list}; docker stop first; {list}"))?, "shared\nshared\nfirst");
@@ -193,4 +193,19 @@ fn prune_keeps_the_volumes_of_a_container_whose_record_is_damaged() -> Result<()
     std::fs::remove_dir_all(dir)?;
     assert!(host.sh("docker volume prune -f")?.contains("Deleted Volumes"));
     Ok(())
+}
+
+#[test]
+fn a_container_does_not_start_on_a_lost_volume() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.sh("docker run -d --init --name db --restart always -v data:/data busybox sleep 999
+             docker exec db touch /data/row")?;
+    host.sandbox.corten("down", [""; 0]).run()?;
+    let (volume, aside) = (host.sandbox.data_dir().join("corten-docker/volumes/data"), host.work_dir().join("aside"));
+    std::fs::rename(&volume, &aside)?;
+    host.sandbox.start()?;
+    let error = host.docker(["restart", "db"]).fail()?;
+    assert!(error.contains("volume data: its data is missing") && !volume.exists(), "{error}");
+    std::fs::rename(&aside, &volume)?;
+    host.sh("docker restart db; docker exec db test -e /data/row").map(drop)
 }
