@@ -86,6 +86,11 @@ pub(crate) fn unmount_below(dirs: &[PathBuf], keep: Option<&Path>) -> anyhow::Re
     Ok(!kept.is_empty())
 }
 
+/// Returns the mount points strictly below a directory.
+pub(crate) fn list_below(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    Ok(mounts_below(&std::fs::read_to_string("/proc/self/mountinfo")?, &[dir.canonicalize()?]))
+}
+
 fn mounts_below(table: &str, dirs: &[PathBuf]) -> Vec<PathBuf> {
     let mount_points = parse(table).map(|mount| mount.path);
     let is_below = |mount_point: &Path| dirs.iter().any(|dir| mount_point != dir && mount_point.starts_with(dir));

@@ -18,6 +18,7 @@ use crate::chunks::{self, Assembler, Chunk};
 use crate::disk::frame;
 use crate::keyring::{self, Keyring, Secret};
 use crate::machine::StateMachine;
+use crate::members::Peer;
 use crate::model::Revision;
 
 const MAGIC: &[u8; 8] = b"CORTSNAP";
@@ -104,6 +105,11 @@ impl Backup {
     #[must_use]
     pub fn keys(&self) -> usize {
         self.machine.objects().count()
+    }
+
+    /// Returns the members of the store that it was taken from; none if that was not replicated.
+    pub fn peers(&self) -> impl Iterator<Item = &Peer> {
+        self.machine.membership.1.members.values()
     }
 
     /// Writes the backup. Blocks.

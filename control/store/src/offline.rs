@@ -89,8 +89,9 @@ pub fn repair(directory: &Directory, now: Timestamp) -> Result<(Report, Option<R
     }
 }
 
-/// Makes this member the only one of a new cluster, with all the entries in its log.
-pub fn recover(directory: &Directory, now: Timestamp) -> Result<Replaced, OpenError> {
+/// Makes this member the only one of a new cluster, with all the readable entries in its log. Also returns the
+/// state before.
+pub fn recover(directory: &Directory, now: Timestamp) -> Result<(Report, Replaced), OpenError> {
     let _lock = directory::lock(&directory.path)?;
     let (scan, report) = read(directory)?;
     let refuse = |why: &str| Err(OpenError::Refused(why.to_owned()));
@@ -99,7 +100,7 @@ pub fn recover(directory: &Directory, now: Timestamp) -> Result<Replaced, OpenEr
         (true, 0) => {
             refuse("this server never received the cluster's data: recover another one, or restore a snapshot")
         }
-        (true, _) => replace(directory, &scan.state.machine, now),
+        (true, _) => replace(directory, &scan.state.machine, now).map(|replaced| (report, replaced)),
     }
 }
 

@@ -10,7 +10,8 @@ use corten_roles::members::{MEMBERS, MemberInfo};
 
 use super::{ClusterDirs, Output};
 use crate::instance::{self, DataLock};
-use crate::{address, control, other_servers};
+use crate::other_servers::Survey;
+use crate::{address, control};
 
 /// Covers an election, the check of all members and the change itself.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,9 +102,14 @@ fn recover(dirs: &ClusterDirs, force: bool) -> anyhow::Result<()> {
     let store = settings.store_directory();
     if !force {
         let advice = "Start this server with `corten up` or, if that fails, `corten join --server`";
-        other_servers::require_no_quorum(&settings, &store, advice)?;
+        let survey = Survey::take(&settings, &store)?;
+        survey.require_no_quorum(advice)?;
+        survey.require_most_current()?;
     }
-    let replaced = corten_store::offline::recover(&store, Clock::system().now())?;
+    let (report, replaced) = corten_store::offline::recover(&store, Clock::system().now())?;
+    if let Some(damage) = &report.damage {
+        say!("damaged: {damage}\n{}", super::store::loss(&report));
+    }
     KnownEpoch::load(&settings.pki_dir()).forget()?;
     say!(
         "{} is now the only server, at revision {}. Start it with `corten up`.",

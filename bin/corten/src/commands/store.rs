@@ -108,10 +108,7 @@ fn repair(server: &ServerDir) -> anyhow::Result<()> {
         return Ok(());
     };
     say!("{findings}Kept: {state}.");
-    say!(
-        "Lost: every write after revision {}. Later objects are gone, and later deletions are undone.",
-        report.revision
-    );
+    say!("{}", loss(&report));
     if let Some(archive) = replaced.archive {
         say!("The damaged store is in {}; delete it when you no longer need it.", archive.display());
     }
@@ -148,6 +145,14 @@ fn rotate_key(server: &ServerDir) -> anyhow::Result<()> {
 fn findings(report: &Report) -> String {
     let redundant = report.redundant.iter().map(|damage| format!("damaged, without loss: {damage}\n"));
     redundant.chain(report.damage.iter().map(|damage| format!("damaged: {damage}\n"))).collect()
+}
+
+/// Says what continuing from a damaged store loses.
+pub(super) fn loss(report: &Report) -> String {
+    format!(
+        "Lost: every write after revision {}. Later objects are gone, and later deletions are undone.",
+        report.revision
+    )
 }
 
 fn state(report: &Report) -> String {

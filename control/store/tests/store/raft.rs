@@ -99,8 +99,6 @@ async fn cluster(count: usize) -> Vec<Server> {
         let invitation = servers[0].store().invitation().await.unwrap();
         servers[number].join(invitation).await.unwrap();
     }
-    // Waits for the last promotion to complete; no member has this ID. Until then, the previous voters need a quorum too.
-    servers[0].store().remove_member(0).await.unwrap();
     servers
 }
 
@@ -466,7 +464,7 @@ async fn one_survivor_recovers_alone_and_grows_again() {
     for server in &mut servers {
         server.crash().await;
     }
-    let recovered = offline::recover(&directory(servers[1].dir.path()), Clock::system().now()).unwrap();
+    let (_, recovered) = offline::recover(&directory(servers[1].dir.path()), Clock::system().now()).unwrap();
     assert!(recovered.revision > revision + 1_000_000);
     servers[1].start().await;
     let former = directory(servers[0].dir.path());
@@ -478,4 +476,15 @@ async fn one_survivor_recovers_alone_and_grows_again() {
     assert!(contents(servers[0].store()).contains_key("kept"));
     assert_eq!((before.epoch, servers[0].store().epoch()), (0, Some(recovered.revision)));
     assert_eq!(offline::verify(&Directory { path, ..former }).unwrap(), before);
+}
+
+#[tokio::test]
+async fn the_leader_may_fail_as_soon_as_the_third_member_has_joined() {
+    for _ in 0..3 {
+        let mut servers = cluster(3).await;
+        servers[2].crash().await;
+        servers[0].crash().await;
+        servers[2].start().await;
+        write(servers[2].store(), put("without the first", "")).await;
+    }
 }

@@ -31,7 +31,11 @@ pub(super) struct FormerNode {
 
 impl FormerNode {
     /// Returns `None` on a new machine. Fails if the data is another cluster's, or if the node could not start.
-    pub(super) fn find(configuration: &Configuration, token: Option<&JoinToken>) -> anyhow::Result<Option<Self>> {
+    pub(super) fn find(
+        configuration: &Configuration,
+        token: Option<&JoinToken>,
+        force: bool,
+    ) -> anyhow::Result<Option<Self>> {
         let data_dir = configuration.data_dir();
         let paths = Settings::with_dirs(data_dir, data_dir);
         let has_store = offline::exists(&paths.store_directory());
@@ -39,9 +43,16 @@ impl FormerNode {
             return Ok(None);
         }
         formats::check(data_dir)?;
-        let ca = fs::read_to_string(paths.pki_dir().join("ca.crt")).ok().and_then(|pem| ClusterCa::parse(pem).ok());
+        let ca_file = paths.pki_dir().join("ca.crt");
+        let ca = fs::read_to_string(&ca_file).ok().and_then(|pem| ClusterCa::parse(pem).ok());
         ensure!(
-            token.is_none_or(|token| ca.map_or(!has_store, |ca| token.is_for(&ca))),
+            ca.is_some() || token.is_none() || !has_store || force,
+            "{} is missing or damaged, so the data may be another cluster's: if it is this cluster's, add --force, which \
+             replaces the keys and keeps the volumes",
+            ca_file.display()
+        );
+        ensure!(
+            token.zip(ca).is_none_or(|(token, ca)| token.is_for(&ca)),
             "{} holds another cluster's data: choose another --data-dir, or delete it and its volumes with `corten reset`",
             data_dir.display()
         );
@@ -72,7 +83,7 @@ impl FormerNode {
             |store: &&Report| store.has_peers && store.damage.is_none() && store.epoch >= self.known_epoch();
         let Some(store) = self.store.as_ref().filter(is_usable) else { return false };
         let id = MemberInfo::format_id(store.member);
-        let Some(members) = other_servers::members(&self.settings, url).await else {
+        let Some(members) = other_servers::members(&self.settings.pki_dir(), url).await else {
             eprintln!("warning: no server of this cluster responds at {url}; starting with this machine's store");
             return true;
         };

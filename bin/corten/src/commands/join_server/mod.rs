@@ -30,7 +30,7 @@ pub(super) async fn join(
     force: bool,
 ) -> anyhow::Result<()> {
     configuration.membership = None;
-    let former = FormerNode::find(configuration, token)?;
+    let former = FormerNode::find(configuration, token, force)?;
     if let Some(former) = former.as_ref().filter(|_| !force)
         && former.is_member(url).await
     {

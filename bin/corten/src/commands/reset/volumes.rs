@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::PersistentVolume;
@@ -10,14 +9,14 @@ use corten_client::Api;
 use kube::api::ListParams;
 
 use crate::commands::image::format_size;
-use crate::control;
 use crate::settings::Settings;
+use crate::{control, mounts};
 
 pub(super) fn print(settings: &Settings) {
     // A reset only unmounts a disk that is mounted there.
-    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    let disks = mounts::list_below(&settings.agent_dir()).unwrap_or_default();
     let mut local = subdirectories(&settings.volumes_dir());
-    local.retain(|_, path| device(path) == device(&settings.agent_dir()));
+    local.retain(|_, path| !path.canonicalize().is_ok_and(|path| disks.iter().any(|disk| path.starts_with(disk))));
     let docker = subdirectories(&settings.docker().data_dir.join("volumes"));
     if local.is_empty() && docker.is_empty() {
         return;

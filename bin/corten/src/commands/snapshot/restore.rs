@@ -7,8 +7,9 @@ use corten_roles::BackupConfig;
 use corten_store::{Backup, offline};
 
 use super::server_dir::ServerDir;
+use crate::cluster_files;
 use crate::instance::DataLock;
-use crate::{cluster_files, other_servers};
+use crate::other_servers::{self, Survey};
 
 /// `has_key_option` is whether the user passed `--encryption-key-file`.
 pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: bool, force: bool) -> anyhow::Result<()> {
@@ -23,9 +24,10 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: boo
     let _lock = DataLock::acquire(&server.settings).with_context(refused)?;
     check()?;
     if !force && !server.uses_etcd() {
-        let advice = "To roll the cluster back, first run `corten down` there. If only this server is damaged, run \
+        let advice = "To roll the cluster back, first run `corten down` there. If only this server is damaged or lost, run \
                       `corten join --server` instead";
-        other_servers::require_no_quorum(&server.settings, &server.store, advice).with_context(refused)?;
+        Survey::take(&server.settings, &server.store)?.require_no_quorum(advice).with_context(refused)?;
+        other_servers::require_no_vacancy(&backup, data_dir, advice).with_context(refused)?;
     }
     let replaced = offline::restore(&server.store, &backup, Clock::system().now()).with_context(refused)?;
     cluster_files::install(data_dir, &backup.files).context("the restore is incomplete: run this command again")?;
@@ -38,7 +40,7 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: boo
     if let Some(archive) = replaced.archive {
         say!("The previous store is in {}; delete it when you no longer need it.", archive.display());
     }
-    say!("A snapshot has no volume data, images or registry content: restore them separately.");
+    say!("A snapshot has no volume data, images or registry content. Those on this machine are unchanged.");
     say!("If the cluster had other servers, keep them stopped until this one runs.");
     say!("Then run `corten join --server` on each of them, which keeps their volumes and images.");
     if server.uses_etcd() {

@@ -44,7 +44,10 @@ fn verify(application: &mut Application, after: &str) -> Result<()> {
 
 pub(super) fn roll_back(application: &mut Application) -> Result<()> {
     backup(application, application.lan.server(), "save /mnt/backup/cluster.snapshot")?;
-    application.verify("a snapshot")?;
+    backup(application, application.lan.server(), "-czf /mnt/backup/volumes.tar.gz")?;
+    verify(application, "a snapshot")?;
+    // The archive is older than the volumes, and must not replace them.
+    backup(application, application.lan.server(), "-xzf /mnt/backup/volumes.tar.gz")?;
     restore_in_place(application)
 }
 

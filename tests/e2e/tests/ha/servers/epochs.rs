@@ -8,7 +8,8 @@ use corten_e2e::servers::{leader, member};
 use corten_testkit::{Program, Sandbox, eventually};
 
 use super::{NONE, assert_mentions, check, member_names, read, schedule_pod, start, wait_for_endpoints, write};
-use crate::objects::{corten, refuses, start_pod};
+use crate::objects::{corten, create_config_maps, refuses, start_pod};
+use crate::repair::{flip, store_files};
 
 fn wait_for_exit(host: &Sandbox) -> Result<()> {
     eventually("the abandoned server exits", TIMEOUT, || {
@@ -105,6 +106,36 @@ fn a_worker_becomes_a_server_with_its_volumes_and_the_command_can_be_repeated() 
         let output = join.output()?;
         ensure!(output.code == 0 && !output.all().contains("previous store"), "{}", output.all());
         assert!(disk.join("kept").exists());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lost_or_damaged_server_does_not_replace_the_newer_data_of_the_others() {
+    check(3, |lan| {
+        start(lan, 3)?;
+        let [first, second, third] = &lan.hosts[..] else { unreachable!() };
+        let snapshot = first.dir().join("saved.snapshot");
+        corten(first, "snapshot save").args([&snapshot]).run()?;
+
+        second.terminate()?;
+        fs::write(second.data_dir().join("pki/ca.crt"), "damaged")?;
+        refuses(second, &second.join_as_server(first)?, "ca.crt is missing or damaged")?;
+        second.join_as_server(first)?.args(["--force"]).run()?;
+        leader(&lan.hosts)?;
+
+        // A new machine at the address of a lost server.
+        third.corten("reset", ["--yes"]).run()?;
+        let error = corten(third, "snapshot restore").args([&snapshot]).fail()?;
+        assert_mentions(&error, &["still runs on node-1 and node-2", "corten join --server"]);
+        // Elsewhere, the servers would not notice it.
+        corten(&lan.outside, "snapshot restore").args([&snapshot]).run()?;
+
+        create_config_maps(first, "partly-lost", 21, 100_000)?;
+        second.kill()?;
+        flip(&store_files(second, "wal")?.pop().unwrap())?;
+        refuses(second, &member(second, &["recover"]), "recover node-1 instead")?;
+        assert_mentions(&member(second, &["recover", "--force"]).run()?, &["Lost: every write after revision"]);
         Ok(())
     });
 }
