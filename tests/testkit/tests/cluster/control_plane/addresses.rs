@@ -1,9 +1,9 @@
-//! Service IP allocation: IPAddress and ServiceCIDR objects.
+//! Allocation of Service IPs, with IPAddress and ServiceCIDR objects, and of pod CIDRs.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten_api::api::core::v1::Service;
+use corten_api::api::core::v1::{Node, Service};
 use corten_api::api::networking::v1::{IPAddress, ServiceCIDR};
 use corten_apiserver::Identity;
 use corten_base::{Clock, Random, Timestamp};
@@ -102,4 +102,22 @@ async fn a_server_starts_while_its_range_is_being_deleted() -> Result<()> {
     ranges.delete("kubernetes", &DeleteParams::default()).await?;
     ensure!(ranges.get("kubernetes").await?.metadata.deletion_timestamp.is_some(), "the finalizer blocks deletion");
     plane.restart_server().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_freed_pod_cidr_goes_to_a_waiting_node() -> Result<()> {
+    let cluster = Cluster::in_process(0).await?;
+    let nodes = Api::<Node>::all(cluster.client());
+    for (name, range) in [("everything", Some("10.42.0.0/16")), ("waiting", None)] {
+        let node = json!({"metadata": {"name": name}, "spec": {"podCIDR": range}});
+        nodes.create(&PostParams::default(), &serde_json::from_value(node)?).await?;
+    }
+    let range_soon = async || {
+        cluster.advance(Duration::from_secs(1)).await;
+        anyhow::Ok(nodes.get("waiting").await?.spec.and_then(|spec| spec.pod_cidr))
+    };
+    assert_eq!(range_soon().await?, None);
+    nodes.delete("everything", &DeleteParams::default()).await?;
+    assert_eq!(range_soon().await?.as_deref(), Some("10.42.0.0/24"));
+    Ok(())
 }
