@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::TIMEOUT;
-use corten_e2e::servers::{leader, member};
+use corten_e2e::servers::{leader, member, members};
 use corten_testkit::{Program, Sandbox, eventually};
 
 use super::{NONE, assert_mentions, check, member_names, read, schedule_pod, start, wait_for_endpoints, write};
@@ -134,6 +134,10 @@ fn a_lost_or_damaged_server_does_not_replace_the_newer_data_of_the_others() {
         create_config_maps(first, "partly-lost", 21, 100_000)?;
         second.kill()?;
         flip(&store_files(second, "wal")?.pop().unwrap())?;
+        eventually("the first server notices that it has no quorum", TIMEOUT, || {
+            ensure!(members(first)?.iter().all(|member| member.role != "leader"));
+            Ok(())
+        })?;
         refuses(second, &member(second, &["recover"]), "recover node-1 instead")?;
         assert_mentions(&member(second, &["recover", "--force"]).run()?, &["Lost: every write after revision"]);
         Ok(())
