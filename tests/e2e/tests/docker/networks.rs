@@ -51,9 +51,9 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
     let Some(host) = Host::start()? else { return Ok(()) };
     let list = |filter: &str| host.sh(&format!("docker network ls {filter} --format '{{{{.Name}}}}' | xargs"));
     assert_eq!(list("")?, "bridge host none");
-    host.sh("docker network create a; docker network create --subnet 10.9.0.0/24 --label k=v --internal b")?;
+    host.sh("docker network create a; docker network create --subnet 10.9.0.0/24 --label k=v --internal lan")?;
     assert_eq!(host.sh("ip -o link | grep -c corten-b || true")?, "0", "a network without containers has no bridge");
-    assert_eq!([list("-f label=k")?, list("-f type=custom")?, list("-f driver=null")?], ["b", "a b", "none"]);
+    assert_eq!([list("-f label=k")?, list("-f type=custom")?, list("-f driver=null")?], ["lan", "a lan", "none"]);
     for (command, expected) in [
         ("network create a", "network with name a already exists"),
         ("network create --subnet 10.9.0.0/16 missing", "Pool overlaps with other one"),
@@ -65,7 +65,7 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
         ("network rm bridge", "pre-defined network"),
         ("network inspect missing", "network missing not found"),
         ("run --rm --network missing busybox true", "network missing not found"),
-        ("run --rm --network b --ip 10.8.0.2 busybox true", "no configured subnet"),
+        ("run --rm --network lan --ip 10.8.0.2 busybox true", "no configured subnet"),
         ("run --rm --network container:x -p 80 busybox true", "conflicting options: port publishing"),
         ("run --rm --network container:x --expose 80 busybox true", "conflicting options: port exposing"),
         ("run --rm --name me --network container:me busybox true", "cannot join own network"),
@@ -73,17 +73,18 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
     ] {
         assert_fails(&host, command, expected)?;
     }
-    serve(&host, "web", "--network b --ip 10.9.0.77 --mac-address 02:00:00:00:00:77")?;
+    serve(&host, "web", "--network lan --ip 10.9.0.77 --mac-address 02:00:00:00:00:77")?;
     let members =
-        "docker network inspect b -f '{{range .Containers}}{{.Name}} {{.IPv4Address}} {{.MacAddress}}{{end}}'";
+        "docker network inspect lan -f '{{range .Containers}}{{.Name}} {{.IPv4Address}} {{.MacAddress}}{{end}}'";
     assert_eq!(host.sh(members)?, "web 10.9.0.77/24 02:00:00:00:00:77");
     assert_eq!(host.sh("docker exec web cat /sys/class/net/eth0/address")?, "02:00:00:00:00:77");
-    assert_fails(&host, "run --rm --network b --ip 10.9.0.77 busybox true", "Address already in use")?;
-    assert_fails(&host, "network rm b", "has active endpoints")?;
+    assert_fails(&host, "run --rm --network lan --ip 10.9.0.77 busybox true", "Address already in use")?;
+    assert_fails(&host, "network rm lan", "has active endpoints")?;
     assert_eq!(host.sh("docker network prune -f | xargs")?, "Deleted Networks: a");
-    host.sh("docker rm -f web; docker network rm b")?;
+    host.sh("docker rm -f web; docker network rm lan")?;
+    // The filter also matches a prefix of an ID, so the name must not be hexadecimal.
     let events = host.sh(
-        "docker events --since 1 --until $(date +%s.%N) -f type=network -f network=b --format '{{.Action}}' | xargs",
+        "docker events --since 1 --until $(date +%s.%N) -f type=network -f network=lan --format '{{.Action}}' | xargs",
     )?;
     assert_eq!(events, "create connect disconnect destroy");
     eventually("the links are gone", TIMEOUT, || host.sh("! ip -o link | grep ': corten-[be]'")).map(drop)
