@@ -8,7 +8,7 @@ use crate::requirements::E2E;
 pub(crate) const CLIENTS: &[Client] = &[Client {
     variable: dashboard::CHROMIUM,
     description: "Chromium",
-    tests: &[(E2E, "monitoring::long_browser::"), (E2E, "ingress::sign_in::"), (E2E, "ingress::tutorial::")],
+    tests: &[(E2E, "monitoring::browser::"), (E2E, "ingress::sign_in::"), (E2E, "ingress::tutorial::")],
     fetch: dashboard::chromium,
 }];
 

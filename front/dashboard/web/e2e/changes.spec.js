@@ -30,7 +30,7 @@ for (const kind of ["deployment/api", "statefulset/db"]) {
   });
 }
 
-test("scaling is recorded, and can be undone", async ({ admin: page }) => {
+test("scaling is recorded, and can be undone @main", async ({ admin: page }) => {
   await open(page, "/r/deployments.apps/shop/web");
   await button(page, "Scale").click();
   await expect(page.getByLabel("Replicas")).toHaveValue("3");

@@ -2,7 +2,7 @@
 
 import { button, expect, expectAccessible, firstPod, kubectl, open, row, run, test } from "./cluster.js";
 
-test("the overview leads from a problem to its cause", async ({ admin: page }) => {
+test("the overview leads from a problem to its cause @main", async ({ admin: page }) => {
   await expect(page.getByRole("link", { name: /Deployments ready/ })).toContainText(/\d \/ \d/);
   await expect(page.getByRole("meter", { name: "Memory used" })).toHaveAttribute(
     "aria-valuetext",
@@ -14,7 +14,7 @@ test("the overview leads from a problem to its cause", async ({ admin: page }) =
   await expect(why).toContainText("Next step:");
 });
 
-test("lists are live, filtered and sorted", async ({ admin: page }) => {
+test("lists are live, filtered and sorted @main", async ({ admin: page }) => {
   await open(page, "/r/configmaps");
   await page.getByRole("searchbox").fill("live-");
   await expect(page.getByText("Nothing matches the filter")).toBeVisible();
@@ -86,7 +86,7 @@ test("usage is charted", async ({ admin: page }) => {
   await expect(page.getByRole("figure", { name: "Disk space" })).toContainText(/Used[\d.]+ [MGT]iB/);
 });
 
-test("the shell runs commands in a terminal of the right size", async ({ admin: page }) => {
+test("the shell runs commands in a terminal of the right size @main", async ({ admin: page }) => {
   await open(page, "/r/pods/shop/db-0/shell");
   const screen = page.locator(".xterm-rows");
   await expect(screen).toContainText("#");

@@ -13,7 +13,17 @@ const WEB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../front/dashboard/we
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 #[test]
-fn playwright_tests_pass() -> Result<()> {
+fn the_main_views_and_actions_work() -> Result<()> {
+    playwright("--output=test-results/main --grep=@main")
+}
+
+/// `CORTEN_PLAYWRIGHT_ARGS` can select some, for example with the name of one file.
+#[test]
+fn long_playwright_tests_pass() -> Result<()> {
+    playwright(&format!("--output=test-results/all {}", env::var("CORTEN_PLAYWRIGHT_ARGS").unwrap_or_default()))
+}
+
+fn playwright(arguments: &str) -> Result<()> {
     let Some(chromium) = Sandbox::tool("CORTEN_CHROMIUM") else { return Ok(()) };
     let Some((host, lan)) = Host::start_with_worker()? else { return Ok(()) };
     let (server, worker) = (&host.sandbox, &lan.hosts[0]);
@@ -31,12 +41,10 @@ fn playwright_tests_pass() -> Result<()> {
     }
     let inherited = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths([bin, host.tools.join("bin")].into_iter().chain(env::split_paths(&inherited)))?;
-    // Arguments for Playwright, such as the name of one file.
-    let arguments = env::var_os("CORTEN_PLAYWRIGHT_ARGS").unwrap_or_default();
     let output = host
         .program([Path::new("npm"), Path::new("--prefix"), Path::new(WEB)])
         .args(["run", "e2e", "--"])
-        .args(arguments.to_string_lossy().split_whitespace())
+        .args(arguments.split_whitespace())
         .env("PATH", path)
         .env("CORTEN_CHROMIUM", chromium)
         .timeout(TIMEOUT)
