@@ -20,7 +20,8 @@ fn the_main_views_and_actions_work() -> Result<()> {
 /// `CORTEN_PLAYWRIGHT_ARGS` can select some, for example with the name of one file.
 #[test]
 fn long_playwright_tests_pass() -> Result<()> {
-    playwright(&format!("--output=test-results/all {}", env::var("CORTEN_PLAYWRIGHT_ARGS").unwrap_or_default()))
+    let selection = env::var_os("CORTEN_PLAYWRIGHT_ARGS").unwrap_or_default();
+    playwright(&format!("--output=test-results/all {}", selection.display()))
 }
 
 fn playwright(arguments: &str) -> Result<()> {
