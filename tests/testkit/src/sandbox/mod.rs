@@ -415,7 +415,10 @@ pub fn eventually<T>(what: &str, timeout: Duration, mut attempt: impl FnMut() ->
             Err(error) if start.elapsed() > timeout => {
                 return Err(error).with_context(|| format!("{what}: timed out after {timeout:?}"));
             }
-            Err(_) => thread::sleep(Duration::from_millis(20)),
+            // Most attempts start a client, so a long wait at a fixed interval would take a core from the clusters.
+            Err(_) => {
+                thread::sleep((start.elapsed() / 20).clamp(Duration::from_millis(20), Duration::from_millis(250)));
+            }
         }
     }
 }
