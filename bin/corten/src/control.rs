@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
+use corten_base::LingeringBody;
 use http::StatusCode;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -16,6 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use kube::client::Body;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
 
 use crate::host::PROBLEMS;
 
@@ -27,13 +29,22 @@ pub(crate) fn socket(run_dir: &Path) -> PathBuf {
 /// Serves until `cancel` fires.
 pub(crate) async fn serve<S, B>(listener: UnixListener, service: S, cancel: CancellationToken)
 where
-    S: tower::Service<http::Request<Incoming>, Response = http::Response<B>, Error = Infallible, Future: Send>
-        + Clone
+    S: tower::Service<
+            http::Request<LingeringBody<Incoming>>,
+            Response = http::Response<B>,
+            Error = Infallible,
+            Future: Send,
+        > + Clone
         + Send
         + Sync
         + 'static,
     B: hyper::body::Body<Data = Bytes, Error: Into<tower::BoxError>> + Send + 'static,
 {
+    let service = service.map_request(|request| {
+        let mut request = LingeringBody::wrap(request);
+        request.body_mut().mark_authenticated();
+        request
+    });
     corten_base::accept(&listener, "the control socket", &cancel, |stream| {
         let (service, cancel) = (TowerToHyperService::new(service.clone()), cancel.clone());
         tokio::spawn(async move {
@@ -64,7 +75,7 @@ pub(crate) async fn serve_worker(
         )
     };
     let problems = Arc::new(problems);
-    let service = tower::service_fn(move |request: http::Request<Incoming>| {
+    let service = tower::service_fn(move |request: http::Request<LingeringBody<Incoming>>| {
         let (client, problems) = (client.clone(), Arc::clone(&problems));
         async move {
             Ok(if request.method() != http::Method::GET {

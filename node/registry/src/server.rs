@@ -3,14 +3,11 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-use bytes::Bytes;
 use corten_base::Random;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Method;
-use http::header::EXPECT;
 use http::request::Parts;
 use http_body::Body as _;
 use http_body_util::BodyExt;
@@ -29,13 +26,6 @@ use crate::route::{Route, route};
 use crate::storage::Storage;
 use crate::uploads::Uploads;
 use crate::{Body, Incoming, Limits, User, Verb, Workloads};
-
-/// Limits for reading the rest of a rejected request. Clients that are still sending see an early response as a broken
-/// connection.
-const MAX_DRAIN_BYTES: usize = 16 << 20;
-/// The largest manifest, which some clients first send without credentials.
-const MAX_ANONYMOUS_DRAIN_BYTES: usize = 4 << 20;
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A registry, without its transport.
 pub struct Registry {
@@ -81,10 +71,6 @@ impl Registry {
                 Err(error) => {
                     if error.code == Code::Unknown {
                         tracing::error!(path = head.uri.path(), error = error.message, "registry request failed");
-                    }
-                    // Reading would ask such a client to send the body.
-                    if !head.headers.contains_key(EXPECT) {
-                        drain(body, if user.is_some() { MAX_DRAIN_BYTES } else { MAX_ANONYMOUS_DRAIN_BYTES }).await;
                     }
                     error.into_response()
                 }
@@ -142,16 +128,4 @@ impl Registry {
         permit
             .ok_or_else(|| Code::TooManyRequests.error(format!("{user} has {requests_per_user} requests in progress")))
     }
-}
-
-async fn drain(mut body: Incoming, max_bytes: usize) {
-    let read = async {
-        let mut length = 0;
-        while length <= max_bytes {
-            let Some(Ok(frame)) = body.frame().await else { break };
-            length += frame.data_ref().map_or(0, Bytes::len);
-        }
-    };
-    // The response is sent whether or not this times out.
-    let _ = timeout(DRAIN_TIMEOUT, read).await;
 }

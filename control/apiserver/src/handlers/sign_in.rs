@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::Handlers;
 use crate::authn::Oidc;
 use crate::http::browser;
-use crate::http::request::{Request, read_with_timeout};
+use crate::http::request::{NetworkBody, Request, read_with_timeout};
 use crate::http::response::{self, Response};
 use crate::sessions::{Grant, Issued, Sessions};
 
@@ -54,7 +54,7 @@ pub(super) async fn create_code(sessions: &Sessions, request: &Request) -> Resul
 pub(crate) async fn session(
     handlers: &Handlers,
     token: Option<&str>,
-    request: http::Request<hyper::body::Incoming>,
+    request: http::Request<NetworkBody>,
 ) -> Result<Response, Status> {
     if browser::is_cross_origin(&request) {
         return Err(browser::cross_origin_error());

@@ -14,19 +14,15 @@ use crate::identity::Identity;
 
 /// Maximum request body size, as upstream.
 const MAX_BODY_BYTES: usize = 3 << 20;
-/// An oversized body is drained up to this size, because clients that are still sending see an early response as a
-/// broken stream.
-const MAX_OVERSIZED_DRAIN: usize = 64 << 20;
+
+/// The body of a request on a TLS connection.
+pub(crate) type NetworkBody = corten_base::LingeringBody<hyper::body::Incoming>;
 
 /// An unbuffered request body.
 pub type Incoming = http_body_util::combinators::UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Timeout for reading a request body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// Limits for draining the body of a request that was rejected by its headers. Clients that read only after sending
-/// still get the response to a small request, and unauthenticated clients cannot keep the server reading.
-const MAX_REJECTED_DRAIN: usize = 256 << 10;
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads a body within the read timeout. `admit` receives its length so far, and can refuse it.
 pub(crate) async fn read_with_timeout(
@@ -38,41 +34,22 @@ pub(crate) async fn read_with_timeout(
         .unwrap_or_else(|_| Err(super::timeout::exceeded("the request body is incomplete")))
 }
 
-/// Drains a limited amount of a rejected request's body.
-pub(crate) async fn drain_body(mut body: Incoming) {
-    let read = async {
-        let mut length = 0;
-        while let Some(Ok(frame)) = body.frame().await {
-            length += frame.data_ref().map_or(0, Bytes::len);
-            if length > MAX_REJECTED_DRAIN {
-                break;
-            }
-        }
-    };
-    // The response is sent whether or not this times out.
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT, read).await;
-}
-
 /// Reads a body, up to the size limit.
 async fn read_body(mut body: Incoming, mut admit: impl FnMut(usize) -> Result<(), Status>) -> Result<Bytes, Status> {
-    let (mut read, mut length) = (Ok(BytesMut::new()), 0_usize);
-    while length <= MAX_OVERSIZED_DRAIN
-        && let Some(frame) = body.frame().await
-    {
+    let mut read = BytesMut::new();
+    while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::bad_request(format!("cannot read the request: {error}")))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
-        length += data.len();
+        let length = read.len() + data.len();
         if length > MAX_BODY_BYTES {
             let message = format!("Request entity too large: limit is {MAX_BODY_BYTES}");
-            read = Err(Status::failure(413, "RequestEntityTooLarge", message));
+            return Err(Status::failure(413, "RequestEntityTooLarge", message));
         }
-        read = read.and_then(|bytes| admit(length).map(|()| bytes));
-        if let Ok(bytes) = &mut read {
-            bytes.extend_from_slice(&data);
-        }
+        admit(length)?;
+        read.extend_from_slice(&data);
     }
-    read.map(BytesMut::freeze)
+    Ok(read.freeze())
 }
 
 /// Request extension with the client's IP address.

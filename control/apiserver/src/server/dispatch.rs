@@ -21,7 +21,7 @@ use crate::encoding::transcode::transcode;
 use crate::flow_control::{Flow, Permit};
 use crate::handlers::{self, proxy};
 use crate::http::negotiate::{self, OutputFormat};
-use crate::http::request::{PeerAddress, Query, Request, decode_path, drain_body, read_with_timeout};
+use crate::http::request::{PeerAddress, Query, Request, decode_path, read_with_timeout};
 use crate::http::response::{self, Response};
 use crate::http::route::{Route, is_long_running, route};
 use crate::http::{timeout, warnings};
@@ -124,9 +124,8 @@ impl Server {
         let mut share = None;
         if !proxied && let Some(incoming) = request.take_incoming() {
             let charge = |length| self.handlers.memory.charge_body(&mut share, &request.user.name, length);
-            match accepted {
-                Ok(_) => request.body = read_with_timeout(incoming, charge).await?,
-                Err(_) => drain_body(incoming).await,
+            if accepted.is_ok() {
+                request.body = read_with_timeout(incoming, charge).await?;
             }
             if let Some(trace) = audit::current() {
                 trace.record_request(request.header(CONTENT_TYPE).unwrap_or_default(), &request.body);
@@ -158,12 +157,7 @@ impl Server {
         service: &ApiService,
         flow: &mut Option<Arc<Flow>>,
     ) -> Result<Response, Status> {
-        if let Err(status) = self.run_filters(&mut request, flow).await.map(drop) {
-            if let Some(incoming) = request.take_incoming() {
-                drain_body(incoming).await;
-            }
-            return Err(status);
-        }
+        drop(self.run_filters(&mut request, flow).await?);
         let is_long = lasts_indefinitely(&Attributes::from_request(&request.method, &request.path, &request.query));
         proxy::aggregated::forward(service, request, is_long).await
     }

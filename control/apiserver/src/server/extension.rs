@@ -20,7 +20,7 @@ use super::Server;
 use crate::audit;
 use crate::authz::impersonate::impersonate;
 use crate::authz::{Attributes, Authorizer, AuthzTarget, Resource};
-use crate::http::request::Incoming;
+use crate::http::request::{Incoming, NetworkBody};
 use crate::http::response::{self, Body, Response};
 use crate::identity::{AUTHENTICATED, Identity};
 
@@ -84,7 +84,7 @@ impl Server {
         &self,
         extension: &dyn Extension,
         user: Result<Identity, Status>,
-        request: http::Request<hyper::body::Incoming>,
+        request: http::Request<NetworkBody>,
     ) -> Response {
         let (mut head, body) = request.into_parts();
         let authorizer = Arc::clone(&self.handlers.authorizer);

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::{ConnectionLimiter, ConnectionSlot};
+use corten_base::{ConnectionLimiter, ConnectionSlot, LingeringBody};
 use futures::future::{BoxFuture, FutureExt};
 use http::HeaderValue;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, VARY};
@@ -57,7 +57,14 @@ impl Server {
         let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
             let (server, peer, visit) = (Arc::clone(&self), Arc::clone(&peer), Arc::clone(&visit));
             // Boxed, because a watch would keep this future's memory until it ends.
-            async move { Ok::<_, Infallible>(server.respond(&peer, &visit, request).await) }.boxed()
+            async move {
+                let mut request = LingeringBody::wrap(request);
+                let unread = request.body_mut().unread();
+                let response = server.respond(&peer, &visit, request).await;
+                unread.discard_briefly().await;
+                Ok::<_, Infallible>(response)
+            }
+            .boxed()
         });
         let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
         builder.http2().max_concurrent_streams(250);

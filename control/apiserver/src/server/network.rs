@@ -3,7 +3,6 @@
 use corten_api::status::Status;
 use corten_base::ConnectionSlot;
 use futures::FutureExt;
-use hyper::body::Incoming;
 
 use super::Server;
 use super::extension::use_password_as_token;
@@ -13,7 +12,7 @@ use crate::authn::{Peer, strip_credentials, tokens};
 use crate::handlers::sign_in::{self, SESSION_PATH};
 use crate::http::browser::{self, Authentication, Protection};
 use crate::http::negotiate::accepts_gzip;
-use crate::http::request::PeerAddress;
+use crate::http::request::{NetworkBody, PeerAddress};
 use crate::http::response::{self, Response};
 use crate::identity::{AUTHENTICATED, Identity};
 use crate::sessions::{self, Grant};
@@ -24,7 +23,7 @@ impl Server {
         &self,
         peer: &Peer,
         slot: &ConnectionSlot,
-        mut request: http::Request<Incoming>,
+        mut request: http::Request<NetworkBody>,
     ) -> Response {
         let extension = self.extension(request.uri().path());
         let is_session_path = request.uri().path() == SESSION_PATH;
@@ -45,6 +44,7 @@ impl Server {
         let is_valid = user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED));
         if is_valid {
             slot.mark_authenticated();
+            request.body_mut().mark_authenticated();
         }
         request.extensions_mut().insert(PeerAddress(slot.address()));
         let mut protection = Ok(Protection::None);
@@ -78,7 +78,7 @@ impl Server {
     }
 
     /// Authenticates a request without a session token. Only such a request can create a sign-in code.
-    async fn authenticate(&self, peer: &Peer, request: &mut http::Request<Incoming>) -> Result<Identity, Status> {
+    async fn authenticate(&self, peer: &Peer, request: &mut http::Request<NetworkBody>) -> Result<Identity, Status> {
         let authenticator = &self.handlers.authenticator;
         let (user, id_token) = match (authenticator.authenticate(peer, request.headers()), authenticator.oidc.get()) {
             (Err(refusal), Some(oidc)) => {

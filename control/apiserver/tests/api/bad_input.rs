@@ -538,10 +538,10 @@ async fn duplicate_fields_warn_unless_validation_is_strict() {
 }
 
 #[tokio::test]
-async fn oversized_body_is_drained_up_to_a_limit() {
+async fn oversized_body_is_read_only_up_to_the_limit() {
     let api = Api::new().await;
     let chunk = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[b' '; 1 << 20])));
-    for (chunks, expected_reads) in [(5, 5), (1000, 65)] {
+    for chunks in [5, 1000] {
         let chunks_read = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&chunks_read);
         let body = futures::stream::iter((0..chunks).map(move |_| {
@@ -551,7 +551,7 @@ async fn oversized_body_is_drained_up_to_a_limit() {
         let request = Request::post(MAPS).header(header::CONTENT_TYPE, JSON).body(StreamBody::new(body));
         let response =
             api.server.service(Identity::admin()).oneshot(request.expect("a request")).await.expect("a response");
-        assert_eq!((response.status().as_u16(), chunks_read.load(Ordering::Relaxed)), (413, expected_reads));
+        assert_eq!((response.status().as_u16(), chunks_read.load(Ordering::Relaxed)), (413, 4));
     }
 }
 
@@ -925,7 +925,7 @@ async fn body_is_read_after_authorization_and_with_a_timeout() {
 }
 
 #[tokio::test]
-async fn body_of_forbidden_request_is_drained_up_to_a_small_limit() {
+async fn body_of_forbidden_request_is_not_buffered() {
     let api = Api::new().await;
     let chunks_read = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&chunks_read);
@@ -936,7 +936,7 @@ async fn body_of_forbidden_request_is_drained_up_to_a_small_limit() {
     let request = Request::post(MAPS).header(header::CONTENT_TYPE, JSON).body(StreamBody::new(body));
     let service = api.server.service(Identity::anonymous());
     let response = service.oneshot(request.expect("a request")).await.expect("a response");
-    assert_eq!((response.status().as_u16(), chunks_read.load(Ordering::Relaxed)), (403, 5));
+    assert_eq!((response.status().as_u16(), chunks_read.load(Ordering::Relaxed)), (403, 0));
 }
 
 #[tokio::test]

@@ -48,13 +48,16 @@ async fn unfinished_bodies_hold_up_only_the_large_requests_of_their_user() {
         let body = stream::iter([Ok::<_, Infallible>(Frame::data(chunk))]).chain(stream::pending());
         let mut call =
             api.server.service(user).oneshot(Request::get("/version").body(StreamBody::new(body)).unwrap()).boxed();
-        assert!((&mut call).now_or_never().is_none());
-        call
+        let Some(refusal) = (&mut call).now_or_never() else { return Some(call) };
+        assert_eq!(refusal.unwrap().status(), 429);
+        None
     };
     let map = |size| json!({"metadata": {"generateName": "a"}, "data": {"key": "x".repeat(size)}});
-    let _others: Vec<_> = (0..70).map(|_| stall(Identity { name: "other".into(), ..Identity::admin() })).collect();
+    let others: Vec<_> =
+        (0..70).filter_map(|_| stall(Identity { name: "other".into(), ..Identity::admin() })).collect();
+    assert_eq!(others.len(), 33, "32 MiB, without the first 32 KiB of each");
     assert_eq!(api.post(MAPS, &map(1_000_000)).await.0, 201);
-    let own: Vec<_> = (0..70).map(|_| stall(Identity::admin())).collect();
+    let own: Vec<_> = (0..70).filter_map(|_| stall(Identity::admin())).collect();
     assert_eq!((api.post(MAPS, &map(1_000_000)).await.0, api.post(MAPS, &map(1000)).await.0), (429, 201));
     drop(own);
     assert_eq!(api.post(MAPS, &map(1_000_000)).await.0, 201);

@@ -1,6 +1,5 @@
 //! Requests and responses.
 
-mod body;
 mod connection;
 pub(crate) mod go_json;
 mod request;

@@ -4,13 +4,13 @@ use std::fmt;
 use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
+use corten_base::LingeringBody;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::body::Body;
 use super::go_json;
 use crate::error::{Error, Result};
 use crate::filters::Filters;
@@ -62,12 +62,13 @@ pub(crate) struct Request {
     /// The decoded path without the version and the leading slash, such as `containers/web/start`.
     pub(crate) path: String,
     query: Vec<(String, String)>,
-    pub(crate) inner: http::Request<Body>,
+    pub(crate) inner: http::Request<LingeringBody<Incoming>>,
 }
 
 impl Request {
     pub(crate) fn new(inner: http::Request<Incoming>) -> Result<Self> {
-        let inner = inner.map(Body::new);
+        let mut inner = LingeringBody::wrap(inner);
+        inner.body_mut().mark_authenticated();
         let (version, path) = Version::split(inner.uri().path())?;
         let path = percent_encoding::percent_decode_str(path.trim_start_matches('/')).decode_utf8_lossy().into_owned();
         let query = url::form_urlencoded::parse(inner.uri().query().unwrap_or("").as_bytes()).into_owned().collect();
@@ -138,7 +139,7 @@ impl Request {
 }
 
 struct BodyReader {
-    body: Body,
+    body: LingeringBody<Incoming>,
     chunk: Bytes,
     runtime: tokio::runtime::Handle,
 }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use corten_base::chain;
+use corten_base::{LingeringBody, chain};
 use corten_routes::Limits;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -19,6 +19,9 @@ use super::pool::Upstream;
 use super::response::Failure;
 
 type Polled = Poll<Option<io::Result<Frame<Bytes>>>>;
+
+/// The body of a request from a client.
+pub(super) type ClientBody = LingeringBody<Incoming>;
 
 /// The state of a request body, which is sent while the response is awaited.
 struct Upload {
@@ -32,7 +35,7 @@ struct Upload {
 pub(super) struct RequestBody(Option<Box<Uploading>>);
 
 struct Uploading {
-    body: Incoming,
+    body: ClientBody,
     received: u64,
     limit: u64,
     upload: Arc<Mutex<Upload>>,
@@ -50,7 +53,12 @@ pub(super) struct Deadline {
 
 impl RequestBody {
     /// Returns the body, and the deadline that its progress extends.
-    pub(super) fn new(body: Incoming, limit: u64, limits: &Limits, now: Instant) -> Result<(Self, Deadline), Failure> {
+    pub(super) fn new(
+        body: ClientBody,
+        limit: u64,
+        limits: &Limits,
+        now: Instant,
+    ) -> Result<(Self, Deadline), Failure> {
         if body.size_hint().lower() > limit {
             return Err(too_large(limit));
         }

@@ -10,7 +10,7 @@ use http::request::Parts;
 use http::{HeaderValue, StatusCode, Version};
 use hyper::body::Incoming;
 
-use super::body::ResponseBody;
+use super::body::{ClientBody, ResponseBody};
 use super::connection::Connection;
 use super::exchange::Exchange;
 use super::response::{Failure, Response, redirect, text};
@@ -21,9 +21,11 @@ pub(super) async fn handle(
     connection: Arc<Connection>,
     request: http::Request<Incoming>,
 ) -> Result<http::Response<ResponseBody>, Infallible> {
-    let (mut request, body) = request.into_parts();
+    let (mut request, mut body) = ClientBody::wrap(request).into_parts();
+    let unread = body.unread();
     let (mut exchange, origin) = (Exchange::begin(connection, &request), request.headers.get(ORIGIN).cloned());
     let result = respond(&mut exchange, &mut request, body).await;
+    unread.discard_briefly().await;
     let mut closes = exchange.shared().is_draining.load(Ordering::Relaxed);
     let mut response = result.unwrap_or_else(|failure| {
         closes |= failure.closes_connection();
@@ -43,7 +45,7 @@ pub(super) async fn handle(
     Ok(response.map(|content| ResponseBody { content, exchange }))
 }
 
-async fn respond(exchange: &mut Exchange, request: &mut Parts, body: Incoming) -> Result<Response, Failure> {
+async fn respond(exchange: &mut Exchange, request: &mut Parts, body: ClientBody) -> Result<Response, Failure> {
     if request.version == Version::HTTP_2 {
         let slot = exchange.shared().limiter.acquire(exchange.connection.peer);
         exchange.slot = Some(slot.ok_or(Failure::new(503, "too many requests are in progress"))?);

@@ -14,7 +14,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 
-use super::body::{Content, Download, RequestBody};
+use super::body::{ClientBody, Content, Download, RequestBody};
 use super::exchange::Exchange;
 use super::pool::{Request, Upstream};
 use super::response::{Failure, Response};
@@ -30,7 +30,7 @@ pub(super) async fn forward(
     rule: &Rule,
     exchange: &mut Exchange,
     head: &mut Parts,
-    body: Incoming,
+    body: ClientBody,
 ) -> Result<Response, Failure> {
     exchange.backend = rule.choose_backend();
     let backend = exchange.backend.map(|index| &rule.backends[index]).filter(|backend| backend.service.is_some());

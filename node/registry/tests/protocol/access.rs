@@ -75,7 +75,7 @@ async fn a_digest_gives_no_access_to_other_blobs_of_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_body_of_an_anonymous_request_is_read_up_to_the_size_of_a_manifest() {
+async fn the_body_of_an_anonymous_request_is_left_to_the_transport() {
     let (registry, chunks) = (Fixture::new(Limits::default()), Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&chunks);
     let endless = stream::repeat_with(move || {
@@ -83,5 +83,5 @@ async fn the_body_of_an_anonymous_request_is_read_up_to_the_size_of_a_manifest()
         Ok(" ".repeat(1 << 20))
     });
     registry.call("PUT", "a/manifests/v1").user(None).stream(endless).expect(401).await;
-    assert_eq!(chunks.load(Ordering::Relaxed), 5);
+    assert_eq!(chunks.load(Ordering::Relaxed), 0);
 }

@@ -1,6 +1,7 @@
 //! The ingress proxy on real clusters.
 
 mod acme;
+mod early_responses;
 mod gateway;
 mod id_tokens;
 mod nodes;
