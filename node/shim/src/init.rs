@@ -15,6 +15,8 @@ pub(crate) fn fork_under_init(has_terminal: bool) -> io::Result<()> {
         all
     };
     sys::set_non_dumpable()?;
+    // Before the fork, because the program may run first.
+    let _ = rustix::thread::set_name(c"docker-init");
     let Some(child) = sys::clone(0)? else {
         // In its own process group, so that it gets a signal from the terminal only once.
         rustix::process::setpgid(None, None)?;
@@ -26,7 +28,6 @@ pub(crate) fn fork_under_init(has_terminal: bool) -> io::Result<()> {
         return Ok(());
     };
     sys::close_inherited(0);
-    let _ = rustix::thread::set_name(c"docker-init");
     loop {
         // SAFETY: the set is initialized, and the signal's details may be omitted.
         match unsafe { libc::sigwaitinfo(&raw const all, std::ptr::null_mut()) } {
