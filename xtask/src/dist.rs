@@ -101,7 +101,13 @@ fn copy_manual(to: &Path) -> Result<()> {
     }
     let notices = fs::read(dashboard::dist()?.join("licenses.md")).context("the dashboard has no licenses.md")?;
     write(&to.join("dashboard-licenses.md"), &notices, 0o644)?;
-    copy_files("docs/images", &to.join("docs/images"), 0o644)?;
+    for entry in fs::read_dir(root().join("docs"))? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            let section = format!("docs/{}", entry.file_name().display());
+            copy_files(&section, &to.join(&section), 0o644)?;
+        }
+    }
     copy_files("docs", &to.join("docs"), 0o644)
 }
 

@@ -61,7 +61,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   kill -9 corten, supervisors and containers at random, and check that nothing is lost or leaked
   fuzz [S] [NAME] run the fuzzers of fuzz/, or those named, for S seconds each (default: 60)
   sim [--seeds N] [--first S] | sim --seed S --trace
-                  simulate the control plane, or replay a seed: docs/simulation.md
+                  simulate the control plane, or replay a seed: docs/internals/simulation.md
   testbox         build the test application's images: target/testbox/*.tar
   base-images     make the base images of examples/ from Debian packages, and print their directory
   tidy            check the layering of the crates and of the API server's modules

@@ -126,7 +126,7 @@ pub enum Source {
 
 /// The code of a root cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[expect(missing_docs, reason = "docs/why.md describes each code")]
+#[expect(missing_docs, reason = "docs/operations/why.md describes each code")]
 pub enum Cause {
     InsufficientResources,
     NodeSelectorMismatch,

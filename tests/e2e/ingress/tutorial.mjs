@@ -1,4 +1,4 @@
-// The browser's part of docs/tutorial.md. The arguments name a step and its value.
+// The browser's part of docs/getting-started/tutorial.md. The arguments name a step and its value.
 
 import { browser, expect, newPage } from "./browser.mjs";
 

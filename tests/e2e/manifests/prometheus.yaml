@@ -1,4 +1,4 @@
-# Prometheus with the permissions that docs/monitoring.md names. The test creates the ConfigMap from that page.
+# Prometheus with the permissions that docs/operations/monitoring.md names. The test creates the ConfigMap from that page.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: prometheus}

@@ -43,7 +43,7 @@ struct Block {
 }
 
 impl Page {
-    /// Reads a page, such as `backup.md`.
+    /// Reads a page, such as `operations/backup.md`.
     pub fn load(name: &str) -> Result<Self> {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;

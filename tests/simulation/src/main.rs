@@ -2,7 +2,7 @@
 //!
 //! The cluster starts once and the process then forks for each seed, so every seed begins in the same state and pays no
 //! startup cost. `workload` and `faults` choose what happens; `invariants` holds the checks, one per file. See
-//! docs/simulation.md.
+//! docs/internals/simulation.md.
 //!
 //! Architecture invariant: one thread, no real time, and no randomness other than the seed's (`randomness`).
 

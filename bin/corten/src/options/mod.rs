@@ -394,7 +394,7 @@ mod tests {
 
     #[test]
     fn every_option_is_documented() {
-        let manual = include_str!("../../../../docs/configuration.md");
+        let manual = include_str!("../../../../docs/operations/configuration.md");
         for name in values::declarations().iter().filter_map(clap::Arg::get_long) {
             assert!(manual.contains(&format!("`{name}`")) || manual.contains(&format!("`--{name} ")), "{name}");
         }

@@ -1,4 +1,4 @@
-//! The conformance cases of the CEL specification. docs/cel.md reports the score.
+//! The conformance cases of the CEL specification. docs/reference/cel.md reports the score.
 
 use std::collections::BTreeMap;
 use std::path::Path;

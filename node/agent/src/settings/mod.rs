@@ -1,6 +1,6 @@
 //! Node resource settings: reservations, limits, CPU policy, eviction and image garbage collection.
 //!
-//! Names and syntax follow the kubelet's flags as of Kubernetes v1.36; docs/node-resources.md lists the differences.
+//! Names and syntax follow the kubelet's flags as of Kubernetes v1.36; docs/operations/node-resources.md lists the differences.
 
 mod eviction;
 

@@ -106,11 +106,11 @@ fn size_limit_eviction(sandbox: &Sandbox) -> Result<()> {
 /// The documentation shows the manifest tested here.
 #[test]
 fn the_documentation_is_tested() -> Result<()> {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/autoscaling.md"))?;
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/applications/autoscaling.md"))?;
     let text = fs::read_to_string(manifest("load.yaml"))?;
     for part in text.split("---\n").filter(|part| !part.contains("kind: Namespace")) {
         let shown = part.replace("  namespace: demo\n", "");
-        ensure!(page.contains(&shown), "docs/autoscaling.md does not show\n{shown}");
+        ensure!(page.contains(&shown), "docs/applications/autoscaling.md does not show\n{shown}");
     }
     Ok(())
 }

@@ -76,7 +76,7 @@ fn documented_scheduler_profiles_work() -> Result<()> {
     let Some(sandbox) = Sandbox::new() else { return Ok(()) };
     let file = sandbox.dir().join("scheduler.yaml");
     let up = || sandbox.up().args(["--detach", "--scheduler-config"]).args([&file]);
-    let mut blocks = include_str!("../../../../docs/scheduling.md").split("```");
+    let mut blocks = include_str!("../../../../docs/applications/scheduling.md").split("```");
     let example = blocks.find_map(|block| block.strip_prefix("yaml\n# scheduler.yaml")).unwrap_or_default();
     std::fs::write(&file, example.replace("MostAllocated", "Fullest"))?;
     let output = up().output()?.all();

@@ -96,11 +96,11 @@ fn data_is_read_and_deleted(sandbox: &Sandbox, data_dir: &Path) -> Result<()> {
 /// The documentation shows the manifests tested here.
 #[test]
 fn the_documentation_is_tested() -> Result<()> {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/storage.md"))?;
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/applications/storage.md"))?;
     for name in ["data.yaml", "reader.yaml"] {
         let text = fs::read_to_string(manifest(name))?;
         for part in text.split("---\n").filter(|part| !part.contains("kind: Namespace")) {
-            ensure!(page.contains(part), "{name}: docs/storage.md does not show\n{part}");
+            ensure!(page.contains(part), "{name}: docs/applications/storage.md does not show\n{part}");
         }
     }
     Ok(())

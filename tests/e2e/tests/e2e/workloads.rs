@@ -1,4 +1,4 @@
-//! Runs the examples in docs/workloads.md and docs/services.md with real containers, each section on a separate
+//! Runs the examples in docs/applications/workloads.md and docs/applications/services.md with real containers, each section on a separate
 //! cluster.
 //!
 //! A `yaml` block is a file, named on its first line. A `console` block holds commands and their expected output.
@@ -92,7 +92,7 @@ fn sections() -> Result<BTreeMap<String, Section>> {
         let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
         fs::read_to_string(&page).with_context(|| page.display().to_string())
     };
-    let text = read("workloads.md")? + &read("services.md")?;
+    let text = read("applications/workloads.md")? + &read("applications/services.md")?;
     let (mut all, mut heading, mut block) = (BTreeMap::<String, Section>::new(), String::new(), None);
     for line in text.lines() {
         match &mut block {

@@ -223,7 +223,7 @@ fn the_api_is_off_by_default_and_only_for_administrators() -> Result<()> {
     assert_eq!(refusal.map(|error| error.kind()), Some(std::io::ErrorKind::ConnectionRefused));
     sandbox.terminate()?;
 
-    let mut page = Page::load("etcd.md")?;
+    let mut page = Page::load("operations/etcd.md")?;
     page.replace("/var/lib/corten", &sandbox.data_dir().display().to_string());
     let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", tools.display());
     let keys = page.program(&sandbox, "--etcd-listen")?.env("PATH", path).run()?;

@@ -103,7 +103,7 @@ impl<'a> Etcd<'a> {
 
     /// Returns the page, with this cluster's addresses and files.
     fn page(&self) -> Result<Page> {
-        let mut page = Page::load("etcd.md")?;
+        let mut page = Page::load("operations/etcd.md")?;
         page.replace("https://etcd-1:2379,https://etcd-2:2379,https://etcd-3:2379", &self.urls());
         page.replace("/etc/etcd/", &self.file(""));
         Ok(page)

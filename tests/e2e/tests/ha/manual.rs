@@ -1,4 +1,4 @@
-//! Runs the commands of docs/high-availability.md.
+//! Runs the commands of docs/operations/high-availability.md.
 
 use anyhow::Result;
 use corten_e2e::manual::Page;
@@ -19,7 +19,7 @@ fn forward(lan: &Lan, server: usize) -> Result<()> {
 fn the_commands_of_the_high_availability_page_work() -> Result<()> {
     let Some(lan) = Lan::new(3) else { return Ok(()) };
     let [first, second, third] = [0, 1, 2].map(|index| &lan.hosts[index]);
-    let mut page = Page::load("high-availability.md")?;
+    let mut page = Page::load("operations/high-availability.md")?;
     page.replace("192.0.2.1", first.address());
     page.replace("k8s.example.org", lan.outside.address());
 

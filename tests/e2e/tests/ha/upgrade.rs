@@ -1,4 +1,4 @@
-//! The commands of docs/upgrade.md, starting from the first release.
+//! The commands of docs/operations/upgrade.md, starting from the first release.
 
 use std::fs;
 use std::path::Path;
@@ -24,7 +24,7 @@ fn start_released(sandbox: &Sandbox, released: &Path) -> Result<()> {
 
 fn manual(lan: &Lan, released: &Path) -> Result<()> {
     let (server, worker) = (lan.server(), &lan.hosts[3]);
-    let mut page = Page::load("upgrade.md")?;
+    let mut page = Page::load("operations/upgrade.md")?;
     confine(&mut page, server, server)?;
     server
         .inside([released])

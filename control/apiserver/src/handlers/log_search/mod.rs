@@ -1,4 +1,4 @@
-//! `/corten/v1/logs`: searches the logs of all nodes, and follows them (docs/log-search.md).
+//! `/corten/v1/logs`: searches the logs of all nodes, and follows them (docs/operations/log-search.md).
 //!
 //! The response begins before any node is asked, so a search holds no flow control seat. It has limits of its own.
 

@@ -1,4 +1,4 @@
-//! Parser for the table of known differences in docs/compat.md.
+//! Parser for the table of known differences in docs/reference/compat.md.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,8 @@ pub(crate) struct KnownDifferences {
 impl KnownDifferences {
     pub(crate) fn read() -> Self {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the project's directory");
-        let text = fs::read_to_string(root.join("docs/compat.md")).expect("docs/compat.md is there");
+        let text =
+            fs::read_to_string(root.join("docs/reference/compat.md")).expect("docs/reference/compat.md is there");
         Self::parse(&text)
     }
 
@@ -21,7 +22,7 @@ impl KnownDifferences {
         for line in text.lines().filter(|line| line.starts_with("| `")) {
             let mut cells = line.trim_matches('|').split(" | ");
             let (patterns, reason) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default().trim());
-            assert!(!reason.is_empty(), "a row of docs/compat.md gives no reason: {line}");
+            assert!(!reason.is_empty(), "a row of docs/reference/compat.md gives no reason: {line}");
             rows.extend(patterns.split('`').skip(1).step_by(2).map(|pattern| (pattern.to_owned(), reason.to_owned())));
         }
         Self { rows }

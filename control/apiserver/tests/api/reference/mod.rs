@@ -1,5 +1,5 @@
 //! Compares the served API with the reference OpenAPI document of v1.36. Every path, operation, definition, property,
-//! list type, merge key and default must match, or docs/compat.md must explain the difference.
+//! list type, merge key and default must match, or docs/reference/compat.md must explain the difference.
 
 mod compat;
 mod properties;
@@ -100,11 +100,13 @@ async fn everything_in_the_reference_is_served_and_equal_or_listed() {
     fs::write(&all, unlisted.join("\n")).expect("the differences can be written");
     let mut message = String::new();
     for pattern in &stale {
-        let _ =
-            writeln!(message, "docs/compat.md lists `{pattern}`, but nothing differs there any more: remove the row");
+        let _ = writeln!(
+            message,
+            "docs/reference/compat.md lists `{pattern}`, but nothing differs there any more: remove the row"
+        );
     }
     if !unlisted.is_empty() {
-        let _ = writeln!(message, "{} differences are not listed in docs/compat.md:", unlisted.len());
+        let _ = writeln!(message, "{} differences are not listed in docs/reference/compat.md:", unlisted.len());
         for line in unlisted.iter().take(MAX_SHOWN_DIFFERENCES) {
             let _ = writeln!(message, "  {line}");
         }

@@ -1,4 +1,4 @@
-//! The releases of docs/gateway.md and docs/ingress.md, with the published CRDs.
+//! The releases of docs/applications/gateway.md and docs/applications/ingress.md, with the published CRDs.
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::reference::Reference;
@@ -36,17 +36,17 @@ fn canary_and_blue_green_releases() {
         lan.start(&[])?;
         deploy(server, "web", "v1")?;
         deploy(server, "web-next", "v2")?;
-        apply(server, &example("ingress.md", "name: shop}")?)?;
-        apply(server, &example("ingress.md", "canary-weight")?)?;
+        apply(server, &example("applications/ingress.md", "name: shop}")?)?;
+        apply(server, &example("applications/ingress.md", "canary-weight")?)?;
         expect_share(lan, 10)?;
         run(server, "delete ingress shop-canary")?;
         expect_share(lan, 0)?;
         run(server, "delete ingress shop")?;
 
         install_definitions(server)?;
-        apply(server, &example("gateway.md", "kind: Gateway\n")?)?;
+        apply(server, &example("applications/gateway.md", "kind: Gateway\n")?)?;
         run(server, "wait --for=condition=Programmed gateway/public")?;
-        let route = example("gateway.md", "weight: 90")?;
+        let route = example("applications/gateway.md", "weight: 90")?;
         for percent in [10, 100, 0] {
             let weighted = route.replace("weight: 10}", &format!("weight: {percent}}}"));
             apply(server, &weighted.replace("weight: 90}", &format!("weight: {}}}", 100 - percent)))?;
@@ -93,7 +93,7 @@ spec:
         deploy(last, "web", "v1")?;
         install_definitions(first)?;
         apply(first, GATEWAY)?;
-        apply(first, &example("gateway.md", "weight: 90")?.replace("web-next", "web"))?;
+        apply(first, &example("applications/gateway.md", "weight: 90")?.replace("web-next", "web"))?;
         let get = |host: &Sandbox| {
             curl(lan, host.address(), "https://shop.example.com/version")
                 .args(["--cacert"])

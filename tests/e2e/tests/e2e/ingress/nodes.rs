@@ -42,7 +42,7 @@ fn a_labelled_worker_serves_and_takes_over_the_pool_address() {
         lan.start(&["--load-balancer-pool", POOL])?;
         run(server, "cordon node-1")?;
         deploy(server, "web", "v1")?;
-        let policy = example("ingress.md", "kind: NetworkPolicy")?;
+        let policy = example("applications/ingress.md", "kind: NetworkPolicy")?;
         apply(server, &policy.replace("corten-ingress", "other"))?;
         run(server, "create ingress web --rule=/*=web:80 --annotation=ingress.corten.dev/proxy-connect-timeout=1")?;
         expect(&get(server.address()), "502")?;

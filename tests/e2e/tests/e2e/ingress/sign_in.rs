@@ -39,7 +39,7 @@ fn one_provider_serves_routes_the_api_and_the_dashboard() {
         ] {
             run(server, command)?;
         }
-        apply(server, &example("authentication.md", "auth-claims")?)?;
+        apply(server, &example("operations/authentication.md", "auth-claims")?)?;
         let admin = curl(lan, server.address(), "https://shop.example.com/admin").args(["-k"]);
         expect(&admin, "503 the identity provider is unavailable")?;
 

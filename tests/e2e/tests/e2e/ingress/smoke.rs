@@ -8,7 +8,7 @@ use super::{TIMEOUT, apply, check, curl, deploy, example, expect, expect_event, 
 #[test]
 fn the_proxy_runs_only_while_a_route_needs_it() {
     check(1, |lan| {
-        let (server, ingress) = (lan.server(), example("ingress.md", "name: shop}")?);
+        let (server, ingress) = (lan.server(), example("applications/ingress.md", "name: shop}")?);
         lan.start(&[])?;
         deploy(server, "web", "v1")?;
         ensure!(proxy_pids(server).is_empty() && !server.data_dir().join("corten-ingress").exists());

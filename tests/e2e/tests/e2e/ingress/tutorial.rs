@@ -1,4 +1,4 @@
-//! Runs the commands of docs/tutorial.md, and follows its instructions in Chromium.
+//! Runs the commands of docs/getting-started/tutorial.md, and follows its instructions in Chromium.
 
 use std::fs;
 use std::path::Path;
@@ -63,7 +63,7 @@ fn the_tutorial_works_without_a_public_address() {
 fn start(server: &Sandbox, acme_options: &str) -> Result<Page> {
     let source = Sandbox::tool("CORTEN_SHOP").context("the shop's packages are missing")?;
     Program::new(["cp", "-rT"]).args([source, server.dir()]).run()?;
-    let mut page = Page::load("tutorial.md")?;
+    let mut page = Page::load("getting-started/tutorial.md")?;
     page.replace("--acme-email \"admin@$DOMAIN\"", acme_options);
     page.replace("$DOMAIN", "example.com");
     page.replace("export KUBECONFIG=/etc/corten/admin.conf", "");

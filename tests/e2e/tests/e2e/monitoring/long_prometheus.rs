@@ -1,4 +1,4 @@
-//! Prometheus as a pod, with the scrape configuration of docs/monitoring.md, on a server and a worker.
+//! Prometheus as a pod, with the scrape configuration of docs/operations/monitoring.md, on a server and a worker.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::series::SAMPLE_TIMEOUT;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/monitoring.md");
 
 /// Each of these must have a result. Their selectors are those that dashboards for Kubernetes use.
 const QUERIES: [&str; 9] = [

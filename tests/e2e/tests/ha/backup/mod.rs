@@ -59,9 +59,9 @@ fn wait_for_success(sandbox: &Sandbox, pod: &str) -> Result<String> {
     kubectl(sandbox, &["logs", pod])
 }
 
-/// Runs docs/backup.md. Other tests run its blocks on S3 and on passphrases.
+/// Runs docs/operations/backup.md. Other tests run its blocks on S3 and on passphrases.
 fn manual(old: &Sandbox, new: &Sandbox) -> Result<()> {
-    let mut page = Page::load("backup.md")?;
+    let mut page = Page::load("operations/backup.md")?;
     confine(&mut page, old, old)?;
     old.import("v1")?;
     start(old, &["--service-cidr", "10.53.0.0/16"])?;
@@ -250,7 +250,7 @@ fn scheduled_snapshots_do_not_fill_the_disk() {
 #[test]
 fn a_passphrase_protects_manual_and_scheduled_snapshots() {
     in_sandbox(|sandbox| {
-        let mut page = Page::load("backup.md")?;
+        let mut page = Page::load("operations/backup.md")?;
         confine(&mut page, sandbox, sandbox)?;
         sandbox.start()?;
         page.run(sandbox, "encrypted.snapshot")?;

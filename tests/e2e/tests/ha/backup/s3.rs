@@ -71,7 +71,7 @@ fn a_failed_verification_keeps_the_previous_snapshot(server: &Sandbox) -> Result
 fn save_and_restore(lan: &Lan, weed: &Path) -> Result<()> {
     let (old, new) = (&lan.hosts[0], &lan.hosts[1]);
     let (_server, url) = serve(&lan.outside, weed)?;
-    let mut page = Page::load("backup.md")?;
+    let mut page = Page::load("operations/backup.md")?;
     confine(&mut page, old, old)?;
     for (text, with) in
         [("https://s3.example.com", &*url), ("= ACCESS_KEY", "= tester"), ("= SECRET_KEY", "= testers-secret")]

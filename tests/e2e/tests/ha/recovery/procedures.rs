@@ -10,8 +10,8 @@ use corten_testkit::{Sandbox, eventually};
 use crate::objects::{config_maps, confine, corten, create_config_maps, refuses};
 use crate::repair::{flip, store_files};
 
-const SERVERS: &str = "high-availability.md";
-const BACKUP: &str = "backup.md";
+const SERVERS: &str = "operations/high-availability.md";
+const BACKUP: &str = "operations/backup.md";
 
 /// Runs a block of backup.md. The backup directory is on the machine outside the cluster.
 pub(super) fn backup(application: &Application, host: &Sandbox, block: &str) -> Result<String> {

@@ -27,7 +27,7 @@ fn machines_of_mixed_versions_serve_the_application_and_an_old_snapshot_restores
         for index in 0..4 {
             application.lan.hosts[index].set_program(&current);
             let (host, servers) = (&application.lan.hosts[index], &application.lan.hosts[..3]);
-            let mut page = Page::load("upgrade.md")?;
+            let mut page = Page::load("operations/upgrade.md")?;
             confine(&mut page, host, host)?;
             if index < 3 {
                 page.run(host, "corten member list")?;
