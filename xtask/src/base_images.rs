@@ -9,8 +9,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::clients::{conda, configure};
-use crate::run::{output, run, step, target};
+use crate::download::{cached, conda, debian};
+use crate::run::{output, run, step};
 
 /// The environment variable through which tests and the demo get the directory.
 pub(crate) const VARIABLE: &str = "CORTEN_BASE_IMAGES";
@@ -53,64 +53,44 @@ const PATH: &str = "PATH=/opt/java/openjdk/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns a directory with one unpacked docker archive for each image, making them if necessary.
 pub(crate) fn build() -> Result<PathBuf> {
-    build_in(&target().join("base-images"), &IMAGES)
+    build_in("base-images", &IMAGES)
 }
 
 /// Like [`build`], for the images of examples/shop.
 pub(crate) fn build_for_shop() -> Result<PathBuf> {
-    build_in(&target().join("shop-images"), &[NGINX, NODE_22, POSTGRES])
+    build_in("shop-images", &[NGINX, NODE_22, POSTGRES])
 }
 
 /// Returns the image `localhost/postgres:15`, as an unpacked docker archive.
 pub(crate) fn postgres() -> Result<PathBuf> {
     let (_, package, command) = POSTGRES;
-    Ok(build_in(&target().join("postgres-image"), &[("localhost/postgres:15", package, command)])?.join(package))
+    Ok(build_in("postgres-image", &[("localhost/postgres:15", package, command)])?.join(package))
 }
 
-fn build_in(directory: &Path, list: &[Image]) -> Result<PathBuf> {
-    let (images, work, stamp) = (directory.join("images"), directory.join("work"), directory.join("recipe"));
+fn build_in(name: &str, list: &[Image]) -> Result<PathBuf> {
     let recipe = format!("{SUITE} {COMMON_PACKAGES:?} {list:?} {PATH}\n{SETUP}");
-    if fs::read_to_string(&stamp).is_ok_and(|made| made == recipe) {
-        return Ok(images);
-    }
-    if directory.exists() {
-        fs::remove_dir_all(directory)?;
-    }
-    for &(name, package, command) in list {
-        step(format!("make the base image {name}"));
-        let root = work.join(package);
-        unpack_packages(&work.join("apt"), package, &root)?;
-        if name == NODE_22.0 {
-            let node = conda("nodejs=22", "node")?;
-            let prefix = node.ancestors().nth(2).context("a program is in a bin directory")?;
-            run(Command::new("cp").arg("-a").args([prefix.join("bin"), prefix.join("lib"), root.join("usr")]))?;
-        } else if package == POSTGRES.1 {
-            fs::write(root.join("etc/passwd"), "root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n")?;
-        }
-        write_archive(&root, name, command, &images.join(package))?;
-    }
-    fs::remove_dir_all(work)?;
-    fs::write(stamp, recipe)?;
-    Ok(images)
+    let fill = |directory: &Path| list.iter().try_for_each(|image| make(image, directory));
+    Ok(cached(name, &recipe, fill)?.join("images"))
 }
 
-/// Fills the root directory of an image with a package and its dependencies. `apt` holds apt's state.
-pub(crate) fn unpack_packages(apt: &Path, package: &str, root: &Path) -> Result<()> {
-    let is_new = !apt.exists();
-    let options = configure(apt, SUITE)?;
-    let options: Vec<&str> = options.iter().flat_map(|option| ["-o", option]).collect();
-    if is_new {
-        run(Command::new("apt-get").args(&options).args(["-qq", "update"]))?;
+fn make(&(name, package, command): &Image, directory: &Path) -> Result<()> {
+    step(format!("make the base image {name}"));
+    let root = directory.join("root");
+    unpack_packages(package, &root)?;
+    if name == NODE_22.0 {
+        let node = conda::program("node")?;
+        let prefix = node.ancestors().nth(2).context("a program is in a bin directory")?;
+        run(Command::new("cp").arg("-a").args([prefix.join("bin"), prefix.join("lib"), root.join("usr")]))?;
+    } else if package == POSTGRES.1 {
+        fs::write(root.join("etc/passwd"), "root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n")?;
     }
-    let download = ["install", "-qqy", "--download-only", "--no-install-recommends", package];
-    run(Command::new("apt-get").args(&options).args(download).args(COMMON_PACKAGES))?;
-    for entry in fs::read_dir(apt.join("cache/archives"))? {
-        let file = entry?.path();
-        if file.extension().is_some_and(|extension| extension == "deb") {
-            run(Command::new("dpkg-deb").arg("-x").arg(&file).arg(root))?;
-            fs::remove_file(file)?;
-        }
-    }
+    write_archive(&root, name, command, &directory.join("images").join(package))?;
+    Ok(fs::remove_dir_all(root)?)
+}
+
+/// Fills the root directory of an image with a package and its dependencies.
+pub(crate) fn unpack_packages(package: &str, root: &Path) -> Result<()> {
+    debian::unpack_with_dependencies(&[&COMMON_PACKAGES[..], &[package]].concat(), SUITE, root)?;
     run(Command::new("sh").args(["-euc", SETUP, "sh"]).arg(root))
 }
 

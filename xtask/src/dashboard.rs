@@ -1,24 +1,21 @@
-//! Builds and checks the dashboard's web application, with a downloaded Node.js if the machine's is too old.
-
-#[path = "../../front/dashboard/build/node.rs"]
-mod node;
+//! Builds and checks the dashboard's web application.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
-use crate::run::{Cargo, is_on_path, root, run, step, target};
-use crate::{clients, setup};
+use crate::download::npm;
+use crate::run::{Cargo, root, run, step, target};
+use crate::{node, setup};
 
 /// The directory that the build script of corten-dashboard embeds.
 const DIST: &str = "CORTEN_DASHBOARD_DIST";
 /// The environment variable through which tests find the browser.
 pub(crate) const CHROMIUM: &str = "CORTEN_CHROMIUM";
-const CONDA_NODE: &str = "nodejs=22";
 /// The entries of the application's directory that do not affect its build.
 const NOT_SOURCES: [&str; 5] = ["dist", "e2e", "node_modules", "playwright-report", "test-results"];
 
@@ -73,42 +70,23 @@ fn web() -> PathBuf {
 
 /// Returns the command that runs a script of package.json.
 fn script(name: &str) -> Result<Command> {
-    let mut command = npm(&install()?);
-    command.args(["run", name]);
+    install()?;
+    let mut command = node::command("npm")?;
+    command.arg("--prefix").arg(web()).args(["run", name]);
     Ok(command)
-}
-
-fn npm(path: &OsString) -> Command {
-    let mut command = Command::new("npm");
-    command.env("PATH", path).arg("--prefix").arg(web());
-    command
 }
 
 /// Installs the locked dependencies, and returns a PATH with Node.js.
 pub(crate) fn install() -> Result<OsString> {
-    let path = path_with_node()?;
+    let path = node::path()?;
     let (lock, stamp) = (web().join("package-lock.json"), web().join("node_modules/.xtask-lock.sha256"));
     let locked = hex::encode(Sha256::digest(fs::read(lock)?));
     if !fs::read_to_string(&stamp).is_ok_and(|installed| installed == locked) {
         step("download the dashboard's dependencies");
-        run(npm(&path).args(["ci", "--ignore-scripts", "--include=dev", "--no-audit", "--no-fund"]))?;
+        npm::install(&web())?;
         fs::write(stamp, locked)?;
     }
     Ok(path)
-}
-
-fn path_with_node() -> Result<OsString> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let Err(problem) = node::check() else { return Ok(path) };
-    ensure!(
-        is_on_path("micromamba"),
-        "the dashboard needs {}, but {problem}: install it, or micromamba",
-        node::REQUIRED
-    );
-    let program = clients::conda(CONDA_NODE, "node")
-        .with_context(|| format!("the dashboard needs {}, but {problem} and the download failed", node::REQUIRED))?;
-    let bin = std::path::absolute(program.with_file_name(""))?;
-    Ok(env::join_paths([bin].into_iter().chain(env::split_paths(&path)))?)
 }
 
 fn hash(directory: &Path, hasher: &mut Sha256) -> Result<()> {

@@ -1,20 +1,19 @@
 //! The programs for the tests of builds, the Docker API, the registry and compose.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use serde_json::json;
 
 use crate::base_images;
-use crate::clients::{self, Client, debian};
+use crate::clients::{self, Client};
+use crate::download::{debian, python};
 use crate::requirements::DOCKER;
-use crate::run::{output, target};
+use crate::run::{output, replace_link, target};
 use crate::testbox::{self, Item};
-
-const PYTHON_PACKAGES: &[&str] = &["docker==7.2.0", "testcontainers==4.15.0", "websocket-client==1.8.0"];
 
 /// The clients of the main tests.
 pub(crate) const CLIENTS: &[Client] = &[
@@ -28,7 +27,7 @@ pub(crate) const CLIENTS: &[Client] = &[
         variable: "CORTEN_DOCKER_PYTHON",
         description: "Docker's Python SDK and Testcontainers",
         tests: &[(DOCKER, "build::"), (DOCKER, "comparison::python_")],
-        fetch: || clients::virtual_environment("python-docker", PYTHON_PACKAGES),
+        fetch: || python::environment("docker"),
     },
 ];
 
@@ -47,7 +46,7 @@ pub(crate) fn programs() -> Result<[(&'static str, PathBuf); 3]> {
 
 /// Returns a static BusyBox.
 pub(crate) fn busybox() -> Result<PathBuf> {
-    debian("busybox-static", "bookworm", "bin/busybox")
+    debian::file("busybox-static", "bookworm", "bin/busybox")
 }
 
 /// Returns a directory with docker, crane and oras in `bin`, buildx and compose in `cli-plugins`, and the image
@@ -61,7 +60,7 @@ pub(crate) fn client_tools() -> Result<PathBuf> {
         ("docker-buildx", "usr/libexec/docker/cli-plugins/docker-buildx", "cli-plugins/docker-buildx"),
         ("docker-compose", "usr/libexec/docker/cli-plugins/docker-compose", "cli-plugins/docker-compose"),
     ] {
-        replace_link(&debian(package, "sid", program)?, &dir.join(link))?;
+        replace_link(&debian::file(package, "sid", program)?, &dir.join(link))?;
     }
     fs::write(dir.join("busybox.tar"), busybox_image()?)?;
     Ok(dir)
@@ -102,7 +101,7 @@ fn dockerd() -> Result<PathBuf> {
         // The newer one needs a newer C library.
         ("runc", "bookworm", "usr/sbin/runc", "runc"),
     ] {
-        replace_link(&debian(package, suite, program)?, &dir.join(link))?;
+        replace_link(&debian::file(package, suite, program)?, &dir.join(link))?;
     }
     // iptables runs with the libraries that it was unpacked with.
     let root = clients::firewalls()?;
@@ -116,11 +115,4 @@ fn dockerd() -> Result<PathBuf> {
         fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755))?;
     }
     Ok(dir)
-}
-
-/// Creates or replaces a symlink, with its parent directories.
-pub(crate) fn replace_link(original: &Path, link: &Path) -> Result<()> {
-    fs::create_dir_all(link.parent().unwrap_or(link))?;
-    let _ = fs::remove_file(link);
-    symlink(original, link).with_context(|| format!("cannot create {}", link.display()))
 }

@@ -7,12 +7,12 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::base_images::{unpack_packages, write_archive};
-use crate::clients::{self, Client, conda};
+use crate::clients::{self, Client};
+use crate::download::{cached, conda, python};
 use crate::requirements::E2E;
 use crate::run::{run, step, target};
 use crate::{dashboard, ha, requirements, setup};
 
-const KOPF: &str = "kopf==1.45.2";
 /// The version of `python3` in the Debian suite of the base images.
 const PYTHON_VERSION: &str = "3.11";
 
@@ -20,7 +20,7 @@ pub(crate) const KUBE_APISERVER: Client = Client {
     variable: "CORTEN_KUBE_APISERVER",
     description: "kube-apiserver",
     tests: &[(E2E, "ingress::id_tokens::")],
-    fetch: || conda("kubernetes-server=1.34.3", "kube-apiserver"),
+    fetch: || conda::program("kube-apiserver"),
 };
 
 /// Compares a debug build with kube-apiserver.
@@ -48,22 +48,13 @@ pub(crate) fn upstream() -> Result<Vec<(&'static str, PathBuf)>> {
 
 /// Returns the image `localhost/kopf:1`, Debian's Python with kopf, as an unpacked docker archive.
 pub(crate) fn kopf_image() -> Result<PathBuf> {
-    let directory = target().join("clients/kopf-image");
-    let (archive, work, stamp) = (directory.join("image"), directory.join("work"), directory.join("version"));
-    if fs::read_to_string(&stamp).is_ok_and(|made| made == KOPF) {
-        return Ok(archive);
-    }
-    step(format!("make the image of {KOPF}"));
-    if directory.exists() {
-        fs::remove_dir_all(&directory)?;
-    }
-    let root = work.join("root");
-    unpack_packages(&work.join("apt"), "python3", &root)?;
-    let mut pip = Command::new(clients::virtual_environment("pip", &["pip"])?);
-    pip.args(["-m", "pip", "install", "-q", "--only-binary=:all:", "--python-version", PYTHON_VERSION, "--target"]);
-    run(pip.arg(root.join("usr/lib/python3/dist-packages")).arg(KOPF))?;
-    write_archive(&root, "localhost/kopf:1", &["python3"], &archive)?;
-    fs::remove_dir_all(work)?;
-    fs::write(stamp, KOPF)?;
-    Ok(archive)
+    let directory = cached("kopf-image", &python::lock("kopf")?, |directory| {
+        step("make the image of kopf");
+        let root = directory.join("root");
+        unpack_packages("python3", &root)?;
+        python::install_into(&root.join("usr/lib/python3/dist-packages"), "kopf", PYTHON_VERSION)?;
+        write_archive(&root, "localhost/kopf:1", &["python3"], &directory.join("image"))?;
+        Ok(fs::remove_dir_all(root)?)
+    })?;
+    Ok(directory.join("image"))
 }

@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::{Context, Result, bail};
 
 use crate::run::{Cargo, root, step};
-use crate::setup;
+use crate::{download, setup};
 
 /// Default duration per target.
 const DEFAULT_SECONDS: u32 = 60;
@@ -30,7 +30,7 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
     setup::machine()?;
     // libFuzzer is C++.
     setup::programs(&[("g++", "g++")])?;
-    setup::cargo_tool("cargo-fuzz")?;
+    download::cargo::install("cargo-fuzz")?;
     let mut failed = Vec::new();
     for target in all.iter().filter(|name| names.is_empty() || names.contains(&name.as_str())) {
         step(format!("fuzz {target} for {seconds} s"));

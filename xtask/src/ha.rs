@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use crate::base_images;
-use crate::clients::{self, Client, debian};
-use crate::docker::replace_link;
+use crate::clients::Client;
+use crate::download::{conda, debian};
 use crate::requirements::{E2E, HA};
-use crate::run::target;
+use crate::run::{replace_link, target};
 
 /// The reference for external etcd and for the etcd API. Some of its tests need no root.
 pub(crate) const ETCD: Client = Client {
@@ -39,12 +39,12 @@ pub(crate) const CLIENTS: &[Client] = &[
 pub(crate) fn etcd() -> Result<PathBuf> {
     let dir = target().join("clients/etcd");
     for (package, program) in [("etcd-server", "etcd"), ("etcd-client", "etcdctl")] {
-        replace_link(&debian(package, "sid", &format!("usr/bin/{program}"))?, &dir.join(program))?;
+        replace_link(&debian::file(package, "sid", &format!("usr/bin/{program}"))?, &dir.join(program))?;
     }
     Ok(dir)
 }
 
 /// Returns SeaweedFS from conda-forge, since Debian has no package of it.
 fn seaweedfs() -> Result<PathBuf> {
-    clients::conda("seaweedfs", "weed")
+    conda::program("weed")
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::clients::{self, Client};
+use crate::download::{debian, npm};
 use crate::requirements::E2E;
 use crate::run::{root, run, target};
 use crate::{base_images, extensions, setup};
@@ -17,13 +18,13 @@ pub(crate) const CLIENTS: &[Client] = &[
         variable: "CORTEN_PEBBLE",
         description: "Pebble",
         tests: &[(E2E, "ingress::acme::"), (E2E, "ingress::gateway::every_"), (E2E, "ingress::tutorial::")],
-        fetch: || clients::debian("pebble", "bookworm", "usr/bin/pebble"),
+        fetch: || debian::file("pebble", "bookworm", "usr/bin/pebble"),
     },
     Client {
         variable: "CORTEN_OIDC_PROVIDER",
         description: "oidc-provider",
         tests: &[(E2E, "ingress::id_tokens::"), (E2E, "ingress::sign_in::")],
-        fetch: || clients::npm_packages("oidc-provider", &["oidc-provider@9.16.1"]),
+        fetch: || npm::packages("oidc-provider"),
     },
 ];
 
@@ -48,7 +49,7 @@ pub(crate) const LONG_CLIENTS: &[Client] = &[
 pub(crate) fn peers() -> Result<[(&'static str, PathBuf); 2]> {
     setup::programs(&[("h2load", "nghttp2-client"), ("wrk", "wrk")])?;
     Ok([
-        ("CORTEN_NGINX", clients::debian("nginx", "bookworm", "usr/sbin/nginx")?),
+        ("CORTEN_NGINX", debian::file("nginx", "bookworm", "usr/sbin/nginx")?),
         ("CORTEN_TRAEFIK", clients::traefik()?),
     ])
 }
@@ -59,9 +60,10 @@ fn shop() -> Result<PathBuf> {
     if copy.exists() {
         fs::remove_dir_all(&copy)?;
     }
+    fs::create_dir_all(target().join("clients"))?;
     run(Command::new("cp").arg("-r").arg(root().join("examples/shop")).arg(&copy))?;
     for package in ["identity", "services"] {
-        run(Command::new("npm").args(["ci", "--prefer-offline", "--prefix"]).arg(copy.join(package)))?;
+        npm::install(&copy.join(package))?;
     }
     Ok(copy)
 }

@@ -5,12 +5,11 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::clients;
+use crate::download::{npm, python};
+use crate::node;
 use crate::requirements::Unmet;
 use crate::run::{root, run, step};
 
-const RUFF: &str = "ruff==0.17.8";
-const ESLINT: &[&str] = &["eslint@9.39.5", "@eslint/js@9.39.5", "globals@17.15.1"];
 const DIRECTORIES: [&str; 2] = ["examples", "tests"];
 
 /// Runs Ruff and ESLint. Returns those that cannot be downloaded.
@@ -27,16 +26,16 @@ pub(crate) fn scripts() -> Result<Vec<Unmet>> {
 }
 
 fn ruff() -> Result<Command> {
-    let mut command = Command::new(clients::virtual_environment("ruff", &[RUFF])?);
+    let mut command = Command::new(python::environment("ruff")?);
     command.args(["-m", "ruff", "check", "--no-cache", "--line-length=120"]);
     Ok(command)
 }
 
 fn eslint() -> Result<Command> {
-    let dir = clients::npm_packages("eslint", ESLINT)?;
+    let dir = npm::packages("eslint")?;
     let config = dir.join("eslint.config.mjs");
     fs::copy(root().join("xtask/eslint.config.mjs"), &config)?;
-    let mut command = Command::new(dir.join("node_modules/.bin/eslint"));
+    let mut command = node::command(dir.join("node_modules/.bin/eslint"))?;
     command.arg("--config").arg(config);
     Ok(command)
 }

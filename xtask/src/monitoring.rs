@@ -1,7 +1,8 @@
 //! The programs for the tests of the dashboard, `why`, metrics history, log search and history.
 
-use crate::clients::{self, Client};
+use crate::clients::Client;
 use crate::dashboard;
+use crate::download::conda;
 use crate::requirements::E2E;
 
 /// The clients of the main tests.
@@ -17,5 +18,5 @@ pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
     variable: "CORTEN_PROMETHEUS",
     description: "Prometheus",
     tests: &[(E2E, "monitoring::long_prometheus::")],
-    fetch: || clients::conda("prometheus=2.34.0", "prometheus"),
+    fetch: || conda::program("prometheus"),
 }];

@@ -121,12 +121,12 @@ impl Unmet {
     }
 
     pub(crate) fn linter(name: &str, error: &anyhow::Error) -> Self {
-        Self { reason: format!("{name}, whose download failed: {error:#}"), filters: Vec::new() }
+        Self { reason: format!("{name}, which is unavailable: {error:#}"), filters: Vec::new() }
     }
 
     pub(crate) fn client(client: &Client, error: &anyhow::Error) -> Self {
         Self {
-            reason: format!("tests with {}, whose download failed: {error:#}", client.description),
+            reason: format!("tests with {}, which is unavailable: {error:#}", client.description),
             filters: client.tests.iter().map(prefix_filter).collect(),
         }
     }

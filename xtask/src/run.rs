@@ -2,7 +2,8 @@
 
 use std::ffi::OsStr;
 use std::fmt::Display;
-use std::fs::File;
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -85,6 +86,13 @@ pub(crate) fn find(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
+/// Creates or replaces a symlink, with its parent directories.
+pub(crate) fn replace_link(original: &Path, link: &Path) -> Result<()> {
+    fs::create_dir_all(link.parent().unwrap_or(link))?;
+    let _ = fs::remove_file(link);
+    symlink(original, link).with_context(|| format!("cannot create {}", link.display()))
+}
+
 /// A cargo command.
 pub(crate) struct Cargo(Command);
 
@@ -125,5 +133,9 @@ impl Cargo {
 
     pub(crate) fn run(mut self) -> Result<()> {
         run(&mut self.0)
+    }
+
+    pub(crate) fn output(mut self) -> Result<String> {
+        output(self.0.current_dir(root()))
     }
 }

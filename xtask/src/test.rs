@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use crate::clients::{self, Client};
 use crate::requirements::{self, Unmet};
 use crate::run::{Cargo, step, target};
-use crate::{dashboard, docker, extensions, ha, ingress, lint, monitoring, setup, testbox, tidy, upgrade};
+use crate::{dashboard, docker, download, extensions, ha, ingress, lint, monitoring, setup, testbox, tidy, upgrade};
 
 const THREADS: &str = "NEXTEST_TEST_THREADS";
 
@@ -101,7 +101,7 @@ fn report(unmet: &[Unmet], on_unmet: OnUnmet) -> Result<()> {
 
 fn nextest(suite: &Suite, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnUnmet) -> Result<()> {
     setup::machine()?;
-    setup::cargo_tool("cargo-nextest")?;
+    download::cargo::install("cargo-nextest")?;
     testbox::build()?;
     let mut tests = dashboard::cargo("nextest")?
         // The binary is built with the tests, because a test of bin/corten runs it. A separate build would select
@@ -142,7 +142,7 @@ fn nextest(suite: &Suite, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
 
 /// `cargo xtask deny`: licences, sources and duplicates. No advisories: their database would have to be fetched.
 pub(crate) fn deny() -> Result<()> {
-    setup::cargo_tool("cargo-deny")?;
+    download::cargo::install("cargo-deny")?;
     step("deny");
     Cargo::new("deny").args(["check", "bans", "licenses", "sources"]).run()
 }

@@ -6,14 +6,13 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use crate::run::{is_on_path, run, step};
-use crate::{clients, dist, requirements, setup};
+use crate::{clients, dist, requirements};
 
 const BIN: &str = "/usr/local/bin";
 
 /// Installs corten, and kubectl if it is missing, then starts a cluster with these options.
 pub(crate) fn start(options: &[&str]) -> Result<()> {
     ensure!(requirements::is_root(), "a cluster needs root: run this command as root");
-    setup::programs(&[("update-ca-certificates", "ca-certificates")])?;
     let install = |program: &Path| {
         step(format!("install {} in {BIN}", program.file_name().unwrap_or_default().display()));
         run(Command::new("install").args(["-D", "-t", BIN]).arg(program))

@@ -8,11 +8,13 @@ pub(crate) const REQUIRED: &str = "Node.js 20.19+ or 22.12+";
 /// Checks `node` and `npm` on the PATH. The error says what is wrong.
 pub(crate) fn check() -> Result<(), String> {
     let found = version("node")?;
-    let mut numbers = found.trim_start_matches('v').split('.').map(|number| number.parse::<u32>().unwrap_or(0));
-    match (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) {
-        (20, 19..) | (22, 12..) | (23.., _) => version("npm").map(drop),
-        _ => Err(format!("Node.js {found} is too old")),
-    }
+    if is_supported(&found) { version("npm").map(drop) } else { Err(format!("Node.js {found} is too old")) }
+}
+
+/// Whether a version, such as `v22.12.0`, meets [`REQUIRED`].
+pub(crate) fn is_supported(version: &str) -> bool {
+    let mut numbers = version.trim_start_matches('v').split('.').map(|number| number.parse::<u32>().unwrap_or(0));
+    matches!((numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)), (20, 19..) | (22, 12..) | (23.., _))
 }
 
 fn version(program: &str) -> Result<String, String> {

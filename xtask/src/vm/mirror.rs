@@ -9,7 +9,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::system;
-use crate::clients;
+use crate::download::debian;
 use crate::run::{Background, output, run, target, wait_for};
 
 pub(super) const PORT: u16 = 5000;
@@ -20,7 +20,7 @@ fn directory() -> PathBuf {
 }
 
 fn registry() -> Result<PathBuf> {
-    clients::debian("docker-registry", system::SUITE, "usr/bin/docker-registry")
+    debian::file("docker-registry", system::SUITE, "usr/bin/docker-registry")
 }
 
 /// Downloads everything that [`serve`] needs.

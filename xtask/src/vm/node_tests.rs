@@ -7,14 +7,14 @@ use anyhow::{Context, Result, ensure};
 
 use super::system;
 use crate::run::{Cargo, find, root, run, step, target};
-use crate::{clients, dashboard, dist, docker, requirements, setup, testbox};
+use crate::{clients, dashboard, dist, docker, download, requirements, testbox};
 
 const KERNEL_OPTIONS: &str =
     "quiet loglevel=3 hugepages=8 systemd.wants=tests.service systemd.mask=serial-getty@ttyS0.service";
 
 /// Runs the tests of nextest's profile `vm`; with filters, those whose names contain one.
 pub(super) fn test(filters: &[&str]) -> Result<()> {
-    setup::cargo_tool("cargo-nextest")?;
+    download::cargo::install("cargo-nextest")?;
     let exchange = target().join("vm/exchange");
     let _ = fs::remove_dir_all(&exchange);
     fs::create_dir_all(&exchange)?;

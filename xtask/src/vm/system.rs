@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::clients;
+use crate::download::debian;
 use crate::run::{run, step, target};
 
 pub(super) const SUITE: &str = "bookworm";
@@ -54,11 +54,12 @@ pub(super) fn prepare() -> Result<()> {
 pub(super) fn bootstrap(options: &[&str], destination: &Path) -> Result<()> {
     step(format!("bootstrap Debian {SUITE}"));
     run(Command::new("unshare")
-        .args(["--mount", "mmdebstrap"])
+        .args(["--mount", "mmdebstrap", "--keyring"])
+        .arg(debian::keyring())
         .args(options)
         .arg(SUITE)
         .arg(destination)
-        .arg(clients::mirror()?))
+        .arg(debian::source(SUITE)?))
 }
 
 /// The command that boots the system.
