@@ -15,7 +15,7 @@ const DIRECTORIES: [&str; 2] = ["examples", "tests"];
 /// Runs Ruff and ESLint. Returns those that cannot be downloaded.
 pub(crate) fn scripts() -> Result<Vec<Unmet>> {
     let mut unmet = Vec::new();
-    for (name, command) in [("Ruff", ruff()), ("ESLint", eslint())] {
+    for (name, command) in linters() {
         step(name);
         match command {
             Ok(mut command) => run(command.args(DIRECTORIES))?,
@@ -23,6 +23,15 @@ pub(crate) fn scripts() -> Result<Vec<Unmet>> {
         }
     }
     Ok(unmet)
+}
+
+/// Downloads the linters. Returns those that cannot be downloaded.
+pub(crate) fn fetch() -> Vec<Unmet> {
+    linters().into_iter().filter_map(|(name, command)| Some(Unmet::linter(name, &command.err()?))).collect()
+}
+
+fn linters() -> [(&'static str, Result<Command>); 2] {
+    [("Ruff", ruff()), ("ESLint", eslint())]
 }
 
 fn ruff() -> Result<Command> {

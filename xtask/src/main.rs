@@ -35,6 +35,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   up [OPTIONS]    build a release, install it and kubectl in /usr/local/bin, and start a cluster on this machine
   dist            build a tarball and a Debian package in target/dist
   demo            install missing tools, build a release, run the demo scenario, print its timeline, tear down
+  setup [SUITE]   install and download what `test` or a suite needs, and list the tests that would be skipped
   test [--no-skip] [FILTER]
                   install missing tools, run the checks, the unit tests, and the main path of every feature end to end;
                   with --no-skip, fail if root, a client or the reference data is unavailable
@@ -64,6 +65,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   fuzz [S] [NAME] run the fuzzers of fuzz/, or those named, for S seconds each (default: 60)
   sim [--seeds N] [--first S] | sim --seed S --trace
                   simulate the control plane, or replay a seed: docs/internals/simulation.md
+  dashboard       build the dashboard's web application, and print its directory
   testbox         build the test application's images: target/testbox/*.tar
   base-images     make the base images of examples/ from Debian packages, and print their directory
   tidy            check the layering of the crates and of the API server's modules
@@ -76,6 +78,8 @@ fn main() -> Result<()> {
         ["up", options @ ..] => up::start(options),
         ["dist"] => dist::build().map(drop),
         ["demo"] => end_to_end("demo", &[]),
+        ["setup"] => test::MAIN.set_up(),
+        ["setup", name] => Suite::named(name).context(USAGE)?.set_up(),
         ["test", "--all"] => test::all(),
         ["test", "--no-skip", filters @ ..] => test::run(filters, OnUnmet::Fail),
         ["test", filters @ ..] => test::run(filters, OnUnmet::Skip),
@@ -87,6 +91,7 @@ fn main() -> Result<()> {
         ["storm", words @ ..] => end_to_end("storm", words),
         ["fuzz", words @ ..] => fuzz::run(words),
         ["sim", words @ ..] => simulate(words),
+        ["dashboard"] => dashboard::dist().map(|directory| println!("{}", directory.display())),
         ["testbox"] => testbox::build(),
         ["base-images"] => base_images::build().map(|directory| println!("{}", directory.display())),
         ["tidy"] => tidy::check(),

@@ -1,5 +1,6 @@
 //! Runs all checks and tests, the fastest first.
 
+use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -14,7 +15,7 @@ const THREADS: &str = "NEXTEST_TEST_THREADS";
 /// A profile of `.config/nextest.toml`, with the clients that it needs beyond those of the main tests.
 pub(crate) struct Suite(&'static str, &'static [&'static [Client]]);
 
-const MAIN: Suite = Suite("default", &[]);
+pub(crate) const MAIN: Suite = Suite("default", &[]);
 pub(crate) const ALL: Suite =
     Suite("all", &[docker::LONG_CLIENTS, ingress::LONG_CLIENTS, monitoring::LONG_CLIENTS, upgrade::LONG_CLIENTS]);
 /// The suites that are commands of their own.
@@ -35,6 +36,36 @@ impl Suite {
     /// Runs its tests; with filters, those whose names contain one.
     pub(crate) fn run(&self, filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
         nextest(self, filters, Vec::new(), on_unmet)
+    }
+
+    /// `cargo xtask setup`: installs and downloads what the checks and this suite need.
+    pub(crate) fn set_up(&self) -> Result<()> {
+        setup::machine()?;
+        download::cargo::install("cargo-nextest")?;
+        clients::kubectl()?;
+        dashboard::install()?;
+        let mut unmet = lint::fetch();
+        unmet.extend(requirements::reference_data().is_none().then(Unmet::reference_data));
+        self.fetch_clients(&mut unmet);
+        report(&unmet, OnUnmet::Skip)
+    }
+
+    /// Returns the environment variables of the clients that this machine can use, and adds the others to `unmet`.
+    fn fetch_clients(&self, unmet: &mut Vec<Unmet>) -> Vec<(&'static str, PathBuf)> {
+        let mut needed = vec![&ha::ETCD];
+        if requirements::can_create_namespaces() {
+            needed.extend(self.clients());
+        } else {
+            unmet.push(Unmet::root());
+        }
+        let mut variables = Vec::new();
+        for client in needed {
+            match (client.fetch)() {
+                Ok(path) => variables.push((client.variable, path)),
+                Err(error) => unmet.push(Unmet::client(client, &error)),
+            }
+        }
+        variables
     }
 
     pub(crate) fn clients(&self) -> impl Iterator<Item = &'static Client> {
@@ -113,22 +144,15 @@ fn nextest(suite: &Suite, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
         Some(directory) => tests = tests.env(requirements::REFERENCE_DATA, directory),
         None => unmet.push(Unmet::reference_data()),
     }
-    let mut needed = vec![&ha::ETCD];
     if requirements::can_create_namespaces() {
         tests = tests.env(requirements::MUST_RUN, "1").env("PATH", dashboard::install()?);
-        needed.extend(suite.clients());
-    } else {
-        unmet.push(Unmet::root());
     }
     // On a fresh machine, the downloads take minutes but little CPU time.
     step("build the tests and fetch their clients");
     let build = dashboard::cargo("nextest")?.args(["run", "--workspace", "--no-run"]);
     let build = std::thread::spawn(|| build.run());
-    for client in needed {
-        match (client.fetch)() {
-            Ok(path) => tests = tests.env(client.variable, path),
-            Err(error) => unmet.push(Unmet::client(client, &error)),
-        }
+    for (variable, path) in suite.fetch_clients(&mut unmet) {
+        tests = tests.env(variable, path);
     }
     build.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     report(&unmet, on_unmet)?;
