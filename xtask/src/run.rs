@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+const INCREMENTAL: &str = "CARGO_INCREMENTAL";
+
 /// Returns the repository root.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_owned).unwrap_or_default()
@@ -93,7 +95,7 @@ pub(crate) fn replace_link(original: &Path, link: &Path) -> Result<()> {
     symlink(original, link).with_context(|| format!("cannot create {}", link.display()))
 }
 
-/// A cargo command.
+/// A cargo command. It builds incrementally only if the environment asks for that.
 pub(crate) struct Cargo(Command);
 
 impl Cargo {
@@ -107,6 +109,11 @@ impl Cargo {
             if prefixes.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
                 command.env_remove(name);
             }
+        }
+        // Incremental state is most of a build's size. All commands must agree on it, because cargo keeps separate
+        // artifacts for each setting.
+        if std::env::var_os(INCREMENTAL).is_none() {
+            command.env(INCREMENTAL, "0");
         }
         Self(command)
     }
