@@ -161,7 +161,10 @@ fn nextest(suite: &Suite, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
         tests = tests.env(THREADS, "3");
     }
     let filter = requirements::filter_expression(&unmet);
-    tests.args(["run", "--workspace", "--profile", suite.0, "--run-ignored", "all", "-E", &filter]).args(filters).run()
+    let arguments = ["run", "--workspace", "--profile", suite.0, "--run-ignored", "all", "-E", &filter];
+    tests.args(arguments).args(filters).run()?;
+    // Again, because the tests' output has scrolled past the first report.
+    report(&unmet, on_unmet)
 }
 
 /// `cargo xtask deny`: licences, sources and duplicates. No advisories: their database would have to be fetched.
