@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
 use crate::download::npm;
-use crate::run::{Cargo, root, run, step, target};
+use crate::run::{Cargo, find, is_on_path, root, run, step, target};
 use crate::{node, setup};
 
 /// The directory that the build script of corten-dashboard embeds.
@@ -60,8 +60,11 @@ pub(crate) fn browser() -> Result<[(&'static str, OsString); 2]> {
 
 /// Returns the path of Chromium, installing it if necessary.
 pub(crate) fn chromium() -> Result<PathBuf> {
-    setup::programs(&[("chromium", "chromium")])?;
-    crate::run::find("chromium").context("chromium is not on the PATH")
+    // Ubuntu has only a snap, which is confined and which apt cannot verify.
+    if !is_on_path("chromium") && setup::candidate("chromium")?.is_some() {
+        setup::packages(&["chromium"])?;
+    }
+    find("chromium").context("chromium is neither on the PATH nor a package of this distribution")
 }
 
 fn web() -> PathBuf {

@@ -67,6 +67,6 @@ mod tests {
     #[test]
     fn versions_of_programs_and_packages_are_compared() {
         assert_eq!(["v20.19.0", "20.19.2+dfsg-1", "v22.12.0", "24.1.0-1"].map(is_supported), [true; 4]);
-        assert_eq!(["18.20.4+dfsg-1", "v20.18.3", "v21.7.3", "v22.11.0", "(none)"].map(is_supported), [false; 5]);
+        assert_eq!(["18.20.4+dfsg-1", "v20.18.3", "v21.7.3", "v22.11.0", ""].map(is_supported), [false; 5]);
     }
 }

@@ -78,14 +78,15 @@ pub(crate) fn packages(names: &[&str]) -> Result<()> {
     run(Command::new("apt-get").env("DEBIAN_FRONTEND", "noninteractive").args(install).args(names))
 }
 
-/// Returns the version of a package that [`packages`] would install.
+/// Returns the version of a package that [`packages`] would install, or `None` if the name is unknown or virtual.
 pub(crate) fn candidate(package: &str) -> Result<Option<String>> {
     if !is_on_path("apt-get") {
         return Ok(None);
     }
     update()?;
     let policy = output(Command::new("apt-cache").env("LC_ALL", "C").args(["policy", package]))?;
-    Ok(policy.lines().find_map(|line| line.trim().strip_prefix("Candidate: ")).map(str::to_owned))
+    let version = policy.lines().find_map(|line| line.trim().strip_prefix("Candidate: "));
+    Ok(version.filter(|version| *version != "(none)").map(str::to_owned))
 }
 
 fn update() -> Result<()> {
