@@ -96,7 +96,7 @@ Description: Kubernetes in one binary
 }
 
 fn copy_manual(to: &Path) -> Result<()> {
-    for name in ["README.md", "CHANGELOG.md", "LICENSE"] {
+    for name in ["README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE"] {
         write(&to.join(name), &fs::read(root().join(name))?, 0o644)?;
     }
     let notices = fs::read(dashboard::dist()?.join("licenses.md")).context("the dashboard has no licenses.md")?;
