@@ -21,4 +21,5 @@ pub mod releases;
 pub mod servers;
 pub mod storm;
 pub mod story;
+pub mod test_image;
 pub mod upstream;

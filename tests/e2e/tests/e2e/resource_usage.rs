@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::{TIMEOUT, apply, get, kubectl, manifest};
+use corten_e2e::test_image;
 use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
@@ -107,6 +108,7 @@ fn size_limit_eviction(sandbox: &Sandbox) -> Result<()> {
 #[test]
 fn the_documentation_is_tested() -> Result<()> {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/applications/autoscaling.md"))?;
+    let page = test_image::translate(&page);
     let text = fs::read_to_string(manifest("load.yaml"))?;
     for part in text.split("---\n").filter(|part| !part.contains("kind: Namespace")) {
         let shown = part.replace("  namespace: demo\n", "");

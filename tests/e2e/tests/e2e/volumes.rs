@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{TIMEOUT, apply, get, kubectl, manifest};
+use corten_e2e::test_image;
 use corten_testkit::{Sandbox, eventually};
 
 const NONE: [&str; 0] = [];
@@ -97,6 +98,7 @@ fn data_is_read_and_deleted(sandbox: &Sandbox, data_dir: &Path) -> Result<()> {
 #[test]
 fn the_documentation_is_tested() -> Result<()> {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/applications/storage.md"))?;
+    let page = test_image::translate(&page);
     for name in ["data.yaml", "reader.yaml"] {
         let text = fs::read_to_string(manifest(name))?;
         for part in text.split("---\n").filter(|part| !part.contains("kind: Namespace")) {

@@ -11,6 +11,7 @@ use std::{env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
 use corten_e2e::golden::{Session, Step, normalize};
+use corten_e2e::test_image;
 use corten_testkit::Sandbox;
 
 /// How long a read-only command is retried.
@@ -92,7 +93,7 @@ fn sections() -> Result<BTreeMap<String, Section>> {
         let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
         fs::read_to_string(&page).with_context(|| page.display().to_string())
     };
-    let text = read("applications/workloads.md")? + &read("applications/services.md")?;
+    let text = test_image::translate(&(read("applications/workloads.md")? + &read("applications/services.md")?));
     let (mut all, mut heading, mut block) = (BTreeMap::<String, Section>::new(), String::new(), None);
     for line in text.lines() {
         match &mut block {
