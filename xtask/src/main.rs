@@ -11,6 +11,7 @@ mod fuzz;
 mod ha;
 mod ingress;
 mod lint;
+mod manual;
 mod metadata;
 mod monitoring;
 mod node;
@@ -66,6 +67,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   sim [--seeds N] [--first S] | sim --seed S --trace
                   simulate the control plane, or replay a seed: docs/internals/simulation.md
   dashboard       build the dashboard's web application, and print its directory
+  manual [--check]
+                  check the links of the documentation, and build docs/ with mdBook in target/manual
   testbox         build the test application's images: target/testbox/*.tar
   base-images     make the base images of examples/ from Debian packages, and print their directory
   tidy            check the layering of the crates and of the API server's modules
@@ -92,6 +95,8 @@ fn main() -> Result<()> {
         ["fuzz", words @ ..] => fuzz::run(words),
         ["sim", words @ ..] => simulate(words),
         ["dashboard"] => dashboard::dist().map(|directory| println!("{}", directory.display())),
+        ["manual"] => manual::build(),
+        ["manual", "--check"] => manual::check(),
         ["testbox"] => testbox::build(),
         ["base-images"] => base_images::build().map(|directory| println!("{}", directory.display())),
         ["tidy"] => tidy::check(),

@@ -8,7 +8,9 @@ use anyhow::{Result, ensure};
 use crate::clients::{self, Client};
 use crate::requirements::{self, Unmet};
 use crate::run::{Cargo, step, target};
-use crate::{dashboard, docker, download, extensions, ha, ingress, lint, monitoring, setup, testbox, tidy, upgrade};
+use crate::{
+    dashboard, docker, download, extensions, ha, ingress, lint, manual, monitoring, setup, testbox, tidy, upgrade,
+};
 
 const THREADS: &str = "NEXTEST_TEST_THREADS";
 
@@ -116,6 +118,7 @@ fn checks() -> Result<Vec<Unmet>> {
     step("fmt");
     Cargo::new("fmt").args(["--all", "--check"]).run()?;
     tidy::check()?;
+    manual::check()?;
     let unmet = lint::scripts()?;
     dashboard::check()?;
     step("clippy");
