@@ -1,7 +1,7 @@
 //! Programs from conda-forge that Debian lacks. They need `micromamba`, which xtask does not install.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -35,9 +35,23 @@ pub(crate) fn program(program: &str) -> Result<PathBuf> {
             .args(["--download-only", "--no-deps", "--override-channels", "--channel", "conda-forge"])
             .args(specs))?;
         let archives = pins.iter().map(|pin| pin.verify(&cache)).collect::<Result<Vec<_>>>()?;
-        run(create().arg("--offline").args(archives))
+        run(create().arg("--offline").args(archives))?;
+        remove_packages(&cache)
     })?;
     Ok(directory.join("prefix/bin").join(program))
+}
+
+/// Empties micromamba's cache, which holds each package four times, except for the channel's index.
+fn remove_packages(cache: &Path) -> Result<()> {
+    for entry in fs::read_dir(cache)? {
+        let path = entry?.path();
+        if path.is_file() {
+            fs::remove_file(path)?;
+        } else if !path.ends_with("cache") {
+            fs::remove_dir_all(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Converts the file name `NAME-VERSION-BUILD.conda` to `NAME=VERSION=BUILD`.

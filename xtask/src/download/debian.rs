@@ -96,6 +96,8 @@ fn apt_get(state: &Path) -> Command {
         command.arg(format!("-o{key}={}", path.display()));
     }
     command.args(["-oAcquire::AllowInsecureRepositories=false", "-oAPT::Get::AllowUnauthenticated=false"]);
+    // These halve the size of its state.
+    command.args(["-oAcquire::GzipIndexes=true", "-oDir::Cache::srcpkgcache="]);
     // The user `_apt` may not be able to enter the repository.
     command.args(["-oAPT::Sandbox::User=root", "-q"]);
     command
