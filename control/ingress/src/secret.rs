@@ -94,7 +94,7 @@ impl Secret {
             return Err("its scopes must be separated by spaces, and include openid".to_owned());
         }
         let lifetime = self.get("session-lifetime").unwrap_or_else(|| "8h".to_owned());
-        let seconds = corten_api::duration::parse(&lifetime).and_then(|time| u32::try_from(time.as_secs()).ok());
+        let seconds = corten_base::duration::parse(&lifetime).and_then(|time| u32::try_from(time.as_secs()).ok());
         let session_seconds = seconds
             .filter(|seconds| *seconds > 0)
             .ok_or_else(|| format!("its session-lifetime {lifetime:?} must be a duration such as 30m or 8h"))?;

@@ -8,7 +8,6 @@ pub mod attachment;
 pub mod bootstrap_token;
 pub mod codec;
 pub mod cron;
-pub mod duration;
 pub mod field;
 pub mod label;
 pub mod names;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::{HostAlias, Pod, PodDNSConfig};
 use corten_api::well_known::OWN_NAMES_ANNOTATION;
+use corten_base::ResolvConf;
 
 use crate::node_info::NodeInfo;
 
@@ -104,106 +105,63 @@ fn own_names(pod: &Pod) -> Vec<&str> {
     list.into_iter().flat_map(|list| list.split(',')).filter(is_valid).collect()
 }
 
-/// A resolver configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Resolver {
-    nameservers: Vec<String>,
-    searches: Vec<String>,
-    options: Vec<String>,
+/// Replaces the servers that only the host can reach (loopback, IPv6, or the implied localhost) with the cluster's
+/// DNS, which forwards to them.
+fn for_pod_network(mut resolver: ResolvConf, cluster_dns: &[IpAddr]) -> ResolvConf {
+    let Some(forwarder) = cluster_dns.first().map(ToString::to_string) else { return resolver };
+    for server in &mut resolver.nameservers {
+        if !server.parse::<Ipv4Addr>().is_ok_and(|address| !address.is_loopback() && !address.is_unspecified()) {
+            server.clone_from(&forwarder);
+        }
+    }
+    if resolver.nameservers.is_empty() {
+        resolver.nameservers.push(forwarder);
+    }
+    resolver
 }
 
-impl Resolver {
-    fn parse(text: &str) -> Self {
-        let mut resolver = Self::default();
-        for line in text.lines() {
-            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
-            match words.next() {
-                Some("nameserver") => resolver.nameservers.extend(words.next().map(str::to_owned)),
-                // The last such line wins. The root domain is dropped: it makes lookups fail with musl.
-                Some(keyword @ ("search" | "domain")) => {
-                    let names = words.take(if keyword == "domain" { 1 } else { usize::MAX });
-                    let names = names.map(|name| name.trim_end_matches('.')).filter(|name| !name.is_empty());
-                    resolver.searches = names.map(str::to_owned).collect();
-                }
-                Some("options") => resolver.options.extend(words.map(str::to_owned)),
-                _ => {}
-            }
+fn add_dns_config(resolver: &mut ResolvConf, config: &PodDNSConfig) {
+    resolver.nameservers.extend(config.nameservers.iter().flatten().cloned());
+    resolver.searches.extend(config.searches.iter().flatten().cloned());
+    for option in config.options.iter().flatten() {
+        let name = option.name.as_deref().unwrap_or_default();
+        let text = match option.value.as_deref().filter(|value| !value.is_empty()) {
+            Some(value) => format!("{name}:{value}"),
+            None => name.to_owned(),
+        };
+        let same = |existing: &String| existing.split_once(':').map_or(existing.as_str(), |(name, _)| name) == name;
+        match resolver.options.iter_mut().find(|existing| same(existing)) {
+            Some(existing) => *existing = text,
+            None => resolver.options.push(text),
         }
-        resolver
     }
+}
 
-    /// Replaces the servers that only the host can reach (loopback, IPv6, or the implied localhost) with the cluster's
-    /// DNS, which forwards to them.
-    fn for_pod_network(mut self, cluster_dns: &[IpAddr]) -> Self {
-        let Some(forwarder) = cluster_dns.first().map(ToString::to_string) else { return self };
-        for server in &mut self.nameservers {
-            if !server.parse::<Ipv4Addr>().is_ok_and(|address| !address.is_loopback() && !address.is_unspecified()) {
-                server.clone_from(&forwarder);
-            }
-        }
-        if self.nameservers.is_empty() {
-            self.nameservers.push(forwarder);
-        }
-        self
+/// Drops entries beyond the resolver limits and returns warnings about them.
+fn apply_limits(resolver: &mut ResolvConf) -> Vec<String> {
+    dedup(&mut resolver.nameservers);
+    dedup(&mut resolver.searches);
+    let (servers, searches) = (resolver.nameservers.len(), resolver.searches.len());
+    resolver.nameservers.truncate(NAMESERVERS_MAX);
+    resolver.searches.truncate(SEARCHES_MAX);
+    resolver.searches.retain(|search| search.len() <= SEARCH_MAX);
+    while resolver.searches.join(" ").len() > SEARCH_LIST_CHARS_MAX {
+        resolver.searches.pop();
     }
-
-    fn add(&mut self, config: &PodDNSConfig) {
-        self.nameservers.extend(config.nameservers.iter().flatten().cloned());
-        self.searches.extend(config.searches.iter().flatten().cloned());
-        for option in config.options.iter().flatten() {
-            let name = option.name.as_deref().unwrap_or_default();
-            let text = match option.value.as_deref().filter(|value| !value.is_empty()) {
-                Some(value) => format!("{name}:{value}"),
-                None => name.to_owned(),
-            };
-            let same = |existing: &String| existing.split_once(':').map_or(existing.as_str(), |(name, _)| name) == name;
-            match self.options.iter_mut().find(|existing| same(existing)) {
-                Some(existing) => *existing = text,
-                None => self.options.push(text),
-            }
-        }
+    let mut warnings = Vec::new();
+    if resolver.nameservers.len() < servers {
+        warnings.push(format!(
+            "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {}",
+            resolver.nameservers.join(" ")
+        ));
     }
-
-    /// Drops entries beyond the resolver limits and returns warnings about them.
-    fn apply_limits(&mut self) -> Vec<String> {
-        dedup(&mut self.nameservers);
-        dedup(&mut self.searches);
-        let (servers, searches) = (self.nameservers.len(), self.searches.len());
-        self.nameservers.truncate(NAMESERVERS_MAX);
-        self.searches.truncate(SEARCHES_MAX);
-        self.searches.retain(|search| search.len() <= SEARCH_MAX);
-        while self.searches.join(" ").len() > SEARCH_LIST_CHARS_MAX {
-            self.searches.pop();
-        }
-        let mut warnings = Vec::new();
-        if self.nameservers.len() < servers {
-            warnings.push(format!(
-                "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {}",
-                self.nameservers.join(" ")
-            ));
-        }
-        if self.searches.len() < searches {
-            warnings.push(format!(
-                "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {}",
-                self.searches.join(" ")
-            ));
-        }
-        warnings
+    if resolver.searches.len() < searches {
+        warnings.push(format!(
+            "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {}",
+            resolver.searches.join(" ")
+        ));
     }
-
-    fn text(&self) -> String {
-        let mut text = String::new();
-        if !self.searches.is_empty() {
-            text += &format!("search {}\n", self.searches.join(" "));
-        }
-        for server in &self.nameservers {
-            text += &format!("nameserver {server}\n");
-        }
-        if !self.options.is_empty() {
-            text += &format!("options {}\n", self.options.join(" "));
-        }
-        text
-    }
+    warnings
 }
 
 fn dedup(list: &mut Vec<String>) {
@@ -214,27 +172,30 @@ fn dedup(list: &mut Vec<String>) {
 /// Returns a pod's `/etc/resolv.conf` and any warnings. `host` is the content of the node's file.
 fn resolv_conf(pod: &Pod, node: &NodeInfo, host: &str) -> (String, Vec<String>) {
     let spec = pod.spec.clone().unwrap_or_default();
-    let host = Resolver::parse(host);
+    let mut host = ResolvConf::parse(host);
+    for domain in &mut host.searches {
+        domain.truncate(domain.trim_end_matches('.').len());
+    }
     let host_network = spec.host_network == Some(true);
     let mut resolver = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
-        "None" => Resolver::default(),
+        "None" => ResolvConf::default(),
         "ClusterFirst" if !host_network && !node.cluster_dns.is_empty() => cluster_first(pod, node, host),
         "ClusterFirstWithHostNet" if !node.cluster_dns.is_empty() => cluster_first(pod, node, host),
         _ if host_network => host,
-        _ => host.for_pod_network(&node.cluster_dns),
+        _ => for_pod_network(host, &node.cluster_dns),
     };
     if let Some(config) = &spec.dns_config {
-        resolver.add(config);
+        add_dns_config(&mut resolver, config);
     }
-    let warnings = resolver.apply_limits();
-    (resolver.text(), warnings)
+    let warnings = apply_limits(&mut resolver);
+    (resolver.to_pod_file(), warnings)
 }
 
-fn cluster_first(pod: &Pod, node: &NodeInfo, host: Resolver) -> Resolver {
+fn cluster_first(pod: &Pod, node: &NodeInfo, host: ResolvConf) -> ResolvConf {
     let (namespace, domain) = (pod.metadata.namespace.as_deref().unwrap_or_default(), &node.cluster_domain);
     let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
     searches.extend(host.searches);
-    Resolver {
+    ResolvConf {
         nameservers: node.cluster_dns.iter().map(ToString::to_string).collect(),
         searches,
         options: vec!["ndots:5".to_owned()],

@@ -1,6 +1,6 @@
 //! The API's time formats.
 
-use corten_base::Timestamp;
+use corten_base::{Timestamp, duration};
 use jiff::SignedDuration;
 
 use crate::error::{Error, Result};
@@ -25,7 +25,7 @@ pub(crate) fn parse(text: &str, now: Timestamp) -> Result<Timestamp> {
     unix()
         .or_else(|| text.parse().ok())
         .or_else(|| in_utc().map(|time| time.timestamp()))
-        .or_else(|| now.checked_sub(text.parse::<SignedDuration>().ok()?).ok())
+        .or_else(|| now.checked_sub(duration::parse_lenient(text)?).ok())
         .ok_or_else(|| Error::bad_request(format!("invalid time {text:?}: use Unix seconds, RFC 3339 or a duration")))
 }
 

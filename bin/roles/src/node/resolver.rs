@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::blocking;
+use corten_base::{ResolvConf, blocking};
 use corten_network::{DNS_PROGRAM, DnsProcess, Network};
 use corten_runtime::Executable;
 
@@ -49,11 +49,10 @@ fn choose(host: &Path, upstream: &Path) -> PathBuf {
 
 /// Whether all name servers have loopback addresses, which a pod cannot reach.
 fn has_only_loopback_servers(text: &str) -> bool {
-    let mut servers = text.lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        (words.next() == Some("nameserver")).then(|| words.next()).flatten()
-    });
-    servers.all(|server| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()))
+    ResolvConf::parse(text)
+        .nameservers
+        .iter()
+        .all(|server| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()))
 }
 
 #[cfg(test)]

@@ -8,11 +8,11 @@ use corten_api::api::autoscaling::v2::{
     MetricValueStatus, ObjectMetricStatus, PodsMetricStatus, ResourceMetricStatus,
 };
 use corten_api::api::core::v1::Pod;
-use corten_api::duration;
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::meta::LabelSelector;
 use corten_api::quantity::Quantity;
 use corten_base::Timestamp;
+use corten_base::duration;
 use corten_client::error_message;
 use kube::Client;
 use serde_json::Value;

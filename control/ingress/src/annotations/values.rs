@@ -29,7 +29,7 @@ pub(super) fn number(text: &str, min: u32, max: u32) -> Parsed<u32> {
 }
 
 pub(super) fn seconds(text: &str) -> Parsed<Duration> {
-    let time = text.parse().ok().map(Duration::from_secs).or_else(|| corten_api::duration::parse(text));
+    let time = text.parse().ok().map(Duration::from_secs).or_else(|| corten_base::duration::parse(text));
     let time =
         time.filter(|time| !time.is_zero()).ok_or("use a positive number of seconds, or a duration such as 5m")?;
     Ok(time.min(MAX_TIMEOUT))

@@ -83,7 +83,7 @@ impl Rules {
         }
         for (name, value) in spec["timeouts"].as_object().into_iter().flatten() {
             let time =
-                value.as_str().and_then(corten_api::duration::parse).ok_or(format!("timeouts.{name} is invalid"))?;
+                value.as_str().and_then(corten_base::duration::parse).ok_or(format!("timeouts.{name} is invalid"))?;
             let limits = &mut Arc::make_mut(&mut route).limits;
             limits.idle = limits.total.unwrap_or(NO_TIMEOUT).min(if time.is_zero() { NO_TIMEOUT } else { time });
             limits.total = Some(limits.idle);

@@ -1,5 +1,7 @@
 //! Cron schedule parser.
 
+use corten_base::duration::{self, ParseDurationError};
+
 use super::{Fields, Schedule, Times, zone};
 
 /// A cron field: its minimum and maximum, and the names of its values starting at the minimum.
@@ -28,9 +30,6 @@ const DESCRIPTORS: [(&str, &str); 7] = [
     ("@midnight", "0 0 * * *"),
     ("@hourly", "0 * * * *"),
 ];
-/// Units of durations, in nanoseconds.
-const UNITS: [(&str, f64); 8] =
-    [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
 
 pub(super) fn schedule(text: &str) -> Result<Schedule, String> {
     let (location, text) = match text.strip_prefix("TZ=").or_else(|| text.strip_prefix("CRON_TZ=")) {
@@ -77,40 +76,9 @@ fn descriptor(text: &str) -> Result<Times, String> {
 }
 
 /// Parses a Go duration (`1h30m`, `1.5s`) into whole seconds, at least one.
-fn seconds(text: &str) -> Result<u32, String> {
-    let invalid = || format!("time: invalid duration {text:?}");
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Ok(1);
-    }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
-        let number = &rest[..rest.len() - after.len()];
-        if !number.contains(|c: char| c.is_ascii_digit()) || number.matches('.').count() > 1 {
-            return Err(invalid());
-        }
-        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let unit = &after[..end];
-        if unit.is_empty() {
-            return Err(format!("time: missing unit in duration {text:?}"));
-        }
-        let Some((_, size)) = UNITS.iter().find(|(name, _)| *name == unit) else {
-            return Err(format!("time: unknown unit {unit:?} in duration {text:?}"));
-        };
-        total += number.parse::<f64>().map_err(|_| invalid())? * size;
-        rest = &after[end..];
-    }
-    // Reject durations that overflow Go's `time.Duration`.
-    if total >= 9_223_372_036_854_775_807.0 {
-        return Err(invalid());
-    }
-    let whole = if text.starts_with('-') { 1.0 } else { (total / 1e9).floor().max(1.0) };
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is whole, and casts saturate")]
-    Ok(whole as u32)
+fn seconds(text: &str) -> Result<u32, ParseDurationError> {
+    let seconds = duration::parse_nanos(text)? / 1_000_000_000;
+    Ok(seconds.max(1).try_into().unwrap_or(u32::MAX))
 }
 
 impl Field {

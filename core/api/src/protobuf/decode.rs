@@ -9,7 +9,7 @@ use serde_json::{Map, Number, Value};
 use super::wire::{BYTES, FIXED64, Reader, VARINT};
 use super::{Field, Kind, MAGIC, Message, MessageRef, Or, Protobuf, Shape};
 use crate::codec::{DecodeError, MAX_VALUES};
-use crate::{duration, quantity};
+use crate::quantity;
 
 /// Maximum message nesting depth, the same as for JSON.
 const MAX_DEPTH: usize = 100;
@@ -354,7 +354,7 @@ fn duration_string(bytes: &[u8]) -> Result<Value, DecodeError> {
             (_, wire) => reader.skip(wire)?,
         }
     }
-    Ok(Value::String(duration::to_text(std::time::Duration::from_nanos(nanos))))
+    Ok(Value::String(corten_base::duration::to_text(std::time::Duration::from_nanos(nanos))))
 }
 
 fn int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {

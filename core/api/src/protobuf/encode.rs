@@ -13,7 +13,6 @@ use serde_json::value::RawValue;
 
 use super::wire::{FIXED64, VARINT, close, field, key, open, varint};
 use super::{Field, Kind, Message, MessageRef, Or, Protobuf, Shape, TagPath};
-use crate::duration;
 
 /// A protobuf encoding error.
 #[derive(Debug, thiserror::Error)]
@@ -468,7 +467,7 @@ impl Element<'_, '_> {
                 close(out, start);
             }
             Kind::Duration => {
-                let given = duration::parse(text).and_then(|parsed| u64::try_from(parsed.as_nanos()).ok());
+                let given = corten_base::duration::parse(text).and_then(|parsed| u64::try_from(parsed.as_nanos()).ok());
                 let nanos = given.ok_or_else(|| E::custom(format!("{text:?} is not a valid duration")))?;
                 let start = open(out, self.tag);
                 key(out, 1, VARINT);

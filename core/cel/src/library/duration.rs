@@ -20,41 +20,7 @@ const SCHEMA_UNITS: [(&[&str], &str, i128); 8] = [
 
 /// Parses the syntax of Go, such as `-1h30.5m`.
 pub(super) fn parse(text: &str) -> Option<i64> {
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Some(0);
-    }
-    let mut total: i128 = 0;
-    loop {
-        let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let unit = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => MICROSECOND,
-            "ms" => MILLISECOND,
-            "s" => SECOND,
-            "m" => MINUTE,
-            "h" => HOUR,
-            _ => return None,
-        };
-        total = total.checked_add(scaled(number, unit)?)?;
-        rest = after;
-        if rest.is_empty() {
-            return i64::try_from(if text.starts_with('-') { -total } else { total }).ok();
-        }
-    }
-}
-
-/// Multiplies a decimal number by a unit, and drops fractions of a nanosecond.
-fn scaled(number: &str, unit: i128) -> Option<i128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-        return None;
-    }
-    let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let fraction = fraction.bytes().rev().fold(0, |lower, digit| (i128::from(digit - b'0') * unit + lower) / 10);
-    Some(i128::from(whole) * unit + fraction)
+    corten_base::duration::parse_nanos(text).ok()
 }
 
 /// Parses the OpenAPI format `duration`, which also allows text such as `3 days 2h`.

@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use corten_base::Clock;
+use corten_base::{Clock, duration};
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::container_path;
@@ -60,9 +60,9 @@ fn tail(text: &str) -> Result<String, &'static str> {
 
 /// Parses a time. One without an offset is local.
 fn time(text: &str, now: Timestamp) -> Result<Timestamp, &'static str> {
-    let unix = || Timestamp::UNIX_EPOCH.checked_add(format!("{text}s").parse::<SignedDuration>().ok()?).ok();
+    let unix = || Timestamp::UNIX_EPOCH.checked_add(duration::parse_lenient(&format!("{text}s"))?).ok();
     let local = || Some(text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(TimeZone::system()).ok()?.timestamp());
-    let ago = || now.checked_sub(text.parse::<SignedDuration>().ok()?).ok();
+    let ago = || now.checked_sub(duration::parse_lenient(text)?).ok();
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let parsed = if is_number { unix() } else { text.parse().ok().or_else(local).or_else(ago) };
     parsed.ok_or("expected a duration such as 10m, an RFC 3339 time, or Unix seconds")

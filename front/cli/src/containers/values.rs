@@ -84,23 +84,14 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
 
 /// Parses a size such as `512m` or `1.5GiB`. All units are binary.
 pub(super) fn memory(text: &str) -> Result<u64, String> {
-    let text = text.to_ascii_lowercase();
-    let (number, unit) = text.split_at(text.find(|letter: char| letter.is_ascii_alphabetic()).unwrap_or(text.len()));
-    let prefix = unit.strip_suffix("ib").or_else(|| unit.strip_suffix('b')).unwrap_or(unit);
-    let exponent = ["", "k", "m", "g", "t"].iter().position(|known| *known == prefix);
-    exponent
-        .and_then(|exponent| scale(number.trim_end(), 1 << (10 * exponent)))
-        .ok_or("expected a size such as 512m".into())
+    corten_base::size::parse_binary(text).ok_or("expected a size such as 512m".into())
 }
 
 /// Parses a number of CPUs into billionths.
 pub(super) fn nano_cpus(text: &str) -> Result<u64, String> {
-    scale(text, 1_000_000_000).ok_or("expected a number such as 1.5".into())
-}
-
-fn scale(number: &str, factor: u64) -> Option<u64> {
-    let value = number.parse::<f64>().ok()? * factor as f64;
-    (0.0..i64::MAX as f64).contains(&value).then(|| value.round() as u64)
+    let billionths = text.parse::<f64>().ok().map(|cpus| cpus * 1e9);
+    let billionths = billionths.filter(|value| (0.0..i64::MAX as f64).contains(value));
+    billionths.map(|value| value.round() as u64).ok_or("expected a number such as 1.5".into())
 }
 
 /// Parses `NAME[:MAX_RETRIES]`.

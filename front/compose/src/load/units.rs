@@ -1,5 +1,9 @@
 //! Parsers for booleans, durations, byte sizes and command lines.
 
+use corten_base::{duration, size};
+
+const MAX_BYTES: u64 = 10_u64.pow(18);
+
 pub(super) fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "y" | "on" => Some(true),
@@ -10,52 +14,14 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
 
 /// Parses a duration such as `1m30s`, and rounds it up to seconds.
 pub(super) fn seconds(text: &str) -> Option<u64> {
-    if text == "0" {
-        return Some(0);
-    }
-    let (mut rest, mut nanoseconds) = (text, 0.0);
-    loop {
-        let (amount, tail) = split_number(rest)?;
-        let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len()));
-        nanoseconds += amount
-            * match unit {
-                "ns" => 1.0,
-                "us" | "µs" => 1e3,
-                "ms" => 1e6,
-                "s" => 1e9,
-                "m" => 60e9,
-                "h" => 3600e9,
-                "d" => 86_400e9,
-                "w" => 604_800e9,
-                _ => return None,
-            };
-        if tail.is_empty() {
-            let seconds = (nanoseconds.round() / 1e9).ceil();
-            return (seconds <= f64::from(i32::MAX)).then_some(seconds as u64);
-        }
-        rest = tail;
-    }
+    let duration = duration::parse_with_days(text)?;
+    let seconds = duration.as_secs() + u64::from(duration.subsec_nanos() > 0);
+    i32::try_from(seconds).is_ok().then_some(seconds)
 }
 
 /// Parses a size such as `1.5g`. All units are binary.
 pub(crate) fn bytes(text: &str) -> Option<u64> {
-    let (amount, unit) = split_number(text)?;
-    let unit = unit.trim_start().to_ascii_lowercase();
-    let power = match unit.as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 1,
-        "m" | "mb" | "mib" => 2,
-        "g" | "gb" | "gib" => 3,
-        "t" | "tb" | "tib" => 4,
-        _ => return None,
-    };
-    let bytes = amount * 1024_f64.powi(power);
-    (bytes < 1e18).then_some(bytes as u64)
-}
-
-fn split_number(text: &str) -> Option<(f64, &str)> {
-    let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    Some((number.parse().ok()?, rest))
+    size::parse_binary(text).filter(|bytes| *bytes < MAX_BYTES)
 }
 
 /// Splits a command into words, with a shell's quoting but no expansion.

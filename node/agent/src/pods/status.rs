@@ -220,7 +220,7 @@ fn states(
             let metadata = &pod.metadata;
             let message = format!(
                 "back-off {} restarting failed container={} pod={}_{}({})",
-                go_duration(delay.as_secs()),
+                corten_base::duration::to_text(std::time::Duration::from_secs(delay.as_secs())),
                 listed.1.name,
                 metadata.name.as_deref().unwrap_or_default(),
                 metadata.namespace.as_deref().unwrap_or_default(),
@@ -232,14 +232,6 @@ fn states(
         // updates.
         None if slot.force_restart => (waiting(slot, waits_for_init), ended),
         None => (ended.unwrap_or_default(), previous),
-    }
-}
-
-/// Seconds as Go prints a duration.
-fn go_duration(seconds: u64) -> String {
-    match (seconds / 60, seconds % 60) {
-        (0, seconds) => format!("{seconds}s"),
-        (minutes, seconds) => format!("{minutes}m{seconds}s"),
     }
 }
 

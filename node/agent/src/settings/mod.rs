@@ -209,10 +209,7 @@ pub fn list_item<T: 'static>(
 /// # Errors
 /// If the text is not a non-negative duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    if text.trim() == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let parsed = text.trim().parse::<jiff::SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
+    let parsed = corten_base::duration::parse_lenient(text.trim()).and_then(|signed| Duration::try_from(signed).ok());
     parsed.ok_or_else(|| format!("invalid duration {text:?}: expected a value such as 1m30s"))
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Behaviour and units follow metrics-server.
 
-use corten_api::duration;
 use corten_base::Timestamp;
+use corten_base::duration;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 

@@ -273,7 +273,8 @@ fn healthcheck(config: &mut Value, instruction: &Instruction, line: Option<&Comm
         if nanoseconds > 0 {
             check[field] = nanoseconds.into();
         }
-        history.push_str(&format!(" \"{}\"", format_duration(nanoseconds)));
+        let interval = corten_base::duration::to_text(std::time::Duration::from_nanos(nanoseconds.unsigned_abs()));
+        history.push_str(&format!(" \"{interval}\""));
     }
     let text = instruction.flag("retries").unwrap_or("0");
     let invalid = |_| Error::invalid(format!("--retries must be a number that is not negative, not {text:?}"));
@@ -293,23 +294,10 @@ fn healthcheck(config: &mut Value, instruction: &Instruction, line: Option<&Comm
 
 /// Parses a duration such as `1m30s` into nanoseconds.
 fn duration(flag: &str, text: &str) -> Result<i64> {
-    let parsed = if text == "0" { Some(jiff::SignedDuration::ZERO) } else { text.parse().ok() };
-    match parsed.and_then(|duration| i64::try_from(duration.as_nanos()).ok()) {
+    match corten_base::duration::parse_lenient(text).and_then(|duration| i64::try_from(duration.as_nanos()).ok()) {
         Some(nanoseconds @ (0 | 1_000_000..)) => Ok(nanoseconds),
         Some(_) => Err(Error::invalid(format!("Interval {flag:?} cannot be less than 1ms"))),
         None => Err(Error::invalid(format!("invalid duration {text:?} for --{flag}: use a unit, as in 30s or 1m30s"))),
-    }
-}
-
-/// Formats zero or at least a millisecond as Go does.
-fn format_duration(nanoseconds: i64) -> String {
-    const MINUTE: i64 = 60_000_000_000;
-    let (minutes, seconds) = (nanoseconds / MINUTE, (nanoseconds % MINUTE) as f64 / 1e9);
-    match minutes {
-        0 if (1..1_000_000_000).contains(&nanoseconds) => format!("{}ms", nanoseconds as f64 / 1e6),
-        0 => format!("{seconds}s"),
-        1..60 => format!("{minutes}m{seconds}s"),
-        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
     }
 }
 

@@ -291,12 +291,5 @@ impl Options {
 
 /// Parses a size with a binary unit, such as `64m` or `1.5GiB`.
 fn size(text: &str) -> Result<u64> {
-    let lower = text.to_ascii_lowercase();
-    let (number, unit) = lower.split_at(lower.find(|letter: char| letter.is_ascii_alphabetic()).unwrap_or(lower.len()));
-    let power =
-        ["", "k", "m", "g", "t"].iter().position(|name| *name == unit.trim_end_matches('b').trim_end_matches('i'));
-    match (number.trim().parse::<f64>(), power) {
-        (Ok(number), Some(power)) if number >= 0.0 => Ok((number * (1_u64 << (10 * power)) as f64) as u64),
-        _ => Err(Error::invalid(format!("invalid value for size: {text}"))),
-    }
+    corten_base::size::parse_binary(text).ok_or_else(|| Error::invalid(format!("invalid value for size: {text}")))
 }

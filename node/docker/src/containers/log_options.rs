@@ -49,7 +49,9 @@ pub(super) fn limits(log: &LogConfig, mut limits: LogLimits) -> Result<LogLimits
     for (key, value) in &log.config {
         let invalid = || Error::bad_request(format!("invalid value {value:?} for the log option {key}"));
         match key.as_str() {
-            "max-size" => limits.size = parse_size(value).filter(|size| *size > 0).ok_or_else(invalid)?,
+            "max-size" => {
+                limits.size = corten_base::size::parse_decimal(value).filter(|size| *size > 0).ok_or_else(invalid)?;
+            }
             // Rotation needs a second file.
             "max-file" => {
                 limits.files = value.parse::<u64>().ok().filter(|files| *files > 0).ok_or_else(invalid)?.max(2);
@@ -78,17 +80,6 @@ pub(super) fn details(log: &LogConfig, config: &Config) -> String {
     url::form_urlencoded::Serializer::new(String::new()).extend_pairs(selected).finish().replace('&', ",")
 }
 
-/// Parses a size with a decimal unit, such as `10m` or `1.5GB`.
-fn parse_size(text: &str) -> Option<u64> {
-    let text = text.to_lowercase();
-    let text = text.trim_end_matches('b').trim_end_matches('i');
-    let (number, exponent) = match text.strip_suffix(['k', 'm', 'g']) {
-        Some(number) => (number, 1 + i32::try_from("kmg".find(text.chars().last()?)?).ok()?),
-        None => (text, 0),
-    };
-    Some((number.trim().parse::<f64>().ok()? * 1000_f64.powi(exponent)) as u64)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -98,10 +89,8 @@ mod tests {
 
     #[test]
     fn log_sizes_have_decimal_units() {
-        assert_eq!(
-            ["7", "2k", "1.5MB", "1g", "many"].map(parse_size),
-            [Some(7), Some(2000), Some(1_500_000), Some(1_000_000_000), None]
-        );
+        let log = from_value(json!({"Config": {"max-size": "1.5MB"}})).unwrap();
+        assert_eq!(limits(&log, LogLimits::default()).unwrap().size, 1_500_000);
     }
 
     #[test]

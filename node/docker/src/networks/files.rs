@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use corten_base::ResolvConf;
 use corten_network::EMBEDDED_DNS;
 use serde::{Deserialize, Serialize};
 
@@ -36,16 +37,7 @@ pub(super) enum Resolver {
 }
 
 pub(super) fn resolv_conf(host_file: &str, overrides: &Dns, resolver: Resolver) -> String {
-    let (mut servers, mut search, mut options) = (Vec::new(), Vec::new(), Vec::new());
-    for line in host_file.lines() {
-        let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace().map(str::to_owned);
-        match words.next().as_deref() {
-            Some("nameserver") => servers.extend(words.next()),
-            Some("search" | "domain") => search = words.collect(),
-            Some("options") => options.extend(words),
-            _ => {}
-        }
-    }
+    let ResolvConf { nameservers: mut servers, searches: mut search, mut options } = ResolvConf::parse(host_file);
     for (list, replacement) in [(&mut search, &overrides.search), (&mut options, &overrides.options)] {
         if !replacement.is_empty() {
             list.clone_from(replacement);
@@ -69,9 +61,7 @@ pub(super) fn resolv_conf(host_file: &str, overrides: &Dns, resolver: Resolver) 
             }
         }
     }
-    let servers = servers.iter().map(|server| format!("nameserver {server}\n"));
-    let lists = [("search", search), ("options", options)].into_iter().filter(|(_, list)| !list.is_empty());
-    servers.chain(lists.map(|(keyword, list)| format!("{keyword} {}\n", list.join(" ")))).collect()
+    ResolvConf { nameservers: servers, searches: search, options }.to_docker_file()
 }
 
 /// The lines of the hosts file for extra hosts.

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::ResolvConf;
 use parking_lot::Mutex;
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::Semaphore;
@@ -132,15 +133,12 @@ pub(super) struct Upstreams {
 
 impl Upstreams {
     fn parse(text: &str, cluster_dns: Ipv4Addr) -> Self {
-        let mut upstreams = Self::default();
-        for line in text.lines() {
-            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
-            match words.next() {
-                Some("nameserver") => upstreams.servers.extend(words.next().and_then(server_address)),
-                Some("options") => upstreams.tcp_only |= words.any(|option| option == "use-vc"),
-                _ => {}
-            }
-        }
+        let config = ResolvConf::parse(text);
+        let mut upstreams = Self {
+            servers: config.nameservers.iter().filter_map(|server| server_address(server)).collect(),
+            tcp_only: config.options.iter().any(|option| option == "use-vc"),
+            loopback: None,
+        };
         if upstreams.servers.is_empty() {
             // The C library's default, then systemd-resolved, which the host can use through NSS without the file.
             upstreams.servers = vec![([127, 0, 0, 1], PORT).into(), ([127, 0, 0, 53], PORT).into()];

@@ -95,8 +95,7 @@ fn is_duration(text: &str) -> bool {
         let word = word.to_lowercase();
         UNITS.contains(&word.as_str()) || PREFIXES.iter().any(|prefix| word.starts_with(prefix))
     };
-    matches!(text, "0" | "+0" | "-0")
-        || corten_api::duration::parse(text).is_some()
+    corten_base::duration::parse(text).is_some()
         || text.split(|letter: char| letter.is_ascii_digit()).skip(1).any(is_unit)
 }
 

@@ -114,13 +114,9 @@ fn host_port(mapping: &PortMapping) -> Result<HostPort, Status> {
 
 /// Renders a sandbox's `/etc/resolv.conf`; `None` if the DNS config is empty, so that the node's file applies.
 pub(super) fn resolv_conf(config: &DnsConfig) -> Option<String> {
-    let DnsConfig { servers, searches, options } = config;
-    let line = |name: &str, values: &[String]| match values {
-        [] => String::new(),
-        values => format!("{name} {}\n", values.join(" ")),
-    };
-    let servers: String = servers.iter().map(|server| format!("nameserver {server}\n")).collect();
-    Some(line("search", searches) + &servers + &line("options", options)).filter(|text| !text.is_empty())
+    let DnsConfig { servers, searches, options } = config.clone();
+    let text = corten_base::ResolvConf { nameservers: servers, searches, options }.to_pod_file();
+    Some(text).filter(|text| !text.is_empty())
 }
 
 /// Converts resource limits. 0 means unset, and a negative value removes a limit.
