@@ -8,10 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use bytes::{Buf, Bytes};
 use corten_base::Timestamp;
+use corten_http::{Proxies, Trust};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use jiff::SignedDuration;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::client::{HttpClient, HttpConnector};
 use object_store::path::Path;
 use object_store::{
     BackoffConfig, ClientOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
@@ -25,6 +27,7 @@ use crate::name::{TEMPORARY_PREFIX, temporary_name};
 
 /// Size of an upload's parts, and so of its buffer. S3 requires at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for one request. An interrupted download resumes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(2 * 60);
@@ -59,22 +62,23 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Requires the process's default rustls provider.
     pub(crate) fn open(bucket: &str, prefix: &str, options: &S3Options) -> anyhow::Result<Self> {
         // With explicit credentials, the client never asks an instance metadata service.
         let credentials = StaticCredentialProvider::new(credentials::load(options.credentials_file.as_deref())?);
         let endpoint = options.endpoint.clone().or_else(|| credentials::variable("AWS_ENDPOINT_URL"));
         let region = options.region.clone().or_else(|| credentials::variable("AWS_REGION"));
         let is_plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
-        let client_options = ClientOptions::new()
-            .with_allow_http(is_plain)
-            .with_no_system_certificates(is_plain)
-            .with_timeout(REQUEST_TIMEOUT)
-            .with_read_timeout(STALL_TIMEOUT);
+        let client = corten_http::client_builder(Trust::System.tls_config(&[]), Proxies::environment())
+            .https_only(!is_plain)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(REQUEST_TIMEOUT)
+            .read_timeout(STALL_TIMEOUT)
+            .build()?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_credentials(Arc::new(credentials))
-            .with_client_options(client_options)
+            .with_allow_http(is_plain)
+            .with_http_connector(Connector(HttpClient::new(client)))
             .with_retry(RetryConfig { max_retries: MAX_RETRIES, backoff: BACKOFF, ..RetryConfig::default() })
             .with_disable_bulk_delete(true);
         if let Some(endpoint) = endpoint {
@@ -152,10 +156,20 @@ impl Bucket {
     }
 }
 
+/// Makes `object_store` use our client instead of building its own.
+#[derive(Debug)]
+struct Connector(HttpClient);
+
+impl HttpConnector for Connector {
+    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.0.clone())
+    }
+}
+
 /// The client's errors repeat their sources, so only the innermost cause is added.
 fn explain(error: object_store::Error) -> anyhow::Error {
-    let error = anyhow::Error::new(error);
-    let (message, cause) = (error.to_string(), error.root_cause().to_string());
+    let message = error.to_string();
+    let cause = corten_http::causes(&error).last().map(ToString::to_string).unwrap_or_default();
     let message = if message.contains(&cause) { message } else { format!("{message}: {cause}") };
     anyhow!("{}", message.split_whitespace().collect::<Vec<_>>().join(" "))
 }

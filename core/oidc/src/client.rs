@@ -1,15 +1,13 @@
 //! An HTTP client for identity providers, ACME servers and authentication services.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use corten_base::chain;
+use corten_http::{Authorities, Proxies, Trust};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use rustls::RootCertStore;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use url::{Host, Url};
 
@@ -17,12 +15,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 const FORBIDDEN_ADDRESS: &str =
     "loopback, link-local, pod and Service addresses are not allowed; name a Service instead";
-
-static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Arc::new(roots)
-});
 
 /// How to reach a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -38,11 +30,16 @@ pub struct Remote {
 impl Remote {
     /// Validates the certificates and the URL, which must have one of these schemes.
     pub fn validate(&self, schemes: &[&str]) -> Result<Url, String> {
-        self.ca.as_deref().map(roots).transpose()?;
+        self.trust()?;
         let url = Url::parse(&self.url).ok().filter(|url| {
             schemes.contains(&url.scheme()) && url.username().is_empty() && self.url.parse::<http::Uri>().is_ok()
         });
         url.ok_or_else(|| format!("{:?} must be a URL that begins with {}://", self.url, schemes.join(":// or ")))
+    }
+
+    fn trust(&self) -> Result<Trust, String> {
+        let Some(pem) = &self.ca else { return Ok(Trust::System) };
+        Authorities::from_pem(pem.as_bytes()).map(Trust::Only).map_err(|error| error.to_string())
     }
 }
 
@@ -56,7 +53,7 @@ pub struct HttpClient {
 impl HttpClient {
     /// Creates a client for a server that the cluster's administrator chose. It uses the environment's proxy.
     pub fn new(remote: &Remote) -> Result<Self, String> {
-        Self::build(reqwest::Client::builder(), remote, None)
+        Self::build(remote, Proxies::environment(), None)
     }
 
     /// Creates a client for a server that a user of a namespace chose. It reaches neither the host's loopback
@@ -70,34 +67,24 @@ impl HttpClient {
         let restriction = Restriction(Arc::new(move |address| {
             is_local(address) || (is_internal(address.to_canonical()) && Some(address) != granted)
         }));
-        Self::build(reqwest::Client::builder().no_proxy().dns_resolver(restriction.clone()), remote, Some(restriction))
+        // A proxy would resolve names itself, and evade the restriction.
+        Self::build(remote, Proxies::none(), Some(restriction))
     }
 
-    fn build(
-        mut builder: reqwest::ClientBuilder,
-        remote: &Remote,
-        restriction: Option<Restriction>,
-    ) -> Result<Self, String> {
+    fn build(remote: &Remote, proxies: Proxies, restriction: Option<Restriction>) -> Result<Self, String> {
         let url = remote.validate(&["https", "http"])?;
-        let roots = match &remote.ca {
-            Some(pem) => Arc::new(roots(pem)?),
-            None => Arc::clone(&SYSTEM_ROOTS),
-        };
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let mut builder = corten_http::client_builder(remote.trust()?.tls_config(&[]), proxies);
+        if let Some(restriction) = &restriction {
+            builder = builder.dns_resolver(restriction.clone());
+        }
         if let (Some(host), Some(address)) = (url.host_str(), remote.address) {
             builder = builder.resolve(host, SocketAddr::new(address, 0));
         }
         let client = builder
-            .tls_backend_preconfigured(tls)
             .https_only(url.scheme() == "https")
             .redirect(reqwest::redirect::Policy::none())
             .timeout(TIMEOUT)
             .pool_max_idle_per_host(64)
-            .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")))
             .build();
         Ok(Self { client: client.map_err(|error| chain(&error))?, restriction })
     }
@@ -110,7 +97,7 @@ impl HttpClient {
         if self.restriction.as_ref().is_some_and(|restriction| restriction.forbids(request.url())) {
             return Err(format!("{origin}: {FORBIDDEN_ADDRESS}"));
         }
-        let describe = |error: reqwest::Error| format!("{origin}: {}", chain(&error.without_url()));
+        let describe = |error: reqwest::Error| format!("{origin}: {}", corten_http::describe(&error.without_url()));
         let mut received = self.client.execute(request).await.map_err(describe)?;
         let mut body = BytesMut::new();
         while let Some(chunk) = received.chunk().await.map_err(describe)? {
@@ -121,12 +108,6 @@ impl HttpClient {
         }
         Ok(http::Response::from(received).map(|_| body.freeze()))
     }
-}
-
-fn roots(pem: &str) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
-    if roots.is_empty() { Err("the CA bundle contains no PEM certificate".to_owned()) } else { Ok(roots) }
 }
 
 /// Decides whether an address is forbidden.

@@ -37,7 +37,7 @@ impl ResolvesClientCert for ReloadableCert {
     }
 }
 
-pub(super) fn provider() -> Arc<CryptoProvider> {
+fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 

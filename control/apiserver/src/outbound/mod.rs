@@ -1,6 +1,6 @@
 //! HTTPS requests from the API server to webhooks and extension API servers.
 //!
-//! `resolve` finds the endpoint of a Service, `tls` verifies the server, `pool` keeps connections, and `webhook` posts
+//! `resolve` finds the endpoint of a Service, `tls` configures TLS, `pool` keeps connections, and `webhook` posts
 //! to a WebhookClientConfig. Errors have Go's wording, which users search for and tests match on.
 //!
 //! Invariant: a Service is resolved for every request, so a pooled connection to a removed endpoint is never used.
@@ -104,7 +104,7 @@ impl Outbound {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         let uri = Uri::builder().scheme("https").authority(authority).path_and_query(path).build();
         *request.uri_mut() = uri.map_err(|error| invalid(&error))?;
-        let client = self.pool.client(destination, server_name, in_cluster).await?;
+        let client = self.pool.client(destination, server_name, in_cluster)?;
         client.request(request).await.map_err(|error| describe(&error))
     }
 }

@@ -56,7 +56,7 @@ impl Pool {
     }
 
     /// Returns a client that connects to the authority of a request's URI, and expects `server_name` there.
-    pub(super) async fn client(
+    pub(super) fn client(
         &self,
         destination: &Destination,
         server_name: String,
@@ -69,7 +69,7 @@ impl Pool {
             return Ok(client.clone());
         }
         let connector = Connector {
-            tls: tls::config(destination).await?.into(),
+            tls: tls::config(destination)?.into(),
             server_name: ServerName::try_from(key.server_name.trim_matches(['[', ']']).to_owned())
                 .map_err(|_| CallError::new(format!("invalid host name {:?}", key.server_name)))?,
             dialer: in_cluster.then(|| Arc::clone(&self.dialer)),

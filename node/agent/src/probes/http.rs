@@ -17,7 +17,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::insecure_tls::NoVerification;
 use super::result::ProbeResult;
 use super::tcp;
 
@@ -188,15 +187,16 @@ async fn send(target: &Target, stage: &mut Stage) -> Result<ResponseWithConnecti
         return exchange(stream, request).await;
     }
     let name = rustls_pki_types::ServerName::try_from(target.host.clone()).map_err(|error| error.to_string())?;
-    let tls = connector()?.connect(name, stream).await;
+    let tls = connector().connect(name, stream).await;
     let tls = tls.map_err(|error| format!("tls: {}", tcp::error_text(&error)))?;
     exchange(tls, request).await
 }
 
-fn connector() -> Result<TlsConnector, String> {
-    static CONFIG: LazyLock<Result<Arc<rustls::ClientConfig>, String>> =
-        LazyLock::new(|| NoVerification::config().map(Arc::new).map_err(|error| error.to_string()));
-    CONFIG.clone().map(TlsConnector::from)
+/// Accepts any certificate: probes check a pod's health, not its identity.
+fn connector() -> &'static TlsConnector {
+    static CONNECTOR: LazyLock<TlsConnector> =
+        LazyLock::new(|| Arc::new(corten_http::Trust::Insecure.tls_config(&[])).into());
+    &CONNECTOR
 }
 
 async fn exchange<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<ResponseWithConnection, String>

@@ -16,7 +16,6 @@ mod exec;
 mod grpc;
 pub(crate) mod hooks;
 mod http;
-mod insecure_tls;
 mod metrics;
 mod prober;
 mod resolver;

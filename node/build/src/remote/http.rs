@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use corten_base::{chain, try_blocking};
+use corten_base::try_blocking;
+use corten_http::{Proxies, Trust, describe};
 use reqwest::{Url, header};
 use sha2::{Digest, Sha256};
 
@@ -21,15 +21,14 @@ const WRITE_BYTES: usize = 1 << 20;
 /// Downloads a URL into a new file, which gets the server's modification time. Returns the digest of the content.
 pub async fn download(url: &str, path: PathBuf, max_bytes: u64) -> Result<String> {
     let failed = |why: String| Error::failed(format!("cannot download {}: {why}", without_credentials(url)));
-    let network = |error: reqwest::Error| failed(chain(&error.without_url()));
+    let network = |error: reqwest::Error| failed(describe(&error.without_url()));
     let parsed = Url::parse(url).map_err(|error| failed(error.to_string()))?;
-    let host = parsed.host_str().unwrap_or_default().to_owned();
-    let (client, mut file) = try_blocking(move || {
+    let mut file = try_blocking(move || {
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
-        Ok::<_, Error>((client(&host)?, file.map_err(Error::context(format!("cannot create {}", path.display())))?))
+        file.map_err(Error::context(format!("cannot create {}", path.display())))
     })
     .await?;
-    let mut response = client.get(parsed).send().await.map_err(network)?;
+    let mut response = client().map_err(network)?.get(parsed).send().await.map_err(network)?;
     if !response.status().is_success() {
         return Err(failed(format!("invalid response status {}", response.status().as_u16())));
     }
@@ -61,25 +60,11 @@ fn append(mut file: File, mut hash: Sha256, bytes: &[u8], modified: SystemTime) 
     Ok((file, hash))
 }
 
-/// Returns a client that trusts the system's certificates and uses the proxies of this process's environment.
-fn client(host: &str) -> Result<reqwest::Client> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(Error::context("cannot configure TLS"))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let builder = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")))
+fn client() -> reqwest::Result<reqwest::Client> {
+    corten_http::client_builder(Trust::System.tls_config(&[]), Proxies::environment())
         .connect_timeout(CONNECT_TIMEOUT)
-        .read_timeout(STALL_TIMEOUT);
-    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-    let is_loopback = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
-    if is_loopback { builder.no_proxy() } else { builder }
+        .read_timeout(STALL_TIMEOUT)
         .build()
-        .map_err(Error::context("cannot create an HTTP client"))
 }
 
 /// The last component of a URL's path.

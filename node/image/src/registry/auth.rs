@@ -4,13 +4,13 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use corten_http::is_loopback;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 use reqwest::{Method, Response};
 use url::{Url, form_urlencoded};
 
 use super::client::{MAX_REDIRECTS, Transport, is_same_server, redirect};
 use super::failure::{Failure, read_body};
-use super::proxy::is_loopback;
 
 const MAX_TOKEN_RESPONSE_BYTES: u64 = 256 << 10;
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use corten_http::{Proxies, client_builder};
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RANGE};
 use reqwest::{Body, Method, Response, StatusCode};
 use tokio::sync::Mutex;
@@ -14,7 +15,6 @@ use url::{Origin, Url};
 use super::auth::Challenge;
 use super::config::Endpoint;
 use super::failure::{Failure, read_body};
-use super::proxy;
 use super::tls::Tls;
 use crate::ImageRef;
 use crate::blobs::{digest_hex, digest_of};
@@ -285,22 +285,16 @@ impl fmt::Display for Client {
 
 /// Sends single HTTP requests, through a proxy where the environment says so.
 #[derive(Clone)]
-pub(crate) struct Transport {
-    proxied: reqwest::Client,
-    direct: reqwest::Client,
-}
+pub(crate) struct Transport(reqwest::Client);
 
 impl Transport {
     fn new(tls: &Tls, stall_timeout: Duration) -> Result<Self, String> {
-        let tls = tls.client_config().map_err(|error| format!("cannot configure TLS: {error}"))?;
-        let proxied = build(reqwest::Client::builder(), &tls, stall_timeout)?;
-        Ok(Self { proxied, ..Self::direct(&tls, stall_timeout)? })
+        Self::build(client_builder(tls.client_config(), Proxies::environment()), stall_timeout)
     }
 
     /// A transport that never uses a proxy.
     pub(crate) fn direct(tls: &rustls::ClientConfig, stall_timeout: Duration) -> Result<Self, String> {
-        let direct = build(reqwest::Client::builder().no_proxy(), tls, stall_timeout)?;
-        Ok(Self { proxied: direct.clone(), direct })
+        Self::build(client_builder(tls.clone(), Proxies::none()), stall_timeout)
     }
 
     /// A direct transport that reaches the host `name` at these addresses.
@@ -310,9 +304,17 @@ impl Transport {
         addresses: &[SocketAddr],
         stall_timeout: Duration,
     ) -> Result<Self, String> {
-        let direct =
-            build(reqwest::Client::builder().no_proxy().resolve_to_addrs(name, addresses), tls, stall_timeout)?;
-        Ok(Self { proxied: direct.clone(), direct })
+        Self::build(client_builder(tls.clone(), Proxies::none()).resolve_to_addrs(name, addresses), stall_timeout)
+    }
+
+    fn build(builder: reqwest::ClientBuilder, stall_timeout: Duration) -> Result<Self, String> {
+        builder
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(stall_timeout)
+            .build()
+            .map(Self)
+            .map_err(|error| format!("cannot create an HTTP client: {error}"))
     }
 
     pub(super) async fn send(
@@ -322,28 +324,12 @@ impl Transport {
         headers: HeaderMap,
         body: Option<Body>,
     ) -> Result<Response, Failure> {
-        let client = if proxy::is_exempt(url) { &self.direct } else { &self.proxied };
-        let mut request = client.request(method, url.clone()).headers(headers).header(ACCEPT_ENCODING, "identity");
+        let mut request = self.0.request(method, url.clone()).headers(headers).header(ACCEPT_ENCODING, "identity");
         if let Some(body) = body {
             request = request.body(body);
         }
         request.send().await.map_err(|error| Failure::transport(error, url))
     }
-}
-
-fn build(
-    builder: reqwest::ClientBuilder,
-    tls: &rustls::ClientConfig,
-    stall_timeout: Duration,
-) -> Result<reqwest::Client, String> {
-    builder
-        .tls_backend_preconfigured(tls.clone())
-        .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")))
-        .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
-        .read_timeout(stall_timeout)
-        .build()
-        .map_err(|error| format!("cannot create an HTTP client: {error}"))
 }
 
 /// The target of a redirect response.

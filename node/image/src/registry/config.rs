@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use corten_http::is_loopback;
 use regex::Regex;
 use serde::Deserialize;
 use url::Url;
 
 use super::Client;
 use super::auth::Credential;
-use super::proxy::is_loopback;
 use super::tls::Tls;
 use crate::reference::{DOCKER_HUB, DOCKER_INDEX, is_host};
 use crate::{ClusterRegistry, Error, ImageRef, Result};

@@ -1,9 +1,9 @@
 //! Failed requests: the message for the user, and whether a retry can help.
 
-use std::error::Error;
 use std::io;
 use std::time::Duration;
 
+use corten_http::{CertificateError, causes};
 use reqwest::header::{DATE, HeaderMap, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use rustls::{AlertDescription, InvalidMessage};
@@ -67,19 +67,13 @@ impl Failure {
     /// Classifies a network or TLS error. The message omits the URL, whose query may be a signature.
     pub(crate) fn transport(error: reqwest::Error, url: &Url) -> Self {
         let (error, host) = (error.without_url(), url.authority());
-        let mut cause: &(dyn Error + 'static) = &error;
-        let mut route = "";
-        // `io::Error::source` skips the error that it wraps.
-        while let Some(next) = match cause.downcast_ref::<io::Error>() {
-            Some(wrapper) => wrapper.get_ref().map(|inner| inner as &(dyn Error + 'static)),
-            None => cause.source(),
-        } {
-            cause = next;
-            // The type of this error is private.
-            if cause.to_string().starts_with("tunnel error") {
-                route = " through HTTPS_PROXY";
-            }
+        if let Some(why) = CertificateError::find(&error) {
+            return Self::permanent(format!("cannot verify {host}: {}", with_remedy(why)));
         }
+        let cause = causes(&error).last().unwrap_or(&error);
+        // The type of this error is private.
+        let is_tunneled = causes(&error).any(|cause| cause.to_string().starts_with("tunnel error"));
+        let route = if is_tunneled { " through HTTPS_PROXY" } else { "" };
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
         let is_dropped = matches!(kind, Some(io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof));
         match cause.downcast_ref::<rustls::Error>() {
@@ -95,7 +89,6 @@ impl Failure {
                 "{host} requires a valid client certificate: set configs.HOST.tls.cert_file and key_file in \
                  registries.yaml (--private-registry)"
             )),
-            Some(rustls::Error::General(why)) => Self::permanent(format!("cannot verify {host}: {why}")),
             _ if error.is_connect() && !is_dropped => {
                 Self { message: format!("cannot connect to {host}{route}: {cause}"), retry: Retry::IfItWorked }
             }
@@ -135,6 +128,23 @@ impl Failure {
         });
         let status = status.to_string().to_ascii_lowercase();
         Self { message: format!("{status}{}{remedy}", detail.unwrap_or_default()), retry }
+    }
+}
+
+fn with_remedy(error: &CertificateError) -> String {
+    const TRUST: &str = "set configs.HOST.tls.ca_file in registries.yaml (--private-registry)";
+    match error {
+        CertificateError::NoAuthorities => format!("{error}, or {TRUST}"),
+        CertificateError::NotCurrent { from, until, .. } => {
+            format!("the certificate is only valid from {from} to {until}: renew it, or correct this machine's clock")
+        }
+        CertificateError::WrongName { expected, .. } => {
+            format!("{error}: reissue the certificate with {expected} in subjectAltName")
+        }
+        CertificateError::UnknownAuthority | CertificateError::InvalidChain(_) => {
+            format!("the certificate is not trusted ({error}): add its CA to the system bundle, or {TRUST}")
+        }
+        CertificateError::Malformed | CertificateError::WrongUsage => format!("{error}: reissue the certificate"),
     }
 }
 

@@ -8,14 +8,13 @@ mod client;
 mod config;
 mod failover;
 mod failure;
-mod proxy;
 mod tls;
 mod upload;
 
 pub(crate) use client::{Client, Resolved, Transport};
 pub use config::{Login, Registries};
+pub use corten_http::system_ca_certificates;
 pub(crate) use failover::Failover;
 pub use failure::Refusal;
 pub(crate) use failure::{Failure, Retry, read_body};
-pub use tls::system_ca_certificates;
 pub(crate) use upload::Upload;

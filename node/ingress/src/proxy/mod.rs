@@ -109,7 +109,7 @@ impl Proxy {
             let (handle, stopped) = (runtime.handle().clone(), stop.token().clone().cancelled_owned());
             std::thread::Builder::new().spawn(move || runtime.block_on(stopped))?;
             let router = Mutex::new(Arc::new(Router::empty(internal_ranges)));
-            let worker = Worker { shared: Arc::clone(&shared), router, pool: Pool::new()? };
+            let worker = Worker { shared: Arc::clone(&shared), router, pool: Pool::new() };
             io::Result::Ok((handle, Arc::new(worker)))
         };
         let workers = (0..threads.clamp(1, MAX_THREADS)).map(start_worker).collect::<io::Result<_>>()?;

@@ -61,9 +61,9 @@ enum Sender {
 }
 
 impl Pool {
-    pub(super) fn new() -> io::Result<Arc<Self>> {
-        let tls = |protocol: &[u8]| corten_pki::unverified_tls(&[protocol]).map(Into::into).map_err(io::Error::other);
-        Ok(Arc::new(Self { state: Mutex::default(), tls: [tls(b"http/1.1")?, tls(b"h2")?] }))
+    pub(super) fn new() -> Arc<Self> {
+        let tls = |protocol: &[u8]| Arc::new(corten_http::Trust::Insecure.tls_config(&[protocol])).into();
+        Arc::new(Self { state: Mutex::default(), tls: [tls(b"http/1.1"), tls(b"h2")] })
     }
 
     pub(super) fn is_reachable(&self, address: SocketAddr) -> bool {

@@ -70,7 +70,8 @@ async fn only_safe_requests_are_repeated_at_another_endpoint() {
 #[tokio::test]
 async fn certificates_are_reloaded_and_http2_carries_trailers() {
     let mut proxy = Fixture::start(&[]).await;
-    let (address, connector) = (proxy.https, TlsConnector::from(corten_pki::unverified_tls(&[b"h2"]).unwrap()));
+    let (address, connector) =
+        (proxy.https, TlsConnector::from(std::sync::Arc::new(corten_http::Trust::Insecure.tls_config(&[b"h2"]))));
     let connect = async |name: &'static str| {
         connector.connect(name.try_into().unwrap(), TcpStream::connect(address).await?).await
     };

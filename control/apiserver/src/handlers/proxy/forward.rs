@@ -157,8 +157,7 @@ async fn connect(dialer: &dyn NodeDialer, backend: &Backend) -> io::Result<(Box<
                 return Ok((stream, address.to_string()));
             }
             // Unverified, as upstream: pods bring their own certificates.
-            let connector =
-                tokio_rustls::TlsConnector::from(corten_pki::unverified_tls(&[]).map_err(io::Error::other)?);
+            let connector = tokio_rustls::TlsConnector::from(Arc::new(corten_http::Trust::Insecure.tls_config(&[])));
             let name = ServerName::IpAddress(address.ip().into());
             Ok((Box::new(connector.connect(name, stream).await?), address.to_string()))
         }
