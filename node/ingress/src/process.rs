@@ -17,12 +17,10 @@ pub const PROXY_PROGRAM: &str = "corten-ingress";
 /// The user and group of the process. Distributions do not assign this ID, and images do not commonly use it.
 pub const USER_ID: u32 = 65_529;
 
-/// Runs the proxy process. Must be called before any thread starts.
+/// Runs the proxy process. Must be called before any thread starts or anything opens a file.
 #[must_use]
 pub fn proxy_main() -> ExitCode {
-    // Neither is essential: they keep the terminal's signals away, and name the process in `ps`.
-    let _ = rustix::process::setsid();
-    let _ = thread::set_name(c"corten-ingress");
+    corten_supervisor::detach(PROXY_PROGRAM);
     let runtime = drop_privileges().and_then(|()| tokio::runtime::Builder::new_current_thread().enable_all().build());
     runtime.and_then(|runtime| runtime.block_on(run())).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

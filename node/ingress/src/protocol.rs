@@ -4,22 +4,15 @@
 //! [`Request::Hello`] and [`Request::Retire`] must stay compatible, because a new release uses them to replace the
 //! running proxy. The other requests pass only between processes of one build.
 
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 use corten_routes::Update;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
-    recvmsg, sendmsg,
-};
+use corten_supervisor::descriptors;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-
-/// The kernel's limit for one message.
-const MAX_DESCRIPTORS: usize = 253;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -39,33 +32,13 @@ pub(crate) enum Request {
 
 pub(crate) async fn send(stream: &mut UnixStream, message: &impl Serialize, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
     let body = serde_json::to_vec(message)?;
-    let length = (body.len() as u32).to_be_bytes();
-    let write = || {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        if !control.push(SendAncillaryMessage::ScmRights(fds)) {
-            return Err(io::Error::other("too many sockets"));
-        }
-        Ok(sendmsg(&*stream, &[IoSlice::new(&length)], &mut control, SendFlags::NOSIGNAL)?)
-    };
-    let written = stream.async_io(Interest::WRITABLE, write).await?;
-    stream.write_all(&length[written..]).await?;
+    descriptors::send(stream, &(body.len() as u32).to_be_bytes(), fds).await?;
     stream.write_all(&body).await
 }
 
 pub(crate) async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> io::Result<(T, Vec<OwnedFd>)> {
-    let (mut length, mut fds) = ([0; 4], Vec::new());
-    let read = || {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        let received = recvmsg(&*stream, &mut [IoSliceMut::new(&mut length)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-        if let Some(RecvAncillaryMessage::ScmRights(attached)) = control.drain().next() {
-            fds.extend(attached);
-        }
-        Ok(received.bytes)
-    };
-    let count = stream.async_io(Interest::READABLE, read).await?;
-    stream.read_exact(&mut length[count..]).await?;
+    let mut length = [0; 4];
+    let fds = descriptors::receive(stream, &mut length).await?;
     let length = u32::from_be_bytes(length) as usize;
     if length > Update::MAX_BYTES {
         return Err(io::Error::other(format!("a message has {length} bytes")));
@@ -73,4 +46,27 @@ pub(crate) async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> io:
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
     Ok((serde_json::from_slice(&body)?, fds))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_handover_keeps_its_released_format() {
+        let (mut supervisor, mut proxy) = UnixStream::pair().unwrap();
+        send(&mut supervisor, &Request::Hello, &[]).await.unwrap();
+        send(&mut supervisor, &Request::Retire, &[]).await.unwrap();
+        let mut requests = [0; 23];
+        proxy.read_exact(&mut requests).await.unwrap();
+        assert_eq!(&requests, b"\0\0\0\x07\"Hello\"\0\0\0\x08\"Retire\"");
+
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        descriptors::send(&mut proxy, b"\0\0\0\x05\"old\"", &[socket.as_fd()]).await.unwrap();
+        let (build, mut sockets): (String, _) = receive(&mut supervisor).await.unwrap();
+        assert_eq!(build, "old");
+        assert_eq!(std::net::TcpListener::from(sockets.remove(0)).local_addr().unwrap(), socket.local_addr().unwrap());
+    }
 }

@@ -31,12 +31,6 @@ pub(crate) fn get_ip_option(socket: BorrowedFd<'_>, option: i32, buffer: &mut [u
     })
 }
 
-/// Closes all descriptors but the standard three. Only for the start of `main`.
-pub(crate) fn close_inherited_descriptors() {
-    // SAFETY: nothing owns a descriptor yet.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
-}
-
 /// Moves the calling thread to a new network namespace.
 pub(crate) fn unshare_network() -> io::Result<()> {
     // SAFETY: the descriptor table stays shared.

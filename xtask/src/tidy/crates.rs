@@ -17,6 +17,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-spec", &[]),
     ("corten-shim", &["corten-spec"]),
     ("corten-streams", &[]),
+    ("corten-supervisor", &[]),
     ("corten-log-query", &["corten-api"]),
     ("corten-log-search", &["corten-log-query", "corten-streams"]),
     ("corten-image", &["corten-http"]),
@@ -44,9 +45,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("corten-controllers", &["corten-api", "corten-client"]),
     ("corten-ingress-controller", &["corten-api", "corten-client", "corten-oidc", "corten-routes"]),
-    ("corten-ingress", &["corten-api", "corten-client", "corten-http", "corten-oidc", "corten-routes"]),
+    (
+        "corten-ingress",
+        &["corten-api", "corten-client", "corten-http", "corten-oidc", "corten-routes", "corten-supervisor"],
+    ),
     ("corten-scheduler", &["corten-api", "corten-client"]),
-    ("corten-network", &["corten-api", "corten-client"]),
+    ("corten-network", &["corten-api", "corten-client", "corten-supervisor"]),
     (
         "corten-agent",
         &[

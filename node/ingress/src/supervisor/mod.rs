@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use corten_client::{Client, Informers};
 use corten_routes::Table;
-use futures::future::BoxFuture;
+use corten_supervisor::MoveToCgroup;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::net::TcpSocket;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::protocol::Request;
-use process::Process;
+use process::ProxyProcess;
 pub use process::stop_proxy;
 use report::Report;
 
@@ -40,7 +41,7 @@ pub struct Config {
     /// Directory of the control socket.
     pub run_dir: PathBuf,
     /// Moves a process, by PID, to a cgroup that outlives corten's.
-    pub move_to_cgroup: std::sync::Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>,
+    pub move_to_cgroup: MoveToCgroup,
     /// Receives the directory of the logs once it exists. That has the layout of a pod's.
     pub publish_logs: Box<dyn Fn(&Path) + Send + Sync>,
 }
@@ -77,13 +78,13 @@ struct State<'a> {
     config: &'a Config,
     /// Held here too, so that connections wait in them while a process is replaced.
     sockets: BTreeMap<u16, TcpListener>,
-    process: Option<Process>,
+    process: Option<ProxyProcess>,
 }
 
 impl<'a> State<'a> {
     /// Adopts the process and the sockets of an earlier supervisor.
     async fn recover(config: &'a Config) -> Self {
-        let (process, sockets) = Process::adopt(config).await.unzip();
+        let (process, sockets) = ProxyProcess::adopt(config).await.unzip();
         let by_port = |socket: TcpListener| Some((socket.local_addr().ok()?.port(), socket));
         // A port can be bound again if its socket is in another network namespace.
         let sockets = sockets.into_iter().flatten().filter_map(by_port).filter(|(port, _)| bind(*port).is_err());
@@ -103,11 +104,11 @@ impl<'a> State<'a> {
                 has_failed = report.error.is_some();
                 reports.send_if_modified(|last| last.replace(report.clone()) != Some(report));
             }
-            let exited = async { Some(self.process.as_mut()?.exited().await) };
+            let exited = OptionFuture::from(self.process.as_mut().map(ProxyProcess::exited));
             tokio::select! {
                 _ = tables.changed() => {}
                 () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
-                Some(_) = exited => {
+                Some(()) = exited => {
                     tracing::warn!("the ingress proxy has exited; restarting it");
                     self.process = None;
                     tokio::time::sleep(RESTART_DELAY).await;
@@ -153,7 +154,7 @@ impl<'a> State<'a> {
         }
         let process = match &mut self.process {
             Some(process) if process.is_current => process,
-            other => Process::replace(other, self.config, &table).await?,
+            other => ProxyProcess::replace(other, self.config, &table).await?,
         };
         process.update(table).await?;
         if self.sockets.keys().ne(&process.ports) {

@@ -4,17 +4,12 @@ use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
-use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use corten_base::try_blocking;
 use corten_routes::Table;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use tokio::io::AsyncReadExt;
+use corten_supervisor::{Launch, Process};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::process::Command;
 
 use super::Config;
 use crate::process::{PROXY_PROGRAM, USER_ID};
@@ -29,9 +24,9 @@ const LOGS: &str = "logs";
 
 /// Kills the proxy process of a corten that has stopped, if there is one, and removes its sockets.
 pub async fn stop_proxy(run_dir: &Path) {
-    if let Ok(mut process) = Process::connect(&run_dir.join(SOCKET)).await {
+    if let Some(mut process) = Process::connect(&run_dir.join(SOCKET)).await {
         process.kill();
-        let _ = tokio::time::timeout(TIMEOUT, process.exited()).await;
+        process.wait_or_kill(TIMEOUT).await;
     }
     for name in [SOCKET, NEW_SOCKET] {
         let _ = fs::remove_file(run_dir.join(name));
@@ -39,9 +34,8 @@ pub async fn stop_proxy(run_dir: &Path) {
 }
 
 /// A connection to a proxy process.
-pub(super) struct Process {
-    stream: UnixStream,
-    pid: Option<Pid>,
+pub(super) struct ProxyProcess {
+    process: Process,
     /// Whether it runs this build. Otherwise it can only be retired.
     pub(super) is_current: bool,
     /// The table that it was last sent.
@@ -50,14 +44,14 @@ pub(super) struct Process {
     pub(super) ports: Vec<u16>,
 }
 
-impl Process {
+impl ProxyProcess {
+    fn new(process: Process) -> Self {
+        Self { process, is_current: true, table: None, ports: Vec::new() }
+    }
+
     /// Connects to a running process, and returns its listening sockets too.
     pub(super) async fn adopt(config: &Config) -> Option<(Self, Vec<TcpListener>)> {
-        let mut process = Self::connect(&config.run_dir.join(SOCKET)).await.ok()?;
-        if let Some(pid) = process.pid {
-            // It is still our child if corten has re-executed itself; otherwise this returns at once.
-            std::thread::spawn(move || waitpid(Some(pid), WaitOptions::empty()));
-        }
+        let mut process = Self::new(Process::adopt(&config.run_dir.join(SOCKET)).await?);
         let (its_build, sockets) = process.call(&Request::Hello, &[]).await.ok()?;
         process.is_current = build(&config.program).is_ok_and(|build| build == its_build);
         (config.publish_logs)(&config.data_dir.join(LOGS));
@@ -84,20 +78,21 @@ impl Process {
         let _ = fs::remove_file(&path);
         let listener = OwnedFd::from(UnixListener::bind(&path)?.into_std()?);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
-        let mut process = Self { pid: None, ..Self::connect(&path).await? };
+        let stream = UnixStream::connect(&path).await?;
         let logs = open_log_directory(&config.data_dir)
             .inspect_err(|error| tracing::warn!(%error, "cannot create the directory of the ingress access log"));
-        process.pid = Pid::from_raw(spawn(config, listener).await?.cast_signed());
+        let launch = Launch {
+            name: PROXY_PROGRAM,
+            program: &config.program,
+            copy_dir: Some(&config.data_dir),
+            stdin: listener,
+            move_to_cgroup: &config.move_to_cgroup,
+        };
+        let mut process = Self::new(Process::spawn(launch, stream).await?);
         let start = Request::Start { build: build(&config.program)?, internal_ranges: config.internal_ranges.clone() };
         process.call(&start, &Vec::from_iter(logs.iter().map(AsFd::as_fd))).await?;
         (config.publish_logs)(&config.data_dir.join(LOGS));
         Ok(process)
-    }
-
-    async fn connect(path: &Path) -> io::Result<Self> {
-        let stream = UnixStream::connect(path).await?;
-        let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw);
-        Ok(Self { stream, pid, is_current: true, table: None, ports: Vec::new() })
     }
 
     pub(super) async fn update(&mut self, table: Table) -> io::Result<()> {
@@ -119,46 +114,17 @@ impl Process {
         request: &Request,
         fds: &[BorrowedFd<'_>],
     ) -> io::Result<(String, Vec<OwnedFd>)> {
-        let exchange = async {
-            send(&mut self.stream, request, fds).await?;
-            receive(&mut self.stream).await
-        };
-        let result = tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        result.inspect_err(|_| self.kill())
+        let exchange = self.process.exchange(TIMEOUT, |stream| async move {
+            send(stream, request, fds).await?;
+            receive(stream).await
+        });
+        exchange.await
     }
 
     /// Completes when the process is gone: it sends nothing unrequested.
-    pub(super) async fn exited(&mut self) -> io::Result<u8> {
-        self.stream.read_u8().await
+    pub(super) async fn exited(&mut self) {
+        self.process.disconnected().await;
     }
-
-    fn kill(&mut self) {
-        if let Some(pid) = self.pid.take() {
-            let _ = kill_process(pid, Signal::KILL);
-        }
-    }
-}
-
-/// Runs an unlinked copy of the program, so that the installed file can be overwritten while corten is stopped. Falls
-/// back to the original if the data directory is full or mounted with `noexec`.
-async fn spawn(config: &Config, listener: OwnedFd) -> io::Result<u32> {
-    let run = |program: &Path| {
-        let mut command = Command::new(program);
-        command.arg0(PROXY_PROGRAM).current_dir("/").env_clear();
-        command.envs(std::env::vars_os().filter(|(name, _)| name == "SSL_CERT_FILE" || name == "SSL_CERT_DIR"));
-        command.stdin(listener.try_clone()?).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
-    };
-    let copy = config.data_dir.join(PROXY_PROGRAM);
-    let (from, to) = (config.program.clone(), copy.clone());
-    let started = try_blocking(move || fs::copy(from, to)).await.and_then(|_| run(&copy));
-    let _ = fs::remove_file(copy);
-    let mut child = started.or_else(|_| run(&config.program))?;
-    let (pid, move_to_cgroup) = (child.id().ok_or(io::ErrorKind::NotFound)?, Arc::clone(&config.move_to_cgroup));
-    tokio::spawn(async move { child.wait().await });
-    if let Err(error) = try_blocking(move || move_to_cgroup(pid)).await {
-        tracing::warn!(%error, "cannot move the ingress proxy to its own cgroup; systemd may stop it with corten");
-    }
-    Ok(pid)
 }
 
 /// Returns the only directory that the process can write to.

@@ -5,13 +5,14 @@ use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use corten_supervisor::Process;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, UdpSocket, UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 
 use super::handler::Handler;
-use super::protocol::{Control, READY, Setup, Sockets, Update, lock_file};
+use super::protocol::{READY, Setup, Sockets, Update, lock_file, retire};
 use super::server;
 
 /// The `argv[0]` with which a program must call [`dns_main`].
@@ -22,10 +23,7 @@ type Feed = BufReader<UnixStream>;
 /// Runs the DNS server process. Must be called before anything opens a file.
 #[must_use]
 pub fn dns_main() -> ExitCode {
-    crate::sys::close_inherited_descriptors();
-    // Neither is essential: they keep the terminal's signals away, and name the process in `ps`.
-    let _ = rustix::process::setsid();
-    let _ = rustix::thread::set_name(c"corten-dns");
+    corten_supervisor::detach(DNS_PROGRAM);
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let serve = async {
         let feed = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -41,7 +39,7 @@ pub fn dns_main() -> ExitCode {
 }
 
 async fn run(feed: &mut Feed) -> io::Result<()> {
-    let sockets = Arc::new(Sockets::receive(feed.get_ref()).await?);
+    let sockets = Arc::new(Sockets::receive(feed.get_mut()).await?);
     let (udp, tcp) = (UdpSocket::from_std(sockets.udp.try_clone()?)?, TcpListener::from_std(sockets.tcp.try_clone()?)?);
     let Setup { zone, resolv_conf, control_socket } = read(feed).await?;
     let handler = Arc::new(Handler::new(zone, resolv_conf));
@@ -55,7 +53,7 @@ async fn run(feed: &mut Feed) -> io::Result<()> {
     let successors = corten_base::accept(&control, "the control socket", &stop, |mut stream| {
         let (sockets, stop) = (Arc::clone(&sockets), stop.clone());
         tokio::spawn(async move {
-            if sockets.send(&stream).await.is_ok() && stream.read_u8().await.is_ok() {
+            if sockets.send(&mut stream).await.is_ok() && stream.read_u8().await.is_ok() {
                 stop.cancel();
             }
         });
@@ -70,8 +68,8 @@ async fn take_over(path: &std::path::Path) -> io::Result<UnixListener> {
     // Daemons that restart quickly can leave several servers starting at once.
     let lock = std::fs::File::create(lock_file(path))?;
     lock.lock()?;
-    if let Some(predecessor) = Control::connect(path).await {
-        predecessor.retire().await;
+    if let Some(predecessor) = Process::connect(path).await {
+        retire(predecessor).await;
     }
     let _ = std::fs::remove_file(path); // `bind` reports a file that stays
     UnixListener::bind(path)

@@ -7,23 +7,17 @@
 //! The *control socket* is for successors, which may be of a later version, so it must stay compatible: the server
 //! sends the byte [`VERSION`] with the UDP and TCP sockets attached, and retires if the client sends any byte.
 
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
-    recvmsg, sendmsg,
-};
-use rustix::process::{Pid, Signal, kill_process};
+use corten_supervisor::{Process, descriptors};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncWriteExt, Interest};
+use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
-use tokio::time::timeout;
 
 use super::records::Zone;
 use crate::service_cache::Entry;
@@ -70,30 +64,17 @@ impl Sockets {
         self.udp.local_addr().is_ok_and(|local| local.ip() == address && UdpSocket::bind(local).is_err())
     }
 
-    pub(super) async fn send(&self, stream: &UnixStream) -> io::Result<()> {
-        let send = || {
-            let (fds, mut space) =
-                ([self.udp.as_fd(), self.tcp.as_fd()], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))]);
-            let mut control = SendAncillaryBuffer::new(&mut space);
-            control.push(SendAncillaryMessage::ScmRights(&fds));
-            Ok(sendmsg(stream, &[IoSlice::new(&[VERSION])], &mut control, SendFlags::NOSIGNAL)?)
-        };
-        stream.async_io(Interest::WRITABLE, send).await.map(drop)
+    pub(super) async fn send(&self, stream: &mut UnixStream) -> io::Result<()> {
+        descriptors::send(stream, &[VERSION], &[self.udp.as_fd(), self.tcp.as_fd()]).await
     }
 
-    pub(super) async fn receive(stream: &UnixStream) -> io::Result<Self> {
-        let receive = || {
-            let (mut version, mut space) = ([0], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))]);
-            let mut control = RecvAncillaryBuffer::new(&mut space);
-            recvmsg(stream, &mut [IoSliceMut::new(&mut version)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-            if let Some(RecvAncillaryMessage::ScmRights(mut fds)) = control.drain().next()
-                && let (Some(udp), Some(tcp), [VERSION]) = (fds.next(), fds.next(), version)
-            {
-                return Ok(Self { udp: udp.into(), tcp: tcp.into() });
-            }
-            Err(io::Error::other("no listening sockets were received"))
-        };
-        stream.async_io(Interest::READABLE, receive).await
+    pub(super) async fn receive(stream: &mut UnixStream) -> io::Result<Self> {
+        let mut version = [0];
+        let mut fds = descriptors::receive(stream, &mut version).await?.into_iter();
+        match (version, fds.next(), fds.next()) {
+            ([VERSION], Some(udp), Some(tcp)) => Ok(Self { udp: udp.into(), tcp: tcp.into() }),
+            _ => Err(io::Error::other("no listening sockets were received")),
+        }
     }
 }
 
@@ -102,47 +83,46 @@ pub(super) fn lock_file(control_socket: &Path) -> PathBuf {
     control_socket.with_extension("lock")
 }
 
-/// A connection to the control socket of a running server.
-pub(super) struct Control {
-    stream: UnixStream,
-    /// `None` if the server is in another PID namespace.
-    pub(super) pid: Option<Pid>,
+/// Fetches the listening sockets through the control socket. A server that does not send them is killed.
+pub(super) async fn fetch_sockets(mut server: Process) -> Option<(Process, Sockets)> {
+    match server.exchange(CONTROL_TIMEOUT, Sockets::receive).await {
+        Ok(sockets) => Some((server, sockets)),
+        Err(_) => {
+            close(server).await;
+            None
+        }
+    }
 }
 
-impl Control {
-    /// `None` if no server runs.
-    pub(super) async fn connect(path: &Path) -> Option<Self> {
-        let stream = UnixStream::connect(path).await.ok()?;
-        let pid = stream.peer_cred().ok()?.pid().and_then(Pid::from_raw);
-        Some(Self { stream, pid })
+/// Makes a server stop reading queries. It exits after answering those it has.
+pub(super) async fn retire(server: Process) {
+    if let Some((server, _)) = fetch_sockets(server).await {
+        close(server).await;
     }
+}
 
-    /// Fetches the listening sockets. A server that does not send them is killed.
-    pub(super) async fn sockets(&mut self) -> Option<Sockets> {
-        let sockets = timeout(CONTROL_TIMEOUT, Sockets::receive(&self.stream)).await.ok().and_then(Result::ok);
-        if sockets.is_none() {
-            self.kill().await;
-        }
-        sockets
-    }
+/// Asks a server to retire, and waits for it to hang up. Unlike a signal, this reaches one in another PID namespace.
+pub(super) async fn close(mut server: Process) {
+    // An error means that it is gone already.
+    let _ = server.exchange(CONTROL_TIMEOUT, |stream| stream.write_u8(0)).await;
+    server.wait_or_kill(CONTROL_TIMEOUT).await;
+}
 
-    /// Makes the server stop reading queries. It exits after answering those it has.
-    pub(super) async fn retire(mut self) {
-        if self.sockets().await.is_some() {
-            self.close().await;
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    pub(super) async fn kill(&mut self) {
-        if let Some(pid) = self.pid {
-            let _ = kill_process(pid, Signal::KILL); // it may have exited
-        }
-        self.close().await;
-    }
+    #[tokio::test]
+    async fn the_handover_keeps_its_released_format() {
+        let (mut server, mut successor) = UnixStream::pair().unwrap();
+        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let tcp = TcpListener::bind("127.0.0.2:0").unwrap();
+        descriptors::send(&mut server, &[1], &[udp.as_fd(), tcp.as_fd()]).await.unwrap();
+        let sockets = Sockets::receive(&mut successor).await.unwrap();
+        assert_eq!(sockets.udp.local_addr().unwrap(), udp.local_addr().unwrap());
+        assert_eq!(sockets.tcp.local_addr().unwrap(), tcp.local_addr().unwrap());
 
-    /// Asks the server to retire and waits for it to hang up. An error means that it is gone already.
-    async fn close(&mut self) {
-        let _ = self.stream.write_u8(0).await;
-        let _ = timeout(CONTROL_TIMEOUT, tokio::io::copy(&mut self.stream, &mut tokio::io::sink())).await;
+        descriptors::send(&mut server, &[2], &[udp.as_fd(), tcp.as_fd()]).await.unwrap();
+        assert!(Sockets::receive(&mut successor).await.is_err());
     }
 }

@@ -2,24 +2,19 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use corten_base::try_blocking;
 use corten_client::Key;
+use corten_supervisor::{Launch, MoveToCgroup, Process};
 use parking_lot::RwLock;
-use rustix::process::{WaitOptions, waitpid};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
-use tokio::process::{Child, Command};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::DNS_PROGRAM;
-use super::protocol::{Control, PORTS, READY, Setup, Sockets, Update, lock_file};
+use super::protocol::{PORTS, READY, Setup, Sockets, Update, close, fetch_sockets, lock_file};
 use super::records::Zone;
 use crate::Problem;
 use crate::problems::Source;
@@ -31,8 +26,6 @@ const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for a replaced server to finish its queries.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(2);
-
-type Feed = BufReader<UnixStream>;
 
 /// A request to run the server from another file. `done` is dropped on failure.
 pub(crate) struct Replacement {
@@ -48,13 +41,14 @@ pub struct DnsProcess {
     /// The Unix socket through which the next daemon finds the server.
     pub control_socket: PathBuf,
     /// Moves a process, by PID, to a cgroup that outlives the daemon's.
-    pub move_to_cgroup: Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>,
+    pub move_to_cgroup: MoveToCgroup,
 }
 
 /// Kills the DNS server process behind a control socket, if there is one, and removes its files.
 pub async fn stop_dns(control_socket: &Path) -> io::Result<()> {
-    if let Some(mut server) = Control::connect(control_socket).await {
-        server.kill().await;
+    if let Some(mut server) = Process::connect(control_socket).await {
+        server.kill();
+        close(server).await;
     }
     [control_socket, &lock_file(control_socket)].into_iter().try_for_each(|file| match std::fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -99,33 +93,31 @@ impl<'a> Supervisor<'a> {
     }
 
     async fn supervise(&self, sockets: &Sockets) -> io::Result<Infallible> {
-        let state = self.state;
-        let (mut feed, mut child) = self.start(&state.config.dns.program, sockets).await?;
+        let mut server = self.start(&self.state.config.dns.program, sockets).await?;
         loop {
-            let Replacement { program, done } = match self.send_updates(&mut feed).await {
-                Ok(replacement) => replacement,
-                Err(error) => return child.kill().await.and(Err(error)),
-            };
-            let mut predecessor = child;
-            (feed, child) = self.start(&program, sockets).await?;
-            if timeout(RETIRE_TIMEOUT, predecessor.wait()).await.is_err() {
-                predecessor.kill().await?;
-            }
+            let Replacement { program, done } = self.send_updates(&mut server).await?;
+            let successor = self.start(&program, sockets).await?;
+            std::mem::replace(&mut server, successor).wait_or_kill(RETIRE_TIMEOUT).await;
             let _ = done.send(());
         }
     }
 
     /// Returns once the new server has all records and has retired its predecessor.
-    async fn start(&self, program: &Path, sockets: &Sockets) -> io::Result<(Feed, Child)> {
-        let (feed, mut child) = spawn(program, &self.state.config.dns).await?;
-        let mut feed = BufReader::new(feed);
-        match self.initialize(&mut feed, sockets).await {
-            Ok(()) => Ok((feed, child)),
-            Err(error) => child.kill().await.and(Err(error)),
-        }
+    async fn start(&self, program: &Path, sockets: &Sockets) -> io::Result<Process> {
+        let (feed, stdin) = UnixStream::pair()?;
+        let launch = Launch {
+            name: DNS_PROGRAM,
+            program,
+            copy_dir: None,
+            stdin: stdin.into_std()?.into(),
+            move_to_cgroup: &self.state.config.dns.move_to_cgroup,
+        };
+        let mut server = Process::spawn(launch, feed).await?;
+        self.initialize(&mut server, sockets).await?;
+        Ok(server)
     }
 
-    async fn initialize(&self, feed: &mut Feed, sockets: &Sockets) -> io::Result<()> {
+    async fn initialize(&self, server: &mut Process, sockets: &Sockets) -> io::Result<()> {
         let config = &self.state.config;
         let zone = Zone {
             domain: config.cluster_domain.trim_end_matches('.').to_ascii_lowercase(),
@@ -136,39 +128,38 @@ impl<'a> Supervisor<'a> {
             Setup { zone, resolv_conf: config.resolv_conf.clone(), control_socket: config.dns.control_socket.clone() };
         let cache = || self.cache.write();
         cache().mark_all_changed();
-        sockets.send(feed.get_ref()).await?;
-        write(feed.get_mut(), &setup).await?;
+        server.exchange(TIMEOUT, |feed| sockets.send(feed)).await?;
+        write(server, &setup).await?;
         let all = cache().take_changed();
-        self.send(feed.get_mut(), all).await?;
-        write(feed.get_mut(), &Update::None).await?;
-        let mut status = String::new();
-        timeout(TIMEOUT, feed.read_line(&mut status)).await??;
-        if status != READY {
-            return Err(io::Error::other(status.lines().next().unwrap_or("it exited")));
-        }
+        self.send(server, all).await?;
+        write(server, &Update::None).await?;
+        server.exchange(TIMEOUT, read_status).await?;
         self.state.problems.report(Source::Dns, None);
         Ok(())
     }
 
     /// Sends updates until the server fails or is to be replaced.
-    async fn send_updates(&self, feed: &mut Feed) -> io::Result<Replacement> {
+    async fn send_updates(&self, server: &mut Process) -> io::Result<Replacement> {
         loop {
             if let Some(replacement) = self.state.dns_replacement.lock().take() {
                 return Ok(replacement);
             }
             tokio::select! {
-                () = self.state.names_changed.notified() => {}
-                _ = feed.read_u8() => return Err(io::Error::other("it exited")),
+                            () = self.state.names_changed.notified() => {}
+                            () = server.disconnected() => {
+             server.kill();
+             return Err(io::Error::other("it exited"));
             }
+                        }
             let changed = self.cache.write().take_changed();
-            self.send(feed.get_mut(), changed).await?;
+            self.send(server, changed).await?;
         }
     }
 
-    async fn send(&self, feed: &mut UnixStream, services: impl IntoIterator<Item = Key>) -> io::Result<()> {
+    async fn send(&self, server: &mut Process, services: impl IntoIterator<Item = Key>) -> io::Result<()> {
         for key in services {
             let entry = self.cache.read().entry(key);
-            write(feed, &Update::Some(entry)).await?;
+            write(server, &Update::Some(entry)).await?;
         }
         Ok(())
     }
@@ -176,37 +167,25 @@ impl<'a> Supervisor<'a> {
 
 /// Takes the sockets of a running server, or binds new ones, and publishes their port.
 async fn listen(state: &State) -> io::Result<Sockets> {
-    let (address, mut inherited) = (state.config.dns_address, None);
-    if let Some(mut server) = Control::connect(&state.config.dns.control_socket).await {
-        inherited = server.sockets().await.filter(|sockets| sockets.are_bound_to(address));
-        if let Some(pid) = server.pid {
-            // It is still our child if the daemon has re-executed itself; otherwise this returns at once.
-            std::thread::spawn(move || waitpid(Some(pid), WaitOptions::empty()));
-        }
-    }
+    let address = state.config.dns_address;
+    let inherited = match Process::adopt(&state.config.dns.control_socket).await {
+        Some(server) => fetch_sockets(server).await.map(|(_, sockets)| sockets),
+        None => None,
+    };
+    let inherited = inherited.filter(|sockets| sockets.are_bound_to(address));
     let sockets = inherited.map_or_else(|| Sockets::bind(address), Ok)?;
     state.dns_port.store(sockets.udp.local_addr()?.port(), Ordering::Release);
     state.changed.notify_one();
     Ok(sockets)
 }
 
-async fn spawn(program: &Path, process: &DnsProcess) -> io::Result<(UnixStream, Child)> {
-    let (feed, stdin) = UnixStream::pair()?;
-    let child = Command::new(program)
-        .arg0(DNS_PROGRAM)
-        .current_dir("/")
-        .stdin(OwnedFd::from(stdin.into_std()?))
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()?;
-    let (pid, move_to_cgroup) = (child.id().ok_or(io::ErrorKind::NotFound)?, Arc::clone(&process.move_to_cgroup));
-    if let Err(error) = try_blocking(move || move_to_cgroup(pid)).await {
-        tracing::warn!(%error, "cannot move the DNS server to its own cgroup; a service manager may stop it with corten");
-    }
-    Ok((feed, child))
+async fn write(server: &mut Process, message: &impl serde::Serialize) -> io::Result<()> {
+    let line = serde_json::to_string(message)? + "\n";
+    server.exchange(TIMEOUT, |feed| feed.write_all(line.as_bytes())).await
 }
 
-async fn write(feed: &mut UnixStream, message: &impl serde::Serialize) -> io::Result<()> {
-    let line = serde_json::to_string(message)? + "\n";
-    timeout(TIMEOUT, feed.write_all(line.as_bytes())).await?
+async fn read_status(feed: &mut UnixStream) -> io::Result<()> {
+    let mut status = String::new();
+    BufReader::new(feed).read_line(&mut status).await?;
+    if status == READY { Ok(()) } else { Err(io::Error::other(status.lines().next().unwrap_or("it exited"))) }
 }

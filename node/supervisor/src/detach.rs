@@ -1,0 +1,15 @@
+//! The start of a supervised process.
+
+use std::ffi::CString;
+
+/// Separates this process from the one that started it, and names it. Must be called before anything opens a file.
+pub fn detach(name: &str) {
+    #[expect(unsafe_code, reason = "close_range has no safe wrapper")]
+    // SAFETY: nothing owns a descriptor yet, apart from the standard three.
+    unsafe {
+        libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0);
+    }
+    // Neither is essential: they keep the terminal's signals away, and name the process in `ps`.
+    let _ = rustix::process::setsid();
+    let _ = rustix::thread::set_name(&CString::new(name).unwrap_or_default());
+}
