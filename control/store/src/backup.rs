@@ -15,7 +15,7 @@ use ring::pbkdf2;
 use serde::{Deserialize, Serialize};
 
 use crate::chunks::{self, Assembler, Chunk};
-use crate::disk::frame;
+use crate::frame;
 use crate::keyring::{self, Keyring, Secret};
 use crate::machine::StateMachine;
 use crate::members::Peer;

@@ -9,13 +9,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Keys;
 use crate::members::Peer;
-use crate::model::{LeaseId, Op, Revision, Txn};
+use crate::model::{Keys, LeaseId, OVERHEAD_BYTES, Op, Revision, Txn};
 use crate::script::Script;
 
-/// Estimated memory of a command or an operation, without its keys and values.
-pub(crate) const OVERHEAD_BYTES: usize = 128;
 /// On a full disk, a larger update is refused.
 const MAX_SMALL_UPDATE_BYTES: usize = 64 << 10;
 
@@ -138,25 +135,4 @@ pub(crate) struct Vote {
     pub(crate) candidate: u64,
     /// Whether the candidate is known to have won.
     pub(crate) is_committed: bool,
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::machine::StateMachine;
-
-    #[test]
-    fn a_full_disk_accepts_only_deletions_and_small_updates() {
-        let put = |key: &'static str, size| {
-            let op = Op::Put { key: key.into(), value: Bytes::from(vec![0; size]), stamp: None, lease: 0 };
-            Command::Txn(Txn { compare: vec![], then: vec![op] })
-        };
-        let mut machine = StateMachine::default();
-        machine.execute(&put("old", 1), &mut Vec::new()).unwrap();
-        let delete = Command::Txn(Txn { compare: vec![], then: vec![Op::Delete { key: "old".into() }] });
-        let commands = [put("new", 1), put("old", 100_000), put("old", 10_000), delete, Command::Revoke { id: 1 }];
-        assert_eq!(commands.map(|command| command.needs_space(&machine.keys)), [true, true, false, false, false]);
-    }
 }

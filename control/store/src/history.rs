@@ -6,8 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::error::RevisionError;
-use crate::machine::Keys;
-use crate::model::{Event, Options, Revision};
+use crate::model::{Event, Keys, Revision};
+use crate::options::Options;
 use crate::topics::resource_prefix;
 
 /// Rebuilt revisions are cached for the next page of a list: this many, for this long after their last use.

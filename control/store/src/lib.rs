@@ -8,38 +8,58 @@
 //! watch of an external cluster.
 //!
 //! Architecture invariant: `apply` reads no clock and no randomness; the proposer stamps both.
+//!
+//! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier
+//! groups. `cargo xtask tidy` checks this.
 
-mod backup;
-mod barrier;
-mod chunks;
-mod command;
-mod disk;
+// Plain data.
+mod endpoint;
+mod model;
+
 mod error;
-mod etcd;
+mod members;
+mod options;
+mod snapshot;
+mod topics;
+
+mod barrier;
 mod history;
 mod keyring;
-mod lease;
-mod local;
-mod machine;
-mod members;
-mod memory;
-mod model;
-pub mod offline;
-mod proposal;
-mod raft;
 pub mod script;
-mod snapshot;
-mod store;
-mod topics;
+
+mod command;
+mod frame;
+
+// The state machine, and the in-memory copy that it feeds.
+mod machine;
+
+mod chunks;
+mod lease;
+mod proposal;
+
+mod backup;
 mod view;
+
+// The backends.
+mod disk;
+mod memory;
 mod watch;
 
+mod etcd;
+mod raft;
+
+mod local;
+
+mod store;
+
 pub use backup::{Backup, BackupError};
+pub use disk::offline;
+pub use endpoint::Endpoint;
 pub use error::{Damage, OpenError, RevisionError, StoreError};
-pub use etcd::{Endpoint, EtcdOptions};
 pub use keyring::Keyring;
 pub use members::{Invitation, Member, MemberStatus, Peer, PeerConfig, Role};
-pub use model::{Compare, Directory, Entry, Event, LeaseId, Location, Op, Options, Outcome, Revision, Txn};
+pub use model::{Compare, Directory, Entry, Event, LeaseId, Op, Outcome, Revision, Txn};
+pub use options::{EtcdOptions, Location, Options};
 pub use snapshot::Snapshot;
 pub use store::Store;
 pub use topics::{Interest, Tagger};

@@ -11,7 +11,8 @@ use crate::command::{Batch, Command, LogEntry, LogId, Payload};
 use crate::error::StoreError;
 use crate::machine::{Applied, StateMachine};
 use crate::members::Role;
-use crate::model::{LeaseId, Options};
+use crate::model::LeaseId;
+use crate::options::Options;
 use crate::view::{Inner, View};
 
 pub(crate) struct InMemory {

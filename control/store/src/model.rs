@@ -1,43 +1,19 @@
-//! Options, requests and responses of the store.
+//! The data, requests and responses of the store.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::etcd::EtcdOptions;
+/// Estimated memory of a command or an operation, without its keys and values.
+pub(crate) const OVERHEAD_BYTES: usize = 128;
 
 /// A store revision. The empty store is at revision 1, as in etcd.
 pub type Revision = u64;
 
 /// A lease ID; 0 means none.
 pub type LeaseId = i64;
-
-/// How to open a store.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Location of the data.
-    pub location: Location,
-    /// How long history stays readable.
-    pub history: Duration,
-    /// Maximum bytes of superseded values in history before it is compacted early.
-    /// Beyond a sixteenth of this, revisions are kept for only a quarter of `history`. It is at least 256 per key.
-    pub history_bytes: usize,
-    /// The clock for history expiry. Leases follow tokio's time.
-    pub clock: corten_base::Clock,
-}
-
-/// Where a store keeps its data.
-#[derive(Clone, Debug)]
-pub enum Location {
-    /// In memory only, for tests.
-    Memory,
-    /// In a directory, and in those of the other members.
-    Disk(Directory),
-    /// In an external etcd cluster.
-    Etcd(EtcdOptions),
-}
 
 /// The files of a member.
 #[derive(Clone, Debug)]
@@ -66,6 +42,9 @@ pub struct Entry {
     /// Offset of the stamped revision's digits in `value`, if it was stamped.
     pub stamp: Option<u32>,
 }
+
+/// Keys and their entries at one revision.
+pub(crate) type Keys = OrdMap<Bytes, Entry>;
 
 /// One condition of a transaction, on one key. A key that is absent has create and mod revision 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,10 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::command::OVERHEAD_BYTES;
-use crate::error::StoreError;
-use crate::machine::{Keys, StateMachine};
-use crate::model::{Entry, Event, LeaseId};
+use crate::model::{Entry, Keys, LeaseId, OVERHEAD_BYTES};
 use crate::snapshot::Snapshot;
 
 /// Keys, in etcd's notation.
@@ -84,7 +81,7 @@ pub struct Condition {
 }
 
 impl Condition {
-    fn holds(&self, keys: &Keys) -> bool {
+    pub(crate) fn holds(&self, keys: &Keys) -> bool {
         let mut entries = keys.range(self.range.bounds()).map(|(_, entry)| entry).peekable();
         match entries.peek() {
             None => self.holds_for(None),
@@ -151,14 +148,6 @@ pub enum ScriptResult {
     If(bool, Vec<ScriptResult>),
 }
 
-/// A script whose branches are chosen and whose puts are valid.
-enum Step<'a> {
-    Read,
-    Put(&'a Bytes, Bytes, LeaseId),
-    Delete(&'a KeyRange),
-    Branch(bool, Vec<Step<'a>>),
-}
-
 impl Script {
     /// Whether any branch puts or deletes.
     #[must_use]
@@ -188,55 +177,5 @@ impl Script {
                     conditions.iter().map(condition).chain(then.iter().chain(otherwise).map(Self::size)).sum()
                 }
             }
-    }
-
-    /// Runs the script. On error nothing has changed.
-    pub(crate) fn run(&self, machine: &mut StateMachine, events: &mut Vec<Event>) -> Result<ScriptResult, StoreError> {
-        Ok(self.resolve(machine)?.run(machine, events))
-    }
-
-    fn resolve(&self, machine: &StateMachine) -> Result<Step<'_>, StoreError> {
-        Ok(match self {
-            Self::Read => Step::Read,
-            Self::Put { key, value, lease } => {
-                let current = || machine.keys.get(key).ok_or(StoreError::KeyNotFound);
-                let value = value.clone().map_or_else(|| current().map(|entry| entry.value.clone()), Ok)?;
-                let lease = lease.map_or_else(|| current().map(|entry| entry.lease), Ok)?;
-                machine.check_lease(lease)?;
-                Step::Put(key, value, lease)
-            }
-            Self::Delete(range) => Step::Delete(range),
-            Self::If { conditions, then, otherwise } => {
-                let holds = conditions.iter().all(|condition| condition.holds(&machine.keys));
-                let branch = if holds { then } else { otherwise };
-                Step::Branch(holds, branch.iter().map(|step| step.resolve(machine)).collect::<Result<_, _>>()?)
-            }
-        })
-    }
-}
-
-impl Step<'_> {
-    fn run(self, machine: &mut StateMachine, events: &mut Vec<Event>) -> ScriptResult {
-        match self {
-            Self::Read => ScriptResult::Read(Snapshot::new(
-                machine.revision + u64::from(!events.is_empty()),
-                machine.keys.clone(),
-            )),
-            Self::Put(key, value, lease) => {
-                let event = machine.put(key, value, None, lease);
-                let previous = event.previous.clone();
-                events.push(event);
-                ScriptResult::Put(previous)
-            }
-            Self::Delete(range) => {
-                let deleted: Vec<(Bytes, Entry)> =
-                    machine.keys.range(range.bounds()).map(|(key, entry)| (key.clone(), entry.clone())).collect();
-                events.extend(deleted.iter().filter_map(|(key, _)| machine.delete(key)));
-                ScriptResult::Delete(deleted)
-            }
-            Self::Branch(holds, steps) => {
-                ScriptResult::If(holds, steps.into_iter().map(|step| step.run(machine, events)).collect())
-            }
-        }
     }
 }

@@ -5,8 +5,7 @@ use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 
-use crate::machine::Keys;
-use crate::model::{Entry, Revision};
+use crate::model::{Entry, Keys, Revision};
 
 /// The state at one revision; immutable, cheap to clone, never blocks writers.
 #[derive(Clone)]

@@ -5,9 +5,9 @@ use std::io::{self, BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use super::frame;
 use crate::chunks::{self, Assembler, Chunk};
 use crate::error::{Damage, OpenError};
+use crate::frame;
 use crate::keyring::Keyring;
 use crate::machine::StateMachine;
 

@@ -16,8 +16,9 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use super::manifest::{self, Checkpoint, Identity, Manifest, Position};
-use super::{checkpoint, frame, log};
+use super::{checkpoint, log};
 use crate::error::OpenError;
+use crate::frame;
 use crate::keyring::Keyring;
 use crate::machine::StateMachine;
 

@@ -13,11 +13,11 @@ use bytes::{Buf, Bytes};
 use imbl::OrdSet;
 
 use super::directory::{FORMAT_1_CHECKPOINTS, FORMAT_1_SEGMENTS, Series};
-use super::frame::{self, Rest};
 use super::manifest::Manifest;
 use super::recovery::{Scan, as_damage};
 use crate::command::{Command, LogId};
 use crate::error::{Damage, OpenError};
+use crate::frame::{self, Rest};
 use crate::history::Retention;
 use crate::machine::{Lease, StateMachine};
 use crate::model::{Compare, Entry, Op, Txn};

@@ -12,9 +12,9 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::directory::{CHECKPOINTS, SEGMENTS};
-use super::frame;
 use crate::command::Vote;
 use crate::error::{Damage, OpenError};
+use crate::frame;
 use crate::keyring::random_id;
 
 pub(crate) const FILE: &str = "MANIFEST";

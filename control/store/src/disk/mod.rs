@@ -3,9 +3,9 @@
 mod checkpoint;
 pub(crate) mod directory;
 mod format1;
-pub(crate) mod frame;
 pub(crate) mod log;
 pub(crate) mod manifest;
+pub mod offline;
 mod pace;
 mod priority;
 pub(crate) mod recovery;
@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 
 use crate::command::{LogEntry, LogId, Membership, Payload, Vote};
 use crate::error::OpenError;
+use crate::frame;
 use crate::history::Retention;
 use crate::keyring::Keyring;
 use crate::machine::{Applied, StateMachine};

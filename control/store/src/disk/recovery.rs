@@ -6,11 +6,11 @@ use std::path::Path;
 
 use super::checkpoint;
 use super::directory::{self, CHECKPOINTS, SEGMENTS};
-use super::frame::{self, Rest};
 use super::log::Record;
 use super::manifest::{self, Checkpoint, Manifest, Position};
 use crate::command::{LogEntry, Membership, Payload, Vote};
 use crate::error::{Damage, OpenError};
+use crate::frame::{self, Rest};
 use crate::history::Retention;
 use crate::keyring::Keyring;
 use crate::machine::StateMachine;

@@ -12,11 +12,11 @@ use super::directory::{CHECKPOINTS, SEGMENTS};
 use super::log::Record;
 use super::{Disk, Sizes, manifest};
 use crate::command::{Batch, Command, LogEntry, LogId, Membership, Payload, Vote};
+use crate::disk::offline;
 use crate::error::OpenError;
 use crate::history::Retention;
 use crate::machine::StateMachine;
 use crate::model::{Directory, Op, Txn};
-use crate::offline;
 
 mod damage;
 mod keys;

@@ -12,9 +12,10 @@ use tokio_util::sync::CancellationToken;
 use super::log::{self, Record};
 use super::pace::SyncPacer;
 use super::{Disk, DiskHealth, priority};
-use crate::command::{Batch, Command, OVERHEAD_BYTES, Payload};
+use crate::command::{Batch, Command, Payload};
 use crate::error::StoreError;
 use crate::machine::Applied;
+use crate::model::OVERHEAD_BYTES;
 use crate::proposal::{Budget, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Proposal, Responder};
 
 /// How often a replicated write that found the disk full is tried again.

@@ -9,13 +9,13 @@ use corten_grpc::tonic::Code;
 
 use super::connection::{self, BULK_TIMEOUT, Connection, request, within};
 use super::record::Cluster;
-use super::{EtcdOptions, Failure, PREFIX, PREFIX_END, translate, value};
-use crate::disk::directory;
+use super::{Failure, PREFIX, PREFIX_END, translate, value};
+use crate::disk::{directory, offline};
 use crate::error::OpenError;
 use crate::keyring::Keyring;
 use crate::machine::{StateMachine, unstamped};
 use crate::model::Directory;
-use crate::offline;
+use crate::options::EtcdOptions;
 
 /// etcd's default limits for a transaction are 128 operations and 1.5 MiB.
 const MAX_BATCH_OPS: usize = 128;

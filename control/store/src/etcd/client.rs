@@ -7,12 +7,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::EtcdOptions;
 use super::connection::{self, ATTEMPT_TIMEOUT, Connection, within};
 use super::record::Cluster;
 use crate::error::StoreError;
 use crate::keyring::Keyring;
 use crate::model::Revision;
+use crate::options::EtcdOptions;
 use crate::view::View;
 
 /// The state of the connection to etcd.

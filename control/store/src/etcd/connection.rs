@@ -19,8 +19,8 @@ use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use super::endpoint::Endpoint;
 use super::record;
+use crate::endpoint::Endpoint;
 
 /// Time for connecting or for a small read, after which the next member is tried.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);

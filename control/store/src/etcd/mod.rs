@@ -6,7 +6,6 @@
 mod bootstrap;
 mod client;
 mod connection;
-mod endpoint;
 mod leases;
 mod mirror;
 mod record;
@@ -18,7 +17,6 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use corten_grpc::tonic::{Response, Status};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -28,17 +26,18 @@ use tokio::time::{Instant, timeout_at};
 use self::bootstrap::Bootstrap;
 use self::client::{Client, Link};
 use self::connection::Connection;
-pub use self::endpoint::Endpoint;
 use self::mirror::Mirror;
 use self::record::Cluster;
 use crate::barrier::ReadBarrier;
 use crate::command::Command;
 use crate::disk::directory;
+use crate::endpoint::Endpoint;
 use crate::error::{OpenError, StoreError};
 use crate::keyring::Keyring;
 use crate::machine::{Applied, Reply, StateMachine};
 use crate::members::Role;
-use crate::model::{Directory, LeaseId, Options};
+use crate::model::LeaseId;
+use crate::options::{EtcdOptions, Options};
 use crate::proposal::REQUEST_TIMEOUT;
 use crate::view::{Inner, View};
 
@@ -49,19 +48,6 @@ const PREFIX_END: &[u8] = b"/registry0";
 const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MIN_COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How to reach an external etcd cluster.
-#[derive(Clone, Debug)]
-pub struct EtcdOptions {
-    /// Its members.
-    pub endpoints: Vec<Endpoint>,
-    /// The configuration for `https` endpoints, with ALPN `h2`.
-    pub tls: Option<Arc<rustls::ClientConfig>>,
-    /// The key file, which all servers share, and the directory of a built-in store to import.
-    pub directory: Directory,
-    /// The values of keys with this prefix are encrypted.
-    pub encrypted_prefix: Bytes,
-}
 
 /// A store in an external etcd. Dropping it stops its tasks.
 pub(crate) struct External {

@@ -12,8 +12,8 @@ const DEFAULT_PORT: u16 = 2379;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     is_tls: bool,
-    pub(super) host: ServerName<'static>,
-    pub(super) port: u16,
+    pub(crate) host: ServerName<'static>,
+    pub(crate) port: u16,
 }
 
 impl Endpoint {
@@ -30,7 +30,7 @@ impl Endpoint {
     }
 
     /// Returns `HOST:PORT`.
-    pub(super) fn authority(&self) -> String {
+    pub(crate) fn authority(&self) -> String {
         match (self.host.to_str(), self.port) {
             (host, port) if host.contains(':') => format!("[{host}]:{port}"),
             (host, port) => format!("{host}:{port}"),

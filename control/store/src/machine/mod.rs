@@ -2,6 +2,8 @@
 //!
 //! Architecture invariant: `apply` reads no clock and no randomness; the proposer puts both into the entry.
 
+mod script;
+
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
@@ -9,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::command::{Command, LogId, Membership};
 use crate::error::StoreError;
-use crate::model::{Entry, Event, LeaseId, Op, Outcome, Revision, Txn};
+use crate::model::{Entry, Event, Keys, LeaseId, Op, Outcome, Revision, Txn};
 use crate::script::ScriptResult;
 
 /// The least by which a restore raises the revision, in case the clock is wrong.
@@ -17,9 +19,6 @@ const MIN_REVISION_JUMP: Revision = 1_000_000_000;
 
 /// Holds the [epoch](StateMachine::epoch) in decimal. As a key, it is replicated and imported into etcd like all data.
 const EPOCH_KEY: &[u8] = b"/registry/corten/epoch";
-
-/// Keys and their entries at one revision.
-pub(crate) type Keys = OrdMap<Bytes, Entry>;
 
 /// The whole state. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -300,6 +299,19 @@ mod tests {
         assert_eq!(machine.keys.keys().collect::<Vec<_>>(), [&b"b"[..], &b"c"[..]]);
         let (result, events) = apply(&mut machine, txn(vec![], vec![put("e", "1", 0), put("d", "1", 7)]));
         assert!(matches!(result, Err(StoreError::LeaseNotFound(7))) && events.is_empty() && machine.keys.len() == 2);
+    }
+
+    #[test]
+    fn a_full_disk_accepts_only_deletions_and_small_updates() {
+        let put = |key: &'static str, size| {
+            let op = Op::Put { key: key.into(), value: Bytes::from(vec![0; size]), stamp: None, lease: 0 };
+            Command::Txn(Txn { compare: vec![], then: vec![op] })
+        };
+        let mut machine = StateMachine::default();
+        machine.execute(&put("old", 1), &mut Vec::new()).unwrap();
+        let delete = Command::Txn(Txn { compare: vec![], then: vec![Op::Delete { key: "old".into() }] });
+        let commands = [put("new", 1), put("old", 100_000), put("old", 10_000), delete, Command::Revoke { id: 1 }];
+        assert_eq!(commands.map(|command| command.needs_space(&machine.keys)), [true, true, false, false, false]);
     }
 
     #[test]
