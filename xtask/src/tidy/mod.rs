@@ -1,4 +1,4 @@
-//! `cargo xtask tidy`: checks the layering of the crates and of the API server's modules.
+//! `cargo xtask tidy`: checks the layering of the crates, and of the modules in some of them.
 
 mod crates;
 mod modules;
@@ -12,17 +12,19 @@ use anyhow::{Context, Result, ensure};
 use crate::metadata::{packages, rust_files};
 use crate::run::step;
 
-/// The crate whose top-level modules are layered.
-const LAYERED_CRATE: &str = "corten-apiserver";
+/// The crates whose top-level modules are layered.
+const LAYERED_CRATES: &[&str] = &["corten-apiserver", "corten-store"];
 
 /// Fails if a crate or module depends on one that it may not use.
 pub(crate) fn check() -> Result<()> {
     step("tidy");
     let packages = packages()?;
-    let layered = packages.iter().find(|package| package.name == LAYERED_CRATE);
-    let layered = layered.with_context(|| format!("{LAYERED_CRATE} is not in the workspace"))?;
     let mut violations = crates::violations(&packages);
-    violations.extend(module_violations(&layered.directory.join("src"))?);
+    for name in LAYERED_CRATES {
+        let layered = packages.iter().find(|package| package.name == *name);
+        let layered = layered.with_context(|| format!("{name} is not in the workspace"))?;
+        violations.extend(module_violations(&layered.directory.join("src"))?);
+    }
     ensure!(violations.is_empty(), "the layering is broken:\n  {}", violations.join("\n  "));
     Ok(())
 }
