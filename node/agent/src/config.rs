@@ -6,16 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::api::core::v1::Service;
+use corten_api::api::core::v1::{Pod, Service};
 use corten_base::{Clock, Random};
 use corten_client::Informer;
 use serde_json::{Value, json};
 
-use crate::node::machine::Machine;
+use crate::machine::Machine;
 use crate::ports::{Images, Network, Runtime};
 use crate::settings::{CpuPolicy, NodeSettings, Reserved, Threshold};
-use crate::shutdown::ShutdownGracePeriod;
-use crate::static_pods::Manifests;
 
 /// The agent's identity, directories, settings and port implementations.
 pub struct Config {
@@ -71,6 +69,27 @@ pub struct Config {
     pub recreate_node: bool,
     /// Pod grace periods for graceful node shutdown; see [`Agent::shut_down`](crate::Agent::shut_down).
     pub shutdown: Vec<ShutdownGracePeriod>,
+}
+
+/// Shutdown grace period for the pods from this priority up to that of the next entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShutdownGracePeriod {
+    /// Minimum priority.
+    pub priority: i32,
+    /// Time for the whole group.
+    pub time: Duration,
+}
+
+/// Decodes a manifest as the API server would. Returns the defaulted pod and any warnings.
+pub type Reader = dyn Fn(&[u8]) -> Result<(Pod, Vec<String>), String> + Send + Sync;
+
+/// The manifests of a node's static pods.
+#[derive(Clone)]
+pub struct Manifests {
+    /// Directory with one YAML or JSON pod manifest per file. It need not exist.
+    pub dir: PathBuf,
+    /// Manifest decoder.
+    pub read: Arc<Reader>,
 }
 
 /// Versions in `status.nodeInfo`.

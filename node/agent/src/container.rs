@@ -1,5 +1,6 @@
 //! Builds the runtime's sandbox and container specs from a pod spec and an image.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -9,18 +10,15 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Container, Pod};
 use corten_base::blocking;
 
+use crate::api_pod::containers;
 use crate::devices::RunOptions;
 use crate::env::{EnvInputs, config_error, environment, expand};
-use crate::files;
 use crate::node_info::NodeInfo;
-use crate::pods::images::ContainerImages;
-use crate::pods::model::containers;
-use crate::pods::{signals, sysctls};
 use crate::ports::{ContainerSpec, Image, PodSpec, PortError};
-use crate::resources;
 use crate::security::{Security, is_privileged};
 use crate::sources::PodSources;
 use crate::volumes::PodVolumes;
+use crate::{cgroup_settings, files, resources, signals, sysctls};
 
 /// How long to wait for a volume's backing server before the container start is postponed.
 const VOLUME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,10 +43,19 @@ pub(crate) fn pod_spec(pod: &Pod, node: &NodeInfo) -> Result<PodSpec, PortError>
         user_namespace: spec.and_then(|spec| spec.host_users) == Some(false),
         privileged: spec.is_some_and(|spec| containers(spec).any(|(_, container)| is_privileged(&container))),
         handler: String::new(),
-        resources: resources::new_pod(pod, node),
+        resources: cgroup_settings::new_pod(pod, node),
         qos: resources::qos(pod).to_owned(),
-        grace: spec.map_or(Duration::ZERO, crate::pods::grace_of),
+        grace: spec.map_or(Duration::ZERO, crate::api_pod::grace_of),
     })
+}
+
+/// The images of a container, all present on the node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ContainerImages {
+    /// The container image.
+    pub(crate) image: Image,
+    /// Image IDs of its image volumes, by volume name.
+    pub(crate) volumes: BTreeMap<String, String>,
 }
 
 /// Inputs for starting a container.
@@ -129,7 +136,7 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         seccomp: security.seccomp,
         app_armor: security.app_armor,
         unmasked: security.unmasked,
-        resources: resources::new_container(pod, container, volumes.node()),
+        resources: cgroup_settings::new_container(pod, container, volumes.node()),
         log_path,
         tty,
         stdin: container.stdin == Some(true),
@@ -173,7 +180,7 @@ mod tests {
         );
         let informers = Informers::new(api.client(), CancellationToken::new());
         let sources = Sources::new(&informers, informers.get(), "n1");
-        let node = Arc::new(testing::node());
+        let node = Arc::new(NodeInfo::example());
         let recorder = corten_client::Recorder::new(api.client(), "kubelet", None);
         let volumes = Volumes::new(
             dir.path(),

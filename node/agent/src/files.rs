@@ -273,7 +273,7 @@ mod tests {
         let check = |mut spec: Value, expect: &Expect| {
             spec["containers"] = json!([]);
             let pod = pod(&spec);
-            let name = host_name(&pod, &testing::node()).expect("a name");
+            let name = host_name(&pod, &NodeInfo::example()).expect("a name");
             let ips = ["10.42.0.5".parse().expect("an address")];
             expect.assert_eq(&hosts(&pod, &name, &ips, "127.0.0.1 localhost"));
         };
@@ -310,7 +310,7 @@ mod tests {
     fn host_names() {
         let check = |mut spec: Value, expected: Result<&str, &str>| {
             spec["containers"] = json!([]);
-            let name = host_name(&pod(&spec), &testing::node()).map(|name| name.hostname);
+            let name = host_name(&pod(&spec), &NodeInfo::example()).map(|name| name.hostname);
             assert_eq!(name.as_deref().map_err(|error| error.get(..24).unwrap_or(error)), expected, "{spec}");
         };
         check(json!({}), Ok("web-1"));
@@ -330,7 +330,7 @@ mod tests {
         const HOST_CONF: &str = "# by hand\nnameserver 192.0.2.53\nsearch corp.example. .\noptions rotate\n";
         let check = |mut spec: Value, expect: &Expect| {
             spec["containers"] = json!([]);
-            expect.assert_eq(&resolv_conf(&pod(&spec), &testing::node(), HOST_CONF).0);
+            expect.assert_eq(&resolv_conf(&pod(&spec), &NodeInfo::example(), HOST_CONF).0);
         };
         check(
             json!({}),
@@ -389,10 +389,10 @@ mod tests {
             ("search a b\ndomain lan. x\r\nnameserver 192.0.2.1", "search lan\nnameserver 192.0.2.1\n"),
             ("domain lan\nsearch a . b # c\nnameserver 192.0.2.1", "search a b\nnameserver 192.0.2.1\n"),
         ] {
-            assert_eq!(resolv_conf(&default, &testing::node(), host), (expected.to_owned(), Vec::new()), "{host}");
+            assert_eq!(resolv_conf(&default, &NodeInfo::example(), host), (expected.to_owned(), Vec::new()), "{host}");
         }
         let on_host = pod(&json!({"containers": [], "hostNetwork": true}));
-        assert_eq!(resolv_conf(&on_host, &testing::node(), "nameserver 127.0.0.53").0, "nameserver 127.0.0.53\n");
+        assert_eq!(resolv_conf(&on_host, &NodeInfo::example(), "nameserver 127.0.0.53").0, "nameserver 127.0.0.53\n");
     }
 
     #[test]
@@ -403,7 +403,7 @@ mod tests {
         searches.push("c".repeat(17));
         let config = json!({"nameservers": ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"], "searches": searches});
         let pod = pod(&json!({"containers": [], "dnsPolicy": "None", "dnsConfig": config}));
-        let (text, warnings) = resolv_conf(&pod, &testing::node(), "");
+        let (text, warnings) = resolv_conf(&pod, &NodeInfo::example(), "");
         let servers = "nameserver 10.0.0.1\nnameserver 10.0.0.2\nnameserver 10.0.0.3\n";
         assert_eq!(text, format!("search {kept}\n{servers}"));
         let [servers, searches] = &warnings[..] else { panic!("{warnings:?}") };

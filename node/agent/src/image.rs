@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::pods::signals;
 use crate::ports::{Image, PortError};
+use crate::signals;
 
 /// `PATH` if neither the image nor the pod sets it.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -6,40 +6,70 @@
 //! Architecture invariant: the agent never uses the kernel's container, image or network facilities directly; it calls
 //! the traits in [`ports`], which `bin/corten` and the tests implement. Nothing here imports the runtime, image or
 //! network crates.
+//!
+//! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier
+//! groups. `cargo xtask tidy` checks this.
 
+// Types and helpers that depend on nothing else.
+mod allocatable;
+mod allocation_error;
+mod api_pod;
+mod beneath;
 mod checkpoint;
-mod config;
-mod container;
-mod cpus;
-mod devices;
+mod cpu_set;
 mod dir_watch;
-mod env;
-mod eviction;
-mod files;
-mod image;
-mod lookup;
-mod memory_qos;
-mod metrics;
-mod metrics_history;
-mod node;
-mod node_info;
-mod plugins;
-mod pod_logs;
-mod pods;
 pub mod ports;
-mod probes;
-mod resources;
-mod security;
-mod serve;
-pub mod settings;
-mod shutdown;
-mod sources;
-mod static_pods;
-mod stats;
-mod suspend;
+mod signals;
 #[cfg(test)]
 mod testing;
+
+mod image;
+mod machine;
+mod metrics;
+mod plugins;
+mod resources;
+mod sources;
+mod sysctls;
+
+mod memory_qos;
+
+// Configuration.
+pub mod settings;
+
+mod config;
+
+mod node_info;
+mod pod_logs;
+
+// The parts of a pod.
+mod cgroup_settings;
+mod env;
+mod files;
+
+mod probes;
+mod security;
 mod volumes;
+
+// The view of the node's pods, and the managers that read it.
+mod lookup;
+
+mod cpus;
+mod shutdown;
+mod stats;
+mod suspend;
+
+mod devices;
+mod eviction;
+mod metrics_history;
+
+mod container;
+mod node;
+mod serve;
+
+mod static_pods;
+
+// The pod workers, which use all of the above.
+mod pods;
 
 use std::sync::Arc;
 
@@ -51,17 +81,16 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use config::{Config, Versions, log_root};
-pub use lookup::{ContainerKind, ContainerView, Lookup, PodView};
-pub use node::machine::{Machine, Processor};
+pub use api_pod::ContainerKind;
+pub use config::{Config, Manifests, Reader, ShutdownGracePeriod, Versions, log_root};
+pub use lookup::{ContainerView, Lookup, PodView};
+pub use machine::{Machine, Processor};
 pub use pod_logs::remove_pod_logs;
 pub use pods::pull_records::pulled_images;
-pub use pods::sysctls::sysctl_pattern;
 pub use serve::spdy::client::remote_session;
-pub use serve::{ListDockerContainers, RedeemToken, SHARED_IMAGES_PATH};
-pub use shutdown::ShutdownGracePeriod;
-pub use static_pods::{Manifests, Reader};
+pub use serve::{ExtraMetrics, ListDockerContainers, RedeemToken, SHARED_IMAGES_PATH};
 pub use stats::disk::disk_usage;
+pub use sysctls::sysctl_pattern;
 
 use cpus::CpuManager;
 use devices::{DeviceManager, PodResourcesService};
@@ -77,9 +106,6 @@ use static_pods::{Mirrors, StaticPods};
 use stats::Stats;
 use suspend::Suspension;
 use volumes::{LocalPathCleaner, Volumes};
-
-/// Returns the metrics of another component, in the Prometheus text format.
-pub type ExtraMetrics = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
 
 /// One node's agent.
 pub struct Agent {

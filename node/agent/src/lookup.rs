@@ -12,6 +12,7 @@ use corten_base::Timestamp;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use crate::api_pod::ContainerKind;
 use crate::metrics::Metrics;
 use crate::ports::Runtime;
 use crate::probes::ProbeMetrics;
@@ -43,19 +44,6 @@ pub struct PodView {
     pub ips: Vec<IpAddr>,
     /// Every container of the spec: init containers first, then containers, then ephemeral ones, in the spec's order.
     pub containers: Vec<ContainerView>,
-}
-
-/// Which list of the spec a container is from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ContainerKind {
-    /// Runs to completion before the next.
-    Init,
-    /// Init container with `restartPolicy: Always`: keeps running beside the others.
-    Sidecar,
-    /// One of `spec.containers`.
-    Main,
-    /// Debug container added to a running pod (`kubectl debug`).
-    Ephemeral,
 }
 
 /// A container of a pod at one moment.

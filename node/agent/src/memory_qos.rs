@@ -4,7 +4,7 @@
 
 use corten_api::api::core::v1::{Container, Pod};
 
-use crate::node::machine::Machine;
+use crate::machine::Machine;
 use crate::ports::Resources;
 use crate::resources::{amounts_of, qos, requested};
 

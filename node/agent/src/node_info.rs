@@ -1,9 +1,9 @@
 //! Node properties that affect pods.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use crate::allocatable::Allocatable;
 use crate::config::Config;
 use crate::memory_qos::MemoryQos;
 
@@ -36,21 +36,6 @@ pub(crate) struct NodeInfo {
     pub(crate) unsafe_sysctls: Vec<String>,
 }
 
-/// Node allocatable: the resources available to all pods together.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Allocatable {
-    /// Maximum number of pods.
-    pub(crate) pods: i64,
-    /// Millicores.
-    pub(crate) cpu_millis: i64,
-    /// Bytes.
-    pub(crate) memory_bytes: i64,
-    /// Bytes.
-    pub(crate) ephemeral_bytes: i64,
-    /// Bytes of huge pages by page size, such as `2Mi`.
-    pub(crate) huge_pages: BTreeMap<String, i64>,
-}
-
 impl NodeInfo {
     /// Combines the configuration with the measured capacity.
     pub(crate) fn new(config: &Config, allocatable: Allocatable, memory_capacity: i64) -> Self {
@@ -68,6 +53,31 @@ impl NodeInfo {
             seccomp_dir: config.data_dir.join("seccomp"),
             app_armor: config.machine.app_armor,
             unsafe_sysctls: config.unsafe_sysctls.clone(),
+        }
+    }
+
+    /// A node with two CPUs, 4 GiB of memory and 10 GiB of disk.
+    #[cfg(test)]
+    pub(crate) fn example() -> Self {
+        Self {
+            hostname: "n1".to_owned(),
+            ips: vec!["192.0.2.1".parse().expect("an address")],
+            allocatable: Allocatable {
+                pods: 110,
+                cpu_millis: 2000,
+                memory_bytes: 4 << 30,
+                ephemeral_bytes: 10 << 30,
+                huge_pages: std::collections::BTreeMap::new(),
+            },
+            memory_capacity: 4 << 30,
+            memory_qos: MemoryQos::default(),
+            pod_max_pids: None,
+            cluster_dns: vec!["10.43.0.10".parse().expect("an address")],
+            cluster_domain: "cluster.local".to_owned(),
+            resolv_conf: "/dev/null".into(),
+            seccomp_dir: "/data/seccomp".into(),
+            app_armor: false,
+            unsafe_sysctls: Vec::new(),
         }
     }
 }

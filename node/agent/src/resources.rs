@@ -8,7 +8,6 @@ use corten_api::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 
-use crate::node_info::NodeInfo;
 use crate::ports::Resources;
 
 /// Prefix of huge page resource names; the page size follows.
@@ -61,35 +60,6 @@ pub(crate) fn qos(pod: &Pod) -> &'static str {
     } else {
         "Burstable"
     }
-}
-
-/// Returns the cgroup settings of a new container, including the immutable ones.
-pub(crate) fn new_container(pod: &Pod, container: &Container, node: &NodeInfo) -> Resources {
-    let limits = requests_and_limits(container.resources.as_ref()).1;
-    let huge_pages = huge_pages(node, |name| amount(limits, name));
-    Resources { huge_pages, ..container_with_qos(pod, container, node) }
-}
-
-/// Returns a container's cgroup limits with memory QoS applied.
-pub(crate) fn container_with_qos(pod: &Pod, container: &Container, node: &NodeInfo) -> Resources {
-    node.memory_qos.apply(self::container(container), pod, container, node.allocatable.memory_bytes)
-}
-
-/// Returns the cgroup settings of a new pod, including the immutable ones.
-pub(crate) fn new_pod(pod: &Pod, node: &NodeInfo) -> Resources {
-    let huge_pages = huge_pages(node, |name| requested(pod, name));
-    Resources { pids_limit: node.pod_max_pids, huge_pages, ..node.memory_qos.apply_to_pod(self::pod(pod), pod) }
-}
-
-/// Returns a limit for each huge page size that the node has; sizes not requested are limited to 0.
-fn huge_pages(node: &NodeInfo, amount_of: impl Fn(&str) -> Quantity) -> Vec<(String, u64)> {
-    let sizes = node.allocatable.huge_pages.iter().filter(|(_, bytes)| **bytes > 0).map(|(size, _)| size);
-    let limit = |size: &String| {
-        let bytes = u64::try_from(amount_of(&format!("{HUGE_PAGES}{size}")).units()).unwrap_or(0);
-        // The kernel writes 2MB for 2Mi.
-        (format!("{}B", size.trim_end_matches('i')), bytes)
-    };
-    sizes.map(limit).collect()
 }
 
 /// Limits of a container's cgroup.
@@ -305,22 +275,6 @@ mod tests {
             main shares=5 quota=1000 memory=10485760 oom=-997
         "]],
         );
-    }
-
-    #[test]
-    fn huge_pages_are_limited_to_the_request() {
-        let mut node = crate::testing::node();
-        let amounts = json!({"cpu": "1", "memory": "1Mi", "hugepages-2Mi": "4Mi"});
-        let spec = json!({"containers": [named("a", amounts.clone(), amounts), {"name": "b"}]});
-        let pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
-        let containers = &pod.spec.as_ref().expect("a spec").containers;
-        assert!(new_pod(&pod, &node).huge_pages.is_empty(), "the machine has none");
-        let sizes = [("1Gi", 1 << 30), ("2Mi", 64 << 20), ("64Ki", 0)];
-        node.allocatable.huge_pages = sizes.map(|(size, bytes)| (size.to_owned(), bytes)).into();
-        let limits = |bytes| vec![("1GB".to_owned(), 0), ("2MB".to_owned(), bytes)];
-        assert_eq!(new_pod(&pod, &node).huge_pages, limits(4 << 20));
-        assert_eq!(new_container(&pod, &containers[0], &node).huge_pages, limits(4 << 20));
-        assert_eq!(new_container(&pod, &containers[1], &node).huge_pages, limits(0));
     }
 
     #[test]

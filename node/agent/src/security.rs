@@ -164,7 +164,7 @@ mod tests {
         }));
         let image = Image { user: image_user.to_owned(), ..Image::default() };
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
-        let shown = match Security::resolve(&pod, container, &image, &testing::node()) {
+        let shown = match Security::resolve(&pod, container, &image, &NodeInfo::example()) {
             Ok(security) => {
                 let User { name, uid, gid, groups, strict } = security.user;
                 let Security { cap_add, cap_drop, privileged, read_only_root, seccomp, unmasked, .. } = security;

@@ -9,20 +9,12 @@ use corten_api::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::api_pod::{grace_of, is_terminal};
+use crate::config::ShutdownGracePeriod;
 use crate::lookup::{Lookup, PodView};
-use crate::pods::{grace_of, is_terminal};
 
 /// How long to wait for the final pod statuses to reach the API server.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Shutdown grace period for the pods from this priority up to that of the next entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShutdownGracePeriod {
-    /// Minimum priority.
-    pub priority: i32,
-    /// Time for the whole group.
-    pub time: Duration,
-}
 
 /// Grace periods of the pods to terminate, by UID.
 pub(crate) type GracePeriods = BTreeMap<String, Duration>;

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::pods::model::containers;
+use crate::api_pod::containers;
 
 /// Timeout for the initial fetch of an object.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,8 +9,8 @@ use corten_api::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use crate::api_pod::grace_of;
 use crate::lookup::Lookup;
-use crate::pods::grace_of;
 
 /// Highest priority of each stage. Critical pods stop last, because others may need them (storage drivers, for
 /// example).

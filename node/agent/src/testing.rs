@@ -1,4 +1,4 @@
-//! Shared test helpers: pods from JSON, a node and a minimal fake API server.
+//! Shared test helpers: pods from JSON and a minimal fake API server.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -16,36 +16,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
-use crate::memory_qos::MemoryQos;
-use crate::node_info::{Allocatable, NodeInfo};
-
 /// A pod from JSON.
 pub(crate) fn pod(value: Value) -> Pod {
     serde_json::from_value(value).expect("a pod")
-}
-
-/// A node with two CPUs, 4 GiB of memory and 10 GiB of disk.
-pub(crate) fn node() -> NodeInfo {
-    NodeInfo {
-        hostname: "n1".to_owned(),
-        ips: vec!["192.0.2.1".parse().expect("an address")],
-        allocatable: Allocatable {
-            pods: 110,
-            cpu_millis: 2000,
-            memory_bytes: 4 << 30,
-            ephemeral_bytes: 10 << 30,
-            huge_pages: BTreeMap::new(),
-        },
-        memory_capacity: 4 << 30,
-        memory_qos: MemoryQos::default(),
-        pod_max_pids: None,
-        cluster_dns: vec!["10.43.0.10".parse().expect("an address")],
-        cluster_domain: "cluster.local".to_owned(),
-        resolv_conf: "/dev/null".into(),
-        seccomp_dir: "/data/seccomp".into(),
-        app_armor: false,
-        unsafe_sysctls: Vec::new(),
-    }
 }
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;

@@ -4,27 +4,25 @@
 //! are updated. Under the `none` policy, the file indicates that an earlier agent used the static policy.
 
 mod pool;
-mod set;
 
 use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
 use corten_api::api::core::v1::Pod;
-use corten_api::quantity::Quantity;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
+use crate::allocation_error::AllocationError;
+use crate::api_pod::container_named;
 use crate::checkpoint::Checkpoint;
-use crate::devices::AllocationError;
+use crate::cpu_set::CpuSet;
 use crate::lookup::Lookup;
-use crate::node::machine::Processor;
-use crate::pods::model::container_named;
+use crate::machine::Processor;
 use crate::ports::Resources;
 use crate::resources;
 use crate::settings::{CpuPolicy, NodeSettings};
 use pool::{Assignment, Pool, exclusive_count};
-pub use set::CpuSet;
 
 /// Retry interval for failed cpuset updates, as upstream.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -200,15 +198,4 @@ async fn update_limits(lookup: &Lookup, uid: &str, container: Option<&str>, limi
         tracing::warn!(pod = uid, container, cpus, %error, "cannot update cpuset");
     }
     result.is_ok()
-}
-
-/// Validates that the static policy has reserved CPUs, so that the shared pool is never empty.
-pub(crate) fn validate_policy(settings: &NodeSettings) -> Result<(), String> {
-    let has_reserved = settings.reserved("cpu") > Quantity::ZERO || !settings.reserved_cpus.0.is_empty();
-    if settings.cpu_policy == CpuPolicy::Static && !has_reserved {
-        return Err("the static CPU manager policy requires reserved CPUs: set --reserved-cpus, or reserve \
-                    cpu in --kube-reserved or --system-reserved"
-            .to_owned());
-    }
-    Ok(())
 }

@@ -11,10 +11,9 @@ use corten_api::api::core::v1::{Container, Pod};
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use super::set::CpuSet;
-use crate::lookup::ContainerKind;
-use crate::node::machine::Processor;
-use crate::pods::model::containers;
+use crate::api_pod::{ContainerKind, containers};
+use crate::cpu_set::CpuSet;
+use crate::machine::Processor;
 use crate::resources::{amount, qos};
 
 /// The exclusive CPUs of a container.

@@ -36,6 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::allocation_error::AllocationError;
 use crate::checkpoint::Checkpoint;
 use crate::plugins::{self, DEVICE_PLUGINS, Handler};
 use plugin::Plugin;
@@ -51,19 +52,6 @@ const REREGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Capacity and allocatable device count, by resource.
 pub(crate) type DeviceCounts = BTreeMap<String, (usize, usize)>;
-
-/// Why devices or exclusive CPUs cannot be allocated to a pod.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum AllocationError {
-    /// They are about to be released or registered; retry.
-    Transient,
-    /// Devices are unavailable.
-    Devices(String),
-    /// Previously allocated devices no longer exist on this node.
-    DevicesLost(String),
-    /// Not enough free CPUs.
-    Cpus(String),
-}
 
 /// The device manager of a node.
 pub(crate) struct DeviceManager {

@@ -18,11 +18,11 @@ use corten_grpc::tonic::{Request, Response, Status, async_trait};
 use kube::ResourceExt;
 
 use super::{DeviceManager, SOCKET};
-use crate::cpus::{CpuManager, CpuSet};
-use crate::lookup::{ContainerKind, Lookup};
+use crate::api_pod::{ContainerKind, containers, is_terminal};
+use crate::cpu_set::CpuSet;
+use crate::cpus::CpuManager;
+use crate::lookup::Lookup;
 use crate::plugins::POD_RESOURCES;
-use crate::pods::is_terminal;
-use crate::pods::model::containers;
 
 /// The PodResources gRPC service.
 pub(crate) struct PodResourcesService {

@@ -9,8 +9,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::run_options::RunOptions;
-use crate::lookup::ContainerKind;
-use crate::pods::model::containers;
+use crate::api_pod::{ContainerKind, containers};
 use crate::resources::amount;
 
 /// The devices of one resource allocated to a container.

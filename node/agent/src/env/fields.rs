@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use corten_api::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use corten_api::quantity::Quantity;
 
-use crate::node_info::{Allocatable, NodeInfo};
+use crate::allocatable::Allocatable;
+use crate::node_info::NodeInfo;
 use crate::resources::amount;
 
 /// Returns a pod field as text. `ips` are the pod's addresses.
@@ -138,7 +139,7 @@ mod tests {
             "spec": {"nodeName": "n1", "serviceAccountName": "sa", "containers": [{"name": "a", "resources": {
                 "requests": {"cpu": "250m", "memory": "1Mi"}, "limits": {"memory": "1500Ki"}}}]},
         }));
-        let node = testing::node();
+        let node = NodeInfo::example();
         let ips = ["10.42.0.5".parse().expect("an address"), "fd00::5".parse().expect("an address")];
         for (path, expected) in [
             ("metadata.name", "web"),

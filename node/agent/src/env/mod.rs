@@ -196,7 +196,7 @@ mod tests {
             // "tiger"
             &[json!({"metadata": {"name": "login"}, "data": {"password": "dGlnZXI="}})],
         );
-        let node = testing::node();
+        let node = NodeInfo::example();
         let ips = ["10.42.0.5".parse().expect("an address")];
         let files = Files::from([(("v".to_owned(), "a.env".to_owned()), "MODE='slow'".to_owned())]);
         let inputs = EnvInputs { pod: &pod, ips: &ips, node: &node, objects: &objects, services: &[], files: &files };

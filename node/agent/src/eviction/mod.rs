@@ -24,9 +24,9 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::api_pod::grace_of;
 use crate::config::Config;
 use crate::lookup::{Lookup, PodView};
-use crate::pods::grace_of;
 use crate::ports::{ContainerState, MachineUsage, PortError};
 use crate::settings::Resource;
 use crate::stats::Stats;

@@ -9,9 +9,9 @@ use corten_api::api::core::v1::{Container, Pod};
 use corten_api::quantity::Quantity;
 
 use super::thresholds::Shortage;
+use crate::api_pod::is_static_pod;
 use crate::resources::{amount, is_sidecar};
 use crate::settings::Resource;
-use crate::static_pods::is_static_pod;
 use crate::stats::{PodDiskUsage, PodStats};
 
 /// Minimum priority of cluster-critical pods.

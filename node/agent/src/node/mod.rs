@@ -1,6 +1,5 @@
 //! Node registration, lease renewal and status reporting.
 
-pub(crate) mod machine;
 pub(crate) mod object;
 
 use std::collections::BTreeMap;
@@ -21,8 +20,8 @@ use tokio::sync::{Notify, watch};
 use crate::config::Config;
 use crate::devices::DeviceCounts;
 use crate::eviction::Pressure;
+use crate::machine::Machine;
 use crate::shutdown::NodeShutdown;
-use machine::Machine;
 
 /// Lease duration and renewal, as upstream's defaults.
 const LEASE_SECONDS: i32 = 40;

@@ -11,11 +11,11 @@ use corten_api::meta::{ObjectMeta, Time};
 use corten_api::quantity::Quantity as Amount;
 use corten_base::Timestamp;
 
-use super::machine::Machine;
+use crate::allocatable::Allocatable;
 use crate::config::Config;
 use crate::devices::DeviceCounts;
 use crate::eviction::Pressure;
-use crate::node_info::Allocatable;
+use crate::machine::Machine;
 use crate::ports::{HANDLERS, Image};
 use crate::resources::HUGE_PAGES;
 use crate::volumes::local_path_dir;

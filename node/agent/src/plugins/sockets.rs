@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, openat};
 
 use super::{KUBELET_ROOT, permission_denied};
-use crate::volumes::open_beneath;
+use crate::beneath::open_beneath;
 
 /// Directory of registration sockets, under the data directory.
 pub(super) const REGISTRY: &str = "plugins_registry";

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{Pod, Taint};
 use corten_api::placement::tolerates;
 
-use super::model::containers;
-use super::sysctls;
+use crate::allocatable::Allocatable;
+use crate::api_pod::containers;
 use crate::eviction::{Pressure, is_critical};
-use crate::node_info::{Allocatable, NodeInfo};
-use crate::ports::AppArmor;
-use crate::ports::HostPort;
+use crate::node_info::NodeInfo;
+use crate::ports::{AppArmor, HostPort};
 use crate::resources::{HUGE_PAGES, qos, requested};
 use crate::security::app_armor;
+use crate::sysctls;
 
 /// Why a pod is rejected: a well-known reason and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,6 +166,11 @@ fn without_app_armor(pod: &Pod, node: &NodeInfo) -> Option<Rejection> {
     Some(Rejection { reason: "AppArmor".to_owned(), message })
 }
 
+fn forbidden_sysctl(pod: &Pod, node: &NodeInfo) -> Option<Rejection> {
+    let message = sysctls::violation(pod, &node.unsafe_sysctls)?;
+    Some(Rejection { reason: "SysctlForbidden".to_owned(), message })
+}
+
 /// Rejects a pod for another operating system.
 fn unsupported_os(pod: &Pod) -> Option<Rejection> {
     pod.spec.as_ref()?.os.as_ref().filter(|os| os.name != "linux")?;
@@ -176,7 +181,7 @@ fn unsupported_os(pod: &Pod) -> Option<Rejection> {
 /// Runs admission for a pod that has not started here. `others` are the admitted, non-terminal pods.
 pub(crate) fn rejection(pod: &Pod, others: &[Arc<Pod>], node: &NodeInfo, state: &NodeState) -> Option<Rejection> {
     let rejection = under_pressure(pod, state.pressure).or_else(|| without_app_armor(pod, node));
-    let rejection = rejection.or_else(|| sysctls::rejection(pod, &node.unsafe_sysctls)).or_else(|| unsupported_os(pod));
+    let rejection = rejection.or_else(|| forbidden_sysctl(pod, node)).or_else(|| unsupported_os(pod));
     if rejection.is_some() {
         return rejection;
     }
@@ -205,7 +210,7 @@ mod tests {
     #[test]
     fn conflicting_host_ports_are_rejected() {
         let other = [Arc::new(pod(json!({"containerPort": 80, "hostPort": 8080, "hostIP": "10.0.0.1"})))];
-        let node = crate::testing::node();
+        let node = NodeInfo::example();
         for (port, refused) in [
             (json!({"containerPort": 80, "hostPort": 8080}), true),
             (json!({"containerPort": 80, "hostPort": 8080, "hostIP": "10.0.0.1"}), true),
@@ -231,7 +236,7 @@ mod tests {
         let refused = |kind: &str, app_armor| {
             let profile = json!({"type": kind, "localhostProfile": "strict"});
             let container = json!({"name": "c", "securityContext": {"appArmorProfile": profile}});
-            let node = NodeInfo { app_armor, ..crate::testing::node() };
+            let node = NodeInfo { app_armor, ..NodeInfo::example() };
             let pod = crate::testing::pod(json!({"metadata": {}, "spec": {"containers": [container]}}));
             rejection(&pod, &[], &node, &NodeState::default()).map(|rejected| rejected.reason)
         };
@@ -243,14 +248,14 @@ mod tests {
     fn pod_for_another_operating_system_is_rejected() {
         for (os, expected) in [("windows", Some("PodOSNotSupported")), ("linux", None)] {
             let pod = crate::testing::pod(json!({"metadata": {}, "spec": {"os": {"name": os}, "containers": []}}));
-            let rejected = rejection(&pod, &[], &crate::testing::node(), &NodeState::default());
+            let rejected = rejection(&pod, &[], &NodeInfo::example(), &NodeState::default());
             assert_eq!(rejected.map(|rejected| rejected.reason).as_deref(), expected);
         }
     }
 
     #[test]
     fn a_pod_that_does_not_fit_is_rejected() {
-        let mut node = crate::testing::node();
+        let mut node = NodeInfo::example();
         node.allocatable.pods = 2;
         node.allocatable.huge_pages = [("2Mi".to_owned(), 4 << 20)].into();
         let state = NodeState { extended: [("example.com/seat".to_owned(), 3)].into(), ..NodeState::default() };
@@ -299,7 +304,7 @@ mod tests {
             pod_requesting(json!({"cpu": "1"})),
             with(json!({"priority": 2_000_000_000})),
         ];
-        let node = crate::testing::node();
+        let node = NodeInfo::example();
         let refused = |memory, disk, processes| {
             let state = NodeState { pressure: Pressure { memory, disk, processes }, ..NodeState::default() };
             pods.each_ref().map(|pod| rejection(pod, &[], &node, &state).is_some())
@@ -312,5 +317,13 @@ mod tests {
         let rejected = under_pressure(&pods[0], pressure).expect("refused");
         let message = "The node had condition: [MemoryPressure DiskPressure]. ";
         assert_eq!((rejected.reason.as_str(), rejected.message.as_str()), ("Evicted", message));
+    }
+
+    #[test]
+    fn a_forbidden_sysctl_rejects_the_pod() {
+        let context = json!({"sysctls": [{"name": "kernel.sem", "value": "1"}]});
+        let pod = crate::testing::pod(json!({"metadata": {}, "spec": {"containers": [], "securityContext": context}}));
+        let rejected = rejection(&pod, &[], &NodeInfo::example(), &NodeState::default());
+        assert_eq!(rejected.map(|rejection| rejection.reason).as_deref(), Some("SysctlForbidden"));
     }
 }

@@ -8,10 +8,10 @@ use corten_api::api::core::v1::{
 };
 use corten_base::Timestamp;
 
-use super::model::{ContainerSlot, Observed, Sandbox, TerminationInfo, containers, restarts_all};
+use super::model::{ContainerSlot, Observed, Sandbox, TerminationInfo, restarts_all};
 use super::status::{ALL_RESTARTING, CONTAINERS_STARTING};
 use super::worker::{SIGKILL, UNKNOWN_EXIT_CODE};
-use crate::lookup::ContainerKind;
+use crate::api_pod::{ContainerKind, containers};
 use crate::ports::{ContainerState, Exit, Identity, PodState};
 use crate::resources;
 

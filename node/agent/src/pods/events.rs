@@ -6,8 +6,7 @@ use corten_api::api::core::v1::{ObjectReference, Pod};
 use corten_base::Clock;
 use corten_client::{Recorder, reference};
 
-use crate::lookup::ContainerKind;
-use crate::pods::model::container_named;
+use crate::api_pod::{ContainerKind, container_named};
 
 /// Records events about a pod or one of its containers. Cheap to clone.
 #[derive(Clone)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, Pod};
 
+use crate::container::ContainerImages;
 use crate::pods::credentials::{Credential, PullSecrets, pull_secrets};
 use crate::pods::events::Events;
 use crate::pods::puller::{ImagePuller, Pulled};
@@ -20,15 +21,6 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Returns the next pull backoff.
 pub(crate) fn next_delay(before: Option<Duration>) -> Duration {
     before.map_or(INITIAL_BACKOFF, |delay| (delay * 2).min(MAX_BACKOFF))
-}
-
-/// The images of a container, all present on the node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ContainerImages {
-    /// The container image.
-    pub(crate) image: Image,
-    /// Image IDs of its image volumes, by volume name.
-    pub(crate) volumes: BTreeMap<String, String>,
 }
 
 /// Why an image is unavailable.

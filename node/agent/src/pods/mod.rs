@@ -19,9 +19,7 @@ pub(crate) mod pull_records;
 mod puller;
 mod resize;
 mod resize_allocations;
-pub(crate) mod signals;
 mod status;
-pub(crate) mod sysctls;
 mod termination;
 #[cfg(test)]
 mod tests;
@@ -44,6 +42,7 @@ use kube::ResourceExt;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use crate::api_pod::{is_static, is_static_pod, is_terminal};
 use crate::config::Config;
 use crate::cpus::CpuManager;
 use crate::devices::DeviceManager;
@@ -54,11 +53,10 @@ use crate::node_info::NodeInfo;
 use crate::ports::{PodState, RuntimeEvent};
 use crate::shutdown::NodeShutdown;
 use crate::sources::Sources;
-use crate::static_pods::{StaticPods, is_static, is_static_pod, mirrored_uid};
+use crate::static_pods::{StaticPods, mirrored_uid};
 use crate::suspend::Suspension;
 use crate::volumes::Volumes;
 use admission::{NodeState, Rejection};
-pub(crate) use plan::grace_of;
 pub(crate) use pull_records::PullRecords;
 pub(crate) use puller::ImagePuller;
 pub(crate) use resize_allocations::ResizeAllocations;
@@ -418,12 +416,6 @@ impl PodManager {
             let _ = worker.send(message);
         }
     }
-}
-
-/// Whether a pod is in a terminal phase and needs no resources.
-pub(crate) fn is_terminal(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
-    ["Succeeded", "Failed"].contains(&phase)
 }
 
 /// Lists the pods in the runtime by UID, retrying until it succeeds.

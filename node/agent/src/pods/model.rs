@@ -1,19 +1,17 @@
 //! A worker's observed state of its pod: the input to the planner.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use corten_api::api::core::v1::{
-    Container, ContainerRestartRule, EphemeralContainer, Pod, PodSpec, ResourceRequirements,
-};
+use corten_api::api::core::v1::{Container, ContainerRestartRule, Pod, ResourceRequirements};
 use corten_base::Timestamp;
 
 use super::admission::Rejection;
-use super::images::{ContainerImages, ImageFailure};
+use super::images::ImageFailure;
 use super::resize::{self, Resize};
-use crate::lookup::ContainerKind;
+use crate::api_pod::{ContainerKind, ListedContainer, containers};
+use crate::container::ContainerImages;
 use crate::ports::{ContainerState, Exit, Resources};
 
 /// Initial and maximum CrashLoopBackOff delay.
@@ -263,50 +261,6 @@ fn next_delay(before: Option<Duration>, ran: Duration) -> Duration {
         None => Duration::ZERO,
         Some(_) if ran >= BACKOFF_RESET => Duration::ZERO,
         Some(delay) => (delay * 2).clamp(INITIAL_BACKOFF, MAX_BACKOFF),
-    }
-}
-
-/// A container of the spec and which list it is from.
-pub(crate) type ListedContainer<'a> = (ContainerKind, Cow<'a, Container>);
-
-/// All containers: init containers first, ephemeral ones last, in the spec's order.
-pub(crate) fn containers(spec: &PodSpec) -> impl Iterator<Item = ListedContainer<'_>> {
-    let init = spec.init_containers.iter().flatten().map(|container| {
-        let sidecar = container.restart_policy.as_deref() == Some("Always");
-        (if sidecar { ContainerKind::Sidecar } else { ContainerKind::Init }, Cow::Borrowed(container))
-    });
-    let main = spec.containers.iter().map(|container| (ContainerKind::Main, Cow::Borrowed(container)));
-    let ephemeral = spec.ephemeral_containers.iter().flatten();
-    init.chain(main).chain(ephemeral.map(|container| (ContainerKind::Ephemeral, Cow::Owned(as_container(container)))))
-}
-
-/// The container of this name.
-pub(crate) fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<ListedContainer<'a>> {
-    containers(pod.spec.as_ref()?).find(|(_, container)| container.name == name)
-}
-
-/// Converts an ephemeral container, which has the same fields except those the API forbids: ports, probes, hooks,
-/// resources.
-fn as_container(ephemeral: &EphemeralContainer) -> Container {
-    let ephemeral = ephemeral.clone();
-    Container {
-        name: ephemeral.name,
-        image: ephemeral.image,
-        image_pull_policy: ephemeral.image_pull_policy,
-        command: ephemeral.command,
-        args: ephemeral.args,
-        working_dir: ephemeral.working_dir,
-        env: ephemeral.env,
-        env_from: ephemeral.env_from,
-        security_context: ephemeral.security_context,
-        stdin: ephemeral.stdin,
-        stdin_once: ephemeral.stdin_once,
-        tty: ephemeral.tty,
-        termination_message_path: ephemeral.termination_message_path,
-        termination_message_policy: ephemeral.termination_message_policy,
-        volume_devices: ephemeral.volume_devices,
-        volume_mounts: ephemeral.volume_mounts,
-        ..Container::default()
     }
 }
 

@@ -10,11 +10,10 @@ use corten_api::api::core::v1::{Container, Pod, PodSpec};
 use corten_base::Timestamp;
 
 use super::model::{
-    ContainerSlot, ImageState, ListedContainer, Observed, PostStart, Sandbox, StopStage, Stopping, containers,
-    final_exit, final_phase,
+    ContainerSlot, ImageState, Observed, PostStart, Sandbox, StopStage, Stopping, final_exit, final_phase,
 };
 use super::resize;
-use crate::lookup::ContainerKind;
+use crate::api_pod::{ContainerKind, ListedContainer, containers, grace_of};
 
 /// An action for the worker. Strings are container names from the spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,12 +91,6 @@ pub(crate) fn plan(pod: &Pod, observed: &Observed, now: Timestamp) -> Plan {
 pub(crate) fn deadline(spec: &PodSpec, observed: &Observed) -> Option<Timestamp> {
     let seconds = spec.active_deadline_seconds.filter(|_| !observed.deadline_exceeded && observed.stop.is_none())?;
     Some(observed.seen_at? + Duration::from_secs(seconds.unsigned_abs()))
-}
-
-/// Returns the pod's termination grace period.
-pub(crate) fn grace_of(spec: &PodSpec) -> Duration {
-    let seconds = spec.termination_grace_period_seconds.unwrap_or(30);
-    Duration::from_secs(u64::try_from(seconds).unwrap_or(1))
 }
 
 /// Advances the containers that are being stopped. If the `whole` pod is stopping, all preStop hooks run at once, but a

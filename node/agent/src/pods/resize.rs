@@ -13,8 +13,9 @@ use corten_base::Timestamp;
 use serde_json::json;
 
 use super::admission::{Shortage, shortage};
-use super::model::{ContainerSlot, Observed, containers};
-use crate::node_info::Allocatable;
+use super::model::{ContainerSlot, Observed};
+use crate::allocatable::Allocatable;
+use crate::api_pod::containers;
 use crate::resources::{self, amount};
 
 /// Resizable resources.
@@ -148,6 +149,7 @@ pub(crate) fn summary(pod: &Pod, error: Option<&str>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node_info::NodeInfo;
     use crate::testing;
 
     fn pod(name: &str, cpu: &str) -> Arc<Pod> {
@@ -160,7 +162,7 @@ mod tests {
 
     #[test]
     fn resize_is_accepted_deferred_or_infeasible() {
-        let node = testing::node().allocatable;
+        let node = NodeInfo::example().allocatable;
         let others = [pod("other", "1500m")];
         assert_eq!(check_fit(&pod("web", "500m"), &others, &node), Ok(()));
         let message = "Node didn't have enough resource: cpu, requested: 600, used: 1500, capacity: 2000";

@@ -10,9 +10,9 @@ use corten_api::api::core::v1::Pod;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
-use super::is_terminal;
 use super::resize::{check_fit, with_status_resources};
-use crate::node_info::Allocatable;
+use crate::allocatable::Allocatable;
+use crate::api_pod::is_terminal;
 
 /// Each pod with its latest allocated resources, by UID.
 #[derive(Default)]
@@ -54,6 +54,7 @@ fn with_allocations(allocated: &HashMap<String, Arc<Pod>>, pods: impl Iterator<I
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node_info::NodeInfo;
 
     #[test]
     fn capacity_is_not_allocated_twice() {
@@ -62,7 +63,7 @@ mod tests {
             let pod = serde_json::json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}});
             Arc::new(serde_json::from_value::<Pod>(pod).expect("a pod"))
         };
-        let node = crate::testing::node().allocatable;
+        let node = NodeInfo::example().allocatable;
         // According to the API, each has half of a CPU, out of two.
         let shown = || vec![pod("a", "500m"), pod("b", "500m")];
         let grants = ResizeAllocations::default();

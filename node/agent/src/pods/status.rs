@@ -11,12 +11,9 @@ use corten_api::api::core::v1::{
 use corten_api::meta::Time;
 use corten_base::Timestamp;
 
-use super::model::{
-    ContainerSlot, ImageState, ListedContainer, Observed, PostStart, Sandbox, TerminationInfo, containers, final_exit,
-    final_phase,
-};
+use super::model::{ContainerSlot, ImageState, Observed, PostStart, Sandbox, TerminationInfo, final_exit, final_phase};
 use super::resize;
-use crate::lookup::ContainerKind;
+use crate::api_pod::{ContainerKind, ListedContainer, containers};
 use crate::ports::{ContainerState, Exit, Identity};
 use crate::volumes::is_recursive;
 

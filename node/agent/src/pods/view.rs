@@ -5,7 +5,8 @@ use std::sync::Arc;
 use corten_api::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::model::{Observed, containers};
+use super::model::Observed;
+use crate::api_pod::{ListedContainer, containers};
 use crate::config::Config;
 use crate::lookup::{ContainerView, PodView};
 
@@ -28,7 +29,7 @@ pub(crate) fn view(pod: &Arc<Pod>, observed: &Observed, config: &Config) -> PodV
         };
         Some(reason.unwrap_or_else(|| "ContainerCreating".to_owned()))
     };
-    let container = |(kind, container): super::model::ListedContainer<'_>| {
+    let container = |(kind, container): ListedContainer<'_>| {
         let newest = observed.slots.get(&container.name).and_then(|slot| slot.newest.as_ref());
         ContainerView {
             name: container.name.clone(),

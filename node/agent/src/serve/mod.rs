@@ -32,6 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_base::{Clock, ConnectionLimiter};
 use corten_log_search::{Catalog, Searcher};
+use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -54,6 +55,9 @@ type HttpResponse = Response<Body>;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Returns the metrics of another component, in the Prometheus text format.
+pub type ExtraMetrics = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
+
 /// State shared by the request handlers.
 #[derive(Clone)]
 pub(crate) struct Node {
@@ -63,7 +67,7 @@ pub(crate) struct Node {
     pub(crate) stats: Arc<Stats>,
     /// `None` if the node has no Docker API.
     pub(crate) docker_containers: Option<ListDockerContainers>,
-    pub(crate) extra_metrics: Arc<std::sync::OnceLock<crate::ExtraMetrics>>,
+    pub(crate) extra_metrics: Arc<std::sync::OnceLock<ExtraMetrics>>,
     log_catalog: Arc<Catalog>,
     log_searcher: Arc<Searcher>,
     auth: Arc<WebhookAuth>,

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use corten_api::quantity::Quantity;
 
-pub use crate::cpus::CpuSet;
+use crate::allocatable::Allocatable;
+pub use crate::cpu_set::CpuSet;
+use crate::machine::Machine;
 pub use crate::memory_qos::MemoryQos;
-use crate::node::machine::Machine;
-use crate::node_info::Allocatable;
 use crate::ports::Resources;
 use crate::resources::shares;
 pub(crate) use eviction::Resource;
@@ -173,8 +173,19 @@ impl NodeSettings {
     /// # Errors
     /// A message that names the conflicting flags.
     pub fn check(&self) -> Result<(), String> {
-        crate::cpus::validate_policy(self)?;
+        self.check_cpu_policy()?;
         self.images.check()
+    }
+
+    /// Validates that the static policy has reserved CPUs, so that the shared pool is never empty.
+    fn check_cpu_policy(&self) -> Result<(), String> {
+        let has_reserved = self.reserved("cpu") > Quantity::ZERO || !self.reserved_cpus.0.is_empty();
+        if self.cpu_policy == CpuPolicy::Static && !has_reserved {
+            return Err("the static CPU manager policy requires reserved CPUs: set --reserved-cpus, or reserve \
+                        cpu in --kube-reserved or --system-reserved"
+                .to_owned());
+        }
+        Ok(())
     }
 }
 

@@ -16,8 +16,8 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 use tokio::sync::Notify;
 
 use super::StaticPods;
+use crate::api_pod::is_terminal;
 use crate::lookup::Lookup;
-use crate::pods::is_terminal;
 
 /// Annotation with the UID of the mirrored static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";

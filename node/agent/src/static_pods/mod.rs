@@ -18,11 +18,10 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Pod, Toleration};
 use corten_base::Timestamp;
 use corten_client::{Key, Recorder};
-use kube::ResourceExt;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use crate::config::Config;
+use crate::config::{Config, Reader};
 use crate::dir_watch::Watch;
 use crate::node;
 use manifest_dir::ManifestFile;
@@ -35,18 +34,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 const HASH_ANNOTATION: &str = "kubernetes.io/config.hash";
 const SOURCE_ANNOTATION: &str = "kubernetes.io/config.source";
 const SEEN_ANNOTATION: &str = "kubernetes.io/config.seen";
-
-/// Decodes a manifest as the API server would. Returns the defaulted pod and any warnings.
-pub type Reader = dyn Fn(&[u8]) -> Result<(Pod, Vec<String>), String> + Send + Sync;
-
-/// The manifests of a node's static pods.
-#[derive(Clone)]
-pub struct Manifests {
-    /// Directory with one YAML or JSON pod manifest per file. It need not exist.
-    pub dir: PathBuf,
-    /// Manifest decoder.
-    pub read: Arc<Reader>,
-}
 
 /// The static pods of this node.
 pub(crate) struct StaticPods {
@@ -192,22 +179,14 @@ fn manifest_uid(text: &[u8], file: &Path, node: &str) -> String {
     })
 }
 
-/// Returns whether `uid` belongs to a static pod. UIDs from the API server contain dashes.
-pub(crate) fn is_static(uid: &str) -> bool {
-    uid.len() == 32 && uid.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Returns whether `pod` is a static pod.
-pub(crate) fn is_static_pod(pod: &Pod) -> bool {
-    pod.uid().is_some_and(|uid| is_static(&uid))
-}
-
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use kube::ResourceExt;
     use serde_json::json;
 
     use super::*;
+    use crate::api_pod::is_static;
 
     fn reader(text: &[u8]) -> Result<(Pod, Vec<String>), String> {
         let text = String::from_utf8_lossy(text).into_owned();

@@ -7,7 +7,8 @@ use corten_base::Timestamp;
 use serde_json::json;
 
 use super::*;
-use crate::lookup::{ContainerKind, ContainerView};
+use crate::api_pod::ContainerKind;
+use crate::lookup::ContainerView;
 use crate::ports::{FileSystem, Interface};
 use crate::testing::pod;
 

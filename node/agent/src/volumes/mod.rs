@@ -59,16 +59,14 @@ pub(crate) use error::VolumeError;
 pub(crate) use local::root_dir as local_path_dir;
 pub(crate) use local_cleanup::LocalPathCleaner;
 pub(crate) use mounts::is_recursive;
-pub(crate) use sub_path::open_beneath;
 
+use crate::api_pod::{containers, is_static_pod};
 use crate::env::config_error;
 use crate::files::PodFiles;
 use crate::node_info::NodeInfo;
 use crate::plugins;
-use crate::pods::model::containers;
 use crate::ports::PortError;
 use crate::sources::{PodSources, Sources, claim_of};
-use crate::static_pods::is_static_pod;
 use csi::CsiVolume;
 use operations::{PendingOperations, Step};
 use payload::{Owner, Payload};

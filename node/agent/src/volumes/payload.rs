@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use corten_api::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret};
 
+use crate::allocatable::Allocatable;
 use crate::env::fields;
-use crate::node_info::Allocatable;
 use crate::sources::Objects;
 
 /// Default file mode.

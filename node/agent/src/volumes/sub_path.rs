@@ -5,14 +5,15 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat, openat2};
+use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, mkdirat, openat};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
 
 use super::tree;
+use crate::beneath::open_beneath;
 
 /// Returns the directory of a pod's subPath bind mounts.
 pub(super) fn bind_dir(pod_dir: &Path) -> PathBuf {
@@ -40,19 +41,6 @@ pub(crate) fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
         dir = open_beneath(&root, &prefix)?;
     }
     Ok(dir)
-}
-
-/// Opens a path below `root` as an `O_PATH` descriptor. Symlinks cannot escape `root`.
-pub(crate) fn open_beneath(root: &OwnedFd, path: impl AsRef<Path>) -> Result<OwnedFd, Errno> {
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    // The kernel returns EAGAIN if a concurrent rename races with the lookup.
-    for _ in 0..8 {
-        match openat2(root.as_fd(), path.as_ref(), OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve) {
-            Err(Errno::AGAIN) => {}
-            result => return result,
-        }
-    }
-    Err(Errno::AGAIN)
 }
 
 /// Reads a small text file from a volume; `None` if it does not exist. Rejects anything but a regular file, so that a

@@ -36,7 +36,7 @@ fn fixture() -> Fixture {
     let dir = tempfile::tempdir().expect("a directory");
     let informers = Informers::new(api.client(), CancellationToken::new());
     let sources = Sources::new(&informers, informers.get(), "n1");
-    let node = Arc::new(testing::node());
+    let node = Arc::new(NodeInfo::example());
     let recorder = Recorder::new(api.client(), "kubelet", None);
     let volumes = Volumes::new(dir.path(), node, sources, recorder, Clock::system(), Random::seeded(1));
     Fixture { api, volumes, dir }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::super::admission::Rejection;
 use super::super::images::next_delay;
-use super::super::is_terminal;
 use super::super::model::{ContainerSlot, Sandbox, final_phase};
 use super::Worker;
-use crate::devices::AllocationError;
+use crate::allocation_error::AllocationError;
+use crate::api_pod::is_terminal;
 
 /// Retry interval for resources that are about to be released.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use kube::ResourceExt;
 
 use super::{SIGKILL, UNKNOWN_EXIT_CODE, Worker};
+use crate::api_pod::{ContainerKind, container_named, containers};
 use crate::files;
-use crate::lookup::ContainerKind;
 use crate::pods::adopt::adopt_missed;
-use crate::pods::model::{ContainerSlot, Sandbox, container_named, containers, restarts_all};
+use crate::pods::model::{ContainerSlot, Sandbox, restarts_all};
 use crate::pods::termination;
 use crate::ports::{Exit, PodState, PortError};
 

@@ -30,18 +30,19 @@ use super::Shared;
 use super::admission::Rejection;
 use super::adopt::adopt;
 use super::events::Events;
-use super::images::{ContainerImages, ImageFailure};
+use super::images::ImageFailure;
 use super::model::{Observed, Sandbox, StopRequest, final_phase};
 use super::plan::{Action, Plan, deadline, plan};
 use super::resize::with_status_resources;
 use super::status::status;
 use super::view::view;
 use super::writer::StatusWriter;
+use crate::api_pod::is_static_pod;
+use crate::container::ContainerImages;
 use crate::pod_logs::PodLogs;
 use crate::ports::{Exit, PodState};
 use crate::probes::{ProbeContext, ProbeUpdate, Probes};
 use crate::sources::{Changes, PodSources};
-use crate::static_pods::is_static_pod;
 use crate::volumes::PodVolumes;
 
 /// How often to check whether an image that failed to pull has arrived by other means.

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::Worker;
-use crate::pods::model::containers;
-use crate::pods::plan::grace_of;
+use crate::api_pod::{containers, grace_of};
 use crate::probes::{ProbeKind, ProbeUpdate, RunningContainer};
 
 impl Worker {

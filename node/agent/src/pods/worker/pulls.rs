@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{IMAGE_RECHECK_INTERVAL, Message, Worker};
-use crate::pods::images::{self, ContainerImages, ImageFailure};
+use crate::container::ContainerImages;
+use crate::pods::images::{self, ImageFailure};
 use crate::pods::model::ImageState;
 
 /// How long a failed pull is reported as `ErrImagePull` before it becomes `ImagePullBackOff`.

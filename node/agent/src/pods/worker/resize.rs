@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use super::super::images::next_delay;
-use super::super::model::{containers, final_phase};
+use super::super::model::final_phase;
 use super::super::resize::{self, is_same, summary};
 use super::Worker;
+use crate::api_pod::containers;
 use crate::ports::Resources;
-use crate::resources;
+use crate::{cgroup_settings, resources};
 
 impl Worker {
     /// Allocates the desired resources, if the node has them.
@@ -72,7 +73,7 @@ impl Worker {
                 continue;
             }
             let id = slot.newest.as_ref().map(|newest| newest.id.clone());
-            let limits = resources::container_with_qos(&self.pod, &container, &self.shared.node);
+            let limits = cgroup_settings::container_with_qos(&self.pod, &container, &self.shared.node);
             self.update(id.as_deref(), limits).await?;
             if let Some(slot) = self.observed.slots.get_mut(&container.name) {
                 slot.resources = container.resources.clone();

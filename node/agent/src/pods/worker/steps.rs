@@ -10,15 +10,15 @@ use corten_streams::log_files;
 use super::super::admission::host_ports;
 use super::super::images::{self, ImageFailure};
 use super::super::model::{
-    ContainerSlot, ImageState, PostStart, Sandbox, StopStage, Stopping, TerminationInfo, WaitingReason, container_named,
+    ContainerSlot, ImageState, PostStart, Sandbox, StopStage, Stopping, TerminationInfo, WaitingReason,
 };
-use super::super::signals;
 use super::{HookKind, Message, Worker};
+use crate::api_pod::container_named;
 use crate::container::{self, container_spec, pod_spec};
 use crate::env::config_error;
 use crate::ports::{ContainerState, Exit, PortError};
-use crate::resources;
 use crate::volumes::VolumeError;
+use crate::{resources, signals};
 
 /// Maximum backoff after a failed container start, and after a failure to create or remove the sandbox.
 const MAX_START_DELAY: Duration = Duration::from_secs(20);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use corten_api::api::core::v1::Pod;
 
 use super::{MIN_GRACE, Worker};
+use crate::api_pod::{containers, grace_of};
 use crate::pods::adopt::restore_probe_results;
 use crate::pods::events::Events;
-use crate::pods::model::{ImageState, Sandbox, StopRequest, containers, final_phase};
-use crate::pods::plan::grace_of;
+use crate::pods::model::{ImageState, Sandbox, StopRequest, final_phase};
 use crate::pods::resize::with_allocated_resources;
 use crate::pods::writer::StatusWriter;
 
@@ -44,7 +44,7 @@ impl Worker {
 
     /// Tracks the mirror pod of a static pod, to which the status is written.
     pub(super) fn on_mirror_change(&mut self, mirror: Option<&Arc<Pod>>) {
-        let is_stale = |pod: &Pod| crate::pods::is_terminal(pod) && final_phase(&self.pod, &self.observed).is_none();
+        let is_stale = |pod: &Pod| crate::api_pod::is_terminal(pod) && final_phase(&self.pod, &self.observed).is_none();
         // A terminal mirror pod from an earlier run is about to be replaced.
         let mirror = mirror.filter(|mirror| !is_stale(mirror));
         match (&self.writer, mirror) {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use corten_api::quantity::Quantity;
 
-use crate::cpus::CpuSet;
+use crate::cpu_set::CpuSet;
 
 /// Hardware and OS information that the node publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,8 +7,6 @@ use std::fmt;
 use corten_api::api::core::v1::Pod;
 use corten_api::sysctl::SAFE;
 
-use super::admission::Rejection;
-
 /// The Linux namespace that a sysctl belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Namespace {
@@ -63,8 +61,8 @@ pub fn sysctl_pattern(text: &str) -> Result<String, String> {
     }
 }
 
-/// Rejects a pod that sets a forbidden sysctl. `allowed_unsafe` are the patterns allowed in addition to the safe set.
-pub(super) fn rejection(pod: &Pod, allowed_unsafe: &[String]) -> Option<Rejection> {
+/// Describes the first forbidden sysctl of a pod. `allowed_unsafe` are the patterns allowed in addition to the safe set.
+pub(crate) fn violation(pod: &Pod, allowed_unsafe: &[String]) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let allowed = |name: &str| {
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
@@ -82,7 +80,7 @@ pub(super) fn rejection(pod: &Pod, allowed_unsafe: &[String]) -> Option<Rejectio
         Some(namespace) if is_hosts(namespace) => Some(format!("{name:?} not allowed with host {namespace} enabled")),
         Some(_) => None,
     })?;
-    Some(Rejection { reason: "SysctlForbidden".to_owned(), message: format!("forbidden sysctl: {why}") })
+    Some(format!("forbidden sysctl: {why}"))
 }
 
 /// Returns a pod's sysctls as paths under `/proc/sys` and values.
@@ -128,9 +126,8 @@ mod tests {
             ),
             ("kernel/msgmax", "hostIPC", Some(r#""kernel.msgmax" not allowed with host IPC enabled"#)),
         ] {
-            let rejection = rejection(&pod(name, shared), &allowed_unsafe);
-            let actual = rejection.map(|rejection| (rejection.reason, rejection.message));
-            let expected = expected.map(|why| ("SysctlForbidden".to_owned(), format!("forbidden sysctl: {why}")));
+            let actual = violation(&pod(name, shared), &allowed_unsafe);
+            let expected = expected.map(|why| format!("forbidden sysctl: {why}"));
             assert_eq!(actual, expected, "{name} with {shared}");
         }
     }
