@@ -42,7 +42,7 @@ pub(super) fn validate<'a>(
         errs.forbidden(path.field("nullable"), "nullable cannot be true at the root");
     }
     let mut walk = Walk::default();
-    walk.node(schema, path, Place { is_root: true, in_meta: false, no_defaults: None });
+    walk.node(schema, path, Position { is_root: true, in_meta: false, no_defaults: None });
     // Each stage assumes that the previous ones passed.
     let mut found = if walk.is_unsupported { FieldErrors::default() } else { structure::violations(schema, path) };
     if found.is_empty() && !walk.is_unsupported && walk.has_defaults_or_rules {
@@ -93,7 +93,7 @@ struct Walk<'a> {
 
 /// Where a node is in its schema.
 #[derive(Clone, Copy)]
-struct Place {
+struct Position {
     is_root: bool,
     /// Whether it describes the type information or metadata of a resource.
     in_meta: bool,
@@ -102,18 +102,18 @@ struct Place {
 }
 
 impl<'a> Walk<'a> {
-    fn node(&mut self, schema: &'a Value, path: &Path<'_>, place: Place) {
+    fn node(&mut self, schema: &'a Value, path: &Path<'_>, position: Position) {
         if self.errs.0.len() >= MAX_ERRORS {
             return;
         }
         let keywords = Keywords::of(schema);
         self.unsupported(schema, path);
-        self.basics(&keywords, path, place);
-        let inner = Place { is_root: false, ..place };
+        self.basics(&keywords, path, position);
+        let inner = Position { is_root: false, ..position };
         if let Some(additional) = keywords.additional_schema() {
-            let in_meta = place.in_meta.then_some("inside additionalProperties applying to object metadata");
-            let place = Place { no_defaults: in_meta.or(place.no_defaults), ..inner };
-            self.node(additional, &path.field("additionalProperties"), place);
+            let in_meta = position.in_meta.then_some("inside additionalProperties applying to object metadata");
+            let position = Position { no_defaults: in_meta.or(position.no_defaults), ..inner };
+            self.node(additional, &path.field("additionalProperties"), position);
         }
         for (name, property) in keywords.each_property() {
             let top_level = match name.as_str() {
@@ -122,9 +122,9 @@ impl<'a> Walk<'a> {
                 "metadata" => Some("in top-level metadata"),
                 _ => None,
             };
-            let in_meta = place.in_meta || top_level.is_some() && (place.is_root || keywords.embedded);
-            let no_defaults = top_level.filter(|_| place.is_root).or(place.no_defaults);
-            self.node(property, &path.property(name), Place { in_meta, no_defaults, ..inner });
+            let in_meta = position.in_meta || top_level.is_some() && (position.is_root || keywords.embedded);
+            let no_defaults = top_level.filter(|_| position.is_root).or(position.no_defaults);
+            self.node(property, &path.property(name), Position { in_meta, no_defaults, ..inner });
         }
         each_junctor(&keywords, path, |schema, path| self.node(schema, path, inner));
         if let Some(items) = keywords.items {
@@ -159,7 +159,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn basics(&mut self, keywords: &Keywords<'a>, path: &Path<'_>, place: Place) {
+    fn basics(&mut self, keywords: &Keywords<'a>, path: &Path<'_>, position: Position) {
         let errs = &mut self.errs;
         if !keywords.ty.is_empty() && !TYPES.contains(&keywords.ty) {
             errs.not_supported(path.field("type"), keywords.ty, &TYPES);
@@ -167,10 +167,10 @@ impl<'a> Walk<'a> {
         if keywords.ty == "null" {
             errs.forbidden(path.field("type"), "type cannot be set to null, use nullable as an alternative");
         }
-        if let Some(place) = keywords.default.and(place.no_defaults) {
-            errs.forbidden(path.field("default"), format!("must not be set {place}"));
+        if let Some(location) = keywords.default.and(position.no_defaults) {
+            errs.forbidden(path.field("default"), format!("must not be set {location}"));
         }
-        if place.in_meta && keywords.embedded {
+        if position.in_meta && keywords.embedded {
             errs.forbidden(path.field("x-kubernetes-embedded-resource"), "must not be used inside of resource meta");
         }
         if keywords.properties.is_some() && keywords.additional.is_some_and(|additional| *additional != true) {
