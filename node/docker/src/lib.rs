@@ -9,62 +9,41 @@
 //!
 //! Spec: Docker Engine API 1.51. Architecture invariant: nothing is opened before the first request, unless containers
 //! exist.
+//!
+//! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier
+//! groups. `cargo xtask tidy` checks this.
+
+// Shared types.
+mod config;
+mod error;
+mod ids;
+mod platform;
+
+mod records;
+mod time;
+
+mod filters;
+
+mod http;
+
+mod events;
+
+// One service per resource, each with its endpoints.
+mod images;
+mod networks;
+mod volumes;
 
 mod build;
 mod containers;
+
+// All services together, and the endpoints that span them.
 mod daemon;
-mod error;
-mod events;
-mod filters;
-mod http;
-mod ids;
-mod images;
-mod networks;
-mod records;
-mod router;
-mod server;
+
 mod system;
-mod time;
-mod volumes;
 
-use std::path::PathBuf;
-use std::sync::Arc;
+mod router;
 
-use corten_base::{Clock, Random};
-use corten_image::{ClusterRegistry, ImageKeys, ImageStore, ImageUsers, Registries};
-use corten_runtime::EngineConfig;
-use futures::future::BoxFuture;
+mod server;
 
+pub use config::Config;
 pub use server::Server;
-
-type FindImageUsers = dyn Fn(Vec<ImageKeys>) -> BoxFuture<'static, std::io::Result<ImageUsers>> + Send + Sync;
-
-/// Configuration of the Docker API.
-pub struct Config {
-    /// Directory for persistent state.
-    pub data_dir: PathBuf,
-    /// Directory for the mounts of volumes that are file systems of their own.
-    pub mount_dir: PathBuf,
-    /// The engine for containers.
-    pub engine: EngineConfig,
-    /// The engine for build steps.
-    pub build_engine: EngineConfig,
-    /// Size limit of the build cache, unless it is the default.
-    pub build_cache_size: Option<u64>,
-    /// The engines that run pods, whose images must not be removed.
-    pub pod_engines: Vec<EngineConfig>,
-    /// The node's image store.
-    pub store: ImageStore,
-    /// Called before every request to a registry, so that edits apply without a restart.
-    pub load_registries: Arc<dyn Fn() -> corten_image::Result<Registries> + Send + Sync>,
-    /// Returns the cluster's registry if the given `HOST` or `HOST:PORT` is one of its names.
-    pub find_cluster_registry: Box<dyn Fn(String) -> BoxFuture<'static, Option<ClusterRegistry>> + Send + Sync>,
-    /// Returns the cluster's objects that name these images.
-    pub find_image_users: Box<FindImageUsers>,
-    /// The node's network.
-    pub network: Arc<corten_network::Network>,
-    /// Source of time.
-    pub clock: Clock,
-    /// Source of randomness.
-    pub random: Random,
-}

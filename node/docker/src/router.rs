@@ -1,7 +1,5 @@
 //! Dispatches requests by the first segment of their path.
 
-use std::sync::Arc;
-
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::StatusCode;
@@ -11,13 +9,20 @@ use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 use crate::{build, containers, images, networks, system, volumes};
 
-pub(crate) fn route(daemon: &Arc<Daemon>, request: Request) -> BoxFuture<'_, Result<Response>> {
+pub(crate) fn route(daemon: &Daemon, request: Request) -> BoxFuture<'_, Result<Response>> {
     match request.path.split('/').next().unwrap_or_default() {
-        "containers" | "exec" => containers::handle(daemon, request).boxed(),
-        "images" | "auth" | "commit" | "distribution" => images::handle(daemon, request).boxed(),
-        "networks" => networks::handle(daemon, request).boxed(),
-        "volumes" => volumes::handle(daemon, request).boxed(),
-        "build" | "grpc" | "session" | "corten" => build::handle(daemon, request).boxed(),
+        "containers" | "exec" | "commit" => containers::handle(&daemon.containers, request).boxed(),
+        "images" | "auth" | "distribution" => {
+            async move { images::handle(&daemon.images, &|| daemon.containers.image_uses(), request).await }.boxed()
+        }
+        "networks" => {
+            let change = move |name: String, change| async move {
+                containers::change_network(&daemon.containers, &name, change).await
+            };
+            networks::handle(&daemon.networks, change, request).boxed()
+        }
+        "volumes" => volumes::handle(&daemon.volumes, request).boxed(),
+        "build" | "grpc" | "session" | "corten" => build::handle(&daemon.builds, request).boxed(),
         "info" | "version" | "events" | "system" => system::handle(daemon, request).boxed(),
         _ => std::future::ready(unimplemented_resource(&request)).boxed(),
     }

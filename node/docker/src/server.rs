@@ -10,15 +10,16 @@ use tokio::net::UnixListener;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
+use crate::config::Config;
 use crate::daemon::Daemon;
 use crate::error::Result;
 use crate::http::{Connection, Request, Response, response};
-use crate::{Config, containers, router, system};
+use crate::{containers, router, system};
 
 /// The Docker API of a node.
 pub struct Server {
     config: Arc<Config>,
-    daemon: OnceCell<Arc<Daemon>>,
+    daemon: OnceCell<Daemon>,
     cancel: CancellationToken,
 }
 
@@ -57,7 +58,7 @@ impl Server {
     /// Stops all containers gracefully. Their restart policies apply at the next start.
     pub async fn stop_containers(&self) {
         if let Some(daemon) = self.daemon.get() {
-            containers::stop_all(daemon).await;
+            containers::stop_all(&daemon.containers).await;
         }
     }
 
@@ -68,12 +69,13 @@ impl Server {
                 return Ok(Vec::new());
             }
             // In a task of its own, so that a client that disconnects cannot interrupt the opening.
-            let listed = tokio::spawn(async move { containers::list_all(self.daemon().await?).await }).await;
+            let listed =
+                tokio::spawn(async move { containers::list_all(&self.daemon().await?.containers).await }).await;
             listed.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| error.to_string())
         })
     }
 
-    async fn daemon(&self) -> Result<&Arc<Daemon>> {
+    async fn daemon(&self) -> Result<&Daemon> {
         self.daemon.get_or_try_init(|| Box::pin(Daemon::open(Arc::clone(&self.config), self.cancel.clone()))).await
     }
 

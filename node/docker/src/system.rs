@@ -1,19 +1,18 @@
 //! Ping, version, system information and disk usage.
 
-use std::sync::Arc;
-
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, Version, response};
+use crate::platform::architecture;
 use crate::{build, containers, images, time, volumes};
 
 /// The Docker release that has API 1.51. Clients enable features by it.
 const ENGINE_VERSION: &str = "28.5.2";
 
-pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+pub(crate) async fn handle(daemon: &Daemon, request: Request) -> Result<Response> {
     match (&request.method, request.path.as_str()) {
         (&Method::GET, "version") => Ok(response::json(&version())),
         (&Method::GET, "info") => Ok(response::json(&info(daemon, request.version).await?)),
@@ -47,15 +46,6 @@ pub(crate) fn add_version_headers(response: &mut Response) {
     }
 }
 
-/// The host's architecture as Go names it.
-pub(crate) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
 fn version() -> Value {
     let details = json!({
         "ApiVersion": Version::MAX.to_string(),
@@ -77,7 +67,7 @@ fn version() -> Value {
     document
 }
 
-async fn info(daemon: &Arc<Daemon>, version: Version) -> Result<Value> {
+async fn info(daemon: &Daemon, version: Version) -> Result<Value> {
     let (store, engine) = (daemon.config.store.clone(), &daemon.containers.engine);
     let images = corten_base::blocking(move || store.list()).await??.len();
     let (machine, uname) = (engine.machine().await?, rustix::system::uname());
@@ -97,7 +87,7 @@ async fn info(daemon: &Arc<Daemon>, version: Version) -> Result<Value> {
         "Images": images,
         "NCPU": machine.processors,
         "MemTotal": machine.memory,
-        "SystemTime": time::format(Some(daemon.now())),
+        "SystemTime": time::format(Some(daemon.config.clock.now())),
         "KernelVersion": uname.release().to_string_lossy(),
         "Architecture": uname.machine().to_string_lossy(),
         "OperatingSystem": os("PRETTY_NAME"),
@@ -156,7 +146,7 @@ fn cgroup_controllers(has_cgroup_v2: bool) -> String {
     std::fs::read_to_string(path).unwrap_or_default().replace([':', ','], " ")
 }
 
-async fn disk_usage(daemon: &Arc<Daemon>, request: &Request) -> Result<Value> {
+async fn disk_usage(daemon: &Daemon, request: &Request) -> Result<Value> {
     const TYPES: [&str; 4] = ["container", "image", "volume", "build-cache"];
     let requested: Vec<&str> = request.params("type").collect();
     if let Some(unknown) = requested.iter().find(|kind| !TYPES.contains(kind)) {
@@ -166,17 +156,17 @@ async fn disk_usage(daemon: &Arc<Daemon>, request: &Request) -> Result<Value> {
     let mut document =
         json!({"LayersSize": 0, "Images": null, "Containers": null, "Volumes": null, "BuildCache": null});
     if wants("image") {
-        let (size, list) = images::disk_usage(daemon).await?;
+        let (size, list) = images::disk_usage(&daemon.images, &|| daemon.containers.image_uses()).await?;
         (document["LayersSize"], document["Images"]) = (json!(size), json!(list));
     }
     if wants("container") {
-        document["Containers"] = json!(containers::disk_usage(daemon).await?);
+        document["Containers"] = json!(containers::disk_usage(&daemon.containers).await?);
     }
     if wants("volume") {
-        document["Volumes"] = json!(volumes::disk_usage(daemon).await?);
+        document["Volumes"] = json!(volumes::disk_usage(&daemon.volumes).await?);
     }
     if wants("build-cache") {
-        document["BuildCache"] = json!(build::disk_usage(daemon).await?);
+        document["BuildCache"] = json!(build::disk_usage(&daemon.builds).await?);
     }
     Ok(document)
 }

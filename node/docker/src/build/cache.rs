@@ -7,9 +7,8 @@ use corten_base::Timestamp;
 use corten_build::{CacheEntry, CacheKind, Prune};
 use serde_json::{Value, json};
 
-use super::workspaces::Kept;
-use super::{Backend, CACHE_DIR, backend, file_system_bytes};
-use crate::daemon::Daemon;
+use super::workspaces::CachedContext;
+use super::{Backend, Builds, CACHE_DIR, backend, file_system_bytes};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, response};
@@ -38,7 +37,7 @@ pub(super) struct Selection {
 }
 
 /// Returns the entries for `GET /system/df`.
-pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
+pub(crate) async fn disk_usage(builds: &Arc<Builds>) -> Result<Vec<Value>> {
     let document = |Record { kind, entry }| {
         json!({
             "ID": entry.id,
@@ -52,12 +51,12 @@ pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
             "UsageCount": entry.usage_count,
         })
     };
-    Ok(list(daemon, &Selection::default()).await?.into_iter().map(document).collect())
+    Ok(list(builds, &Selection::default()).await?.into_iter().map(document).collect())
 }
 
 /// `POST /build/prune`. All records can be pruned, so `all` makes no difference.
-pub(super) async fn handle_prune(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
-    let (filters, now) = (request.filters(&FILTERS)?, daemon.now());
+pub(super) async fn handle_prune(builds: &Arc<Builds>, request: Request) -> Result<Response> {
+    let (filters, now) = (request.filters(&FILTERS)?, builds.config.clock.now());
     let until = filters.values("until").iter().chain(filters.values("unused-for")).map(|text| time::parse(text, now));
     let until = until.collect::<Result<Vec<Timestamp>>>()?.into_iter().min().unwrap_or(now);
     let conditions = FILTERS[2..].iter().flat_map(|name| {
@@ -71,15 +70,15 @@ pub(super) async fn handle_prune(daemon: &Arc<Daemon>, request: Request) -> Resu
         max_used_space: request.number("max-used-space")?.unwrap_or(0),
         min_free_space: request.number("min-free-space")?.unwrap_or(0),
     };
-    let removed = prune(daemon, &selection).await?;
+    let removed = prune(builds, &selection).await?;
     let ids: Vec<&str> = removed.iter().map(|record| record.entry.id.as_str()).collect();
     Ok(response::json(&json!({"CachesDeleted": ids, "SpaceReclaimed": total_bytes(&removed)})))
 }
 
 /// Returns the records that match the filters and the age.
-pub(super) async fn list(daemon: &Daemon, selection: &Selection) -> Result<Vec<Record>> {
-    let (filter, now) = (Filter::parse(&selection.filters)?, daemon.now());
-    let Some(backend) = existing_backend(daemon).await? else { return Ok(Vec::new()) };
+pub(super) async fn list(builds: &Builds, selection: &Selection) -> Result<Vec<Record>> {
+    let (filter, now) = (Filter::parse(&selection.filters)?, builds.config.clock.now());
+    let Some(backend) = existing_backend(builds).await? else { return Ok(Vec::new()) };
     let entries = backend.builder.cache_entries().await?.into_iter().map(Record::from);
     let age = |record: &Record| Duration::try_from(now.duration_since(record.entry.last_used)).unwrap_or_default();
     let records = entries.chain(backend.workspaces.list().into_iter().map(Record::from));
@@ -87,24 +86,24 @@ pub(super) async fn list(daemon: &Daemon, selection: &Selection) -> Result<Vec<R
 }
 
 /// Removes the selected records that no build is using, and returns them.
-pub(super) async fn prune(daemon: &Daemon, selection: &Selection) -> Result<Vec<Record>> {
-    let candidates = list(daemon, selection).await?;
-    let used = total_bytes(&list(daemon, &Selection::default()).await?);
-    let (_, free) = file_system_bytes(&daemon.config.data_dir)?;
+pub(super) async fn prune(builds: &Builds, selection: &Selection) -> Result<Vec<Record>> {
+    let candidates = list(builds, selection).await?;
+    let used = total_bytes(&list(builds, &Selection::default()).await?);
+    let (_, free) = file_system_bytes(&builds.config.data_dir)?;
     let ids = choose(candidates, selection.excess(used, free));
     let mut removed = Vec::new();
-    if let Some(backend) = existing_backend(daemon).await?.filter(|_| !ids.is_empty()) {
-        removed.extend(backend.workspaces.prune(|kept| ids.contains(&kept.id)).into_iter().map(Record::from));
+    if let Some(backend) = existing_backend(builds).await?.filter(|_| !ids.is_empty()) {
+        removed.extend(backend.workspaces.prune(|cached| ids.contains(&cached.id)).into_iter().map(Record::from));
         removed.extend(backend.builder.prune(Prune { ids, ..Prune::default() }).await?.into_iter().map(Record::from));
     }
     let attributes = Labels::from([("reclaimed".to_owned(), total_bytes(&removed).to_string())]);
-    daemon.events.emit("builder", "prune", "", attributes);
+    builds.events.emit("builder", "prune", "", attributes);
     Ok(removed)
 }
 
 /// Opens the builder only if it has been used on this node.
-async fn existing_backend(daemon: &Daemon) -> Result<Option<&Backend>> {
-    if daemon.config.data_dir.join(CACHE_DIR).exists() { backend(daemon).await.map(Some) } else { Ok(None) }
+async fn existing_backend(builds: &Builds) -> Result<Option<&Backend>> {
+    if builds.config.data_dir.join(CACHE_DIR).exists() { backend(builds).await.map(Some) } else { Ok(None) }
 }
 
 fn total_bytes(records: &[Record]) -> u64 {
@@ -197,16 +196,16 @@ impl From<CacheEntry> for Record {
     }
 }
 
-impl From<Kept> for Record {
-    fn from(kept: Kept) -> Self {
+impl From<CachedContext> for Record {
+    fn from(cached: CachedContext) -> Self {
         let entry = CacheEntry {
-            id: kept.id,
+            id: cached.id,
             kind: CacheKind::Mount,
-            description: format!("local source for {}", kept.name),
-            size: kept.bytes,
-            created: kept.created,
-            last_used: kept.last_used,
-            usage_count: kept.usage_count,
+            description: format!("local source for {}", cached.name),
+            size: cached.bytes,
+            created: cached.created,
+            last_used: cached.last_used,
+            usage_count: cached.usage_count,
             in_use: false,
         };
         Self { kind: "source.local", entry }

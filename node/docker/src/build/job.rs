@@ -13,20 +13,18 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-use super::backend;
 use super::progress::{Reporter, Update};
 use super::remote::Remote;
 use super::session::Session;
 use super::workspaces::Workspace;
-use crate::daemon::Daemon;
+use super::{Builds, backend};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
-use crate::images;
 
 const KEEP_GIT_DIR_ARG: &str = "BUILDKIT_CONTEXT_KEEP_GIT_DIR";
 
 pub(super) struct Job {
-    pub(super) daemon: Arc<Daemon>,
+    pub(super) builds: Arc<Builds>,
     pub(super) reporter: Reporter,
     /// Contexts that are on this host, by name.
     pub(super) directories: BTreeMap<String, PathBuf>,
@@ -42,9 +40,9 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn new(daemon: &Arc<Daemon>, reporter: Reporter) -> Self {
+    pub(super) fn new(builds: &Arc<Builds>, reporter: Reporter) -> Self {
         Self {
-            daemon: Arc::clone(daemon),
+            builds: Arc::clone(builds),
             reporter,
             directories: BTreeMap::new(),
             secrets: BTreeMap::new(),
@@ -57,21 +55,21 @@ impl Job {
 
     /// Runs the build, and emits the events of its image.
     pub(super) async fn run(self, request: Request) -> corten_build::Result<Built> {
-        let (daemon, tags, output) = (Arc::clone(&self.daemon), request.tags.clone(), request.output);
+        let (builds, tags, output) = (Arc::clone(&self.builds), request.tags.clone(), request.output);
         let reporter = self.reporter.clone();
         for tag in tags.iter().filter(|_| output == Output::Image) {
-            if let Some(warning) = precedence_warning(&daemon, tag).await {
+            if let Some(warning) = precedence_warning(&builds, tag).await {
                 reporter.warn(warning).await;
             }
         }
-        let built = backend(&daemon).await?.builder.build(request, Arc::new(self)).await?;
+        let built = backend(&builds).await?.builder.build(request, Arc::new(self)).await?;
         if output == Output::Image {
             let config: Value = serde_json::from_slice(&built.config).unwrap_or_default();
             let labels: Labels = serde_json::from_value(config["config"]["Labels"].clone()).unwrap_or_default();
             let names = tags.iter().map(|tag| ("tag", tag.familiar()));
             for (action, name) in [("create", built.id.clone())].into_iter().chain(names) {
                 let attributes = labels.clone().into_iter().chain([("name".to_owned(), name)]);
-                daemon.events.emit("image", action, &built.id, attributes.collect());
+                builds.events.emit("image", action, &built.id, attributes.collect());
             }
             reporter.send(Update::Stored { id: built.id.clone(), tags }).await;
         }
@@ -82,7 +80,7 @@ impl Job {
     pub(super) async fn fetch(&mut self, name: &str, remote: Remote, request: &Request) -> Result<bool> {
         let keeps_git_dir =
             request.build_args.get(KEEP_GIT_DIR_ARG).is_some_and(|value| ["1", "true"].contains(&value.as_str()));
-        let fetched = Box::pin(remote.fetch(&backend(&self.daemon).await?.workspaces, keeps_git_dir)).await?;
+        let fetched = Box::pin(remote.fetch(&backend(&self.builds).await?.workspaces, keeps_git_dir)).await?;
         self.directories.insert(name.to_owned(), fetched.root);
         self.workspaces.lock().push(fetched.workspace);
         Ok(fetched.is_file)
@@ -96,7 +94,7 @@ impl Job {
         let session = self.shared_sessions.get(&request.name).or(self.session.as_ref());
         let session = session.ok_or_else(|| Error::bad_request(format!("no context named {}", request.name)))?;
         let key = format!("{} {} {:?}", session.shared_key, request.name, request.paths);
-        let workspaces = &backend(&self.daemon).await?.workspaces;
+        let workspaces = &backend(&self.builds).await?.workspaces;
         let workspace =
             if request.skips_cache { workspaces.temporary() } else { workspaces.reusable(key, &request.name) }?;
         let (workspace, bytes) = Box::pin(session.receive_files(&request, workspace)).await?;
@@ -139,7 +137,7 @@ impl corten_build::Client for Job {
             (None, Some(session)) => session.login(registry_host(&name)).await.map_err(|error| error.message)?,
             (login, _) => login.cloned().unwrap_or_default(),
         };
-        Box::pin(images::pull(&self.daemon, image, &login)).await.map(drop).map_err(|error| error.message)
+        Box::pin(self.builds.images.pull(image, &login)).await.map(drop).map_err(|error| error.message)
     }
 
     async fn progress(&self, event: Event) {
@@ -148,12 +146,12 @@ impl corten_build::Client for Job {
 }
 
 /// Says which image pods get, if a registry may have one of the same name.
-async fn precedence_warning(daemon: &Daemon, tag: &ImageRef) -> Option<String> {
+async fn precedence_warning(builds: &Builds, tag: &ImageRef) -> Option<String> {
     let name = tag.familiar();
-    if (daemon.config.find_cluster_registry)(tag.registry().to_owned()).await.is_some() {
+    if (builds.config.find_cluster_registry)(tag.registry().to_owned()).await.is_some() {
         return Some(format!("if the cluster's registry has {name}, pods run that image until this build is pushed"));
     }
-    let store = daemon.config.store.clone();
+    let store = builds.config.store.clone();
     let wanted = tag.clone();
     let was_pulled = blocking(move || store.origin_of(&wanted)).await.ok()? == Some(Origin::Pulled);
     (was_pulled || !["docker.io", "localhost"].contains(&tag.registry())).then(|| {

@@ -29,17 +29,25 @@ use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 use workspaces::Workspaces;
 
-use crate::daemon::Daemon;
+use crate::config::Config;
 use crate::error::{Error, Result};
+use crate::events::Events;
 use crate::http::{Request, Response, response};
+use crate::images::Images;
+use crate::networks::Networks;
 
 /// By default, the build cache may use a tenth of its file system, up to this size.
 const MAX_CACHE_BYTES: u64 = 20 << 30;
 const CACHE_DIR: &str = "build";
 
 /// The builder, which is opened on first use, and the sessions of clients.
-#[derive(Default)]
 pub(crate) struct Builds {
+    config: Arc<Config>,
+    /// Fires when the process stops.
+    cancel: CancellationToken,
+    events: Arc<Events>,
+    images: Arc<Images>,
+    networks: Arc<Networks>,
     backend: OnceCell<Backend>,
     sessions: Table<session::Session>,
     solves: Table<Arc<buildkit::Solve>>,
@@ -52,47 +60,69 @@ struct Backend {
     workspaces: Arc<Workspaces>,
 }
 
-pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+impl Builds {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        cancel: CancellationToken,
+        events: Arc<Events>,
+        images: Arc<Images>,
+        networks: Arc<Networks>,
+    ) -> Self {
+        Self {
+            config,
+            cancel,
+            events,
+            images,
+            networks,
+            backend: OnceCell::new(),
+            sessions: Table::default(),
+            solves: Table::default(),
+            cancellable: Table::default(),
+        }
+    }
+}
+
+pub(crate) async fn handle(builds: &Arc<Builds>, request: Request) -> Result<Response> {
     match (&request.method, request.path.as_str()) {
-        (&Method::POST, "build") => classic::build(daemon, request).boxed().await,
-        (&Method::POST, "build/prune") => cache::handle_prune(daemon, request).boxed().await,
+        (&Method::POST, "build") => classic::build(builds, request).boxed().await,
+        (&Method::POST, "build/prune") => cache::handle_prune(builds, request).boxed().await,
         (&Method::POST, "build/cancel") => {
             let id = request.param("id").ok_or_else(|| Error::bad_request("build ID not provided"))?;
-            daemon.builds.cancellable.get(id).inspect(CancellationToken::cancel);
+            builds.cancellable.get(id).inspect(CancellationToken::cancel);
             Ok(response::empty(StatusCode::OK))
         }
-        (&Method::POST, "corten/build") => native::build(daemon, request).boxed().await,
-        (&Method::POST, "grpc") => buildkit::serve(daemon, request),
-        (&Method::POST, "session") => session::accept(daemon, request),
+        (&Method::POST, "corten/build") => native::build(builds, request).boxed().await,
+        (&Method::POST, "grpc") => buildkit::serve(builds, request),
+        (&Method::POST, "session") => session::accept(builds, request),
         _ => Err(Error::no_route()),
     }
 }
 
 /// Whether an earlier process ended during a `RUN` step, whose command may still be running.
-pub(crate) fn was_interrupted(config: &crate::Config) -> bool {
+pub(crate) fn was_interrupted(config: &Config) -> bool {
     std::fs::read_dir(config.build_engine.run_dir.join("pods")).is_ok_and(|mut steps| steps.next().is_some())
 }
 
 /// Removes the steps of interrupted builds, which opening the builder does.
-pub(crate) async fn recover(daemon: &Daemon) {
-    if was_interrupted(&daemon.config)
-        && let Err(error) = backend(daemon).await
+pub(crate) async fn recover(builds: &Builds) {
+    if was_interrupted(&builds.config)
+        && let Err(error) = backend(builds).await
     {
         tracing::error!(%error, "cannot remove the steps of an interrupted build");
     }
 }
 
-async fn backend(daemon: &Daemon) -> Result<&Backend> {
-    daemon.builds.backend.get_or_try_init(|| open(daemon).boxed()).await
+async fn backend(builds: &Builds) -> Result<&Backend> {
+    builds.backend.get_or_try_init(|| open(builds).boxed()).await
 }
 
-async fn open(daemon: &Daemon) -> Result<Backend> {
-    let config = &daemon.config;
+async fn open(builds: &Builds) -> Result<Backend> {
+    let config = &builds.config;
     let (contexts, clock) = (config.data_dir.join("contexts"), config.clock.clone());
     let workspaces = try_blocking(move || Workspaces::open(contexts, clock)).await?;
     let (size, _) = file_system_bytes(&config.data_dir)?;
     let run_dir = config.build_engine.run_dir.join("secrets");
-    let network = network::StepNetwork { networks: Arc::clone(&daemon.networks), run_dir: run_dir.clone() };
+    let network = network::StepNetwork { networks: Arc::clone(&builds.networks), run_dir: run_dir.clone() };
     let builder = Builder::open(corten_build::Config {
         dir: config.data_dir.join(CACHE_DIR),
         run_dir,

@@ -14,10 +14,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use super::Builds;
 use super::job::Job;
 use super::options::{self, Options};
 use super::progress::{self, Update, Updates, warning_text};
-use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
@@ -34,7 +34,7 @@ struct Body {
     secrets: BTreeMap<String, String>,
 }
 
-pub(super) async fn build(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+pub(super) async fn build(builds: &Arc<Builds>, mut request: Request) -> Result<Response> {
     let body: Body = request.json().await?;
     if let Some(path) = body.directories.values().find(|path| !path.is_absolute() || !path.is_dir()) {
         return Err(Error::bad_request(format!("the daemon cannot find the context directory {}", path.display())));
@@ -48,8 +48,8 @@ pub(super) async fn build(daemon: &Arc<Daemon>, mut request: Request) -> Result<
     let secrets = body.secrets.into_iter().map(|(id, data)| Ok((id, decode(&data)?))).collect::<Result<_>>()?;
     let done = CancellationToken::new();
     let (reporter, updates) = progress::channel(done.clone());
-    let job = Job { directories: body.directories, secrets, ..Job::new(daemon, reporter) };
-    let ((response, sender), shutdown) = (response::stream(response::JSON), daemon.cancel.clone());
+    let job = Job { directories: body.directories, secrets, ..Job::new(builds, reporter) };
+    let ((response, sender), shutdown) = (response::stream(response::JSON), builds.cancel.clone());
     tokio::spawn(async move {
         let built = Box::pin(async {
             let _done = done.drop_guard();

@@ -25,12 +25,12 @@ pub(super) struct Workspaces {
     clock: Clock,
     next_number: AtomicU64,
     /// Least recently used first.
-    idle: Mutex<Vec<Kept>>,
+    idle: Mutex<Vec<CachedContext>>,
 }
 
 /// A reusable directory.
 #[derive(Clone)]
-pub(super) struct Kept {
+pub(super) struct CachedContext {
     key: String,
     pub(super) id: String,
     /// Name of its context.
@@ -45,7 +45,7 @@ pub(super) struct Kept {
 pub(super) struct Workspace {
     workspaces: Arc<Workspaces>,
     path: PathBuf,
-    entry: Kept,
+    entry: CachedContext,
     is_kept: bool,
 }
 
@@ -67,29 +67,29 @@ impl Workspaces {
     /// Returns an idle directory with this key, or else an empty one.
     pub(super) fn reusable(self: &Arc<Self>, key: String, name: &str) -> Result<Workspace> {
         let mut idle = self.idle.lock();
-        let found = idle.iter().rposition(|kept| kept.key == key).map(|index| idle.remove(index));
+        let found = idle.iter().rposition(|cached| cached.key == key).map(|index| idle.remove(index));
         drop(idle);
         let entry = found.unwrap_or_else(|| {
             let (id, now) = (format!("context-{}", self.next_number.fetch_add(1, Ordering::Relaxed)), self.clock.now());
-            Kept { key, id, name: name.to_owned(), bytes: 0, created: now, last_used: now, usage_count: 0 }
+            CachedContext { key, id, name: name.to_owned(), bytes: 0, created: now, last_used: now, usage_count: 0 }
         });
         let path = self.root.join(&entry.id);
         std::fs::create_dir_all(&path).map_err(Error::io(format_args!("create {}", path.display())))?;
         Ok(Workspace { workspaces: Arc::clone(self), path, entry, is_kept: false })
     }
 
-    pub(super) fn list(&self) -> Vec<Kept> {
+    pub(super) fn list(&self) -> Vec<CachedContext> {
         self.idle.lock().clone()
     }
 
     /// Removes the selected idle directories in the background, and returns them.
-    pub(super) fn prune(&self, is_selected: impl Fn(&Kept) -> bool) -> Vec<Kept> {
-        let removed: Vec<Kept> = self.idle.lock().extract_if(.., |kept| is_selected(kept)).collect();
-        removed.iter().for_each(|kept| self.remove(kept));
+    pub(super) fn prune(&self, is_selected: impl Fn(&CachedContext) -> bool) -> Vec<CachedContext> {
+        let removed: Vec<CachedContext> = self.idle.lock().extract_if(.., |cached| is_selected(cached)).collect();
+        removed.iter().for_each(|cached| self.remove(cached));
         removed
     }
 
-    fn remove(&self, entry: &Kept) {
+    fn remove(&self, entry: &CachedContext) {
         let path = self.root.join(&entry.id);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn_blocking(move || {
@@ -136,8 +136,9 @@ impl Drop for Workspace {
         }
         let (last_used, usage_count) = (workspaces.clock.now(), self.entry.usage_count + 1);
         let mut idle = workspaces.idle.lock();
-        idle.push(Kept { last_used, usage_count, ..self.entry.clone() });
-        while idle.len() > MAX_IDLE_DIRECTORIES || idle.iter().map(|kept| kept.bytes).sum::<u64>() > MAX_IDLE_BYTES {
+        idle.push(CachedContext { last_used, usage_count, ..self.entry.clone() });
+        while idle.len() > MAX_IDLE_DIRECTORIES || idle.iter().map(|cached| cached.bytes).sum::<u64>() > MAX_IDLE_BYTES
+        {
             workspaces.remove(&idle.remove(0));
         }
     }
@@ -161,16 +162,16 @@ mod tests {
     async fn directories_are_reused_by_one_build_at_a_time_and_bounded() {
         let root = tempfile::tempdir().unwrap();
         let workspaces = Workspaces::open(root.path().join("contexts"), Clock::system()).unwrap();
-        let kept = |key: &str, bytes| {
+        let cached = |key: &str, bytes| {
             let mut workspace = workspaces.reusable(key.to_owned(), "context").unwrap();
             workspace.keep(bytes);
             workspace
         };
-        let first = kept("a", 1).path().to_owned();
-        let (again, concurrent) = (kept("a", MAX_IDLE_BYTES), kept("a", 1));
+        let first = cached("a", 1).path().to_owned();
+        let (again, concurrent) = (cached("a", MAX_IDLE_BYTES), cached("a", 1));
         assert_eq!(again.path(), first);
         assert_ne!(concurrent.path(), first);
         drop((again, concurrent, workspaces.temporary().unwrap()));
-        assert_eq!(workspaces.list().iter().map(|kept| kept.bytes).collect::<Vec<_>>(), [1]);
+        assert_eq!(workspaces.list().iter().map(|cached| cached.bytes).collect::<Vec<_>>(), [1]);
     }
 }

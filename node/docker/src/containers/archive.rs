@@ -15,8 +15,7 @@ use serde_json::{Value, json};
 
 use super::container::Container;
 use super::tar::{ExtractOptions, extract_tar, write_tar};
-use super::{requested_name, rootfs};
-use crate::daemon::Daemon;
+use super::{Containers, requested_name, rootfs};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
@@ -36,19 +35,19 @@ struct Located {
     stat: Value,
 }
 
-async fn open(daemon: &Arc<Daemon>, container: &Container) -> Result<View> {
+async fn open(containers: &Arc<Containers>, container: &Container) -> Result<View> {
     let operation = container.lock().await?;
     let (record, files) = (container.snapshot(), Arc::clone(&container.files));
     drop(operation);
     let shared = record.state.status.pid().is_some();
     let guard: Box<dyn Send> =
         if shared { Box::new(files.read_owned().await) } else { Box::new(files.write_owned().await) };
-    let (daemon, record, dir) = (Arc::clone(daemon), container.snapshot(), container.dir.clone());
+    let (containers, record, dir) = (Arc::clone(containers), container.snapshot(), container.dir.clone());
     if record.state.status == super::record::Status::Removing || (shared && record.state.status.pid().is_none()) {
         return Err(Error::conflict(format!("container {} has just stopped or been removed; try again", record.id)));
     }
     try_blocking(move || {
-        let root = rootfs::mount(&daemon, &record, &dir)?;
+        let root = rootfs::mount(&containers, &record, &dir)?;
         let tree = rootfs::tree_of(&root).map_err(Error::io("open the container's file system"))?;
         Ok(View { root, tree, _guard: guard })
     })
@@ -126,8 +125,8 @@ fn stream_tar(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'sta
     response
 }
 
-pub(super) async fn get(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
-    let (path, view) = (requested_path(&request)?, open(daemon, &container).await?);
+pub(super) async fn get(containers: &Arc<Containers>, container: Arc<Container>, request: Request) -> Result<Response> {
+    let (path, view) = (requested_path(&request)?, open(containers, &container).await?);
     let (failed, is_head) = (path_error(&path, &request), request.method == Method::HEAD);
     // The view is dropped on a blocking thread, because unmounting may sync the file system.
     let found = blocking(move || {
@@ -137,7 +136,7 @@ pub(super) async fn get(daemon: &Arc<Daemon>, container: Arc<Container>, request
     let mut response = match content {
         None => response::empty(StatusCode::OK),
         Some((located, view)) => {
-            container.emit(daemon, "archive-path", &[]);
+            container.emit(&containers.events, "archive-path", &[]);
             let name = stat["name"].as_str().unwrap_or_default();
             let name = PathBuf::from(if name == "/" { "." } else { name });
             stream_tar(move |output| {
@@ -154,10 +153,11 @@ pub(super) async fn get(daemon: &Arc<Daemon>, container: Arc<Container>, request
     Ok(response)
 }
 
-pub(super) async fn put(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
+pub(super) async fn put(containers: &Arc<Containers>, container: Arc<Container>, request: Request) -> Result<Response> {
     let (path, record) = (requested_path(&request)?, container.snapshot());
     let (keep_types, as_user) = (request.flag("noOverwriteDirNonDir"), request.flag("copyUIDGID"));
-    let (view, failed, input) = (open(daemon, &container).await?, path_error(&path, &request), request.into_reader());
+    let (view, failed, input) =
+        (open(containers, &container).await?, path_error(&path, &request), request.into_reader());
     try_blocking(move || {
         let view = view;
         let user = Some(record.config.user.as_str()).filter(|user| as_user && !user.is_empty());
@@ -175,29 +175,29 @@ pub(super) async fn put(daemon: &Arc<Daemon>, container: Arc<Container>, request
         extract().map_err(failed)
     })
     .await?;
-    container.emit(daemon, "extract-to-dir", &[]);
+    container.emit(&containers.events, "extract-to-dir", &[]);
     Ok(response::empty(StatusCode::OK))
 }
 
-pub(super) async fn export(daemon: &Arc<Daemon>, container: Arc<Container>) -> Result<Response> {
-    let (guard, lower) = (Arc::clone(&container.files).read_owned().await, lower_dirs(daemon, &container).await?);
+pub(super) async fn export(containers: &Arc<Containers>, container: Arc<Container>) -> Result<Response> {
+    let (guard, lower) = (Arc::clone(&container.files).read_owned().await, lower_dirs(containers, &container).await?);
     let tree = rootfs::open_tree(&container.dir, &lower).map_err(Error::io("open the container's layers"))?;
-    container.emit(daemon, "export", &[]);
+    container.emit(&containers.events, "export", &[]);
     Ok(stream_tar(move |output| {
         let _guard = guard;
         write_tar(&tree, OsStr::new("."), Path::new(""), output)
     }))
 }
 
-pub(super) async fn changes(daemon: &Arc<Daemon>, container: Arc<Container>) -> Result<Response> {
-    let (lower, upper) = (lower_dirs(daemon, &container).await?, rootfs::upper_dir(&container.dir));
+pub(super) async fn changes(containers: &Arc<Containers>, container: Arc<Container>) -> Result<Response> {
+    let (lower, upper) = (lower_dirs(containers, &container).await?, rootfs::upper_dir(&container.dir));
     let changes = blocking(move || corten_image::list_changes(&upper, &lower, &[])).await??;
     let changes =
         changes.iter().map(|change| json!({"Path": change.path.to_string_lossy(), "Kind": change.kind as u8}));
     Ok(response::json(&Some(changes.collect::<Value>()).filter(|list| *list != json!([])).unwrap_or_default()))
 }
 
-async fn lower_dirs(daemon: &Arc<Daemon>, container: &Container) -> Result<Vec<PathBuf>> {
-    let (daemon, record, dir) = (Arc::clone(daemon), container.snapshot(), container.dir.clone());
-    try_blocking(move || rootfs::lower_dirs(&daemon, &record, &dir)).await
+async fn lower_dirs(containers: &Arc<Containers>, container: &Container) -> Result<Vec<PathBuf>> {
+    let (containers, record, dir) = (Arc::clone(containers), container.snapshot(), container.dir.clone());
+    try_blocking(move || rootfs::lower_dirs(&containers, &record, &dir)).await
 }

@@ -10,12 +10,15 @@ use tokio_util::sync::CancellationToken;
 use super::container::Container;
 use super::record::Status;
 use super::streams::{self, Client, Selection};
-use super::{logs, websocket};
-use crate::daemon::Daemon;
+use super::{Containers, logs, websocket};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
-pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, mut request: Request) -> Result<Response> {
+pub(super) async fn handle(
+    containers: &Arc<Containers>,
+    container: Arc<Container>,
+    mut request: Request,
+) -> Result<Response> {
     let keys = streams::detach_keys(request.param("detachKeys").unwrap_or_default())?;
     let record = container.snapshot();
     let id = &container.id;
@@ -40,29 +43,29 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, mut 
     } else {
         streams::connect(&mut request, selection, keys)
     };
-    container.emit(daemon, "attach", &[]);
+    container.emit(&containers.events, "attach", &[]);
     if replays && record.state.started_at.is_some() {
-        let daemon = Arc::clone(daemon);
+        let containers = Arc::clone(containers);
         tokio::spawn(async move {
             logs::replay(&container, selection, &client.output).await;
             if follows && container.status().is_active() {
-                add_client(&daemon, &container, client).await;
+                add_client(&containers, &container, client).await;
             }
         });
     } else if follows {
         // Before the response, after which the client may start the container.
-        add_client(daemon, &container, client).await;
+        add_client(containers, &container, client).await;
     }
     Ok(response)
 }
 
 /// Attaches a client now, or at the next start.
-async fn add_client(daemon: &Arc<Daemon>, container: &Arc<Container>, client: Client) {
+async fn add_client(containers: &Arc<Containers>, container: &Arc<Container>, client: Client) {
     let Ok(_guard) = container.lock().await else { return };
     if let Some(run) = container.status().run() {
         // If the container has just exited, the client's stream ends.
-        if let Ok(session) = daemon.containers.engine.attach(run, run).await {
-            serve(daemon, container, run, session, vec![client]);
+        if let Ok(session) = containers.engine.attach(run, run).await {
+            serve(containers, container, run, session, vec![client]);
         }
     } else {
         let mut pending = container.pending.lock();
@@ -73,7 +76,7 @@ async fn add_client(daemon: &Arc<Daemon>, container: &Arc<Container>, client: Cl
 
 /// Copies the streams of a session until the container exits or all clients have left.
 pub(super) fn serve(
-    daemon: &Arc<Daemon>,
+    containers: &Arc<Containers>,
     container: &Arc<Container>,
     run: &str,
     session: Session,
@@ -84,7 +87,7 @@ pub(super) fn serve(
         let config = &container.record.lock().config;
         config.stdin_once && !config.tty
     };
-    let (daemon, container, run) = (Arc::clone(daemon), Arc::clone(container), run.to_owned());
+    let (containers, container, run) = (Arc::clone(containers), Arc::clone(container), run.to_owned());
     tokio::spawn(async move {
         // The session lasts as long as its exit receiver.
         let Session { stdin, stdout, stderr, exit: _exit, .. } = session;
@@ -97,10 +100,10 @@ pub(super) fn serve(
             }
             input.await;
             if closes_stdin {
-                let _ = daemon.containers.engine.close_stdin(&run, &run).await;
+                let _ = containers.engine.close_stdin(&run, &run).await;
                 join_all(clients.iter().map(|client| client.output.closed())).await;
             } else if container.status().run() == Some(&run) {
-                container.emit(&daemon, "detach", &[]);
+                container.emit(&containers.events, "detach", &[]);
             }
         };
         let never = CancellationToken::new();
@@ -112,16 +115,20 @@ pub(super) fn serve(
     });
 }
 
-pub(super) async fn resize(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
+pub(super) async fn resize(
+    containers: &Arc<Containers>,
+    container: Arc<Container>,
+    request: Request,
+) -> Result<Response> {
     let (size, run) = (requested_size(&request)?, container.require_running()?);
     // Any session of the container can resize its terminal.
-    let Session { resize, exit, .. } = daemon.containers.engine.attach(&run, &run).await?;
+    let Session { resize, exit, .. } = containers.engine.attach(&run, &run).await?;
     if resize.send(size).await.is_ok() {
         // The session has taken the request from the queue when all slots are free again.
         drop(resize.reserve_many(resize.max_capacity()).await);
     }
     drop(exit);
-    container.emit(daemon, "resize", &[("width", &size.0.to_string()), ("height", &size.1.to_string())]);
+    container.emit(&containers.events, "resize", &[("width", &size.0.to_string()), ("height", &size.1.to_string())]);
     Ok(response::empty(StatusCode::OK))
 }
 

@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::record::{self, Record, Status};
 use super::streams::Client;
-use crate::daemon::Daemon;
 use crate::error::{Error, Result};
+use crate::events::Events;
 use crate::records;
 
 pub(super) struct Container {
@@ -106,13 +106,13 @@ impl Container {
         }
     }
 
-    pub(super) fn emit(&self, daemon: &Daemon, action: &str, extra: &[(&str, &str)]) {
+    pub(super) fn emit(&self, events: &Events, action: &str, extra: &[(&str, &str)]) {
         let record = self.record.lock();
         let mut attributes = record.config.labels.clone();
         let identity = [("image", record.config.image.as_str()), ("name", &record.name)];
         attributes.extend(extra.iter().chain(&identity).map(|&(key, value)| (key.to_owned(), value.to_owned())));
         drop(record);
-        daemon.events.emit("container", action, &self.id, attributes);
+        events.emit("container", action, &self.id, attributes);
     }
 
     /// Returns a receiver for the exit code once the condition holds.

@@ -11,12 +11,12 @@ use super::config::{Config, HostConfig, items};
 use super::container::Container;
 use super::mounts::{self, MountPoint, Planned, Source};
 use super::record::{self, Record, State};
-use super::{lease_name, names, remove, rootfs, validate};
-use crate::daemon::Daemon;
+use super::{Containers, lease_name, names, remove, rootfs, validate};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, Version, go_json, response};
 use crate::networks::{Mode, Requested};
-use crate::{ids, images, records, system};
+use crate::platform::architecture;
+use crate::{ids, records};
 
 /// The parts of the request body that are not in [`Config`].
 #[derive(Default, Deserialize)]
@@ -26,7 +26,7 @@ struct Body {
     networking_config: Value,
 }
 
-pub(super) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+pub(super) async fn handle(containers: &Arc<Containers>, mut request: Request) -> Result<Response> {
     let document: Value = request.json().await?;
     let invalid = |error| Error::bad_request(format!("invalid JSON: {error}"));
     let config: Config = go_json::from_value(document.clone()).map_err(invalid)?;
@@ -44,17 +44,17 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result
     if request.version < Version(1, 40) && body.host_config.ipc_mode.is_empty() {
         "shareable".clone_into(&mut body.host_config.ipc_mode);
     }
-    let warnings = validate::host_config(&mut body.host_config, daemon.containers.engine.has_cgroup_v2())?;
-    super::links::resolve(daemon, request.param("name"), &config, &mut body.host_config)?;
-    let image_id = images::resolve(daemon, &config.image).await?;
-    let (containers, id) = (&daemon.containers, ids::generate(&daemon.config.random));
+    let warnings = validate::host_config(&mut body.host_config, containers.engine.has_cgroup_v2())?;
+    super::links::resolve(containers, request.param("name"), &config, &mut body.host_config)?;
+    let image_id = containers.images.resolve(&config.image).await?;
+    let id = ids::generate(&containers.config.random);
     let name = match request.param("name") {
         Some(name) => containers.reserve_name(name, &id)?,
         None => (0..)
-            .find_map(|attempt| containers.reserve_name(&names::generate(&daemon.config.random, attempt), &id).ok())
+            .find_map(|attempt| containers.reserve_name(&names::generate(&containers.config.random, attempt), &id).ok())
             .unwrap_or_default(),
     };
-    let (shared, identity) = (Arc::clone(daemon), Identity { id: id.clone(), name: name.clone(), image_id });
+    let (shared, identity) = (Arc::clone(containers), Identity { id: id.clone(), name: name.clone(), image_id });
     let created = try_blocking(move || {
         let mut anonymous_volumes = Vec::new();
         create(&shared, &identity, config, body, &mut anonymous_volumes).inspect_err(|_| {
@@ -66,7 +66,7 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result
     let record = created.await.inspect_err(|_| containers.release_name(&name))?;
     let container = Container::new(record, containers.dir.join(&id));
     containers.index.lock().by_id.insert(id.clone(), Arc::clone(&container));
-    container.emit(daemon, "create", &[]);
+    container.emit(&containers.events, "create", &[]);
     Ok(response::created(&json!({"Id": id, "Warnings": warnings})))
 }
 
@@ -78,25 +78,25 @@ struct Identity {
 
 fn check_platform(platform: Option<&str>) -> Result<()> {
     let Some(platform) = platform else { return Ok(()) };
-    let native = ["linux", system::architecture(), std::env::consts::ARCH];
+    let native = ["linux", architecture(), std::env::consts::ARCH];
     if platform.split('/').take(2).all(|part| native.contains(&part)) {
         return Ok(());
     }
-    let error = Error::unsupported(format_args!("the platform {platform} on a linux/{} host", system::architecture()));
+    let error = Error::unsupported(format_args!("the platform {platform} on a linux/{} host", architecture()));
     Err(Error::not_found(error.message))
 }
 
 /// Creates the files. The record comes last, so a directory without one is a leftover. Blocks.
 fn create(
-    daemon: &Daemon,
+    containers: &Containers,
     Identity { id, name, image_id }: &Identity,
     mut config: Config,
     Body { mut host_config, networking_config }: Body,
     anonymous_volumes: &mut Vec<String>,
 ) -> Result<Record> {
-    let dir = daemon.containers.dir.join(id);
+    let dir = containers.dir.join(id);
     fs::create_dir(&dir).map_err(Error::io(format_args!("create {}", dir.display())))?;
-    let lease = daemon.config.store.persistent_lease(&lease_name(id))?;
+    let lease = containers.config.store.persistent_lease(&lease_name(id))?;
     lease.pin_image(image_id)?;
     let image =
         lease.add_image(image_id)?.ok_or_else(|| Error::not_found(format!("No such image: {}", config.image)))?;
@@ -107,13 +107,13 @@ fn create(
         })?);
     validate::config(&config)?;
     // By ID, so that the other container may be renamed. One that does not exist yet is looked up at the start.
-    if let Some(Ok(other)) = host_config.ipc_mode.strip_prefix("container:").map(|name| daemon.containers.find(name)) {
+    if let Some(Ok(other)) = host_config.ipc_mode.strip_prefix("container:").map(|name| containers.find(name)) {
         host_config.ipc_mode = format!("container:{}", other.id);
     }
     if let Some(other) = host_config.pid_mode.strip_prefix("container:") {
-        host_config.pid_mode = format!("container:{}", peer(daemon, other, "PidMode")?.id);
+        host_config.pid_mode = format!("container:{}", peer(containers, other, "PidMode")?.id);
     }
-    let attachments = daemon.networks.prepare(Requested {
+    let attachments = containers.networks.prepare(Requested {
         host_config: &json!(host_config),
         networking_config,
         exposed_ports: config.exposed_ports.keys().cloned().collect(),
@@ -122,7 +122,7 @@ fn create(
     })?;
     if config.hostname.is_empty() {
         config.hostname = match attachments.mode() {
-            Mode::Container(other) => match daemon.containers.find(other) {
+            Mode::Container(other) => match containers.find(other) {
                 Ok(other) => other.record.lock().config.hostname.clone(),
                 Err(_) => ids::short(id).to_owned(),
             },
@@ -130,7 +130,7 @@ fn create(
             _ => rustix::system::uname().nodename().to_string_lossy().into_owned(),
         };
     }
-    let planned = mounts::plan(&config, &host_config, inherited_mounts(daemon, &host_config)?)?;
+    let planned = mounts::plan(&config, &host_config, inherited_mounts(containers, &host_config)?)?;
     let layers = lease.add_layers(&image.layers)?;
     rootfs::create(&dir, &layers, &config.hostname).map_err(Error::io("create the container's file system"))?;
     rootfs::check_working_dir(&layers, &config.working_dir)?;
@@ -138,13 +138,13 @@ fn create(
     for Planned { mut mount, volume, populate } in planned {
         if let Source::Volume { name, subpath, .. } = &mut mount.source {
             let is_new = name.is_empty();
-            *name = daemon.volumes.create(volume, Some(id))?;
+            *name = containers.volumes.create(volume, Some(id))?;
             anonymous_volumes.extend(is_new.then(|| name.clone()));
             if populate {
                 let directory =
-                    || daemon.volumes.acquire(name, id).map(|root| mounts::find_subpath(&root, subpath).ok());
+                    || containers.volumes.acquire(name, id).map(|root| mounts::find_subpath(&root, subpath).ok());
                 let copied = rootfs::populate_volume(&layers, &mount.destination, directory);
-                daemon.volumes.release_mounts(id);
+                containers.volumes.release_mounts(id);
                 copied?;
             }
         }
@@ -154,7 +154,7 @@ fn create(
         version: record::VERSION,
         id: id.clone(),
         name: name.clone(),
-        created: daemon.now(),
+        created: containers.now(),
         image_id: image.id,
         layers: image.layers,
         config,
@@ -168,20 +168,20 @@ fn create(
 }
 
 /// Finds a container to share something with. The status is not 404, on which clients would pull the image.
-fn peer(daemon: &Daemon, name: &str, option: &str) -> Result<Arc<Container>> {
+fn peer(containers: &Containers, name: &str, option: &str) -> Result<Arc<Container>> {
     let failed = |error| Error::bad_request(format!("invalid {option}: {error}"));
-    daemon.containers.find(name).map_err(failed)
+    containers.find(name).map_err(failed)
 }
 
 /// Returns the mounts of the containers in `VolumesFrom`, whose entries are `NAME[:ro|:rw]`.
-fn inherited_mounts(daemon: &Daemon, host: &HostConfig) -> Result<Vec<MountPoint>> {
+fn inherited_mounts(containers: &Containers, host: &HostConfig) -> Result<Vec<MountPoint>> {
     let mut all = Vec::new();
     for entry in items(&host.volumes_from) {
         let (name, mode) = entry.split_once(':').unwrap_or((entry, "rw"));
         if !["ro", "rw", "z", "Z"].contains(&mode) {
             return Err(Error::bad_request(format!("invalid mode: {mode}")));
         }
-        for mut mount in peer(daemon, name, "VolumesFrom")?.snapshot().mounts {
+        for mut mount in peer(containers, name, "VolumesFrom")?.snapshot().mounts {
             mount.read_only |= mode == "ro";
             all.extend(mount.tmpfs().is_none().then_some(mount));
         }

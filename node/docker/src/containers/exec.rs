@@ -15,9 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::container::Container;
 use super::streams::{self, Client, STDOUT, Selection};
-use super::{attach, requested_name, rootfs, spec, start, validate};
-use crate::daemon::Daemon;
+use super::{Containers, attach, requested_name, rootfs, spec, start, validate};
 use crate::error::{Error, Result};
+use crate::events::Events;
 use crate::http::{Request, Response, response};
 use crate::ids;
 
@@ -127,13 +127,13 @@ impl Exec {
             .sum::<usize>()
     }
 
-    fn emit(&self, daemon: &Daemon, action: &str) {
-        self.container.emit(daemon, &format!("{action}: {}", self.config.cmd.join(" ")), &[("execID", &self.id)]);
+    fn emit(&self, events: &Events, action: &str) {
+        self.container.emit(events, &format!("{action}: {}", self.config.cmd.join(" ")), &[("execID", &self.id)]);
     }
 
-    fn finish(&self, daemon: &Daemon, pid: i32, code: i32) {
+    fn finish(&self, events: &Events, pid: i32, code: i32) {
         self.state.send_replace(State::Exited { pid, code });
-        self.container.emit(daemon, "exec_die", &[("execID", &self.id), ("exitCode", &code.to_string())]);
+        self.container.emit(events, "exec_die", &[("execID", &self.id), ("exitCode", &code.to_string())]);
     }
 }
 
@@ -145,7 +145,11 @@ fn require_unpaused(container: &Container, name: &str) -> Result<String> {
     container.require_running()
 }
 
-pub(super) async fn create(daemon: &Arc<Daemon>, container: Arc<Container>, mut request: Request) -> Result<Response> {
+pub(super) async fn create(
+    containers: &Arc<Containers>,
+    container: Arc<Container>,
+    mut request: Request,
+) -> Result<Response> {
     let config: ExecConfig = request.json().await?;
     if config.cmd.is_empty() {
         return Err(Error::bad_request("No exec command specified"));
@@ -163,15 +167,15 @@ pub(super) async fn create(daemon: &Arc<Daemon>, container: Arc<Container>, mut 
         })
         .await?;
     }
-    let id = ids::generate(&daemon.config.random);
+    let id = ids::generate(&containers.config.random);
     let exec = Exec { id: id.clone(), container, config, state: watch::Sender::default() };
-    exec.emit(daemon, "exec_create");
-    daemon.containers.execs.insert(exec);
+    exec.emit(&containers.events, "exec_create");
+    containers.execs.insert(exec);
     Ok(response::created(&json!({"Id": id})))
 }
 
-pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) -> Result<Response> {
-    let (options, exec): (StartOptions, _) = (request.json().await?, daemon.containers.execs.find(id)?);
+pub(super) async fn start(containers: &Arc<Containers>, id: &str, mut request: Request) -> Result<Response> {
+    let (options, exec): (StartOptions, _) = (request.json().await?, containers.execs.find(id)?);
     let (config, run) = (&exec.config, require_unpaused(&exec.container, &exec.container.id)?);
     let is_first = exec.state.send_if_modified(|state| {
         let is_created = matches!(state, State::Created);
@@ -183,12 +187,12 @@ pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) 
     if !is_first {
         return Err(Error::conflict(format!("exec command {id} has already run")));
     }
-    exec.emit(daemon, "exec_start");
+    exec.emit(&containers.events, "exec_start");
     let stdin = config.attach_stdin && !options.detach;
     let spec = ExecSpec { args: config.cmd.clone(), tty: config.tty, stdin, live: true };
     let window = spec::window(options.console_size).or(spec::window(config.console_size));
     let started =
-        daemon.containers.engine.exec_with(&run, &run, spec, ExecOptions { window, ..overrides(daemon, &exec) }).await;
+        containers.engine.exec_with(&run, &run, spec, ExecOptions { window, ..overrides(containers, &exec) }).await;
     let started = match started {
         Ok(session) => {
             exec.state.send_replace(State::Running { pid: session.pid, resize: session.resize.clone() });
@@ -196,7 +200,7 @@ pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) 
         }
         Err(failure) => {
             let error = Error::bad_request(format!("exec failed: unable to start container process: {failure}"));
-            exec.finish(daemon, 0, if start::exit_code_of(&error) == 127 { 127 } else { 126 });
+            exec.finish(&containers.events, 0, if start::exit_code_of(&error) == 127 { 127 } else { 126 });
             // Clients show the reason that a program cannot run as its output.
             if options.detach || failure.reason != "StartError" {
                 return Err(Error::bad_request(failure.message));
@@ -213,7 +217,7 @@ pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) 
         (response, vec![client])
     };
     match started {
-        Ok(session) => drop(tokio::spawn(serve(Arc::clone(daemon), Arc::clone(&exec), session, clients))),
+        Ok(session) => drop(tokio::spawn(serve(Arc::clone(containers), Arc::clone(&exec), session, clients))),
         Err(error) => {
             for client in clients {
                 let mut frame = Vec::new();
@@ -225,12 +229,12 @@ pub(super) async fn start(daemon: &Arc<Daemon>, id: &str, mut request: Request) 
     Ok(response)
 }
 
-fn overrides(daemon: &Daemon, exec: &Exec) -> ExecOptions {
+fn overrides(containers: &Containers, exec: &Exec) -> ExecOptions {
     let config = &exec.config;
     let privileged = ContainerSpec { privileged: true, ..ContainerSpec::default() };
     let record = exec.container.snapshot();
     let mut env = spec::environment(&record.config, config.tty, &config.env);
-    let _ = super::links::add_variables(daemon, &record, &mut env); // a stopped target prevents only a start
+    let _ = super::links::add_variables(containers, &record, &mut env); // a stopped target prevents only a start
     ExecOptions {
         env: Some(env),
         cwd: (!config.working_dir.is_empty()).then(|| config.working_dir.clone().into()),
@@ -241,7 +245,7 @@ fn overrides(daemon: &Daemon, exec: &Exec) -> ExecOptions {
 }
 
 /// Copies the streams until the command has exited. It keeps running if its client leaves.
-async fn serve(daemon: Arc<Daemon>, exec: Arc<Exec>, session: Session, mut clients: Vec<Client>) {
+async fn serve(containers: Arc<Containers>, exec: Arc<Exec>, session: Session, mut clients: Vec<Client>) {
     let Session { pid, stdin, stdout, stderr, exit, .. } = session;
     let input = tokio::spawn(streams::copy_input(stdin, &mut clients));
     let finish = CancellationToken::new();
@@ -252,7 +256,7 @@ async fn serve(daemon: Arc<Daemon>, exec: Arc<Exec>, session: Session, mut clien
         () = &mut output => (exit.await, true),
     };
     // Recorded before the connection closes, because the client then asks for it.
-    exec.finish(&daemon, pid, code.unwrap_or(128 + libc::SIGKILL));
+    exec.finish(&containers.events, pid, code.unwrap_or(128 + libc::SIGKILL));
     input.abort();
     if !has_ended && tokio::time::timeout(OUTPUT_GRACE, &mut output).await.is_err() {
         finish.cancel();
@@ -260,8 +264,8 @@ async fn serve(daemon: Arc<Daemon>, exec: Arc<Exec>, session: Session, mut clien
     }
 }
 
-pub(super) async fn resize(daemon: &Arc<Daemon>, id: &str, request: Request) -> Result<Response> {
-    let (size, exec) = (attach::requested_size(&request)?, daemon.containers.execs.find(id)?);
+pub(super) async fn resize(containers: &Arc<Containers>, id: &str, request: Request) -> Result<Response> {
+    let (size, exec) = (attach::requested_size(&request)?, containers.execs.find(id)?);
     let mut state = exec.state.subscribe();
     let started = state.wait_for(|state| !matches!(state, State::Created | State::Starting));
     let state = tokio::time::timeout(START_TIMEOUT, started).await.ok().and_then(|state| Some(state.ok()?.clone()));
@@ -271,8 +275,8 @@ pub(super) async fn resize(daemon: &Arc<Daemon>, id: &str, request: Request) -> 
     }
 }
 
-pub(super) fn inspect(daemon: &Daemon, id: &str) -> Result<Response> {
-    let exec = daemon.containers.execs.find(id)?;
+pub(super) fn inspect(containers: &Containers, id: &str) -> Result<Response> {
+    let exec = containers.execs.find(id)?;
     let (pid, code) = match *exec.state.borrow() {
         State::Created | State::Starting => (0, None),
         State::Running { pid, .. } => (pid, None),

@@ -9,10 +9,10 @@ use corten_runtime::ExecSpec;
 use corten_streams::AsyncFile;
 use tokio::io::AsyncReadExt;
 
+use super::Containers;
 use super::config::{Config, HealthConfig};
 use super::container::Container;
 use super::record::{Health, Probe, Record};
-use crate::daemon::Daemon;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,17 +31,17 @@ pub(super) fn initial(record: &Record) -> Option<Health> {
 }
 
 /// Runs the checks of a running container until it exits.
-pub(super) fn monitor(daemon: &Arc<Daemon>, container: &Arc<Container>) {
+pub(super) fn monitor(containers: &Arc<Containers>, container: &Arc<Container>) {
     let Record { config, state, .. } = container.snapshot();
     let (Some(args), Some(check), Some(run)) = (command(&config), config.healthcheck, state.status.run()) else {
         return;
     };
-    let (daemon, container, run) = (Arc::clone(daemon), Arc::clone(container), run.to_owned());
-    let (exited, cancel) = (container.run.lock().exited.clone(), daemon.cancel.clone());
+    let (containers, container, run) = (Arc::clone(containers), Arc::clone(container), run.to_owned());
+    let (exited, cancel) = (container.run.lock().exited.clone(), containers.cancel.clone());
     let checks = async move {
         let grace = time(check.start_period, Duration::ZERO);
         let grace_left =
-            || grace.saturating_sub(state.started_at.map_or(grace, |start| daemon.config.clock.since(start)));
+            || grace.saturating_sub(state.started_at.map_or(grace, |start| containers.config.clock.since(start)));
         loop {
             let is_starting =
                 container.record.lock().state.health.as_ref().is_some_and(|health| health.status == STARTING);
@@ -53,9 +53,10 @@ pub(super) fn monitor(daemon: &Arc<Daemon>, container: &Arc<Container>) {
             if container.status().is_paused() {
                 continue;
             }
-            let (start, in_grace) = (daemon.now(), !grace_left().is_zero());
-            let (exit_code, output) = probe(&daemon, &run, args.clone(), time(check.timeout, DEFAULT_TIMEOUT)).await;
-            let probe = Probe { start, end: daemon.now(), exit_code, output };
+            let (start, in_grace) = (containers.now(), !grace_left().is_zero());
+            let (exit_code, output) =
+                probe(&containers, &run, args.clone(), time(check.timeout, DEFAULT_TIMEOUT)).await;
+            let probe = Probe { start, end: containers.now(), exit_code, output };
             let _guard = container.operation.lock().await;
             let changed = {
                 let state = &mut container.record.lock().state;
@@ -63,7 +64,7 @@ pub(super) fn monitor(daemon: &Arc<Daemon>, container: &Arc<Container>) {
                 state.health.as_mut().filter(|_| is_current).and_then(|health| record(health, probe, &check, in_grace))
             };
             if let Some(status) = changed {
-                container.emit(&daemon, &format!("health_status: {status}"), &[]);
+                container.emit(&containers.events, &format!("health_status: {status}"), &[]);
                 container.save_or_log().await;
             }
         }
@@ -103,8 +104,8 @@ fn record(health: &mut Health, probe: Probe, check: &HealthConfig, in_start_peri
 }
 
 /// Runs one check. Returns its exit code, or -1 if it has none, and its output.
-async fn probe(daemon: &Daemon, run: &str, args: Vec<String>, timeout: Duration) -> (i32, String) {
-    let session = match daemon.containers.engine.exec(run, run, ExecSpec { args, ..ExecSpec::default() }).await {
+async fn probe(containers: &Containers, run: &str, args: Vec<String>, timeout: Duration) -> (i32, String) {
+    let session = match containers.engine.exec(run, run, ExecSpec { args, ..ExecSpec::default() }).await {
         Ok(session) => session,
         Err(error) => return (-1, error.message),
     };

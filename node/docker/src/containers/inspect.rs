@@ -9,12 +9,11 @@ use serde_json::{Value, json};
 
 use super::container::Container;
 use super::record::{Record, State, Status};
-use super::{log_options, rootfs};
-use crate::daemon::Daemon;
+use super::{Containers, log_options, rootfs};
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::http::{Request, Response, response};
-use crate::{images, records, time};
+use crate::{records, time};
 
 const FILTERS: [&str; 15] = [
     "ancestor",
@@ -36,9 +35,13 @@ const FILTERS: [&str; 15] = [
 const STATUSES: [&str; 7] = ["created", "restarting", "running", "removing", "paused", "exited", "dead"];
 const HEALTH_STATUSES: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
 
-pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
+pub(super) async fn handle(
+    containers: &Arc<Containers>,
+    container: Arc<Container>,
+    request: Request,
+) -> Result<Response> {
     let record = container.snapshot();
-    let (command, exec_ids) = (record.config.command(), daemon.containers.execs.ids_of(&record.id));
+    let (command, exec_ids) = (record.config.command(), containers.execs.ids_of(&record.id));
     let file = |name: &str| record.state.started_at.map(|_| container.dir.join(name)).unwrap_or_default();
     let mut document = json!({
         "Id": record.id,
@@ -61,16 +64,16 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, requ
         "ExecIDs": (!exec_ids.is_empty()).then_some(exec_ids),
         "HostConfig": record.host_config,
         "GraphDriver": {"Name": "overlay2", "Data": {"ID": record.id, "UpperDir": rootfs::upper_dir(&container.dir)}},
-        "Mounts": mounts(daemon, &record),
+        "Mounts": mounts(containers, &record),
         "Config": record.config,
         "NetworkSettings": record.attachments.inspect(),
     });
     if request.version < crate::http::Version(1, 45) {
         crate::networks::add_implicit_aliases(&mut document["NetworkSettings"], &record.id, &record.config.hostname);
     }
-    document["HostConfig"]["Links"] = super::links::describe(daemon, &record);
+    document["HostConfig"]["Links"] = super::links::describe(containers, &record);
     if request.flag("size") {
-        add_sizes(daemon, &record, &mut document).await?;
+        add_sizes(containers, &record, &mut document).await?;
     }
     Ok(response::json(&document))
 }
@@ -95,15 +98,15 @@ fn describe_state(state: &State) -> Value {
     document
 }
 
-fn mounts(daemon: &Daemon, record: &Record) -> Vec<Value> {
-    record.mounts.iter().filter_map(|mount| mount.describe(&daemon.volumes)).collect()
+fn mounts(containers: &Containers, record: &Record) -> Vec<Value> {
+    record.mounts.iter().filter_map(|mount| mount.describe(&containers.volumes)).collect()
 }
 
-async fn add_sizes(daemon: &Arc<Daemon>, record: &Record, document: &mut Value) -> Result<()> {
-    let (daemon, record) = (Arc::clone(daemon), record.clone());
+async fn add_sizes(containers: &Arc<Containers>, record: &Record, document: &mut Value) -> Result<()> {
+    let (containers, record) = (Arc::clone(containers), record.clone());
     let sizes = blocking(move || {
-        let dir = daemon.containers.dir.join(&record.id);
-        let lower = rootfs::lower_dirs(&daemon, &record, &dir).unwrap_or_default();
+        let dir = containers.dir.join(&record.id);
+        let lower = rootfs::lower_dirs(&containers, &record, &dir).unwrap_or_default();
         (
             records::size_of_dir(&rootfs::upper_dir(&dir)),
             lower.iter().map(|layer| records::size_of_dir(layer)).sum::<u64>(),
@@ -114,7 +117,7 @@ async fn add_sizes(daemon: &Arc<Daemon>, record: &Record, document: &mut Value) 
     Ok(())
 }
 
-pub(super) async fn list(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+pub(super) async fn list(containers: &Arc<Containers>, request: Request) -> Result<Response> {
     let filters = request.filters(&FILTERS)?;
     for (name, valid) in [("status", &STATUSES[..]), ("health", &HEALTH_STATUSES)] {
         if let Some(value) = filters.values(name).iter().find(|value| !valid.contains(&value.as_str())) {
@@ -129,13 +132,13 @@ pub(super) async fn list(daemon: &Arc<Daemon>, request: Request) -> Result<Respo
     let all = request.flag("all") || limit.is_some() || !filters.values("status").is_empty();
     let created = |name: &str| {
         let value = filters.values(name).first().map(String::as_str).or(request.param(name));
-        value.map(|value| Ok::<_, Error>(daemon.containers.find(value)?.record.lock().created)).transpose()
+        value.map(|value| Ok::<_, Error>(containers.find(value)?.record.lock().created)).transpose()
     };
     let (before, since, is_task) = (created("before")?, created("since")?, filters.boolean("is-task")?);
-    let mut found: Vec<Record> = daemon.containers.all().iter().map(|container| container.snapshot()).collect();
+    let mut found: Vec<Record> = containers.all().iter().map(|container| container.snapshot()).collect();
     let images = match filters.values("ancestor") {
         [] => None,
-        names => Some(descendants(daemon, names, &found).await?),
+        names => Some(descendants(containers, names, &found).await?),
     };
     found.retain(|record| {
         (all || record.state.status.is_active())
@@ -147,24 +150,24 @@ pub(super) async fn list(daemon: &Arc<Daemon>, request: Request) -> Result<Respo
     });
     found.sort_by_key(|record| std::cmp::Reverse(record.created));
     found.truncate(limit.unwrap_or(usize::MAX));
-    Ok(response::json(&json!(summarize(daemon, &found, request.flag("size")).await?)))
+    Ok(response::json(&json!(summarize(containers, &found, request.flag("size")).await?)))
 }
 
 /// Returns the summaries of all containers, the newest first.
-pub(crate) async fn list_all(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
-    let mut all: Vec<Record> = daemon.containers.all().iter().map(|container| container.snapshot()).collect();
+pub(crate) async fn list_all(containers: &Arc<Containers>) -> Result<Vec<Value>> {
+    let mut all: Vec<Record> = containers.all().iter().map(|container| container.snapshot()).collect();
     all.sort_by_key(|record| std::cmp::Reverse(record.created));
-    summarize(daemon, &all, false).await
+    summarize(containers, &all, false).await
 }
 
 /// Returns those of the containers' images that are, or were built on, one of the named images.
-async fn descendants(daemon: &Arc<Daemon>, names: &[String], records: &[Record]) -> Result<BTreeSet<String>> {
+async fn descendants(containers: &Arc<Containers>, names: &[String], records: &[Record]) -> Result<BTreeSet<String>> {
     let mut ancestors = Vec::new();
     for name in names {
-        ancestors.extend(images::resolve(daemon, name).await.ok());
+        ancestors.extend(containers.images.resolve(name).await.ok());
     }
     let (store, mut ids) =
-        (daemon.config.store.clone(), BTreeSet::from_iter(records.iter().map(|record| record.image_id.clone())));
+        (containers.config.store.clone(), BTreeSet::from_iter(records.iter().map(|record| record.image_id.clone())));
     let select = move || {
         let details = |id: &String| store.details(id).ok().flatten();
         let history = |image: &ImageDetails| image.config["history"].as_array().cloned().unwrap_or_default();
@@ -185,9 +188,9 @@ async fn descendants(daemon: &Arc<Daemon>, names: &[String], records: &[Record])
 }
 
 /// Returns the entries for `GET /system/df`.
-pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
-    let all: Vec<Record> = daemon.containers.all().iter().map(|container| container.snapshot()).collect();
-    summarize(daemon, &all, true).await
+pub(crate) async fn disk_usage(containers: &Arc<Containers>) -> Result<Vec<Value>> {
+    let all: Vec<Record> = containers.all().iter().map(|container| container.snapshot()).collect();
+    summarize(containers, &all, true).await
 }
 
 /// Applies the filters that need only the container itself.
@@ -223,16 +226,16 @@ fn matches(record: &Record, filters: &Filters) -> bool {
         && filters.any("expose", |value| has_port("PrivatePort", value))
 }
 
-async fn summarize(daemon: &Arc<Daemon>, records: &[Record], with_sizes: bool) -> Result<Vec<Value>> {
+async fn summarize(containers: &Arc<Containers>, records: &[Record], with_sizes: bool) -> Result<Vec<Value>> {
     let (mut all, mut resolved) = (Vec::new(), BTreeMap::new());
-    let mut link_names = super::links::names(daemon);
+    let mut link_names = super::links::names(containers);
     for record in records {
         let mut names = link_names.remove(&record.id).unwrap_or_default();
         names.push(format!("/{}", record.name));
         names.sort();
         let name = &record.config.image;
         if !resolved.contains_key(name) {
-            resolved.insert(name, images::resolve(daemon, name).await.ok());
+            resolved.insert(name, containers.images.resolve(name).await.ok());
         }
         // The name may refer to another image by now.
         let image = if resolved[name].as_ref() == Some(&record.image_id) { name } else { &record.image_id };
@@ -247,16 +250,16 @@ async fn summarize(daemon: &Arc<Daemon>, records: &[Record], with_sizes: bool) -
             "Ports": record.attachments.ports(),
             "Labels": record.config.labels,
             "State": record.state.status.name(),
-            "Status": status_text(&record.state, daemon.now()),
+            "Status": status_text(&record.state, containers.now()),
             "HostConfig": {"NetworkMode": record.host_config.network_mode},
             "NetworkSettings": {"Networks": record.attachments.inspect()["Networks"]},
-            "Mounts": mounts(daemon, record),
+            "Mounts": mounts(containers, record),
         });
         if !record.host_config.annotations.is_empty() {
             document["HostConfig"]["Annotations"] = json!(record.host_config.annotations);
         }
         if with_sizes {
-            add_sizes(daemon, record, &mut document).await?;
+            add_sizes(containers, record, &mut document).await?;
         }
         all.push(document);
     }

@@ -5,17 +5,22 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::Containers;
 use super::config::{Config, HostConfig, items, variable_name};
 use super::container::Container;
 use super::record::Record;
-use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Response, response};
 use crate::networks::{self, Link, Mode};
 
 /// Checks the references of a new container, and replaces their names with IDs, which a rename does not change.
 /// `config` is as the client sent it.
-pub(super) fn resolve(daemon: &Daemon, name: Option<&str>, config: &Config, host: &mut HostConfig) -> Result<()> {
+pub(super) fn resolve(
+    containers: &Containers,
+    name: Option<&str>,
+    config: &Config,
+    host: &mut HostConfig,
+) -> Result<()> {
     // Clients also expose the ports that they publish, which is reported as such.
     let exposes_ports = !config.exposed_ports.is_empty() && host.port_bindings.iter().all(|ports| ports.is_empty());
     networks::check_shared_namespace(&host.network_mode, !config.hostname.is_empty(), exposes_ports)?;
@@ -23,24 +28,24 @@ pub(super) fn resolve(daemon: &Daemon, name: Option<&str>, config: &Config, host
     if peer.is_some() && peer == name {
         return Err(Error::bad_request("cannot join own network namespace"));
     }
-    if let Some(Ok(other)) = peer.map(|name| daemon.containers.find(name)) {
+    if let Some(Ok(other)) = peer.map(|name| containers.find(name)) {
         host.network_mode = format!("container:{}", other.id);
     }
     let Value::Array(links) = &mut host.links else { return Ok(()) };
     for entry in links.iter_mut().filter(|_| networks::is_default_network(&host.network_mode)) {
         let Some(Link { container, alias }) = entry.as_str().map(Link::parse) else { continue };
-        *entry = json!(format!("{}:{alias}", target(daemon, &container)?.id));
+        *entry = json!(format!("{}:{alias}", target(containers, &container)?.id));
     }
     Ok(())
 }
 
 /// Finds the container that owns the network namespace of a link's target.
-fn target(daemon: &Daemon, name: &str) -> Result<Arc<Container>> {
+fn target(containers: &Containers, name: &str) -> Result<Arc<Container>> {
     let (mut name, mut seen) = (name.to_owned(), BTreeSet::new());
     loop {
         // The status is not 404, on which clients would pull the image.
         let failed = |error| Error::bad_request(format!("could not get container for {name}: {error}"));
-        let container = daemon.containers.find(&name).map_err(failed)?;
+        let container = containers.find(&name).map_err(failed)?;
         match container.snapshot().attachments.mode() {
             Mode::Container(other) if seen.insert(container.id.clone()) => other.clone_into(&mut name),
             Mode::Host => {
@@ -52,15 +57,15 @@ fn target(daemon: &Daemon, name: &str) -> Result<Arc<Container>> {
 }
 
 /// Returns the alias and the target of each link. A link ends with the removal of its target.
-fn targets(daemon: &Daemon, record: &Record) -> Vec<(String, Record)> {
+fn targets(containers: &Containers, record: &Record) -> Vec<(String, Record)> {
     let links = record.attachments.links().into_iter();
-    links.filter_map(|link| Some((link.alias, daemon.containers.find(&link.container).ok()?.snapshot()))).collect()
+    links.filter_map(|link| Some((link.alias, containers.find(&link.container).ok()?.snapshot()))).collect()
 }
 
 /// Adds the variables of the links that `env` does not set. Fails unless all targets run on the default network.
-pub(super) fn add_variables(daemon: &Daemon, record: &Record, env: &mut Vec<String>) -> Result<()> {
+pub(super) fn add_variables(containers: &Containers, record: &Record, env: &mut Vec<String>) -> Result<()> {
     let mut names: BTreeSet<String> = env.iter().map(|entry| variable_name(entry).to_owned()).collect();
-    for (alias, target) in targets(daemon, record) {
+    for (alias, target) in targets(containers, record) {
         let variables = target.attachments.link_variables(&record.name, &alias, items(&target.config.env));
         let variables = variables.ok_or_else(|| {
             Error::internal(if target.state.status.run().is_some() {
@@ -75,21 +80,21 @@ pub(super) fn add_variables(daemon: &Daemon, record: &Record, env: &mut Vec<Stri
 }
 
 /// Returns `HostConfig.Links` for inspect.
-pub(super) fn describe(daemon: &Daemon, record: &Record) -> Value {
+pub(super) fn describe(containers: &Containers, record: &Record) -> Value {
     let describe = |(alias, target): (String, Record)| format!("/{}:/{}/{alias}", target.name, record.name);
-    json!(Some(Vec::from_iter(targets(daemon, record).into_iter().map(describe))).filter(|links| !links.is_empty()))
+    json!(Some(Vec::from_iter(targets(containers, record).into_iter().map(describe))).filter(|links| !links.is_empty()))
 }
 
 /// Returns the additional names, `/PARENT/ALIAS`, that links give their targets, by the target's ID.
-pub(super) fn names(daemon: &Daemon) -> BTreeMap<String, Vec<String>> {
+pub(super) fn names(containers: &Containers) -> BTreeMap<String, Vec<String>> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
-    for container in daemon.containers.all() {
+    for container in containers.all() {
         let (parent, links) = {
             let record = container.record.lock();
             (record.name.clone(), record.attachments.links())
         };
         for link in links {
-            if let Ok(target) = daemon.containers.find(&link.container) {
+            if let Ok(target) = containers.find(&link.container) {
                 names.entry(target.id.clone()).or_default().push(format!("/{parent}/{}", link.alias));
             }
         }

@@ -5,6 +5,7 @@
 
 mod archive;
 mod attach;
+mod commit;
 mod config;
 mod container;
 mod create;
@@ -38,16 +39,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use corten_base::try_blocking;
+use corten_base::Timestamp;
 use corten_image::ImageStore;
 use corten_runtime::Engine;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
-use crate::daemon::Daemon;
+use crate::config::Config;
 use crate::error::{Error, Result};
+use crate::events::Events;
 use crate::http::Request;
-use crate::{Config, ids};
+use crate::ids;
+use crate::images::{ImageUse, Images};
+use crate::networks::Networks;
+use crate::volumes::Volumes;
 use container::Container;
 pub(crate) use inspect::{disk_usage, list_all};
 pub(crate) use log_options::DRIVERS as LOG_DRIVERS;
@@ -56,8 +61,15 @@ pub(crate) use resources::has_swap_accounting;
 pub(crate) use routes::handle;
 pub(crate) use update::change_network;
 
-/// All containers.
+/// All containers, and the services that they use.
 pub(crate) struct Containers {
+    config: Arc<Config>,
+    /// Fires when the process stops.
+    cancel: CancellationToken,
+    events: Arc<Events>,
+    images: Arc<Images>,
+    networks: Arc<Networks>,
+    volumes: Arc<Volumes>,
     pub(crate) engine: Arc<Engine>,
     dir: PathBuf,
     index: Mutex<Index>,
@@ -73,22 +85,26 @@ struct Index {
     names: BTreeMap<String, String>,
 }
 
-/// A snapshot of a container, for the image endpoints.
-pub(crate) struct ContainerView {
-    pub(crate) id: String,
-    pub(crate) image_id: String,
-    pub(crate) is_running: bool,
-    /// The `Config` object of inspect.
-    pub(crate) config: Value,
-    /// The overlayfs upper directory.
-    pub(crate) upper_dir: PathBuf,
-}
-
 impl Containers {
-    pub(crate) async fn open(config: &Config) -> Result<Self> {
-        let (engine, dir) = (Engine::open(config.engine.clone()).await?, directory(config));
+    /// Creates an empty index, which [`recover`] fills.
+    pub(crate) fn open(
+        config: Arc<Config>,
+        cancel: CancellationToken,
+        events: Arc<Events>,
+        images: Arc<Images>,
+        networks: Arc<Networks>,
+        volumes: Arc<Volumes>,
+        engine: Arc<Engine>,
+    ) -> Result<Self> {
+        let dir = directory(&config);
         std::fs::create_dir_all(&dir).map_err(Error::io(format_args!("create {}", dir.display())))?;
         Ok(Self {
+            config,
+            cancel,
+            events,
+            images,
+            networks,
+            volumes,
             engine,
             dir,
             index: Mutex::default(),
@@ -112,9 +128,18 @@ impl Containers {
         counts
     }
 
-    /// Returns all containers.
-    pub(crate) fn views(&self) -> Vec<ContainerView> {
-        self.all().iter().map(|container| view(container)).collect()
+    /// Returns the image of every container.
+    pub(crate) fn image_uses(&self) -> Vec<ImageUse> {
+        let image_use = |container: &Arc<Container>| {
+            let record = container.record.lock();
+            let is_running = record.state.status.is_active();
+            ImageUse { container_id: record.id.clone(), image_id: record.image_id.clone(), is_running }
+        };
+        self.all().iter().map(image_use).collect()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.config.clock.now()
     }
 
     fn all(&self) -> Vec<Arc<Container>> {
@@ -155,38 +180,6 @@ impl Containers {
 
     fn release_name(&self, name: &str) {
         self.index.lock().names.remove(name);
-    }
-}
-
-/// Runs blocking work on a container's files, and emits the container event `action`. With `pause`, a running container
-/// is frozen meanwhile.
-pub(crate) async fn with_files<T: Send + 'static>(
-    daemon: &Arc<Daemon>,
-    name: &str,
-    action: &str,
-    pause: bool,
-    work: impl FnOnce(ContainerView) -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let container = daemon.containers.find(name)?;
-    let is_paused = pause && lifecycle::set_paused(daemon, &container, true).await.is_ok();
-    let files = container.files.read().await;
-    let view = view(&container);
-    let result = try_blocking(move || work(view)).await;
-    drop(files);
-    if is_paused && let Err(error) = lifecycle::set_paused(daemon, &container, false).await {
-        tracing::debug!(%error, "cannot unpause a container after reading its files");
-    }
-    result.inspect(|_| container.emit(daemon, action, &[]))
-}
-
-fn view(container: &Container) -> ContainerView {
-    let record = container.record.lock();
-    ContainerView {
-        id: record.id.clone(),
-        image_id: record.image_id.clone(),
-        is_running: record.state.status.is_active(),
-        config: json!(record.config),
-        upper_dir: rootfs::upper_dir(&container.dir),
     }
 }
 

@@ -10,10 +10,10 @@ use futures::future::join_all;
 
 use super::container::Container;
 use super::record::{self, Record, Status};
-use super::{directory, health, lifecycle, remove};
-use crate::daemon::Daemon;
+use super::{Containers, directory, health, lifecycle, remove};
+use crate::config::Config;
 use crate::error::{Error, Result};
-use crate::{Config, records};
+use crate::records;
 
 /// Whether there is anything to recover.
 pub(crate) fn any_exist(config: &Config) -> bool {
@@ -22,33 +22,33 @@ pub(crate) fn any_exist(config: &Config) -> bool {
 }
 
 /// Loads the containers, adopts those that run, records the exits that were missed, and applies the restart policies.
-pub(crate) async fn recover(daemon: &Arc<Daemon>) -> Result<()> {
-    let (engine, shared) = (&daemon.containers.engine, Arc::clone(daemon));
+pub(crate) async fn recover(containers: &Arc<Containers>) -> Result<()> {
+    let (engine, shared) = (&containers.engine, Arc::clone(containers));
     try_blocking(move || load(&shared)).await?;
     // Watched before they are listed, so that no exit in between is missed.
     engine.adopt().await?;
-    let (mut pods, containers) = (engine.list().await?, daemon.containers.all());
+    let (mut pods, loaded) = (engine.list().await?, containers.all());
     let (mut running, mut ended) = (Vec::new(), Vec::new());
-    for container in &containers {
+    for container in &loaded {
         let Some(run) = container.status().run().map(str::to_owned) else { continue };
         let pod = pods.iter().position(|pod| pod.uid == run).map(|index| pods.swap_remove(index));
         let exit = pod.as_ref().and_then(|pod| pod.containers.first()?.exit.clone());
         match pod.filter(|pod| !pod.broken && !pod.containers.is_empty() && exit.is_none()) {
             Some(pod) => running.push((container, container.snapshot(), pod.netns)),
-            None => ended.push(lifecycle::on_exit(Arc::clone(daemon), Arc::clone(container), run, exit)),
+            None => ended.push(lifecycle::on_exit(Arc::clone(containers), Arc::clone(container), run, exit)),
         }
     }
     // The remaining pods belong to runs that had ended, or whose start was not recorded.
-    join_all(pods.iter().map(|pod| lifecycle::remove_pod(daemon, &pod.uid))).await;
+    join_all(pods.iter().map(|pod| lifecycle::remove_pod(containers, &pod.uid))).await;
     let members = running
         .iter()
         .map(|(container, record, netns)| (record.member(&container.dir, netns.as_deref()), &record.attachments));
-    daemon.networks.adopt(&members.collect::<Vec<_>>()).await;
+    containers.networks.adopt(&members.collect::<Vec<_>>()).await;
     for (container, _, netns) in running {
         container.run.lock().netns = netns;
-        health::monitor(daemon, container);
+        health::monitor(containers, container);
     }
-    let stopped: Vec<_> = containers.iter().filter(|container| container.status().run().is_none()).collect();
+    let stopped: Vec<_> = loaded.iter().filter(|container| container.status().run().is_none()).collect();
     join_all(ended).await;
     for container in stopped {
         let _guard = container.operation.lock().await;
@@ -58,60 +58,60 @@ pub(crate) async fn recover(daemon: &Arc<Daemon>) -> Result<()> {
                 let state = &mut container.record.lock().state;
                 (state.status, state.stopped_by_user) = (Status::Restarting, false);
             }
-            tokio::spawn(lifecycle::restart_after(Arc::clone(daemon), Arc::clone(container), Duration::ZERO));
+            tokio::spawn(lifecycle::restart_after(Arc::clone(containers), Arc::clone(container), Duration::ZERO));
         } else if host_config.auto_remove && state.status == Status::Exited {
-            remove::remove_or_log(daemon, container).await;
+            remove::remove_or_log(containers, container).await;
         }
     }
-    lifecycle::watch_exits(daemon);
+    lifecycle::watch_exits(containers);
     Ok(())
 }
 
 /// Reads the records, and deletes the directories that a crash left without one. Blocks.
-fn load(daemon: &Daemon) -> Result<()> {
-    let dir = &daemon.containers.dir;
+fn load(containers: &Containers) -> Result<()> {
+    let dir = &containers.dir;
     for entry in fs::read_dir(dir).map_err(Error::io(format_args!("read {}", dir.display())))?.flatten() {
         let (id, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path().join(record::FILE));
         // The record of a container with AutoRemove is not synced, so it may be empty after a power loss.
         let is_empty = path.metadata().is_ok_and(|metadata| metadata.len() == 0);
         let loaded = match if is_empty { Ok(None) } else { records::load::<Record>(&path) } {
-            Ok(Some(record)) => register(daemon, record),
-            Ok(None) => remove::delete_files(daemon, &id, &[]),
+            Ok(Some(record)) => register(containers, record),
+            Ok(None) => remove::delete_files(containers, &id, &[]),
             Err(error) => Err(error),
         };
         if let Err(error) = loaded {
             tracing::warn!(container = id, %error, "cannot load a container; its files are kept");
-            daemon.volumes.unknown_users.lock().push(entry.path());
+            containers.volumes.unknown_users.lock().push(entry.path());
         }
     }
     Ok(())
 }
 
-fn register(daemon: &Daemon, record: Record) -> Result<()> {
+fn register(containers: &Containers, record: Record) -> Result<()> {
     if record.version > record::VERSION {
         return Err(Error::internal(format!("a newer release wrote it, in format {}", record.version)));
     }
     for name in record.mounts.iter().filter_map(|mount| mount.volume()) {
-        daemon.volumes.adopt(name, &record.id);
+        containers.volumes.adopt(name, &record.id);
         if record.state.status.run().is_some() {
-            daemon.volumes.adopt_mount(name, &record.id);
+            containers.volumes.adopt_mount(name, &record.id);
         }
     }
-    daemon.containers.reserve_name(&record.name, &record.id)?;
-    let (id, dir) = (record.id.clone(), daemon.containers.dir.join(&record.id));
-    daemon.containers.index.lock().by_id.insert(id, Container::new(record, dir));
+    containers.reserve_name(&record.name, &record.id)?;
+    let (id, dir) = (record.id.clone(), containers.dir.join(&record.id));
+    containers.index.lock().by_id.insert(id, Container::new(record, dir));
     Ok(())
 }
 
 /// Stops all containers gracefully, without suspending their restart policies.
-pub(crate) async fn stop_all(daemon: &Arc<Daemon>) {
-    daemon.containers.is_stopping.store(true, Ordering::Relaxed);
+pub(crate) async fn stop_all(containers: &Arc<Containers>) {
+    containers.is_stopping.store(true, Ordering::Relaxed);
     let stop = |container: Arc<Container>| async move {
-        if let Err(error) = lifecycle::terminate(daemon, &container, None, None, false).await {
+        if let Err(error) = lifecycle::terminate(containers, &container, None, None, false).await {
             tracing::warn!(%error, "cannot stop a container");
         }
         // Waits for an automatic removal.
         drop(container.operation.lock().await);
     };
-    join_all(daemon.containers.all().into_iter().map(stop)).await;
+    join_all(containers.all().into_iter().map(stop)).await;
 }

@@ -11,10 +11,9 @@ use corten_image::{FileKind, Tree};
 use corten_runtime::{BindMount, Mount};
 
 use super::config::items;
-use super::lease_name;
 use super::record::Record;
 use super::tar::{ExtractOptions, extract_tar, write_tar};
-use crate::daemon::Daemon;
+use super::{Containers, lease_name};
 use crate::error::{Error, Result};
 
 /// The layer between the image and the writable layer. It has the mount points, which thus stay out of diffs.
@@ -47,8 +46,8 @@ pub(super) fn create(dir: &Path, layers: &[PathBuf], hostname: &str) -> io::Resu
 }
 
 /// Returns the overlayfs lower directories, topmost first. Blocks.
-pub(super) fn lower_dirs(daemon: &Daemon, record: &Record, dir: &Path) -> Result<Vec<PathBuf>> {
-    let image = daemon.config.store.persistent_lease(&lease_name(&record.id))?.add_layers(&record.layers)?;
+pub(super) fn lower_dirs(containers: &Containers, record: &Record, dir: &Path) -> Result<Vec<PathBuf>> {
+    let image = containers.config.store.persistent_lease(&lease_name(&record.id))?.add_layers(&record.layers)?;
     Ok([vec![dir.join(INIT_LAYER)], image].concat())
 }
 
@@ -58,25 +57,25 @@ pub(super) fn open_tree(dir: &Path, lower: &[PathBuf]) -> io::Result<Tree> {
 }
 
 /// Returns a detached mount of the root file system with its volumes. The caller holds the `files` lock. Blocks.
-pub(super) fn mount(daemon: &Daemon, record: &Record, dir: &Path) -> Result<OwnedFd> {
+pub(super) fn mount(containers: &Containers, record: &Record, dir: &Path) -> Result<OwnedFd> {
     if let Some(pid) = record.state.status.pid() {
         return mount_running(pid);
     }
-    let mounted = mount_stopped(daemon, record, dir);
-    daemon.volumes.release_mounts(&record.id);
+    let mounted = mount_stopped(containers, record, dir);
+    containers.volumes.release_mounts(&record.id);
     mounted
 }
 
-fn mount_stopped(daemon: &Daemon, record: &Record, dir: &Path) -> Result<OwnedFd> {
+fn mount_stopped(containers: &Containers, record: &Record, dir: &Path) -> Result<OwnedFd> {
     let mut mounts = system_files(record, dir, dir);
     mounts.retain(|mount| mount.source.exists());
     for mount in &record.mounts {
-        mounts.extend(mount.bind(&daemon.volumes, &record.id)?);
+        mounts.extend(mount.bind(&containers.volumes, &record.id)?);
     }
     mounts.sort_by_key(|mount| mount.target.components().count());
     let bind = |Mount { source, target, read_only, .. }| BindMount { source, target, read_only };
     let binds: Vec<BindMount> = mounts.into_iter().map(bind).collect();
-    let (lower, writable) = (lower_dirs(daemon, record, dir)?, record.writable_layer(dir));
+    let (lower, writable) = (lower_dirs(containers, record, dir)?, record.writable_layer(dir));
     let root = corten_runtime::mount_root_with(&lower, Some(&writable), &binds)
         .map_err(Error::io("mount the container's file system"))?;
     if record.state.started_at.is_none() {

@@ -8,66 +8,66 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::container::{Condition, Container};
-use super::{archive, attach, create, exec, inspect, lifecycle, logs, remove, spec, start, stats, update, validate};
-use crate::daemon::Daemon;
+use super::{
+    Containers, archive, attach, create, exec, inspect, lifecycle, logs, remove, spec, start, stats, update, validate,
+};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
-pub(crate) async fn handle(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
+pub(crate) async fn handle(containers: &Arc<Containers>, request: Request) -> Result<Response> {
     let (method, path) = (request.method.clone(), request.path.clone());
     // A container name may have its leading slash.
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     match (method.as_str(), &segments[..]) {
-        ("GET", ["containers", "json"]) => inspect::list(daemon, request).boxed(),
-        ("POST", ["containers", "create"]) => create::handle(daemon, request).boxed(),
-        ("POST", ["containers", "prune"]) => remove::prune(daemon, request).boxed(),
-        ("DELETE", ["containers", name]) => remove::handle(daemon, daemon.containers.find(name)?, request).boxed(),
+        ("GET", ["containers", "json"]) => inspect::list(containers, request).boxed(),
+        ("POST", ["containers", "create"]) => create::handle(containers, request).boxed(),
+        ("POST", ["commit"]) => super::commit::handle(containers, request).boxed(),
+        ("POST", ["containers", "prune"]) => remove::prune(containers, request).boxed(),
+        ("DELETE", ["containers", name]) => remove::handle(containers, containers.find(name)?, request).boxed(),
         ("GET", ["containers", name, "attach", "ws"]) => {
-            attach::handle(daemon, daemon.containers.find(name)?, request).boxed()
+            attach::handle(containers, containers.find(name)?, request).boxed()
         }
         ("DELETE", ["containers", name, alias]) if request.flag("link") => {
-            super::links::remove(daemon.containers.find(name)?, alias).boxed()
+            super::links::remove(containers.find(name)?, alias).boxed()
         }
         (_, ["containers", _, "checkpoints", ..]) => return Err(Error::unsupported("checkpointing")),
-        (method, ["containers", name, action]) => {
-            route(daemon, daemon.containers.find(name)?, (method, action), request)?
-        }
-        ("POST", ["exec", id, "start"]) => exec::start(daemon, id, request).boxed(),
-        ("POST", ["exec", id, "resize"]) => exec::resize(daemon, id, request).boxed(),
-        ("GET", ["exec", id, "json"]) => return exec::inspect(daemon, id),
+        (method, ["containers", name, action]) => route(containers, containers.find(name)?, (method, action), request)?,
+        ("POST", ["exec", id, "start"]) => exec::start(containers, id, request).boxed(),
+        ("POST", ["exec", id, "resize"]) => exec::resize(containers, id, request).boxed(),
+        ("GET", ["exec", id, "json"]) => return exec::inspect(containers, id),
         _ => return Err(Error::no_route()),
     }
     .await
 }
 
 fn route<'a>(
-    daemon: &'a Arc<Daemon>,
+    containers: &'a Arc<Containers>,
     container: Arc<Container>,
     route: (&str, &str),
     request: Request,
 ) -> Result<BoxFuture<'a, Result<Response>>> {
     Ok(match route {
-        ("GET", "json") => inspect::handle(daemon, container, request).boxed(),
+        ("GET", "json") => inspect::handle(containers, container, request).boxed(),
         ("GET", "logs") => std::future::ready(logs::handle(&container, &request)).boxed(),
-        ("GET", "stats") => stats::handle(daemon, container, request).boxed(),
-        ("GET", "top") => stats::top(daemon, container, request).boxed(),
-        ("GET", "changes") => archive::changes(daemon, container).boxed(),
-        ("GET", "export") => archive::export(daemon, container).boxed(),
-        ("GET" | "HEAD", "archive") => archive::get(daemon, container, request).boxed(),
-        ("PUT", "archive") => archive::put(daemon, container, request).boxed(),
-        ("POST", "attach") => attach::handle(daemon, container, request).boxed(),
-        ("POST", "resize") => attach::resize(daemon, container, request).boxed(),
-        ("POST", "exec") => exec::create(daemon, container, request).boxed(),
-        ("POST", "update") => update::handle(daemon, container, request).boxed(),
-        ("POST", "rename") => update::rename(daemon, container, request).boxed(),
+        ("GET", "stats") => stats::handle(containers, container, request).boxed(),
+        ("GET", "top") => stats::top(containers, container, request).boxed(),
+        ("GET", "changes") => archive::changes(containers, container).boxed(),
+        ("GET", "export") => archive::export(containers, container).boxed(),
+        ("GET" | "HEAD", "archive") => archive::get(containers, container, request).boxed(),
+        ("PUT", "archive") => archive::put(containers, container, request).boxed(),
+        ("POST", "attach") => attach::handle(containers, container, request).boxed(),
+        ("POST", "resize") => attach::resize(containers, container, request).boxed(),
+        ("POST", "exec") => exec::create(containers, container, request).boxed(),
+        ("POST", "update") => update::handle(containers, container, request).boxed(),
+        ("POST", "rename") => update::rename(containers, container, request).boxed(),
         ("POST", "wait") => std::future::ready(wait(&container, &request)).boxed(),
-        ("POST", action) => change_state(daemon, container, action.to_owned(), request).boxed(),
+        ("POST", action) => change_state(containers, container, action.to_owned(), request).boxed(),
         _ => return Err(Error::no_route()),
     })
 }
 
 async fn change_state(
-    daemon: &Arc<Daemon>,
+    containers: &Arc<Containers>,
     container: Arc<Container>,
     action: String,
     mut request: Request,
@@ -80,11 +80,11 @@ async fn change_state(
                 "starting a container with a non-empty request body was removed in API 1.24",
             ));
         }
-        "start" => start::by_user(daemon, &container).await?,
-        "stop" => lifecycle::stop(daemon, &container, signal, timeout).await?,
-        "restart" => lifecycle::restart(daemon, &container, signal, timeout).await.map(|()| true)?,
-        "kill" => lifecycle::kill(daemon, &container, signal.unwrap_or(libc::SIGKILL)).await.map(|()| true)?,
-        "pause" | "unpause" => lifecycle::set_paused(daemon, &container, action == "pause").await.map(|()| true)?,
+        "start" => start::by_user(containers, &container).await?,
+        "stop" => lifecycle::stop(containers, &container, signal, timeout).await?,
+        "restart" => lifecycle::restart(containers, &container, signal, timeout).await.map(|()| true)?,
+        "kill" => lifecycle::kill(containers, &container, signal.unwrap_or(libc::SIGKILL)).await.map(|()| true)?,
+        "pause" | "unpause" => lifecycle::set_paused(containers, &container, action == "pause").await.map(|()| true)?,
         _ => return Err(Error::no_route()),
     };
     Ok(response::empty(if is_changed { StatusCode::NO_CONTENT } else { StatusCode::NOT_MODIFIED }))

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
 use crate::http::go_json;
-use crate::system;
+use crate::platform::architecture;
 
 /// The container's capabilities and the kernel version, against which conditions are evaluated.
 pub(super) struct Environment {
@@ -51,7 +51,7 @@ impl Environment {
         let Conditions { arches, caps, min_kernel } =
             go_json::from_value(conditions.clone()).map_err(|error| error.to_string())?;
         let mut results: Vec<bool> = caps.iter().map(|name| self.has_capability(name)).collect();
-        results.extend((!arches.is_empty()).then(|| arches.iter().any(|name| name == system::architecture())));
+        results.extend((!arches.is_empty()).then(|| arches.iter().any(|name| name == architecture())));
         if !min_kernel.is_empty() {
             results
                 .push(self.kernel >= kernel_version(&min_kernel).ok_or(format!("invalid minKernel {min_kernel:?}"))?);
@@ -110,7 +110,7 @@ mod tests {
     fn rules_apply_only_under_their_conditions() {
         let rule = |name: &str, field: &str, conditions: Value| json!({"name": name, "action": "SCMP_ACT_ALLOW", field: conditions});
         let profile = json!({"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [
-            rule("chown", "includes", json!({"caps": ["CAP_CHOWN"], "arches": [system::architecture()]})),
+            rule("chown", "includes", json!({"caps": ["CAP_CHOWN"], "arches": [architecture()]})),
             rule("mount", "includes", json!({"caps": ["CAP_CHOWN", "CAP_SYS_ADMIN"]})),
             rule("clone", "excludes", json!({"caps": ["CAP_SYS_ADMIN"], "arches": ["s390x"]})),
             rule("fchown", "excludes", json!({"caps": ["CAP_SYS_ADMIN", "CAP_CHOWN"]})),

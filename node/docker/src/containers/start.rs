@@ -8,8 +8,7 @@ use corten_runtime::{ContainerOptions, ContainerSpec, ImageLayers, Mount, Shared
 
 use super::container::{Container, Run};
 use super::record::{Record, Status};
-use super::{attach, health, remove, rootfs, spec};
-use crate::daemon::Daemon;
+use super::{Containers, attach, health, remove, rootfs, spec};
 use crate::error::{Error, Result};
 use crate::networks::Mode;
 use crate::time;
@@ -17,7 +16,7 @@ use crate::time;
 const SHM: &str = "/dev/shm";
 
 /// Starts a container and resets its restart policy. Returns false if it is running already.
-pub(super) async fn by_user(daemon: &Arc<Daemon>, container: &Arc<Container>) -> Result<bool> {
+pub(super) async fn by_user(containers: &Arc<Containers>, container: &Arc<Container>) -> Result<bool> {
     let _guard = container.lock().await?;
     match container.status() {
         status if status.is_paused() => {
@@ -30,17 +29,17 @@ pub(super) async fn by_user(daemon: &Arc<Daemon>, container: &Arc<Container>) ->
         let state = &mut container.record.lock().state;
         (state.restart_count, state.short_runs, state.stopped_by_user) = (0, 0, false);
     }
-    start_locked(daemon, container).await.map(|()| true)
+    start_locked(containers, container).await.map(|()| true)
 }
 
 /// Starts a container whose operation lock the caller holds. A failure is recorded in its state.
-pub(super) async fn start_locked(daemon: &Arc<Daemon>, container: &Arc<Container>) -> Result<()> {
-    let run = format!("{}-{}", container.id, daemon.config.random.suffix(6));
-    let Err(error) = Box::pin(launch(daemon, container, &run)).await else { return Ok(()) };
-    if let Err(error) = daemon.containers.engine.remove_pod(&run).await {
+pub(super) async fn start_locked(containers: &Arc<Containers>, container: &Arc<Container>) -> Result<()> {
+    let run = format!("{}-{}", container.id, containers.config.random.suffix(6));
+    let Err(error) = Box::pin(launch(containers, container, &run)).await else { return Ok(()) };
+    if let Err(error) = containers.engine.remove_pod(&run).await {
         tracing::warn!(container = container.id, %error, "cannot clean up after a failed start");
     }
-    release_resources(daemon, container).await;
+    release_resources(containers, container).await;
     let auto_remove = {
         let mut record = container.record.lock();
         (record.state.exit_code, record.state.error) = (exit_code_of(&error), error.message.clone());
@@ -52,7 +51,7 @@ pub(super) async fn start_locked(daemon: &Arc<Daemon>, container: &Arc<Container
     container.pending.lock().clear();
     container.save_or_log().await;
     if auto_remove {
-        remove::remove_or_log(daemon, container).await;
+        remove::remove_or_log(containers, container).await;
     }
     Err(error)
 }
@@ -63,13 +62,13 @@ pub(super) fn container_of(run: &str) -> &str {
 }
 
 /// Releases the network and the volumes of a container that has exited or failed to start.
-pub(super) async fn release_resources(daemon: &Arc<Daemon>, container: &Container) {
+pub(super) async fn release_resources(containers: &Arc<Containers>, container: &Container) {
     if container.record.lock().mounts.iter().any(|mount| mount.volume().is_some()) {
-        let (daemon, id) = (Arc::clone(daemon), container.id.clone());
-        let _ = blocking(move || daemon.volumes.release_mounts(&id)).await;
+        let (containers, id) = (Arc::clone(containers), container.id.clone());
+        let _ = blocking(move || containers.volumes.release_mounts(&id)).await;
     }
     let mut attachments = container.record.lock().attachments.clone();
-    daemon.networks.stop(&container.id, &mut attachments).await;
+    containers.networks.stop(&container.id, &mut attachments).await;
     container.record.lock().attachments = attachments;
 }
 
@@ -85,30 +84,30 @@ pub(super) fn exit_code_of(error: &Error) -> i32 {
     }
 }
 
-async fn launch(daemon: &Arc<Daemon>, container: &Arc<Container>, run: &str) -> Result<()> {
-    let (engine, record) = (&daemon.containers.engine, container.snapshot());
+async fn launch(containers: &Arc<Containers>, container: &Arc<Container>, run: &str) -> Result<()> {
+    let (engine, record) = (&containers.engine, container.snapshot());
     let _files = container.files.write().await;
     let (pod, mut pod_options) = spec::pod(&record, run);
     let mut network_dir = container.dir.clone();
     if let Mode::Container(name) = record.attachments.mode() {
-        let (other, pid) = running_peer(daemon, container, name, "network")?;
+        let (other, pid) = running_peer(containers, container, name, "network")?;
         pod_options.network_namespace = Some(format!("/proc/{pid}/ns/net").into());
         network_dir.clone_from(&other.dir);
     }
     let peer_pid = |mode: &str, namespace| {
-        let peer = mode.strip_prefix("container:").map(|name| running_peer(daemon, container, name, namespace));
+        let peer = mode.strip_prefix("container:").map(|name| running_peer(containers, container, name, namespace));
         peer.transpose().map(|peer| peer.map(|(_, pid)| pid))
     };
     let (pid_namespace_of, ipc_peer) =
         (peer_pid(&record.host_config.pid_mode, "PID")?, peer_pid(&record.host_config.ipc_mode, "IPC")?);
     pod_options.ipc_namespace = ipc_peer.map(|pid| format!("/proc/{pid}/ns/ipc").into());
-    let (shared, copy, dir, id) = (Arc::clone(daemon), record.clone(), container.dir.clone(), run.to_owned());
+    let (shared, copy, dir, id) = (Arc::clone(containers), record.clone(), container.dir.clone(), run.to_owned());
     let translated = try_blocking(move || translate(&shared, &copy, &id, &dir, &network_dir));
     let (translated, pod) = tokio::join!(translated, engine.create_pod_with(pod, pod_options));
     let ((spec, mut options, layers), netns) = (translated?, pod?.netns);
     if !matches!(record.attachments.mode(), Mode::Container(_)) {
         let mut attachments = record.attachments.clone();
-        daemon.networks.start(record.member(&container.dir, netns.as_deref()), &mut attachments).await?;
+        containers.networks.start(record.member(&container.dir, netns.as_deref()), &mut attachments).await?;
         container.record.lock().attachments = attachments;
     }
     let clients = std::mem::take(&mut *container.pending.lock());
@@ -129,24 +128,29 @@ async fn launch(daemon: &Arc<Daemon>, container: &Arc<Container>, run: &str) -> 
         state.health = health::initial(&record);
     }
     if let Some(session) = session {
-        attach::serve(daemon, container, run, session, clients);
+        attach::serve(containers, container, run, session, clients);
     }
     container.save_or_log().await;
     for (mount, name) in record.mounts.iter().filter_map(|mount| Some((mount, mount.volume()?))) {
         let (destination, writable) = (mount.destination.to_string_lossy(), (!mount.read_only).to_string());
         let attributes =
             [("container", &*record.id), ("destination", &destination), ("propagation", ""), ("read/write", &writable)];
-        daemon.volumes.emit("mount", name, attributes);
+        containers.volumes.emit("mount", name, attributes);
     }
-    container.emit(daemon, "start", &[]);
-    health::monitor(daemon, container);
+    container.emit(&containers.events, "start", &[]);
+    health::monitor(containers, container);
     Ok(())
 }
 
 /// Finds the running container whose namespace `container` joins, and its PID.
-fn running_peer(daemon: &Daemon, container: &Container, name: &str, namespace: &str) -> Result<(Arc<Container>, i32)> {
+fn running_peer(
+    containers: &Containers,
+    container: &Container,
+    name: &str,
+    namespace: &str,
+) -> Result<(Arc<Container>, i32)> {
     let failed = |why: String| Error::internal(format!("failed to join {namespace} namespace: {why}"));
-    let other = daemon.containers.find(name).map_err(|error| failed(error.message))?;
+    let other = containers.find(name).map_err(|error| failed(error.message))?;
     if other.id == container.id {
         return Err(Error::bad_request(format!("cannot join own {namespace} namespace")));
     }
@@ -161,15 +165,15 @@ fn running_peer(daemon: &Daemon, container: &Container, name: &str, namespace: &
 
 /// Returns the runtime's settings and the lower directories. `network_dir` has `hosts` and `resolv.conf`. Blocks.
 fn translate(
-    daemon: &Daemon,
+    containers: &Containers,
     record: &Record,
     run: &str,
     dir: &Path,
     network_dir: &Path,
 ) -> Result<(ContainerSpec, ContainerOptions, Vec<PathBuf>)> {
-    let (mut spec, mut options) = spec::container(record, run, dir, daemon.config.engine.logs)?;
-    super::links::add_variables(daemon, record, &mut spec.env)?;
-    let layers = rootfs::lower_dirs(daemon, record, dir)?;
+    let (mut spec, mut options) = spec::container(record, run, dir, containers.config.engine.logs)?;
+    super::links::add_variables(containers, record, &mut spec.env)?;
+    let layers = rootfs::lower_dirs(containers, record, dir)?;
     spec.user.groups = rootfs::additional_groups(record, dir, &layers)?;
     spec.mounts = rootfs::system_files(record, dir, network_dir);
     if record.host_config.ipc_mode == "host" && !record.has_mount_at(Path::new(SHM)) {
@@ -177,7 +181,7 @@ fn translate(
     }
     options.tmpfs.retain(|tmpfs| !record.has_mount_at(&tmpfs.target));
     for mount in &record.mounts {
-        spec.mounts.extend(mount.bind(&daemon.volumes, &record.id)?);
+        spec.mounts.extend(mount.bind(&containers.volumes, &record.id)?);
         options.tmpfs.extend(mount.tmpfs());
         options.non_recursive_mounts.extend(mount.is_non_recursive().then(|| mount.destination.clone()));
     }

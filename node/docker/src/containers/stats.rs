@@ -6,9 +6,9 @@ use std::time::Duration;
 use corten_runtime::Interface;
 use serde_json::{Value, json};
 
+use super::Containers;
 use super::container::Container;
 use super::record::Status;
-use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 use crate::time;
@@ -17,33 +17,37 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Nanoseconds per tick in /proc/stat.
 const TICK_NANOS: u64 = 10_000_000;
 
-pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
+pub(super) async fn handle(
+    containers: &Arc<Containers>,
+    container: Arc<Container>,
+    request: Request,
+) -> Result<Response> {
     let (streams, is_one_shot) = (request.flag_or("stream", true), request.flag("one-shot"));
     if streams && is_one_shot {
         return Err(Error::bad_request("cannot have stream=true and one-shot=true"));
     }
-    let mut current = sample(daemon, &container, &Value::Null).await;
+    let mut current = sample(containers, &container, &Value::Null).await;
     if !streams {
         // Clients compute the CPU load from two samples.
         if !is_one_shot && container.status().run().is_some() {
             tokio::time::sleep(INTERVAL).await;
-            current = sample(daemon, &container, &current).await;
+            current = sample(containers, &container, &current).await;
         }
         return Ok(response::json(&current));
     }
-    let ((response, body), daemon) = (response::stream(response::JSON), Arc::clone(daemon));
+    let ((response, body), containers) = (response::stream(response::JSON), Arc::clone(containers));
     tokio::spawn(async move {
         while container.status() != Status::Removing && body.send_json(&current).await {
             tokio::time::sleep(INTERVAL).await;
-            current = sample(&daemon, &container, &current).await;
+            current = sample(&containers, &container, &current).await;
         }
     });
     Ok(response)
 }
 
 /// Reads the counters, which are zero for a container that is not running.
-async fn sample(daemon: &Daemon, container: &Container, previous: &Value) -> Value {
-    let (record, engine) = (container.snapshot(), &daemon.containers.engine);
+async fn sample(containers: &Containers, container: &Container, previous: &Value) -> Value {
+    let (record, engine) = (container.snapshot(), &containers.engine);
     let idle_cpu = json!({
         "cpu_usage": {"total_usage": 0, "usage_in_kernelmode": 0, "usage_in_usermode": 0},
         "throttling_data": {"periods": 0, "throttled_periods": 0, "throttled_time": 0},
@@ -66,7 +70,7 @@ async fn sample(daemon: &Daemon, container: &Container, previous: &Value) -> Val
     let Some(usage) = pod.containers.get(run) else { return document };
     let inactive = usage.memory.saturating_sub(usage.working_set);
     let limit = u64::try_from(record.host_config.memory).ok().filter(|limit| *limit > 0);
-    document["read"] = json!(daemon.now());
+    document["read"] = json!(containers.now());
     document["pids_stats"] = json!({"current": usage.processes});
     document["cpu_stats"] = json!({
         "cpu_usage": {"total_usage": usage.cpu_nanos, "usage_in_kernelmode": usage.system_nanos, "usage_in_usermode": usage.user_nanos},
@@ -141,9 +145,9 @@ fn system_cpu_nanos() -> u64 {
 }
 
 /// Runs the host's `ps`, whose options the client chooses, and keeps the container's rows.
-pub(super) async fn top(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
+pub(super) async fn top(containers: &Arc<Containers>, container: Arc<Container>, request: Request) -> Result<Response> {
     let run = container.require_running()?;
-    let pids = daemon.containers.engine.processes(&run, &run)?;
+    let pids = containers.engine.processes(&run, &run)?;
     let mut ps = tokio::process::Command::new("ps");
     let output =
         ps.args(request.param("ps_args").unwrap_or("-ef").split_whitespace()).env_remove("COLUMNS").output().await;
@@ -153,7 +157,7 @@ pub(super) async fn top(daemon: &Arc<Daemon>, container: Arc<Container>, request
         return Err(Error::internal(format!("ps: {}", errors.lines().next().unwrap_or("failed"))));
     }
     let table = select_rows(&String::from_utf8_lossy(&output.stdout), &pids)?;
-    container.emit(daemon, "top", &[]);
+    container.emit(&containers.events, "top", &[]);
     Ok(response::json(&table))
 }
 

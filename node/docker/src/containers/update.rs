@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 
 use super::config::HostConfig;
 use super::container::Container;
-use super::{resources, validate};
-use crate::daemon::Daemon;
+use super::{Containers, resources, validate};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 use crate::networks::Change;
@@ -27,10 +26,14 @@ const UPDATABLE: [&str; 11] = [
     "PidsLimit",
 ];
 
-pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, mut request: Request) -> Result<Response> {
+pub(super) async fn handle(
+    containers: &Arc<Containers>,
+    container: Arc<Container>,
+    mut request: Request,
+) -> Result<Response> {
     let changes: HostConfig = request.json().await?;
     let _guard = container.lock().await?;
-    let (record, engine) = (container.snapshot(), &daemon.containers.engine);
+    let (record, engine) = (container.snapshot(), &containers.engine);
     let mut host = apply(&record.host_config, &changes)?;
     validate::resources(&mut host, engine.has_cgroup_v2())?;
     if let Some(run) = record.state.status.run() {
@@ -40,7 +43,7 @@ pub(super) async fn handle(daemon: &Arc<Daemon>, container: Arc<Container>, mut 
     }
     container.record.lock().host_config = host;
     container.save().await?;
-    container.emit(daemon, "update", &[]);
+    container.emit(&containers.events, "update", &[]);
     Ok(response::json(&json!({"Warnings": null})))
 }
 
@@ -83,35 +86,39 @@ fn apply(current: &HostConfig, changes: &HostConfig) -> Result<HostConfig> {
     Ok(host)
 }
 
-pub(super) async fn rename(daemon: &Arc<Daemon>, container: Arc<Container>, request: Request) -> Result<Response> {
+pub(super) async fn rename(
+    containers: &Arc<Containers>,
+    container: Arc<Container>,
+    request: Request,
+) -> Result<Response> {
     let name = request.param("name").ok_or_else(|| Error::bad_request("Neither old nor new names may be empty"))?;
     let _guard = container.lock().await?;
     let mut record = container.snapshot();
-    let name = daemon.containers.reserve_name(name, &container.id)?;
+    let name = containers.reserve_name(name, &container.id)?;
     let old_name = std::mem::replace(&mut record.name, name);
     if old_name == record.name {
         return Err(Error::bad_request("Renaming a container with the same name as its current name"));
     }
     let (netns, mut attachments) = (running_netns(&container), record.attachments.clone());
-    daemon.networks.rename(record.member(&container.dir, netns.as_deref()), &mut attachments);
+    containers.networks.rename(record.member(&container.dir, netns.as_deref()), &mut attachments);
     {
         let mut current = container.record.lock();
         (current.name, current.attachments) = (record.name, attachments);
     }
-    daemon.containers.release_name(&old_name);
+    containers.release_name(&old_name);
     container.save().await?;
-    container.emit(daemon, "rename", &[("oldName", &format!("/{old_name}"))]);
+    container.emit(&containers.events, "rename", &[("oldName", &format!("/{old_name}"))]);
     Ok(response::no_content())
 }
 
 /// Connects a container to a network, or disconnects it: `POST /networks/ID/connect` and `/disconnect`.
-pub(crate) async fn change_network(daemon: &Arc<Daemon>, name: &str, change: Change) -> Result<()> {
-    let container = daemon.containers.find(name)?;
+pub(crate) async fn change_network(containers: &Arc<Containers>, name: &str, change: Change) -> Result<()> {
+    let container = containers.find(name)?;
     let _guard = container.lock().await?;
     let (record, netns) = (container.snapshot(), running_netns(&container));
     let mut attachments = record.attachments.clone();
     let changed =
-        daemon.networks.change(record.member(&container.dir, netns.as_deref()), &mut attachments, change).await;
+        containers.networks.change(record.member(&container.dir, netns.as_deref()), &mut attachments, change).await;
     // A disconnection can fail after the link is gone.
     container.record.lock().attachments = attachments;
     changed.and(container.save().await)

@@ -7,30 +7,30 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::progress::error_line;
-use super::{emit, find, inspect, names, with_store, with_upload};
-use crate::daemon::Daemon;
+use super::{Images, find, inspect, names};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
-pub(super) async fn save(daemon: &Daemon, request: &Request, names: Vec<String>) -> Result<Response> {
+pub(super) async fn save(images: &Images, request: &Request, names: Vec<String>) -> Result<Response> {
     let platform = inspect::platform(request)?;
-    let (archive, events) = with_store(daemon, move |store| {
-        let (mut images, mut events) = (Vec::new(), Vec::new());
-        for name in &names {
-            for image in select(store, name)? {
-                let config = store.details_of(&image.manifest)?.config;
-                inspect::check_platform(name, &config, platform.as_ref())?;
-                if !events.iter().any(|(id, _)| *id == image.id) {
-                    events.push((image.id.clone(), inspect::labels(&config)));
+    let (archive, events) = images
+        .with_store(move |store| {
+            let (mut images, mut events) = (Vec::new(), Vec::new());
+            for name in &names {
+                for image in select(store, name)? {
+                    let config = store.details_of(&image.manifest)?.config;
+                    inspect::check_platform(name, &config, platform.as_ref())?;
+                    if !events.iter().any(|(id, _)| *id == image.id) {
+                        events.push((image.id.clone(), inspect::labels(&config)));
+                    }
+                    images.push(image);
                 }
-                images.push(image);
             }
-        }
-        Ok((store.archive(images)?, events))
-    })
-    .await?;
+            Ok((store.archive(images)?, events))
+        })
+        .await?;
     for (id, labels) in events {
-        emit(daemon, "save", &id, &id, labels);
+        images.emit("save", &id, &id, labels);
     }
     let (response, body) = response::stream(response::TAR);
     tokio::spawn(async move {
@@ -60,9 +60,9 @@ fn select(store: &ImageStore, text: &str) -> Result<Vec<NamedImage>> {
     Ok(vec![image])
 }
 
-pub(super) async fn load(daemon: &Daemon, request: Request) -> Result<Response> {
+pub(super) async fn load(images: &Images, request: Request) -> Result<Response> {
     let has_platform = request.param("platform").is_some();
-    let loaded = with_upload(daemon, request, move |store, input| {
+    let loaded = images.with_upload(request, move |store, input| {
         if has_platform {
             return Err(Error::unsupported("selecting a platform to load"));
         }
@@ -89,7 +89,7 @@ pub(super) async fn load(daemon: &Daemon, request: Request) -> Result<Response> 
         Err(error) => vec![error_line(&error)],
         Ok((texts, events)) => {
             for (id, labels) in events {
-                emit(daemon, "load", &id, &id, labels);
+                images.emit("load", &id, &id, labels);
             }
             texts.into_iter().map(|text| json!({"stream": text})).collect()
         }

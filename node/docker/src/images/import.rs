@@ -10,9 +10,8 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use url::Url;
 
-use super::create::Draft;
-use super::{emit, inspect, with_store, with_upload};
-use crate::daemon::Daemon;
+use super::draft::Draft;
+use super::{Images, inspect};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, response};
@@ -20,26 +19,26 @@ use crate::http::{Request, Response, response};
 /// The ID, labels and tag of a new image.
 type Imported = (String, Labels, Option<ImageRef>);
 
-pub(super) async fn import(daemon: &Daemon, request: Request) -> Result<Response> {
+pub(super) async fn import(images: &Images, request: Request) -> Result<Response> {
     let (id, labels, tag) = if let Some(source) = request.param("fromSrc").filter(|source| *source != "-") {
-        from_url(daemon, &request, source).await?
+        from_url(images, &request, source).await?
     } else {
-        let prepared = prepare(daemon, &request, "-");
-        with_upload(daemon, request, move |store, input| store_image(store, prepared?, input)).await?
+        let prepared = prepare(images, &request, "-");
+        images.with_upload(request, move |store, input| store_image(store, prepared?, input)).await?
     };
     if let Some(tag) = tag {
-        emit(daemon, "tag", &id, &tag.familiar(), labels.clone());
+        images.emit("tag", &id, &tag.familiar(), labels.clone());
     }
-    emit(daemon, "import", &id, &id, labels);
+    images.emit("import", &id, &id, labels);
     Ok(response::bytes(StatusCode::OK, response::JSON, format!("{}\r\n", json!({"status": id}))))
 }
 
-async fn from_url(daemon: &Daemon, request: &Request, source: &str) -> Result<Imported> {
+async fn from_url(images: &Images, request: &Request, source: &str) -> Result<Imported> {
     let url = Url::parse(&if source.contains("://") { source.to_owned() } else { format!("http://{source}") });
     let url = url.ok().filter(|url| ["http", "https"].contains(&url.scheme()));
     let url = url.ok_or_else(|| Error::bad_request("fromSrc must be - or an HTTP or HTTPS URL"))?;
     // The comment is published with the image, so it has neither credentials nor the query.
-    let prepared = prepare(daemon, request, &format!("{}{}", url.origin().ascii_serialization(), url.path()))?;
+    let prepared = prepare(images, request, &format!("{}{}", url.origin().ascii_serialization(), url.path()))?;
     let mut chunks = corten_image::download(&url).await.map_err(|error| match error.refusal() {
         Some(Refusal::NotFound) => Error::not_found(error.to_string()),
         _ => error.into(),
@@ -51,14 +50,15 @@ async fn from_url(daemon: &Daemon, request: &Request, source: &str) -> Result<Im
     };
     let mut input = Download { receiver, chunk: Some(Bytes::new()) };
     tokio::select! {
-        result = with_store(daemon, move |store| store_image(store, prepared, &mut input)) => result,
+        result = images.with_store(move |store| store_image(store, prepared, &mut input)) => result,
         result = forward => result,
     }
 }
 
 /// Returns the parameters and the initial config of an imported image.
-fn prepare(daemon: &Daemon, request: &Request, source: &str) -> Result<(Draft, Value)> {
-    let draft = Draft::new(daemon, request, request.param("message").unwrap_or(&format!("Imported from {source}")))?;
+fn prepare(images: &Images, request: &Request, source: &str) -> Result<(Draft, Value)> {
+    let draft =
+        Draft::new(images.now(), request, request.param("message").unwrap_or(&format!("Imported from {source}")))?;
     let mut config = inspect::platform(request)?.unwrap_or_else(Platform::native).to_config();
     if config["os"] != "linux" {
         return Err(Error::bad_request(format!("operating system is not supported: {}", config["os"])));

@@ -4,8 +4,7 @@ use corten_base::Timestamp;
 use corten_image::{ImageDetails, ImageStore, NamedImage, Platform};
 use serde_json::{Value, json};
 
-use super::{find, names, with_store};
-use crate::daemon::Daemon;
+use super::{Images, find, names};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, Version, response};
@@ -90,17 +89,17 @@ pub(super) fn check_platform(name: &str, config: &Value, wanted: Option<&Platfor
     }
 }
 
-pub(super) async fn inspect(daemon: &Daemon, request: &Request, name: &str) -> Result<Response> {
-    Ok(response::json(&document(&describe(daemon, request, name).await?, request.version)))
+pub(super) async fn inspect(images: &Images, request: &Request, name: &str) -> Result<Response> {
+    Ok(response::json(&document(&describe(images, request, name).await?, request.version)))
 }
 
-pub(super) async fn history(daemon: &Daemon, request: &Request, name: &str) -> Result<Response> {
-    Ok(response::json(&steps(&describe(daemon, request, name).await?).into()))
+pub(super) async fn history(images: &Images, request: &Request, name: &str) -> Result<Response> {
+    Ok(response::json(&steps(&describe(images, request, name).await?).into()))
 }
 
-async fn describe(daemon: &Daemon, request: &Request, name: &str) -> Result<Described> {
+async fn describe(images: &Images, request: &Request, name: &str) -> Result<Described> {
     let (wanted, text) = (platform(request)?, name.to_owned());
-    let image = with_store(daemon, move |store| Described::read(store, find(store, &text)?)).await?;
+    let image = images.with_store(move |store| Described::read(store, find(store, &text)?)).await?;
     check_platform(name, &image.details.config, wanted.as_ref()).map(|()| image)
 }
 
@@ -166,7 +165,7 @@ fn run_config(stored: &Value, version: Version) -> Value {
 }
 
 /// The fields of a container's `Config` that an image has too.
-pub(super) const RUN_CONFIG_FIELDS: [&str; 13] = [
+pub(crate) const RUN_CONFIG_FIELDS: [&str; 13] = [
     "ArgsEscaped",
     "Cmd",
     "Entrypoint",

@@ -1,7 +1,6 @@
 //! `GET /images/json`, and the images in `GET /system/df`.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use corten_base::Timestamp;
 use corten_image::ImageRef;
@@ -9,8 +8,7 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::inspect::Described;
-use super::{find, names, with_store};
-use crate::daemon::Daemon;
+use super::{ImageUse, Images, ListImageUses, find, names};
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::http::{Request, Response, Version, response};
@@ -18,15 +16,15 @@ use crate::time;
 
 const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
-pub(super) async fn list(daemon: &Daemon, request: &Request) -> Result<Response> {
+pub(super) async fn list(images: &Images, uses: ListImageUses<'_>, request: &Request) -> Result<Response> {
     let (filters, version) = (request.filters(&FILTERS)?, request.version);
     let legacy_filter = request.param("filter").filter(|_| version < Version(1, 41));
     let patterns = filters.values("reference").iter().map(String::as_str).chain(legacy_filter);
     let patterns = patterns.map(glob).collect::<Result<Vec<_>>>()?;
-    let until = filters.values("until").iter().map(|text| time::parse(text, daemon.now()));
+    let until = filters.values("until").iter().map(|text| time::parse(text, images.now()));
     let until = until.collect::<Result<Vec<_>>>()?;
-    let (containers, with_shared_size) = (container_counts(daemon), request.flag("shared-size"));
-    let list = with_store(daemon, move |store| {
+    let (containers, with_shared_size) = (container_counts(uses()), request.flag("shared-size"));
+    let list = images.with_store(move |store| {
         let created = |name: &String| Ok(Described::read(store, find(store, name)?)?.created());
         let times = |filter| filters.values(filter).iter().map(created).collect::<Result<Vec<_>>>();
         let selection = Selection {
@@ -36,9 +34,9 @@ pub(super) async fn list(daemon: &Daemon, request: &Request) -> Result<Response>
             filters: &filters,
             patterns,
         };
-        let mut images = Described::read_all(store)?;
-        let usage = LayerUsage::of(&images);
-        images.retain_mut(|image| selection.apply(image));
+        let mut stored = Described::read_all(store)?;
+        let usage = LayerUsage::of(&stored);
+        stored.retain_mut(|image| selection.apply(image));
         let entry = |image: &Described| {
             let mut entry = summary(image, version);
             if version >= Version(1, 51) {
@@ -49,22 +47,22 @@ pub(super) async fn list(daemon: &Daemon, request: &Request) -> Result<Response>
             }
             entry
         };
-        Ok(images.iter().map(entry).collect())
+        Ok(stored.iter().map(entry).collect())
     });
     Ok(response::json(&list.await?))
 }
 
 /// Returns the total size of the layers, and the entries for `GET /system/df`.
-pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<(u64, Vec<Value>)> {
-    let (containers, images) = (container_counts(daemon), with_store(daemon, Described::read_all).await?);
-    let usage = LayerUsage::of(&images);
+pub(crate) async fn disk_usage(images: &Images, uses: ListImageUses<'_>) -> Result<(u64, Vec<Value>)> {
+    let (containers, stored) = (container_counts(uses()), images.with_store(Described::read_all).await?);
+    let usage = LayerUsage::of(&stored);
     let entry = |image: &Described| {
         let mut entry = summary(image, Version::MAX);
         entry["Containers"] = json!(containers.get(&image.names.id).unwrap_or(&0));
         entry["SharedSize"] = json!(usage.shared_size(image));
         entry
     };
-    Ok((usage.total_size(), images.iter().map(entry).collect()))
+    Ok((usage.total_size(), stored.iter().map(entry).collect()))
 }
 
 /// The parsed filters.
@@ -100,9 +98,9 @@ impl Selection<'_> {
 pub(super) struct LayerUsage(HashMap<String, (u64, usize)>);
 
 impl LayerUsage {
-    pub(super) fn of<'a>(images: impl IntoIterator<Item = &'a Described>) -> Self {
+    pub(super) fn of<'a>(stored: impl IntoIterator<Item = &'a Described>) -> Self {
         let mut layers = HashMap::new();
-        for (chain, size) in images.into_iter().flat_map(chains) {
+        for (chain, size) in stored.into_iter().flat_map(chains) {
             layers.entry(chain).or_insert((size, 0)).1 += 1;
         }
         Self(layers)
@@ -151,10 +149,10 @@ fn summary(image: &Described, version: Version) -> Value {
     entry
 }
 
-fn container_counts(daemon: &Daemon) -> HashMap<String, usize> {
+fn container_counts(uses: Vec<ImageUse>) -> HashMap<String, usize> {
     let mut counts = HashMap::new();
-    for container in daemon.containers.views() {
-        *counts.entry(container.image_id).or_default() += 1;
+    for used in uses {
+        *counts.entry(used.image_id).or_default() += 1;
     }
     counts
 }

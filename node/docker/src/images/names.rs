@@ -4,23 +4,23 @@ use corten_image::ImageRef;
 use http::StatusCode;
 
 use super::inspect::labels_of;
-use super::{emit, find, with_store};
-use crate::daemon::Daemon;
+use super::{Images, find};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
-pub(super) async fn tag(daemon: &Daemon, request: &Request, name: &str) -> Result<Response> {
+pub(super) async fn tag(images: &Images, request: &Request, name: &str) -> Result<Response> {
     let Some(tag) = new_tag(request)? else {
         return Err(Error::bad_request("repository name must have at least one component"));
     };
     let (name, new_name) = (name.to_owned(), tag.familiar());
-    let (id, labels) = with_store(daemon, move |store| {
-        let image = find(store, &name)?;
-        store.add_tag(&image, &tag)?;
-        Ok((image.id.clone(), labels_of(store, &image)))
-    })
-    .await?;
-    emit(daemon, "tag", &id, &new_name, labels);
+    let (id, labels) = images
+        .with_store(move |store| {
+            let image = find(store, &name)?;
+            store.add_tag(&image, &tag)?;
+            Ok((image.id.clone(), labels_of(store, &image)))
+        })
+        .await?;
+    images.emit("tag", &id, &new_name, labels);
     Ok(response::empty(StatusCode::CREATED))
 }
 

@@ -10,12 +10,11 @@ use regex::Regex;
 use serde_json::json;
 
 use super::progress::{self, Lines};
-use super::{emit, inspect, names, registry, with_store};
-use crate::daemon::Daemon;
+use super::{Images, inspect, names, registry};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response};
 
-pub(super) async fn pull(daemon: &Arc<Daemon>, request: &Request) -> Result<Response> {
+pub(super) async fn pull(images: &Arc<Images>, request: &Request) -> Result<Response> {
     let text = request.param("fromImage").ok_or_else(|| Error::bad_request("fromImage or fromSrc is required"))?;
     // Some clients append a colon to a name without a tag.
     let text = text.strip_suffix(':').unwrap_or(text);
@@ -24,9 +23,9 @@ pub(super) async fn pull(daemon: &Arc<Daemon>, request: &Request) -> Result<Resp
         return Err(Error::forbidden("'scratch' is a reserved name"));
     }
     let all_tags = request.param("tag").is_none() && !names::has_version(text);
-    let (registries, platform) = (registry::registries(daemon, request, &name).await?, inspect::platform(request)?);
-    let daemon = Arc::clone(daemon);
-    progress::stream(|lines| Pull { daemon, registries, platform, lines }.run(name, all_tags).boxed()).await
+    let (registries, platform) = (registry::registries(images, request, &name).await?, inspect::platform(request)?);
+    let images = Arc::clone(images);
+    progress::stream(|lines| Pull { images, registries, platform, lines }.run(name, all_tags).boxed()).await
 }
 
 /// Converts the error of a pull. Clients match on dockerd's phrases.
@@ -56,7 +55,7 @@ fn verification_failure(message: &str) -> Option<String> {
 }
 
 struct Pull {
-    daemon: Arc<Daemon>,
+    images: Arc<Images>,
     registries: Registries,
     platform: Option<Platform>,
     lines: Lines,
@@ -88,7 +87,7 @@ impl Pull {
         for name in &names {
             let state = self.pull_tag(name).await?;
             is_current &= state.is_current;
-            let details = with_store(&self.daemon, move |store| Ok(store.details(&state.id)?)).await?;
+            let details = self.images.with_store(move |store| Ok(store.details(&state.id)?)).await?;
             let config = details.map(|details| details.config).unwrap_or_default();
             warnings.extend(inspect::check_platform(&name.familiar(), &config, self.platform.as_ref()).err());
             labels = inspect::labels(&config);
@@ -99,18 +98,18 @@ impl Pull {
         for warning in warnings {
             self.lines.status(&format!("WARNING: {warning}"));
         }
-        emit(&self.daemon, "pull", &pulled, &repository, labels);
+        self.images.emit("pull", &pulled, &repository, labels);
         Ok(())
     }
 
     async fn pull_tag(&self, name: &ImageRef) -> Result<State> {
         let text = name.to_string();
-        let before = with_store(&self.daemon, move |store| Ok(store.resolve(&text)?)).await?;
+        let before = self.images.with_store(move |store| Ok(store.resolve(&text)?)).await?;
         let state = Mutex::new(State::default());
         let progress = |progress: Progress<'_>| self.report(name, before.as_deref(), &mut state.lock(), progress);
         let (registries, platform) = (self.registries.clone(), self.platform.clone());
         let options = PullOptions { registries, platform, progress: &progress, ..PullOptions::default() };
-        self.daemon.config.store.pull(name, options).await.map_err(|failure| error(name, &failure))?;
+        self.images.config.store.pull(name, options).await.map_err(|failure| error(name, &failure))?;
         let state = state.into_inner();
         for digest in &state.incomplete {
             self.lines.layer(digest, "Pull complete");

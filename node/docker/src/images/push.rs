@@ -7,24 +7,23 @@ use futures::FutureExt;
 use serde_json::json;
 
 use super::progress::{self, Lines};
-use super::{emit, inspect, names, registry, with_store};
-use crate::daemon::Daemon;
+use super::{Images, inspect, names, registry};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response};
 
-pub(super) async fn push(daemon: &Arc<Daemon>, request: &Request, text: &str) -> Result<Response> {
+pub(super) async fn push(images: &Arc<Images>, request: &Request, text: &str) -> Result<Response> {
     let name = names::with_version(text, request.param("tag"))?;
     if name.digest().is_some() {
         return Err(Error::bad_request("cannot push a digest reference"));
     }
     let all_tags = request.param("tag").is_none() && !names::has_version(text);
-    let (registries, platform) = (registry::registries(daemon, request, &name).await?, inspect::platform(request)?);
-    let daemon = Arc::clone(daemon);
-    progress::stream(|lines| Push { daemon, registries, platform, lines }.run(name, all_tags).boxed()).await
+    let (registries, platform) = (registry::registries(images, request, &name).await?, inspect::platform(request)?);
+    let images = Arc::clone(images);
+    progress::stream(|lines| Push { images, registries, platform, lines }.run(name, all_tags).boxed()).await
 }
 
 struct Push {
-    daemon: Arc<Daemon>,
+    images: Arc<Images>,
     registries: Registries,
     platform: Option<Platform>,
     lines: Lines,
@@ -35,7 +34,7 @@ impl Push {
         let repository = name.familiar_repository();
         self.lines.status(&format!("The push refers to repository [{}/{}]", name.registry(), name.repository()));
         let mut tags = Vec::new();
-        for image in with_store(&self.daemon, |store| Ok(store.named_images()?)).await? {
+        for image in self.images.with_store(|store| Ok(store.named_images()?)).await? {
             let matching = image.tags.into_iter().filter(|tag| tag.is_same_repository(&name));
             tags.extend(matching.map(|tag| (tag, image.manifest.clone())));
         }
@@ -46,13 +45,13 @@ impl Push {
         tags.sort_by(|(a, _), (b, _)| a.version().cmp(b.version()));
         let mut labels = None;
         for (tag, manifest) in tags {
-            let config = with_store(&self.daemon, move |store| Ok(store.details_of(&manifest)?.config)).await?;
+            let config = self.images.with_store(move |store| Ok(store.details_of(&manifest)?.config)).await?;
             inspect::check_platform(&tag.familiar(), &config, self.platform.as_ref())?;
             labels = Some(inspect::labels(&config));
             self.push_tag(&tag).await?;
         }
         let labels = labels.ok_or_else(|| Error::not_found(format!("tag does not exist: {}", name.familiar())))?;
-        emit(&self.daemon, "push", &if all_tags { repository.clone() } else { name.familiar() }, &repository, labels);
+        self.images.emit("push", &if all_tags { repository.clone() } else { name.familiar() }, &repository, labels);
         Ok(())
     }
 
@@ -65,7 +64,7 @@ impl Push {
             LayerState::Mounted(from) => self.lines.layer(diff_id, &format!("Mounted from {from}")),
         };
         let options = PushOptions { registries: self.registries.clone(), progress: &progress };
-        let manifest = self.daemon.config.store.push(name, options).await.map_err(|error| {
+        let manifest = self.images.config.store.push(name, options).await.map_err(|error| {
             let reason = match error.refusal() {
                 Some(Refusal::Unauthorized) if !self.registries.has_credentials(name) => {
                     "unauthorized: authentication required: no basic auth credentials; run `docker login`"

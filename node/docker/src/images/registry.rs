@@ -6,27 +6,27 @@ use corten_image::{ImageRef, Login, Refusal, Registries};
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::names;
-use crate::daemon::Daemon;
+use super::{Images, names};
+use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
 /// Loads the configuration for requests to one registry.
-pub(super) async fn configured(daemon: &Daemon, registry: &str) -> Result<Registries> {
-    let registries = (daemon.config.load_registries)()?;
-    Ok(match (daemon.config.find_cluster_registry)(registry.to_owned()).await {
+pub(super) async fn configured(config: &Config, registry: &str) -> Result<Registries> {
+    let registries = (config.load_registries)()?;
+    Ok(match (config.find_cluster_registry)(registry.to_owned()).await {
         Some(cluster) => registries.with_cluster(registry, cluster),
         None => registries,
     })
 }
 
 /// Like [`configured`] for the registry of `name`, with the request's credentials.
-pub(super) async fn registries(daemon: &Daemon, request: &Request, name: &ImageRef) -> Result<Registries> {
+pub(super) async fn registries(images: &Images, request: &Request, name: &ImageRef) -> Result<Registries> {
     let login = request.header("x-registry-auth").and_then(decode).map(login_of).unwrap_or_default();
-    Ok(configured(daemon, name.registry()).await?.with_login(name.registry(), &login))
+    Ok(configured(&images.config, name.registry()).await?.with_login(name.registry(), &login))
 }
 
-pub(super) async fn login(daemon: &Daemon, mut request: Request) -> Result<Response> {
+pub(super) async fn login(images: &Images, mut request: Request) -> Result<Response> {
     let body = lowercase_keys(request.json().await?);
     let address = body["serveraddress"].as_str().filter(|address| !address.is_empty()).unwrap_or("docker.io");
     let host = address.split_once("://").map_or(address, |(_, rest)| rest).split('/').next().unwrap_or_default();
@@ -34,7 +34,7 @@ pub(super) async fn login(daemon: &Daemon, mut request: Request) -> Result<Respo
     if login.is_empty() {
         return Err(Error::bad_request("a login needs a username and a password, or an identity token"));
     }
-    match configured(daemon, host).await?.check_login(host, &login).await {
+    match configured(&images.config, host).await?.check_login(host, &login).await {
         Ok(()) => Ok(response::json(&json!({"IdentityToken": "", "Status": "Login Succeeded"}))),
         Err(error) if matches!(error.refusal(), Some(Refusal::Unauthorized | Refusal::Forbidden)) => {
             let status = if error.refusal() == Some(Refusal::Forbidden) { "403 Forbidden" } else { "401 Unauthorized" };
@@ -45,9 +45,9 @@ pub(super) async fn login(daemon: &Daemon, mut request: Request) -> Result<Respo
     }
 }
 
-pub(super) async fn inspect(daemon: &Daemon, request: &Request, name: &str) -> Result<Response> {
+pub(super) async fn inspect(images: &Images, request: &Request, name: &str) -> Result<Response> {
     let name = names::parse(name)?;
-    let registries = registries(daemon, request, &name).await?;
+    let registries = registries(images, request, &name).await?;
     let found = registries.describe(&name).await.map_err(|error| match error.refusal() {
         Some(Refusal::NotFound) => Error::not_found(format!("manifest unknown: {error}")),
         Some(Refusal::Unauthorized) => Error::new(StatusCode::UNAUTHORIZED, format!("unauthorized: {error}")),

@@ -8,86 +8,93 @@ use serde_json::{Value, json};
 use super::inspect::{self, Described, labels_of};
 use super::list::LayerUsage;
 use super::progress::short_digest;
-use super::{emit, find, names, with_store};
-use crate::daemon::Daemon;
+use super::{Images, ListImageUses, find, names};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, response};
 use crate::ids;
 
-pub(super) async fn remove(daemon: &Daemon, request: &Request, name: &str) -> Result<Response> {
+pub(super) async fn remove(
+    images: &Images,
+    uses: ListImageUses<'_>,
+    request: &Request,
+    name: &str,
+) -> Result<Response> {
     if name.trim().is_empty() {
         return Err(Error::bad_request("image name cannot be blank"));
     }
     let platform = inspect::platform_in(request, "platforms")?;
-    let workloads = if request.flag("force") { ImageUsers::new() } else { workloads_of(daemon, name).await? };
-    let (removal, pods) = begin(daemon).await?;
-    let (containers, name, force) = (daemon.containers.views(), name.to_owned(), request.flag("force"));
-    let (id, plan, labels) = with_store(daemon, move |store| {
-        let image = find(store, &name)?;
-        if platform.is_some() {
-            inspect::check_platform(&name, &store.details_of(&image.manifest)?.config, platform.as_ref())?;
-        }
-        let container = |is_running| {
-            let found = containers.iter().find(|view| view.image_id == image.id && view.is_running == is_running);
-            found.map(|view| ids::short(&view.id))
-        };
-        let users = Users { running: container(true), stopped: container(false), pod: pods.get(&image.id) };
-        let (plan, labels) = (plan(&image, &name, &users, force)?, labels_of(store, &image));
-        check_workloads(&plan, &name, &workloads)?;
-        if plan.delete {
-            removal.remove(std::slice::from_ref(&image.id), &pods).map_err(conflict)?;
-        } else {
-            store.remove_names(&image.id, &plan.untag)?;
-        }
-        Ok((image.id, plan, labels))
-    })
-    .await?;
-    Ok(response::json(&report(daemon, &id, &plan, &labels).into()))
+    let workloads = if request.flag("force") { ImageUsers::new() } else { workloads_of(images, name).await? };
+    let (removal, pods) = begin(images).await?;
+    let (containers, name, force) = (uses(), name.to_owned(), request.flag("force"));
+    let (id, plan, labels) = images
+        .with_store(move |store| {
+            let image = find(store, &name)?;
+            if platform.is_some() {
+                inspect::check_platform(&name, &store.details_of(&image.manifest)?.config, platform.as_ref())?;
+            }
+            let container = |is_running| {
+                let found = containers.iter().find(|used| used.image_id == image.id && used.is_running == is_running);
+                found.map(|used| ids::short(&used.container_id))
+            };
+            let users = Users { running: container(true), stopped: container(false), pod: pods.get(&image.id) };
+            let (plan, labels) = (plan(&image, &name, &users, force)?, labels_of(store, &image));
+            check_workloads(&plan, &name, &workloads)?;
+            if plan.delete {
+                removal.remove(std::slice::from_ref(&image.id), &pods).map_err(conflict)?;
+            } else {
+                store.remove_names(&image.id, &plan.untag)?;
+            }
+            Ok((image.id, plan, labels))
+        })
+        .await?;
+    Ok(response::json(&report(images, &id, &plan, &labels).into()))
 }
 
-pub(super) async fn prune(daemon: &Daemon, request: &Request) -> Result<Response> {
+pub(super) async fn prune(images: &Images, uses: ListImageUses<'_>, request: &Request) -> Result<Response> {
     let filters = request.filters(&["dangling", "label", "label!", "until"])?;
-    let (dangling_only, until) = (filters.boolean("dangling")?.unwrap_or(true), filters.until(daemon.now())?);
+    let (dangling_only, until) = (filters.boolean("dangling")?.unwrap_or(true), filters.until(images.now())?);
     // Measuring layers may be slow, and its results are cached, so it is done before containers are kept from starting.
-    with_store(daemon, Described::read_all).await?;
-    let unneeded = unneeded_by_workloads(daemon).await?;
-    let (removal, pods) = begin(daemon).await?;
-    let containers = daemon.containers.views();
-    let (removed, reclaimed) = with_store(daemon, move |store| {
-        let (images, pinned) = (Described::read_all(store)?, store.pinned_images()?);
-        let size = LayerUsage::of(&images).total_size();
-        let (removed, kept): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| {
-            let id = &image.names.id;
-            let is_used =
-                pods.contains_key(id) || pinned.contains_key(id) || containers.iter().any(|view| view.image_id == *id);
-            !is_used
-                && unneeded.contains(id)
-                && (!dangling_only || image.names.tags.is_empty())
-                && until.is_none_or(|until| image.created().is_some_and(|created| created <= until))
-                && filters.matches_labels(&image.labels())
-        });
-        let ids: Vec<_> = removed.iter().map(|image| image.names.id.clone()).collect();
-        removal.remove(&ids, &pods).map_err(conflict)?;
-        Ok((removed, size - LayerUsage::of(&kept).total_size()))
-    })
-    .await?;
+    images.with_store(Described::read_all).await?;
+    let unneeded = unneeded_by_workloads(images).await?;
+    let (removal, pods) = begin(images).await?;
+    let containers = uses();
+    let (removed, reclaimed) = images
+        .with_store(move |store| {
+            let (stored, pinned) = (Described::read_all(store)?, store.pinned_images()?);
+            let size = LayerUsage::of(&stored).total_size();
+            let (removed, kept): (Vec<_>, Vec<_>) = stored.into_iter().partition(|image| {
+                let id = &image.names.id;
+                let is_used = pods.contains_key(id)
+                    || pinned.contains_key(id)
+                    || containers.iter().any(|used| used.image_id == *id);
+                !is_used
+                    && unneeded.contains(id)
+                    && (!dangling_only || image.names.tags.is_empty())
+                    && until.is_none_or(|until| image.created().is_some_and(|created| created <= until))
+                    && filters.matches_labels(&image.labels())
+            });
+            let ids: Vec<_> = removed.iter().map(|image| image.names.id.clone()).collect();
+            removal.remove(&ids, &pods).map_err(conflict)?;
+            Ok((removed, size - LayerUsage::of(&kept).total_size()))
+        })
+        .await?;
     let mut records = Vec::new();
     for image in &removed {
         let plan = Plan { untag: all_names(&image.names), delete: true };
-        records.extend(report(daemon, &image.names.id, &plan, &image.labels()));
+        records.extend(report(images, &image.names.id, &plan, &image.labels()));
     }
-    daemon.events.emit("image", "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
+    images.events.emit("image", "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
     let records = Some(records).filter(|records| !records.is_empty());
     Ok(response::json(&json!({"ImagesDeleted": records, "SpaceReclaimed": reclaimed})))
 }
 
 /// Returns the objects that name an image which no registry may have. The user has asked to remove this very image, so
 /// an unreachable cluster does not prevent that.
-async fn workloads_of(daemon: &Daemon, name: &str) -> Result<ImageUsers> {
-    let id = super::resolve(daemon, name).await?;
-    let image = with_store(daemon, move |store| Ok(store.image_keys()?.remove(&id))).await?;
-    let users = (daemon.config.find_image_users)(image.into_iter().filter(|image| image.is_local).collect()).await;
+async fn workloads_of(images: &Images, name: &str) -> Result<ImageUsers> {
+    let id = images.resolve(name).await?;
+    let image = images.with_store(move |store| Ok(store.image_keys()?.remove(&id))).await?;
+    let users = (images.config.find_image_users)(image.into_iter().filter(|image| image.is_local).collect()).await;
     Ok(users
         .inspect_err(|error| tracing::warn!(%error, name, "cannot list the workloads of an image"))
         .unwrap_or_default())
@@ -104,21 +111,21 @@ fn check_workloads(plan: &Plan, text: &str, workloads: &ImageUsers) -> Result<()
 }
 
 /// Returns the IDs of the images that no object of the cluster names.
-async fn unneeded_by_workloads(daemon: &Daemon) -> Result<BTreeSet<String>> {
-    let mut images = with_store(daemon, |store| Ok(store.image_keys()?)).await?;
-    let users = (daemon.config.find_image_users)(images.values().cloned().collect()).await.map_err(|error| {
+async fn unneeded_by_workloads(images: &Images) -> Result<BTreeSet<String>> {
+    let mut stored = images.with_store(|store| Ok(store.image_keys()?)).await?;
+    let users = (images.config.find_image_users)(stored.values().cloned().collect()).await.map_err(|error| {
         let why = format!("cannot ask the API server which images workloads need: {error}; use `docker rmi` instead");
         Error::new(http::StatusCode::SERVICE_UNAVAILABLE, why)
     })?;
-    images.retain(|_, image| image.user(&users).is_none());
-    Ok(images.into_keys().collect())
+    stored.retain(|_, image| image.user(&users).is_none());
+    Ok(stored.into_keys().collect())
 }
 
 /// Keeps pods from starting containers, and returns the images that they use.
-async fn begin(daemon: &Daemon) -> Result<(Removal, BTreeMap<String, String>)> {
-    let removal = with_store(daemon, |store| Ok(store.begin_removal()?)).await?;
+async fn begin(images: &Images) -> Result<(Removal, BTreeMap<String, String>)> {
+    let removal = images.with_store(|store| Ok(store.begin_removal()?)).await?;
     let mut used = BTreeMap::new();
-    for engine in &daemon.config.pod_engines {
+    for engine in &images.config.pod_engines {
         used.extend(corten_runtime::used_images(engine).await?);
     }
     Ok((removal, used))
@@ -132,17 +139,17 @@ fn conflict(error: corten_image::Error) -> Error {
 }
 
 /// Emits the events of a removal, and returns its entries in the response.
-fn report(daemon: &Daemon, id: &str, plan: &Plan, labels: &Labels) -> Vec<Value> {
+fn report(images: &Images, id: &str, plan: &Plan, labels: &Labels) -> Vec<Value> {
     let mut records = Vec::new();
     for name in &plan.untag {
         records.push(json!({"Untagged": name.familiar()}));
         if name.digest().is_none() {
-            emit(daemon, "untag", id, id, labels.clone());
+            images.emit("untag", id, id, labels.clone());
         }
     }
     if plan.delete {
         records.push(json!({"Deleted": id}));
-        emit(daemon, "delete", id, id, Labels::new());
+        images.emit("delete", id, id, Labels::new());
     }
     records
 }

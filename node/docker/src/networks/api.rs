@@ -8,12 +8,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::definition::Definition;
-use super::{Change, Shared};
-use crate::daemon::Daemon;
+use super::{Change, Networks, Shared};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, Version, response};
-use crate::{containers, ids};
+use crate::ids;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -23,15 +22,20 @@ struct ChangeRequest {
     force: bool,
 }
 
-pub(crate) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
-    let (shared, method) = (Arc::clone(&daemon.networks.0), request.method.clone());
+/// `change_container` connects or disconnects the container of the given name.
+pub(crate) async fn handle<F: Future<Output = Result<()>>>(
+    networks: &Networks,
+    change_container: impl FnOnce(String, Change) -> F,
+    mut request: Request,
+) -> Result<Response> {
+    let (shared, method) = (Arc::clone(&networks.0), request.method.clone());
     let path = request.path.strip_prefix("networks").unwrap_or_default().trim_start_matches('/').to_owned();
     match (method.as_str(), path.as_str()) {
         ("GET", "") => list(&shared, &request),
         ("GET", term) => inspect(&shared, term, &request),
         ("POST", "create") => {
             let id = ids::generate(&shared.config.random);
-            let network = Definition::from_request(request.json().await?, id.clone(), daemon.now())?;
+            let network = Definition::from_request(request.json().await?, id.clone(), shared.config.clock.now())?;
             try_blocking(move || shared.create(network)).await?;
             Ok(response::created(&json!({"Id": id, "Warning": ""})))
         }
@@ -44,7 +48,7 @@ pub(crate) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result
                 "disconnect" => Change::Disconnect { network, force: body.force },
                 _ => return Err(Error::no_route()),
             };
-            containers::change_network(daemon, &body.container, change).await?;
+            change_container(body.container, change).await?;
             Ok(response::empty(StatusCode::OK))
         }
         ("DELETE", _) => try_blocking(move || shared.remove(&path)).await.map(|()| response::no_content()),

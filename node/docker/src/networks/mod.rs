@@ -36,7 +36,7 @@ pub(crate) use self::links::Link;
 use self::registry::Registry;
 use self::sandbox::Sandbox;
 pub(crate) use self::settings::{HOST_HAS_NO_LINKS, check_shared_namespace, is_default_network};
-use crate::Config;
+use crate::config::Config;
 use crate::error::Result;
 use crate::events::Events;
 

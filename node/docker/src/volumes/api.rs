@@ -7,19 +7,18 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{ANONYMOUS_LABEL, DRIVER, NewVolume, Volume, Volumes};
-use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, Version, response};
 use crate::records;
 
-pub(crate) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+pub(crate) async fn handle(volumes: &Arc<Volumes>, mut request: Request) -> Result<Response> {
     let name = request.path.split_once('/').map(|(_, name)| name.to_owned());
     let is_create = request.method == Method::POST && name.as_deref() == Some("create");
     let new: NewVolume = if is_create { request.json().await? } else { NewVolume::default() };
-    let daemon = Arc::clone(daemon);
+    let volumes = Arc::clone(volumes);
     try_blocking(move || {
-        let volumes = &daemon.volumes;
+        let volumes = &*volumes;
         match (&request.method, name.as_deref()) {
             _ if is_create => Ok(response::created(&describe(volumes, &volumes.get(&volumes.create(new, None)?)?))),
             (&Method::GET, None) => list(volumes, &request),
@@ -36,8 +35,8 @@ pub(crate) async fn handle(daemon: &Arc<Daemon>, mut request: Request) -> Result
 }
 
 /// Returns the entries for `GET /system/df`.
-pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
-    let daemon = Arc::clone(daemon);
+pub(crate) async fn disk_usage(volumes: &Arc<Volumes>) -> Result<Vec<Value>> {
+    let volumes = Arc::clone(volumes);
     let with_usage = move |volumes: &Volumes, volume: &Volume| {
         let mut document = describe(volumes, volume);
         // The size of another file system is unknown.
@@ -49,8 +48,7 @@ pub(crate) async fn disk_usage(daemon: &Arc<Daemon>) -> Result<Vec<Value>> {
         document["UsageData"] = json!({"RefCount": volume.users.len(), "Size": size});
         document
     };
-    Ok(blocking(move || daemon.volumes.list().iter().map(|volume| with_usage(&daemon.volumes, volume)).collect())
-        .await?)
+    Ok(blocking(move || volumes.list().iter().map(|volume| with_usage(&volumes, volume)).collect()).await?)
 }
 
 fn describe(volumes: &Volumes, volume: &Volume) -> Value {

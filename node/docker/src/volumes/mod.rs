@@ -13,10 +13,11 @@ use corten_base::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::events::Events;
 use crate::filters::Labels;
-use crate::{Config, ids, records};
+use crate::{ids, records};
 pub(crate) use api::{disk_usage, handle};
 
 pub(crate) const DRIVER: &str = "local";

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use super::{control, frontend, status};
-use crate::daemon::Daemon;
+use crate::build::Builds;
 
 const GATEWAY_CAPABILITIES: [&str; 8] = [
     "solve.base",
@@ -40,15 +40,15 @@ pub(super) fn ping() -> PongResponse {
 }
 
 /// Builds the Dockerfile, and returns a reference to the result.
-pub(super) async fn solve(daemon: Arc<Daemon>, id: String, request: SolveRequest) -> Result<SolveResponse, Status> {
+pub(super) async fn solve(builds: Arc<Builds>, id: String, request: SolveRequest) -> Result<SolveResponse, Status> {
     if request.frontend.is_empty() {
         return Err(frontend::llb_unsupported().into());
     }
-    let solve = control::find(&daemon, &id).await?;
+    let solve = control::find(&builds, &id).await?;
     let inputs = request.frontend_inputs.iter();
     let inputs: BTreeMap<_, _> =
-        inputs.filter_map(|(name, input)| Some((name.clone(), result_of(&daemon, input)?))).collect();
-    let built = Box::pin(frontend::run(&daemon, &solve, &request.frontend, &request.frontend_opt, &inputs));
+        inputs.filter_map(|(name, input)| Some((name.clone(), result_of(&builds, input)?))).collect();
+    let built = Box::pin(frontend::run(&builds, &solve, &request.frontend, &request.frontend_opt, &inputs));
     let built = solve.done.run_until_cancelled(built).await.ok_or_else(|| Status::cancelled("context canceled"))??;
     let result = gateway::Result {
         metadata: [("containerimage.config".to_owned(), built.config.to_vec())].into(),
@@ -59,8 +59,8 @@ pub(super) async fn solve(daemon: Arc<Daemon>, id: String, request: SolveRequest
 }
 
 /// `LLBBridge/Return`: lets `Control/Solve` export the result, or fail with the client's error.
-pub(super) async fn finish(daemon: Arc<Daemon>, id: String, request: ReturnRequest) -> Result<(), Status> {
-    let sender = control::find(&daemon, &id).await?.returned.lock().take();
+pub(super) async fn finish(builds: Arc<Builds>, id: String, request: ReturnRequest) -> Result<(), Status> {
+    let sender = control::find(&builds, &id).await?.returned.lock().take();
     let sender = sender.ok_or_else(|| Status::failed_precondition("gateway result is already set"))?;
     let _ = sender.send(request.error.map_or(Ok(()), |error| Err(status::from_message(error))));
     Ok(())
@@ -76,8 +76,8 @@ fn definition(id: &str) -> Definition {
     Definition { def: vec![source.encode_to_vec(), terminal.encode_to_vec()], metadata, source: None }
 }
 
-fn result_of(daemon: &Daemon, definition: &Definition) -> Option<Built> {
+fn result_of(builds: &Builds, definition: &Definition) -> Option<Built> {
     let [source, _terminal] = definition.def.as_slice() else { return None };
     let op::Op::Source(source) = Op::decode(source.as_slice()).ok()?.op? else { return None };
-    daemon.builds.solves.get(source.identifier.strip_prefix(RESULT_PREFIX)?)?.built.lock().clone()
+    builds.solves.get(source.identifier.strip_prefix(RESULT_PREFIX)?)?.built.lock().clone()
 }

@@ -23,9 +23,8 @@ use super::trace::{Trace, timestamp};
 use super::{Exports, Messages, frontend};
 use crate::build::cache::{self, Record, Selection};
 use crate::build::progress::{self, Reporter, Updates};
-use crate::build::session;
 use crate::build::table::ARRIVAL_TIMEOUT;
-use crate::daemon::Daemon;
+use crate::build::{Builds, session};
 use crate::error::{Error, Result};
 
 const TUNNEL_BUFFER_BYTES: usize = 64 << 10;
@@ -47,8 +46,8 @@ pub(in crate::build) struct Solve {
     followed: CancellationToken,
 }
 
-pub(super) async fn solve(daemon: Arc<Daemon>, request: SolveRequest) -> Result<SolveResponse, Status> {
-    let (done, exports) = (daemon.cancel.child_token(), exports(&request));
+pub(super) async fn solve(builds: Arc<Builds>, request: SolveRequest) -> Result<SolveResponse, Status> {
+    let (done, exports) = (builds.cancel.child_token(), exports(&request));
     let _done = done.clone().drop_guard();
     let ((reporter, updates), (sender, returned)) = (progress::channel(done.clone()), oneshot::channel());
     // A refused build is registered too, so that the client's other calls end at once.
@@ -66,7 +65,7 @@ pub(super) async fn solve(daemon: Arc<Daemon>, request: SolveRequest) -> Result<
     if exports.is_err() {
         solve.done.cancel();
     }
-    register(&daemon, &solve)?;
+    register(&builds, &solve)?;
     exports?;
     if request.cache.is_some_and(|cache| !cache.exports.is_empty()) {
         solve.reporter.warn("the inline cache is not written: Corten uses only its local build cache".to_owned()).await;
@@ -74,11 +73,11 @@ pub(super) async fn solve(daemon: Arc<Daemon>, request: SolveRequest) -> Result<
     if request.frontend.is_empty() {
         returned.await.map_err(|_| Status::cancelled("context canceled"))??;
     } else {
-        Box::pin(frontend::run(&daemon, &solve, &request.frontend, &request.frontend_attrs, &BTreeMap::new())).await?;
+        Box::pin(frontend::run(&builds, &solve, &request.frontend, &request.frontend_attrs, &BTreeMap::new())).await?;
     }
     let Some(built) = solve.built.lock().clone() else { return Ok(SolveResponse::default()) };
-    let session = daemon.builds.sessions.get(&solve.session);
-    Box::pin(solve.exports.send(&daemon, session.as_ref(), &built, &solve.reporter)).await?;
+    let session = builds.sessions.get(&solve.session);
+    Box::pin(solve.exports.send(&builds, session.as_ref(), &built, &solve.reporter)).await?;
     Ok(SolveResponse { exporter_response: solve.exports.response(&built) })
 }
 
@@ -103,8 +102,8 @@ fn exports(request: &SolveRequest) -> Result<Exports> {
 }
 
 /// Keeps a build registered until it has ended and `Control/Status`, which may come after a short build, has arrived.
-fn register(daemon: &Daemon, solve: &Arc<Solve>) -> Result<()> {
-    let (registration, solve) = (daemon.builds.solves.insert(&solve.id, Arc::clone(solve))?, Arc::clone(solve));
+fn register(builds: &Builds, solve: &Arc<Solve>) -> Result<()> {
+    let (registration, solve) = (builds.solves.insert(&solve.id, Arc::clone(solve))?, Arc::clone(solve));
     tokio::spawn(async move {
         let _ = tokio::time::timeout(ARRIVAL_TIMEOUT, solve.followed.cancelled()).await;
         solve.updates.lock().take();
@@ -117,35 +116,35 @@ fn register(daemon: &Daemon, solve: &Arc<Solve>) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn find(daemon: &Daemon, id: &str) -> Result<Arc<Solve>, Status> {
-    daemon.builds.solves.wait(id).await.ok_or_else(|| Status::not_found(format!("no such job {id}")))
+pub(super) async fn find(builds: &Builds, id: &str) -> Result<Arc<Solve>, Status> {
+    builds.solves.wait(id).await.ok_or_else(|| Status::not_found(format!("no such job {id}")))
 }
 
-pub(super) async fn status(daemon: Arc<Daemon>, request: StatusRequest) -> Result<Messages<StatusResponse>, Status> {
-    let solve = find(&daemon, &request.r#ref).await?;
+pub(super) async fn status(builds: Arc<Builds>, request: StatusRequest) -> Result<Messages<StatusResponse>, Status> {
+    let solve = find(&builds, &request.r#ref).await?;
     let updates = solve.updates.lock().take();
     solve.followed.cancel();
     let updates =
         updates.ok_or_else(|| Status::failed_precondition("the progress of a build can be read only once"))?;
     let updates = stream::unfold(updates, |mut updates| async { updates.next().await.map(|update| (update, updates)) });
-    let mut trace = Trace::new(&daemon);
+    let mut trace = Trace::new(&builds.config);
     Ok(updates.filter_map(move |update| std::future::ready(trace.update(update).map(Ok))).boxed())
 }
 
 /// Serves a session whose connection is tunnelled in the messages of this call.
 pub(super) fn session(
-    daemon: Arc<Daemon>,
+    builds: Arc<Builds>,
     names: session::Names,
     messages: Streaming<BytesMessage>,
 ) -> Messages<BytesMessage> {
     let input = StreamReader::new(messages.map_ok(|message| Bytes::from(message.data)).map_err(std::io::Error::other));
     let (output, sent) = tokio::io::duplex(TUNNEL_BUFFER_BYTES);
-    tokio::spawn(session::serve(daemon, names, tokio::io::join(input, output)));
+    tokio::spawn(session::serve(builds, names, tokio::io::join(input, output)));
     ReaderStream::new(sent).map_ok(|chunk| BytesMessage { data: chunk.into() }).map_err(Status::from).boxed()
 }
 
 pub(super) fn workers() -> ListWorkersResponse {
-    let architecture = crate::system::architecture().to_owned();
+    let architecture = crate::platform::architecture().to_owned();
     let worker = WorkerRecord {
         id: "corten".to_owned(),
         platforms: vec![Platform { os: "linux".to_owned(), architecture, ..Platform::default() }],
@@ -160,14 +159,14 @@ pub(super) fn info() -> InfoResponse {
     InfoResponse { buildkit_version: Some(BuildkitVersion { package, version, ..BuildkitVersion::default() }) }
 }
 
-pub(super) async fn disk_usage(daemon: Arc<Daemon>, request: DiskUsageRequest) -> Result<DiskUsageResponse, Status> {
+pub(super) async fn disk_usage(builds: Arc<Builds>, request: DiskUsageRequest) -> Result<DiskUsageResponse, Status> {
     let unused_for = Duration::from_nanos(unsigned(request.age_limit));
     let records =
-        cache::list(&daemon, &Selection { filters: request.filter, unused_for, ..Selection::default() }).await?;
+        cache::list(&builds, &Selection { filters: request.filter, unused_for, ..Selection::default() }).await?;
     Ok(DiskUsageResponse { record: records.into_iter().map(usage_record).collect() })
 }
 
-pub(super) async fn prune(daemon: Arc<Daemon>, request: PruneRequest) -> Result<Messages<UsageRecord>, Status> {
+pub(super) async fn prune(builds: Arc<Builds>, request: PruneRequest) -> Result<Messages<UsageRecord>, Status> {
     let selection = Selection {
         filters: request.filter,
         unused_for: Duration::from_nanos(unsigned(request.keep_duration)),
@@ -175,7 +174,7 @@ pub(super) async fn prune(daemon: Arc<Daemon>, request: PruneRequest) -> Result<
         max_used_space: unsigned(request.max_used_space),
         min_free_space: unsigned(request.min_free_space),
     };
-    Ok(stream::iter(cache::prune(&daemon, &selection).await?).map(usage_record).map(Ok).boxed())
+    Ok(stream::iter(cache::prune(&builds, &selection).await?).map(usage_record).map(Ok).boxed())
 }
 
 fn unsigned(number: i64) -> u64 {

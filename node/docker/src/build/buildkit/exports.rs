@@ -3,11 +3,10 @@
 use corten_build::{Built, Output, Request};
 use corten_image::ImageRef;
 
-use crate::build::backend;
 use crate::build::options::{self, Options};
 use crate::build::progress::Reporter;
 use crate::build::session::Session;
-use crate::daemon::Daemon;
+use crate::build::{Builds, backend};
 use crate::error::{Error, Result};
 
 #[derive(Clone)]
@@ -73,7 +72,7 @@ impl Exports {
     /// Sends the result to the exporters on the client.
     pub(in crate::build) async fn send(
         &self,
-        daemon: &Daemon,
+        builds: &Builds,
         session: Option<&Session>,
         built: &Built,
         reporter: &Reporter,
@@ -83,7 +82,7 @@ impl Exports {
             match files {
                 Files::Tar => reporter.step("exporting to client tarball", session.send_tar(index, built)).await?,
                 Files::Directory => {
-                    let sent = session.send_files(index, built, backend(daemon).await?.workspaces.temporary()?);
+                    let sent = session.send_files(index, built, backend(builds).await?.workspaces.temporary()?);
                     reporter.step("exporting to client directory", sent).await?;
                 }
             }

@@ -10,8 +10,7 @@ use super::{Solve, status};
 use crate::build::job::{self, Job};
 use crate::build::options::{self, Options};
 use crate::build::remote::{self, Remote};
-use crate::build::{backend, session};
-use crate::daemon::Daemon;
+use crate::build::{Builds, backend, session};
 use crate::error::{Error, Result};
 
 /// Name of the client's directory that has the Dockerfile.
@@ -21,7 +20,7 @@ const UPLOAD_PREFIX: &str = "http://buildkit-session/";
 
 /// Runs a frontend, and records its result in `solve`.
 pub(super) async fn run(
-    daemon: &Arc<Daemon>,
+    builds: &Arc<Builds>,
     solve: &Solve,
     frontend: &str,
     options: &Options,
@@ -32,11 +31,11 @@ pub(super) async fn run(
         return Err(Error::unsupported(format_args!("the frontend {name}")).into());
     }
     let mut request = solve.exports.apply(options::parse(options, inputs)?);
-    let mut job = Job::new(daemon, solve.reporter.clone());
-    job.session = Some(session::find(daemon, &solve.session).await?);
+    let mut job = Job::new(builds, solve.reporter.clone());
+    job.session = Some(session::find(builds, &solve.session).await?);
     for (key, id) in options {
         if let Some(name) = key.strip_prefix("local-sessionid:") {
-            job.shared_sessions.insert(name.to_owned(), session::find(daemon, id).await?);
+            job.shared_sessions.insert(name.to_owned(), session::find(builds, id).await?);
         }
     }
     let mut dockerfile_context = options.get("dockerfilekey").map(String::as_str);
@@ -83,7 +82,7 @@ async fn load_remote(job: &mut Job, name: &str, url: &str, request: &Request) ->
     let Some((id, session)) = url.strip_prefix(UPLOAD_PREFIX).zip(job.session.as_ref()) else {
         return job.fetch(name, Remote::parse(url)?, request).await;
     };
-    let workspace = session.receive_archive(id, backend(&job.daemon).await?.workspaces.temporary()?).await?;
+    let workspace = session.receive_archive(id, backend(&job.builds).await?.workspaces.temporary()?).await?;
     job.directories.insert(name.to_owned(), workspace.path().to_owned());
     job.workspaces.lock().push(workspace);
     Ok(false)

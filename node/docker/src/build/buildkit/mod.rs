@@ -28,7 +28,7 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 pub(super) use trace::Trace;
 
-use crate::daemon::Daemon;
+use crate::build::Builds;
 use crate::error::Result;
 use crate::http::{Request, Response};
 
@@ -38,11 +38,11 @@ const BUILD_ID: &str = "buildkit-controlapi-buildid";
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 type Reply = BoxFuture<'static, http::Response<tonic::body::Body>>;
 
-pub(super) fn serve(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+pub(super) fn serve(builds: &Arc<Builds>, mut request: Request) -> Result<Response> {
     let (response, upgrade) = super::upgrade(&mut request)?;
-    let (daemon, shutdown) = (Arc::clone(daemon), daemon.cancel.clone());
+    let (builds, shutdown) = (Arc::clone(builds), builds.cancel.clone());
     let service =
-        hyper::service::service_fn(move |request| route(Arc::clone(&daemon), request).map(Ok::<_, Infallible>));
+        hyper::service::service_fn(move |request| route(Arc::clone(&builds), request).map(Ok::<_, Infallible>));
     tokio::spawn(shutdown.run_until_cancelled_owned(async move {
         if let Ok(io) = upgrade.await {
             let _ = hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(io, service).await;
@@ -52,25 +52,25 @@ pub(super) fn serve(daemon: &Arc<Daemon>, mut request: Request) -> Result<Respon
 }
 
 /// A call is dropped, and thereby cancelled, when its client resets the stream or disconnects.
-fn route(daemon: Arc<Daemon>, request: http::Request<Incoming>) -> Reply {
+fn route(builds: Arc<Builds>, request: http::Request<Incoming>) -> Reply {
     let id = request.headers().get(BUILD_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     let method = request.uri().path().to_owned();
     match method.trim_start_matches("/moby.buildkit.v1.") {
         "Control/ListWorkers" => unary(request, |_: ()| async { Ok(control::workers()) }),
         "Control/Info" => unary(request, |_: ()| async { Ok(control::info()) }),
-        "Control/Solve" => unary(request, |message| control::solve(daemon, message)),
-        "Control/Status" => server_stream(request, |message| control::status(daemon, message)),
-        "Control/DiskUsage" => unary(request, |message| control::disk_usage(daemon, message)),
-        "Control/Prune" => server_stream(request, |message| control::prune(daemon, message)),
+        "Control/Solve" => unary(request, |message| control::solve(builds, message)),
+        "Control/Status" => server_stream(request, |message| control::status(builds, message)),
+        "Control/DiskUsage" => unary(request, |message| control::disk_usage(builds, message)),
+        "Control/Prune" => server_stream(request, |message| control::prune(builds, message)),
         "Control/Session" => {
             let names = super::session::Names::parse(request.headers());
-            streams(request, |messages| async { Ok(control::session(daemon, names?, messages)) })
+            streams(request, |messages| async { Ok(control::session(builds, names?, messages)) })
         }
         "frontend.LLBBridge/Ping" => unary(request, |_: ()| async { Ok(bridge::ping()) }),
-        "frontend.LLBBridge/Solve" => unary(request, |message| bridge::solve(daemon, id, message)),
+        "frontend.LLBBridge/Solve" => unary(request, |message| bridge::solve(builds, id, message)),
         // A reference is already built.
         "frontend.LLBBridge/Evaluate" => unary(request, |_: ()| async { Ok(()) }),
-        "frontend.LLBBridge/Return" => unary(request, |message| bridge::finish(daemon, id, message)),
+        "frontend.LLBBridge/Return" => unary(request, |message| bridge::finish(builds, id, message)),
         _ => {
             let status = Status::unimplemented(format!("the BuildKit method {method} is not supported by Corten"));
             std::future::ready(status.into_http()).boxed()

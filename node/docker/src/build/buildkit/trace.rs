@@ -6,7 +6,7 @@ use corten_base::{Clock, Random, Timestamp};
 use corten_build::{Event, Outcome};
 
 use crate::build::progress::{Update, warning_text};
-use crate::daemon::Daemon;
+use crate::config::Config;
 use crate::ids;
 
 pub(in crate::build) struct Trace {
@@ -19,8 +19,8 @@ pub(in crate::build) struct Trace {
 }
 
 impl Trace {
-    pub(in crate::build) fn new(daemon: &Daemon) -> Self {
-        let (clock, random) = (daemon.config.clock.clone(), daemon.config.random.clone());
+    pub(in crate::build) fn new(config: &Config) -> Self {
+        let (clock, random) = (config.clock.clone(), config.random.clone());
         Self { clock, random, running: Vec::new(), latest: String::new() }
     }
 

@@ -21,7 +21,7 @@ use super::job::{self, Job};
 use super::progress::{self, Reporter};
 use super::workspaces::{self, Workspace};
 use super::{backend, remote, session};
-use crate::daemon::Daemon;
+use crate::build::Builds;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
@@ -30,8 +30,8 @@ const MAX_WITHHELD_BYTES: usize = 1 << 20;
 /// Time after which the response starts without progress, because only then is a disconnected client noticed.
 const MAX_HEAD_DELAY: Duration = Duration::from_secs(5);
 
-pub(super) async fn build(daemon: &Arc<Daemon>, request: Request) -> Result<Response> {
-    let (query, workspace) = (Query::parse(&request), backend(daemon).await?.workspaces.temporary()?);
+pub(super) async fn build(builds: &Arc<Builds>, request: Request) -> Result<Response> {
+    let (query, workspace) = (Query::parse(&request), backend(builds).await?.workspaces.temporary()?);
     let mut body = request.into_reader();
     let received = blocking(move || {
         let extracted = query.and_then(|query| {
@@ -45,11 +45,10 @@ pub(super) async fn build(daemon: &Arc<Daemon>, request: Request) -> Result<Resp
         extracted.map(|query| (query, workspace))
     });
     let (query, workspace) = received.await??;
-    let cancel = daemon.cancel.child_token();
-    let registration =
-        query.build_id.as_ref().map(|id| daemon.builds.cancellable.insert(id, cancel.clone())).transpose()?;
+    let cancel = builds.cancel.child_token();
+    let registration = query.build_id.as_ref().map(|id| builds.cancellable.insert(id, cancel.clone())).transpose()?;
     let (sender, response) = oneshot::channel();
-    let responded = Box::pin(respond(Arc::clone(daemon), query, workspace, cancel, sender));
+    let responded = Box::pin(respond(Arc::clone(builds), query, workspace, cancel, sender));
     tokio::spawn(async move {
         responded.await;
         drop(registration);
@@ -58,7 +57,7 @@ pub(super) async fn build(daemon: &Arc<Daemon>, request: Request) -> Result<Resp
 }
 
 async fn respond(
-    daemon: Arc<Daemon>,
+    builds: Arc<Builds>,
     query: Query,
     workspace: Workspace,
     cancel: CancellationToken,
@@ -68,13 +67,13 @@ async fn respond(
     let withheld = query.is_quiet.then(VecDeque::new);
     let mut stream = Stream { head: Some((head, response)), sender: sender.clone(), withheld, withheld_bytes: 0 };
     let mut format =
-        if query.is_buildkit { Format::BuildKit(Trace::new(&daemon)) } else { Format::Text(Text::default()) };
+        if query.is_buildkit { Format::BuildKit(Trace::new(&builds.config)) } else { Format::Text(Text::default()) };
     let names: Vec<String> = query.exports.tags.iter().map(corten_image::ImageRef::familiar).collect();
     let done = CancellationToken::new();
     let (reporter, mut updates) = progress::channel(done.clone());
     let built = Box::pin(async {
         let _done = done.drop_guard();
-        let result = cancel.run_until_cancelled(run(&daemon, query, workspace, reporter)).await;
+        let result = cancel.run_until_cancelled(run(&builds, query, workspace, reporter)).await;
         result.unwrap_or_else(|| Err(Error::internal("the build was cancelled: context canceled").into()))
     });
     let forwarded = async {
@@ -115,15 +114,15 @@ async fn respond(
 
 /// Returns the image ID, if the result is an image.
 async fn run(
-    daemon: &Arc<Daemon>,
+    builds: &Arc<Builds>,
     query: Query,
     workspace: Workspace,
     reporter: Reporter,
 ) -> corten_build::Result<Option<String>> {
     let Query { mut build, exports, .. } = query;
-    let mut job = Job { logins: query.logins, ..Job::new(daemon, reporter.clone()) };
+    let mut job = Job { logins: query.logins, ..Job::new(builds, reporter.clone()) };
     if let Some(id) = &query.session {
-        job.session = Some(session::find(daemon, id).await?);
+        job.session = Some(session::find(builds, id).await?);
     }
     match query.context {
         Context::Body => drop(job.directories.insert(MAIN_CONTEXT.to_owned(), workspace.path().to_owned())),
@@ -146,18 +145,18 @@ async fn run(
     if let Some(warning) = query.warning {
         reporter.warn(warning).await;
     }
-    if !query.cache_from.is_empty() && !has_any_image(daemon, query.cache_from).await? {
+    if !query.cache_from.is_empty() && !has_any_image(builds, query.cache_from).await? {
         reporter.warn("the cache is not used, because none of the cache-from images is present".to_owned()).await;
         build.no_cache = NoCache::All;
     }
     let session = job.session.clone();
     let built = Box::pin(job.run(exports.apply(build))).await?;
-    Box::pin(exports.send(daemon, session.as_ref(), &built, &reporter)).await?;
+    Box::pin(exports.send(builds, session.as_ref(), &built, &reporter)).await?;
     Ok((exports.output == Output::Image).then_some(built.id))
 }
 
-async fn has_any_image(daemon: &Daemon, names: Vec<String>) -> Result<bool> {
-    let store = daemon.config.store.clone();
+async fn has_any_image(builds: &Builds, names: Vec<String>) -> Result<bool> {
+    let store = builds.config.store.clone();
     Ok(blocking(move || names.iter().any(|name| matches!(store.resolve(name), Ok(Some(_))))).await?)
 }
 

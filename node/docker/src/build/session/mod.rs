@@ -25,7 +25,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::daemon::Daemon;
+use crate::build::Builds;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response};
 
@@ -41,13 +41,13 @@ pub(super) struct Session {
 }
 
 /// `POST /session`.
-pub(super) fn accept(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+pub(super) fn accept(builds: &Arc<Builds>, mut request: Request) -> Result<Response> {
     let (response, upgrade) = super::upgrade(&mut request)?;
     let names = Names::parse(request.inner.headers())?;
-    let (daemon, shutdown) = (Arc::clone(daemon), daemon.cancel.clone());
+    let (builds, shutdown) = (Arc::clone(builds), builds.cancel.clone());
     tokio::spawn(shutdown.run_until_cancelled_owned(async move {
         if let Ok(connection) = upgrade.await {
-            serve(daemon, names, TokioIo::new(connection)).await;
+            serve(builds, names, TokioIo::new(connection)).await;
         }
     }));
     Ok(response)
@@ -69,19 +69,19 @@ impl Names {
 }
 
 /// Makes a session available until its connection closes.
-pub(super) async fn serve(daemon: Arc<Daemon>, names: Names, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+pub(super) async fn serve(builds: Arc<Builds>, names: Names, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(4 * STREAM_WINDOW);
     let Ok((sender, connection)) = Box::pin(builder.handshake(TokioIo::new(io))).await else { return };
     let session = Session { connection: Connection(sender), shared_key: names.shared_key };
-    if let Ok(_registration) = daemon.builds.sessions.insert(&names.id, session) {
+    if let Ok(_registration) = builds.sessions.insert(&names.id, session) {
         let _ = connection.await;
     }
 }
 
 /// Waits for a session to connect.
-pub(super) async fn find(daemon: &Daemon, id: &str) -> Result<Session> {
-    daemon.builds.sessions.wait(id).await.ok_or_else(|| Error::bad_request(format!("no active session for {id}")))
+pub(super) async fn find(builds: &Builds, id: &str) -> Result<Session> {
+    builds.sessions.wait(id).await.ok_or_else(|| Error::bad_request(format!("no active session for {id}")))
 }
 
 impl Session {

@@ -1,89 +1,74 @@
-//! New images: their common parameters, and `POST /commit`.
+//! `POST /commit`: creates an image from a container's files.
 
 use std::io::{BufWriter, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use corten_base::Timestamp;
-use corten_image::{DiffOptions, ImageRef, ImageStore, Layer, Platform};
+use corten_base::try_blocking;
+use corten_image::{DiffOptions, ImageStore, Platform};
 use serde_json::{Value, json};
 
-use super::inspect::{self, RUN_CONFIG_FIELDS};
-use super::{emit, names};
-use crate::containers::{self, ContainerView};
-use crate::daemon::Daemon;
+use super::{Container, Containers, lifecycle, rootfs};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, response};
+use crate::images::{Draft, RUN_CONFIG_FIELDS};
 
 const BUFFER_BYTES: usize = 256 << 10;
+
 /// The end marker alone.
 const EMPTY_TAR_BYTES: u64 = 1024;
 
-pub(super) async fn commit(daemon: &Arc<Daemon>, mut request: Request) -> Result<Response> {
+/// What a commit needs of a container.
+struct ContainerView {
+    id: String,
+    image_id: String,
+    /// The `Config` object of inspect.
+    config: Value,
+    /// The overlayfs upper directory.
+    upper_dir: PathBuf,
+}
+
+pub(super) async fn handle(containers: &Arc<Containers>, mut request: Request) -> Result<Response> {
     let overrides: Value = request.json().await?;
     let container = request.param("container").ok_or_else(|| Error::bad_request("container is required"))?;
-    let draft = Draft::new(daemon, &request, request.param("comment").unwrap_or_default())?;
-    let (store, tag, pause) = (daemon.config.store.clone(), draft.tag.clone(), request.flag_or("pause", true));
+    let draft = Draft::new(containers.now(), &request, request.param("comment").unwrap_or_default())?;
+    let (store, tag, pause) = (containers.config.store.clone(), draft.tag.clone(), request.flag_or("pause", true));
     let work = move |container| commit_container(&store, &container, &overrides, &draft);
-    let (id, labels) = containers::with_files(daemon, container, "commit", pause, work).await?;
+    let (id, labels) = with_files(containers, container, pause, work).await?;
     if let Some(tag) = tag {
-        emit(daemon, "tag", &id, &tag.familiar(), labels);
+        containers.images.emit("tag", &id, &tag.familiar(), labels);
     }
     Ok(response::created(&json!({"Id": id})))
 }
 
-/// The parameters of a new image.
-pub(super) struct Draft {
-    pub(super) tag: Option<ImageRef>,
-    changes: Vec<String>,
-    comment: String,
-    author: String,
-    created: Timestamp,
+/// Runs blocking work on a container's files, and emits the `commit` event. With `pause`, a running container
+/// is frozen meanwhile.
+async fn with_files<T: Send + 'static>(
+    containers: &Arc<Containers>,
+    name: &str,
+    pause: bool,
+    work: impl FnOnce(ContainerView) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let container = containers.find(name)?;
+    let is_paused = pause && lifecycle::set_paused(containers, &container, true).await.is_ok();
+    let files = container.files.read().await;
+    let view = view(&container);
+    let result = try_blocking(move || work(view)).await;
+    drop(files);
+    if is_paused && let Err(error) = lifecycle::set_paused(containers, &container, false).await {
+        tracing::debug!(%error, "cannot unpause a container after reading its files");
+    }
+    result.inspect(|_| container.emit(&containers.events, "commit", &[]))
 }
 
-impl Draft {
-    pub(super) fn new(daemon: &Daemon, request: &Request, comment: &str) -> Result<Self> {
-        let draft = Self {
-            tag: names::new_tag(request)?,
-            changes: request.params("changes").filter(|change| !change.is_empty()).map(str::to_owned).collect(),
-            comment: comment.to_owned(),
-            author: request.param("author").unwrap_or_default().to_owned(),
-            created: daemon.now(),
-        };
-        // Fail before a container is paused or an archive is read.
-        draft.apply_changes(&mut json!({})).map(|()| draft)
-    }
-
-    fn apply_changes(&self, run_config: &mut Value) -> Result<()> {
-        corten_build::apply_changes(run_config, &self.changes)
-            .map_err(|error| Error::bad_request(corten_base::chain(&error)))
-    }
-
-    /// Completes `config` and its new history entry `step`, and stores the image. Returns its ID and labels.
-    pub(super) fn store(
-        &self,
-        store: &ImageStore,
-        mut config: Value,
-        mut step: Value,
-        layers: &[Layer],
-    ) -> Result<(String, Labels)> {
-        self.apply_changes(&mut config["config"])?;
-        for (key, value) in
-            [("created", &self.created.to_string()), ("author", &self.author), ("comment", &self.comment)]
-        {
-            if !value.is_empty() {
-                (config[key], step[key]) = (json!(value), json!(value));
-            }
-        }
-        let mut history = config["history"].as_array().cloned().unwrap_or_default();
-        // Registries and scanners expect an entry for each layer.
-        let described = history.iter().chain([&step]).filter(|entry| entry["empty_layer"] != true).count();
-        history.extend((described..layers.len()).map(|_| json!({})).chain([step]));
-        config["history"] = history.into();
-        let diff_ids: Vec<_> = layers.iter().map(|layer| &layer.diff_id).collect();
-        config["rootfs"] = json!({"type": "layers", "diff_ids": diff_ids});
-        let image = store.create_image(config.to_string().as_bytes(), layers, self.tag.as_slice())?;
-        Ok((image.id, inspect::labels(&config)))
+fn view(container: &Container) -> ContainerView {
+    let record = container.record.lock();
+    ContainerView {
+        id: record.id.clone(),
+        image_id: record.image_id.clone(),
+        config: json!(record.config),
+        upper_dir: rootfs::upper_dir(&container.dir),
     }
 }
 

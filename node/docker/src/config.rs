@@ -1,0 +1,41 @@
+//! The configuration of the Docker API.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corten_base::{Clock, Random};
+use corten_image::{ClusterRegistry, ImageKeys, ImageStore, ImageUsers, Registries};
+use corten_runtime::EngineConfig;
+use futures::future::BoxFuture;
+
+type FindImageUsers = dyn Fn(Vec<ImageKeys>) -> BoxFuture<'static, std::io::Result<ImageUsers>> + Send + Sync;
+
+/// Configuration of the Docker API.
+pub struct Config {
+    /// Directory for persistent state.
+    pub data_dir: PathBuf,
+    /// Directory for the mounts of volumes that are file systems of their own.
+    pub mount_dir: PathBuf,
+    /// The engine for containers.
+    pub engine: EngineConfig,
+    /// The engine for build steps.
+    pub build_engine: EngineConfig,
+    /// Size limit of the build cache, unless it is the default.
+    pub build_cache_size: Option<u64>,
+    /// The engines that run pods, whose images must not be removed.
+    pub pod_engines: Vec<EngineConfig>,
+    /// The node's image store.
+    pub store: ImageStore,
+    /// Called before every request to a registry, so that edits apply without a restart.
+    pub load_registries: Arc<dyn Fn() -> corten_image::Result<Registries> + Send + Sync>,
+    /// Returns the cluster's registry if the given `HOST` or `HOST:PORT` is one of its names.
+    pub find_cluster_registry: Box<dyn Fn(String) -> BoxFuture<'static, Option<ClusterRegistry>> + Send + Sync>,
+    /// Returns the cluster's objects that name these images.
+    pub find_image_users: Box<FindImageUsers>,
+    /// The node's network.
+    pub network: Arc<corten_network::Network>,
+    /// Source of time.
+    pub clock: Clock,
+    /// Source of randomness.
+    pub random: Random,
+}
