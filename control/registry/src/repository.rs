@@ -89,7 +89,7 @@ impl Repository {
         if !self.lease()?.is_some_and(|lease| lease.has_blob(digest.as_str())) {
             return Ok(None);
         }
-        match self.store.open_blob(digest.as_str()) {
+        match self.store.catalog().open_blob(digest.as_str()) {
             Err(corten_image::Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => Ok(Some(opened?)),
         }
@@ -208,7 +208,7 @@ impl Repository {
     /// Removes the repository if it has no content.
     pub(crate) fn remove_if_empty(&self) -> Result<()> {
         if self.blobs()?.is_empty() && self.manifest_digests()?.is_empty() {
-            self.store.release_lease(&self.lease_name())?;
+            self.store.leases().release(&self.lease_name())?;
             none_if_missing(fs::remove_dir_all(&self.dir))?;
         }
         Ok(())
@@ -235,7 +235,7 @@ impl Repository {
     /// Creates the repository if necessary, and lets `add` add blobs to its lease.
     fn link<T>(&self, add: impl FnOnce(&Lease) -> corten_image::Result<T>) -> Result<T> {
         self.create()?;
-        let lease = self.store.persistent_lease(&self.lease_name())?;
+        let lease = self.store.leases().persistent(&self.lease_name())?;
         let added = add(&lease)?;
         lease.sync()?;
         Ok(added)
@@ -259,7 +259,7 @@ impl Repository {
     }
 
     fn lease(&self) -> Result<Option<Lease>> {
-        Ok(self.store.find_lease(&self.lease_name())?)
+        Ok(self.store.leases().find(&self.lease_name())?)
     }
 
     /// A hash, because the name alone may fill a file name.

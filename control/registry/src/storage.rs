@@ -143,7 +143,7 @@ impl Storage {
     pub(crate) async fn blob_writer(self: &Arc<Self>) -> Result<BlobWriter> {
         let store = self.store().await?;
         let storage = Arc::clone(self);
-        try_blocking(move || storage.check_space().and_then(|()| Ok(store.blob_writer()?))).await
+        try_blocking(move || storage.check_space().and_then(|()| Ok(store.leases().blob_writer()?))).await
     }
 
     fn dir(&self) -> PathBuf {

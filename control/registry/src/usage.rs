@@ -53,10 +53,10 @@ impl Registry {
 /// Returns the size of the blobs that the registry has in an image store. It need not be running. Blocks.
 pub fn stored_bytes(store: &ImageStore) -> corten_image::Result<u64> {
     let mut digests = BTreeSet::new();
-    for name in store.leases(LEASE_PREFIX)? {
-        digests.extend(store.find_lease(&name)?.map(|lease| lease.blobs()).transpose()?.unwrap_or_default());
+    for name in store.leases().names(LEASE_PREFIX)? {
+        digests.extend(store.leases().find(&name)?.map(|lease| lease.blobs()).transpose()?.unwrap_or_default());
     }
-    Ok(digests.iter().filter_map(|digest| Some(store.open_blob(digest).ok()?.metadata().ok()?.len())).sum())
+    Ok(digests.iter().filter_map(|digest| Some(store.catalog().open_blob(digest).ok()?.metadata().ok()?.len())).sum())
 }
 
 fn measure(repository: &Repository) -> Result<RepositoryUsage> {

@@ -117,7 +117,7 @@ impl Cache {
     pub(crate) fn open(dir: &Path, store: ImageStore, limit: u64) -> Result<Self> {
         let (records, mounts) = (dir.join("records"), dir.join("mounts"));
         [&records, &mounts].into_iter().try_for_each(|path| create_private_directory(path))?;
-        let leases: HashSet<String> = store.leases(LEASE_PREFIX)?.into_iter().collect();
+        let leases: HashSet<String> = store.leases().names(LEASE_PREFIX)?.into_iter().collect();
         let mut slots = BTreeMap::new();
         for id in names(&records)? {
             let record =
@@ -128,7 +128,7 @@ impl Cache {
             }
         }
         for lease in leases.iter().filter(|lease| !slots.contains_key(&lease[LEASE_PREFIX.len()..])) {
-            store.release_lease(lease)?;
+            store.leases().release(lease)?;
         }
         for id in names(&mounts)?.iter().filter(|id| !slots.contains_key(*id)) {
             remove_directory(&mounts.join(id))?;
@@ -153,9 +153,9 @@ impl Cache {
     pub(crate) fn insert(self: &Arc<Self>, key: &str, description: &str, layers: &[Layer]) -> Result<Use> {
         let _disk = self.disk.lock();
         if self.slots.lock().contains_key(key) {
-            self.store.release_lease(&lease_name(key))?;
+            self.store.leases().release(&lease_name(key))?;
         }
-        self.store.persistent_lease(&lease_name(key))?.add_layers(layers)?;
+        self.store.leases().persistent(&lease_name(key))?.add_layers(layers)?;
         self.record_use(key, Some(self.new_record(description, layers.last().cloned())))
     }
 
@@ -256,7 +256,7 @@ impl Cache {
         // The record goes first, so that the next start completes an interrupted removal.
         let _ = fs::remove_file(self.dir.join("records").join(&entry.id));
         match entry.kind {
-            CacheKind::Layer => self.store.release_lease(&lease_name(&entry.id))?,
+            CacheKind::Layer => self.store.leases().release(&lease_name(&entry.id))?,
             CacheKind::Mount => remove_directory(&self.mount_directory(&entry.id))?,
         }
         Ok(true)

@@ -69,7 +69,7 @@ fn version() -> Value {
 
 async fn info(daemon: &Daemon, version: Version) -> Result<Value> {
     let (store, engine) = (daemon.config.store.clone(), &daemon.containers.engine);
-    let images = corten_base::blocking(move || store.list()).await??.len();
+    let images = corten_base::blocking(move || store.catalog().list()).await??.len();
     let (machine, uname) = (engine.machine().await?, rustix::system::uname());
     let [running, paused, stopped] = daemon.containers.count_by_state();
     let os_release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();

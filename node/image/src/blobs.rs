@@ -8,13 +8,23 @@ use std::sync::{Arc, Mutex};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use sha2::{Digest, Sha256};
 
-use crate::manifest::MAX_DOCUMENT_BYTES;
+use crate::compression;
+use crate::error::{Error, Result};
+use crate::manifest::{self, Config, MAX_DOCUMENT_BYTES, Manifest};
 use crate::temporary::{ScratchDir, TempPath};
-use crate::{Blob, Error, Result};
 
 const CACHE_PREFIX: &str = "user.corten.";
 const MAX_CACHED_BYTES: usize = 128;
 const LARGE_DOCUMENT_BYTES: u64 = 32 << 10;
+
+/// A stored blob.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Blob {
+    /// `sha256:<hex>`.
+    pub digest: String,
+    /// Size in bytes.
+    pub size: u64,
+}
 
 /// A directory of blobs named by their SHA-256.
 #[derive(Clone, Debug)]
@@ -64,6 +74,18 @@ impl Blobs {
             return Some(content);
         }
         fs::remove_file(self.path(digest).ok()?).ok().and(None)
+    }
+
+    pub(crate) fn manifest(&self, digest: &str) -> Result<Manifest> {
+        self.parse(digest, |content| manifest::parse(&format!("manifest {digest}"), content))
+    }
+
+    pub(crate) fn config(&self, digest: &str) -> Result<Config> {
+        self.parse(digest, |content| Config::parse(&format!("image config {digest}"), content))
+    }
+
+    pub(crate) fn media_type(&self, digest: &str) -> Result<&'static str> {
+        compression::media_type(self.open_blob(digest)?).map_err(|error| Error::invalid("layer", error))
     }
 
     pub(crate) fn open_blob(&self, digest: &str) -> Result<File> {

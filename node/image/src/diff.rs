@@ -6,10 +6,11 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use crate::{Error, FileInfo, FileKind, Layer, Lease, Result, TarWriter, Tree};
+use crate::error::{Error, Result};
+use crate::tar_writer::TarWriter;
+use crate::tree::{FileInfo, FileKind, Tree};
 
 /// `PATH_MAX`. Longer paths could not be unpacked, and it bounds the recursion.
 const MAX_PATH_BYTES: usize = 4096;
@@ -90,25 +91,6 @@ pub fn list_changes(upper: &Path, lower: &[PathBuf], excluded: &[PathBuf]) -> Re
     })?;
     changes.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(changes)
-}
-
-impl Lease {
-    /// Moves an upper directory into the store as the last of `layers`, which [`write_diff`] made from it without
-    /// options. That saves unpacking the layer. The directory stays where it is if the store has the layer already or
-    /// is on another file system.
-    pub fn adopt_upper(&self, layers: &[Layer], upper: &Path) -> Result<()> {
-        let diff_ids: Vec<String> = layers.iter().map(|layer| layer.diff_id.clone()).collect();
-        let Some(directory) = self.store.chain_directories(&diff_ids)?.pop() else { return Ok(()) };
-        self.add_parts([&directory])?;
-        if directory.exists() {
-            return Ok(());
-        }
-        self.store.unsynced.mark(&directory)?;
-        match renameat_with(CWD, upper, CWD, &directory, RenameFlags::NOREPLACE) {
-            Ok(()) | Err(Errno::EXIST | Errno::XDEV) => Ok(()),
-            Err(error) => Err(Error::io("rename to", directory)(error.into())),
-        }
-    }
 }
 
 struct Entry<'a> {

@@ -8,14 +8,14 @@ use sha2::{Digest, Sha256};
 use tokio::fs::File;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt, BufWriter};
 
-use crate::ImageStore;
 use crate::manifest::Descriptor;
 use crate::registry::{Client, Failure, Retry};
+use crate::reserve::SpaceLimit;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
 pub(crate) struct Download<'a> {
-    store: &'a ImageStore,
+    space: &'a SpaceLimit,
     blob: &'a Descriptor,
     file: BufWriter<File>,
     hash: Sha256,
@@ -30,9 +30,9 @@ pub(crate) enum DownloadError {
 }
 
 impl<'a> Download<'a> {
-    pub(crate) fn new(store: &'a ImageStore, blob: &'a Descriptor, file: std::fs::File) -> Self {
+    pub(crate) fn new(space: &'a SpaceLimit, blob: &'a Descriptor, file: std::fs::File) -> Self {
         let file = BufWriter::with_capacity(BUFFER_BYTES, File::from_std(file));
-        Self { store, blob, file, hash: Sha256::new(), received: 0, use_ranges: true }
+        Self { space, blob, file, hash: Sha256::new(), received: 0, use_ranges: true }
     }
 
     /// Fetches the missing bytes with one request. On success the file is verified and on disk.
@@ -54,7 +54,7 @@ impl<'a> Download<'a> {
             if self.received > size {
                 return self.restart(before, format!("received more than the {size} bytes in the manifest")).await;
             }
-            self.store.check_space(size - self.received + new.len() as u64)?;
+            self.space.check(size - self.received + new.len() as u64)?;
             self.hash.update(new);
             self.file.write_all(new).await?;
             progress(self.received);

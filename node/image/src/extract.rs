@@ -4,7 +4,9 @@ use std::io::Read;
 use std::path::Path;
 
 use crate::compression::decompress;
-use crate::{Error, Result, Tree, unpack};
+use crate::error::{Error, Result};
+use crate::tree::Tree;
+use crate::unpack;
 
 /// Returns whether the input starts with a tar header, after removing its compression.
 pub fn is_tar(input: impl Read) -> bool {

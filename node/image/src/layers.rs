@@ -11,14 +11,20 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::blobs::{Hashing, digest_hex, digest_of};
+use crate::blobs::{Blobs, Hashing, digest_hex, digest_of};
 use crate::compression::decompress_layer;
+use crate::error::{Error, Result};
 use crate::limits::{UNPACKERS, max_window_log};
-use crate::store::Target;
-use crate::{Error, ImageStore, Layer, Result, unpack};
+use crate::references::Target;
+use crate::reserve::SpaceLimit;
+use crate::temporary::ScratchDir;
+use crate::unpack;
+use crate::unsynced::UnsyncedLayers;
 
 pub(crate) const CHAIN_PREFIX: &str = "chain-";
 /// The limit of overlayfs.
@@ -26,11 +32,34 @@ const MAX_LAYERS: usize = 500;
 /// Cache key for the size of a blob's files.
 const SIZE_KEY: &str = "size";
 
-impl ImageStore {
+/// One layer of an image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layer {
+    /// Digest of the blob.
+    pub digest: String,
+    /// Size of the blob in bytes.
+    pub size: u64,
+    /// OCI media type of the blob.
+    pub media_type: String,
+    /// Digest of the uncompressed tar.
+    pub diff_id: String,
+}
+
+/// The unpacked layers.
+#[derive(Clone, Debug)]
+pub struct LayerStore {
+    pub(crate) root: Arc<Path>,
+    pub(crate) blobs: Arc<Blobs>,
+    pub(crate) scratch: Arc<ScratchDir>,
+    pub(crate) unsynced: Arc<UnsyncedLayers>,
+    pub(crate) space: SpaceLimit,
+}
+
+impl LayerStore {
     /// Unpacks the missing layers of an image. Returns all its layer directories, lowest first.
     pub(crate) fn unpack(&self, target: &Target) -> Result<Vec<PathBuf>> {
         let (layers, diff_ids) =
-            (self.manifest(&target.manifest)?.layers, self.config(&target.config)?.rootfs.diff_ids);
+            (self.blobs.manifest(&target.manifest)?.layers, self.blobs.config(&target.config)?.rootfs.diff_ids);
         if diff_ids.len() != layers.len() {
             let why = format!("{} layers but {} diff ids", layers.len(), diff_ids.len());
             return Err(Error::invalid(format!("image {}", target.config), why));
@@ -44,7 +73,7 @@ impl ImageStore {
             let blob = self.blobs.open_blob(&digests[index])?;
             let unpack = |temporary: &Path| {
                 let _slot = UNPACKERS.acquire();
-                unpack::uncompressed(self.while_space_lasts(content_of(&blob)?), temporary, parents)
+                unpack::uncompressed(self.space.while_space_lasts(content_of(&blob)?), temporary, parents)
             };
             self.unpack_layer(&blob, &digests[index], &diff_ids[index], directory, unpack)
         })
@@ -103,7 +132,7 @@ impl ImageStore {
         let _slot = UNPACKERS.acquire();
         let blob = self.blobs.open_blob(digest)?;
         let mut sink = Hashing { sink: io::sink(), hash: Sha256::new() };
-        io::copy(&mut self.within_capacity(content_of(&blob)?), &mut sink)
+        io::copy(&mut self.space.within_capacity(content_of(&blob)?), &mut sink)
             .map_err(|error| Error::invalid("layer", error))?;
         Ok(format!("sha256:{}", hex::encode(sink.hash.finalize())))
     }
@@ -126,7 +155,7 @@ impl ImageStore {
 
     /// All directories that containers of an image may have mounted.
     pub(crate) fn layer_directories(&self, diff_ids: &[String]) -> Vec<PathBuf> {
-        let legacy = diff_ids.iter().filter_map(|id| Some(self.root().join("layers").join(digest_hex(id).ok()?)));
+        let legacy = diff_ids.iter().filter_map(|id| Some(self.root.join("layers").join(digest_hex(id).ok()?)));
         legacy.chain(self.chain_directories(diff_ids).unwrap_or_default()).collect()
     }
 
@@ -136,9 +165,22 @@ impl ImageStore {
         for diff_id in diff_ids {
             digest_hex(diff_id)?;
             chain = digest_of(format!("{chain} {diff_id}").as_bytes());
-            directories.push(self.root().join("layers").join(format!("{CHAIN_PREFIX}{}", digest_hex(&chain)?)));
+            directories.push(self.root.join("layers").join(format!("{CHAIN_PREFIX}{}", digest_hex(&chain)?)));
         }
         Ok(directories)
+    }
+
+    /// Converts unpacked layers, lowest first, to overlayfs lower directories.
+    pub(crate) fn lower_directories(&self, mut dirs: Vec<PathBuf>) -> Result<Vec<PathBuf>> {
+        dirs.reverse();
+        if dirs.is_empty() {
+            // An image may have no layers, but an overlay needs a lower directory.
+            let empty = self.root.join("empty");
+            fs::create_dir_all(&empty).map_err(Error::io("create", &empty))?;
+            dirs.push(empty);
+        }
+        self.unsynced.sync_later();
+        Ok(dirs)
     }
 }
 
@@ -183,14 +225,4 @@ fn hold(directory: &Path) -> io::Result<File> {
     file.lock_shared()?;
     let is_same = file.metadata()?.ino() == directory.metadata()?.ino();
     if is_same { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
-}
-
-/// Deletes the directories that are named by diff ID. None may be mounted.
-pub(crate) fn remove_legacy(layers: &Path) -> Result<()> {
-    for entry in fs::read_dir(layers).map_err(Error::io("read", layers))?.flatten() {
-        if entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_hexdigit) {
-            fs::remove_dir_all(entry.path()).map_err(Error::io("remove", entry.path()))?;
-        }
-    }
-    Ok(())
 }

@@ -5,74 +5,80 @@
 //! process; the next process to open the store releases it after a crash.
 
 mod contents;
+mod images;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use sha2::Digest;
+use sha2::{Digest, Sha256};
 
-use crate::blobs::{Hashing, digest_hex};
-use crate::layers::CHAIN_PREFIX;
-use crate::temporary::lock_dir;
-use crate::{Error, ImageStore, Result};
+use crate::blobs::{Blob, Blobs, Hashing, digest_hex};
+use crate::catalog::Catalog;
+use crate::collector::Collector;
+use crate::error::{Error, Result};
+use crate::layers::LayerStore;
+use crate::lease_files::{IMAGE_PREFIX, PERSISTENT, TEMPORARY, entries, parts_of};
+use crate::locks::Locks;
+use crate::references::References;
+use crate::temporary::{ScratchDir, lock_dir};
 
-const PERSISTENT: &str = "leases/persistent";
-const TEMPORARY: &str = "leases/temporary";
-/// Prefix of the entries that mark an image as in use.
-const IMAGE_PREFIX: &str = "image-";
 /// Maximum length of a lease name in bytes.
 const MAX_NAME_BYTES: usize = 255;
 
-/// Protects blobs and layers from removal and sweeps. All methods block.
-///
-/// Dropping a temporary lease deletes the content that nothing else refers to, which may take a while.
-#[derive(Debug)]
-pub struct Lease {
-    pub(crate) store: ImageStore,
-    dir: PathBuf,
-    /// The lock of a temporary lease.
-    lock: Option<File>,
+/// Creates, finds and releases leases. All methods block.
+#[derive(Clone, Debug)]
+pub struct Leases {
+    pub(crate) root: Arc<Path>,
+    pub(crate) locks: Arc<Locks>,
+    pub(crate) references: Arc<References>,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) blobs: Arc<Blobs>,
+    pub(crate) layers: Arc<LayerStore>,
+    pub(crate) collector: Arc<Collector>,
+    pub(crate) scratch: Arc<ScratchDir>,
 }
 
-/// A stored blob.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Blob {
-    /// `sha256:<hex>`.
-    pub digest: String,
-    /// Size in bytes.
-    pub size: u64,
-}
+impl Leases {
+    /// Start of the names of the leases that may pin an image; the container's ID follows.
+    pub const PINNING_PREFIX: &'static str = "container-";
 
-impl ImageStore {
     /// Creates a lease that ends when it is dropped or its process dies.
-    pub fn temporary_lease(&self) -> Result<Lease> {
-        let parent = self.root().join(TEMPORARY);
+    pub fn temporary(&self) -> Result<Lease> {
+        let parent = self.root.join(TEMPORARY);
         fs::create_dir_all(&parent).map_err(Error::io("create", &parent))?;
         // A new directory looks stale until it is locked.
-        let _lock = self.lock()?;
+        let _lock = self.locks.names()?;
         let dir = (0_u64..).map(|number| parent.join(number.to_string())).find(|dir| !dir.exists()).unwrap_or_default();
         fs::create_dir(&dir).map_err(Error::io("create", &dir))?;
-        Ok(Lease { store: self.clone(), lock: Some(lock_dir(&dir)?), dir })
+        Ok(Lease { leases: self.clone(), lock: Some(lock_dir(&dir)?), dir })
     }
 
-    /// Opens or creates a lease that lasts until [`Self::release_lease`]. The name is a file name; start it with its
+    /// Opens or creates a lease that lasts until [`Self::release`]. The name is a file name; start it with its
     /// owner, as in `container-…`.
-    pub fn persistent_lease(&self, name: &str) -> Result<Lease> {
+    pub fn persistent(&self, name: &str) -> Result<Lease> {
         let dir = self.lease_dir(name)?;
         fs::create_dir_all(&dir).map_err(Error::io("create", &dir))?;
-        Ok(Lease { store: self.clone(), dir, lock: None })
+        Ok(Lease { leases: self.clone(), dir, lock: None })
+    }
+
+    /// Opens a persistent lease without creating it.
+    pub fn find(&self, name: &str) -> Result<Option<Lease>> {
+        let dir = self.lease_dir(name)?;
+        let exists = dir.try_exists().map_err(Error::io("read", &dir))?;
+        Ok(exists.then(|| Lease { leases: self.clone(), dir, lock: None }))
     }
 
     /// Ends a persistent lease, and deletes the content that nothing else refers to. Idempotent.
-    pub fn release_lease(&self, name: &str) -> Result<()> {
-        self.release(&self.lease_dir(name)?)
+    pub fn release(&self, name: &str) -> Result<()> {
+        self.release_dir(&self.lease_dir(name)?)
     }
 
     /// Returns the sorted names of the persistent leases that start with `prefix`.
-    pub fn leases(&self, prefix: &str) -> Result<Vec<String>> {
-        let mut names = entries(&self.root().join(PERSISTENT))?;
+    pub fn names(&self, prefix: &str) -> Result<Vec<String>> {
+        let mut names = entries(&self.root.join(PERSISTENT))?;
         names.retain(|name| name.starts_with(prefix));
         names.sort();
         Ok(names)
@@ -81,7 +87,7 @@ impl ImageStore {
     /// Returns the IDs of the images marked by [`Lease::pin_image`], each with the name of one such lease.
     pub fn pinned_images(&self) -> Result<BTreeMap<String, String>> {
         let mut pinned = BTreeMap::new();
-        for name in self.leases(Self::PINNING_LEASE_PREFIX)? {
+        for name in self.names(Self::PINNING_PREFIX)? {
             for entry in entries(&self.lease_dir(&name)?)? {
                 pinned.extend(entry.strip_prefix(IMAGE_PREFIX).map(|hex| (format!("sha256:{hex}"), name.clone())));
             }
@@ -89,70 +95,66 @@ impl ImageStore {
         Ok(pinned)
     }
 
-    /// Start of the names of the leases that may pin an image; the container's ID follows.
-    pub const PINNING_LEASE_PREFIX: &'static str = "container-";
-
-    /// Opens a blob. The file stays readable if the blob is removed.
-    pub fn open_blob(&self, digest: &str) -> Result<File> {
-        self.blobs.open_blob(digest)
+    /// Starts a blob whose lease is chosen when it is complete.
+    pub fn blob_writer(&self) -> Result<BlobWriter> {
+        let path = self.scratch.allocate();
+        let file = File::create(&path).map_err(Error::io("create", &path))?;
+        Ok(BlobWriter {
+            sink: Hashing { sink: file, hash: Sha256::new() },
+            size: 0,
+            path,
+            _scratch: Arc::clone(&self.scratch),
+        })
     }
 
     /// Releases the temporary leases of processes that have died.
-    pub(crate) fn release_stale_leases(&self) -> Result<()> {
-        let parent = self.root().join(TEMPORARY);
+    pub(crate) fn release_stale(&self) -> Result<()> {
+        let parent = self.root.join(TEMPORARY);
         for dir in entries(&parent)?.into_iter().map(|name| parent.join(name)) {
-            let lock = self.lock()?;
+            let lock = self.locks.names()?;
             let stale = File::open(&dir).ok().filter(|file| file.try_lock().is_ok());
             drop(lock);
             if stale.is_some() {
-                self.release(&dir)?;
+                self.release_dir(&dir)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the paths of all leased blobs and layers. The caller holds `names.lock`.
-    pub(crate) fn leased_parts(&self) -> Result<BTreeSet<PathBuf>> {
-        let mut parts = BTreeSet::new();
-        for parent in [PERSISTENT, TEMPORARY].map(|name| self.root().join(name)) {
-            for name in entries(&parent)? {
-                parts.extend(self.parts_of(&parent.join(name))?);
-            }
-        }
-        Ok(parts)
-    }
-
-    fn parts_of(&self, lease: &Path) -> Result<BTreeSet<PathBuf>> {
-        let part = |entry: String| {
-            let parent = if entry.starts_with(CHAIN_PREFIX) { "layers" } else { "blobs/sha256" };
-            (!entry.starts_with(IMAGE_PREFIX)).then(|| self.root().join(parent).join(entry))
-        };
-        Ok(entries(lease)?.into_iter().filter_map(part).collect())
-    }
-
-    fn release(&self, dir: &Path) -> Result<()> {
-        let lock = self.lock()?;
-        let parts = self.parts_of(dir)?;
+    fn release_dir(&self, dir: &Path) -> Result<()> {
+        let lock = self.locks.names()?;
+        let parts = parts_of(&self.root, dir)?;
         match fs::remove_dir_all(dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", dir)(error)),
             _ => drop(lock),
         }
-        self.discard(parts)
+        self.collector.discard(parts)
     }
 
     fn lease_dir(&self, name: &str) -> Result<PathBuf> {
         if name.is_empty() || name.len() > MAX_NAME_BYTES || name.starts_with('.') || name.contains(['/', '\0']) {
             return Err(Error::invalid(format!("lease name {name:?}"), "it must be a file name"));
         }
-        Ok(self.root().join(PERSISTENT).join(name))
+        Ok(self.root.join(PERSISTENT).join(name))
     }
+}
+
+/// Protects blobs and layers from removal and sweeps. All methods block.
+///
+/// Dropping a temporary lease deletes the content that nothing else refers to, which may take a while.
+#[derive(Debug)]
+pub struct Lease {
+    pub(crate) leases: Leases,
+    dir: PathBuf,
+    /// The lock of a temporary lease.
+    pub(crate) lock: Option<File>,
 }
 
 impl Lease {
     /// Holds a blob. Returns its size, or `None` if it is not in the store.
     pub fn add_blob(&self, digest: &str) -> Result<Option<u64>> {
-        let path = self.store.blobs.path(digest)?;
-        let _lock = self.store.lock()?;
+        let path = self.leases.blobs.path(digest)?;
+        let _lock = self.leases.locks.names()?;
         let Ok(metadata) = path.metadata() else { return Ok(None) };
         self.add_entry(&path).map(|()| Some(metadata.len()))
     }
@@ -160,7 +162,7 @@ impl Lease {
     /// Whether the lease holds a blob.
     #[must_use]
     pub fn has_blob(&self, digest: &str) -> bool {
-        self.store.blobs.path(digest).is_ok_and(|path| self.entry(&path).exists())
+        self.leases.blobs.path(digest).is_ok_and(|path| self.entry(&path).exists())
     }
 
     /// Stores and holds all of `content`.
@@ -175,18 +177,18 @@ impl Lease {
 
     /// Starts a blob that is written in pieces.
     pub fn blob_writer(&self) -> Result<BlobWriter> {
-        self.store.blob_writer()
+        self.leases.blob_writer()
     }
 
     /// Marks an image as in use by a container, so that garbage collection and `corten image rm` leave it alone. The
-    /// lease's name must start with [`ImageStore::PINNING_LEASE_PREFIX`].
+    /// lease's name must start with [`Leases::PINNING_PREFIX`].
     pub fn pin_image(&self, id: &str) -> Result<()> {
         self.add_entry(Path::new(&format!("{IMAGE_PREFIX}{}", digest_hex(id)?)))
     }
 
     /// Holds blobs and layer directories, whether or not they exist yet.
     pub(crate) fn add_parts<'a>(&self, parts: impl IntoIterator<Item = &'a PathBuf>) -> Result<()> {
-        let _lock = self.store.lock()?;
+        let _lock = self.leases.locks.names()?;
         parts.into_iter().try_for_each(|part| self.add_entry(part))
     }
 
@@ -203,7 +205,7 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         if self.lock.is_some()
-            && let Err(error) = self.store.release(&self.dir)
+            && let Err(error) = self.leases.release_dir(&self.dir)
         {
             tracing::warn!(error = corten_base::chain(&error), "cannot release a temporary lease");
         }
@@ -216,7 +218,7 @@ pub struct BlobWriter {
     size: u64,
     path: PathBuf,
     /// Keeps the temporary directory.
-    _store: ImageStore,
+    _scratch: Arc<ScratchDir>,
 }
 
 impl BlobWriter {
@@ -229,7 +231,7 @@ impl BlobWriter {
     /// Adds the blob to the store and to `lease`.
     pub fn commit(self, lease: &Lease) -> Result<Blob> {
         let blob = self.written();
-        let target = lease.store.blobs.path(&blob.digest)?;
+        let target = lease.leases.blobs.path(&blob.digest)?;
         lease.add_parts([&target])?;
         if !target.exists() {
             // A named blob is assumed to be complete even after a power loss.
@@ -255,65 +257,5 @@ impl Write for BlobWriter {
 impl Drop for BlobWriter {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
-    }
-}
-
-/// Returns the names in a directory; none if it does not exist.
-fn entries(dir: &Path) -> Result<Vec<String>> {
-    let read = fs::read_dir(dir).and_then(|entries| {
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<Vec<_>>>()
-    });
-    match read {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        result => result.map_err(Error::io("read", dir)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn write(lease: &Lease, text: &str) -> String {
-        lease.write_blob(&mut text.as_bytes()).expect("written").digest
-    }
-
-    #[test]
-    fn content_stays_until_its_last_lease_ends() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let store = ImageStore::open(dir.path()).expect("opened");
-        let (temporary, persistent) = (store.temporary_lease().unwrap(), store.persistent_lease("cache-1").unwrap());
-        let (shared, private) = (write(&temporary, "shared"), write(&temporary, "private"));
-        assert_eq!(persistent.add_blob(&shared).unwrap(), Some(6));
-        let exist = || [&shared, &private].map(|digest| store.blobs.contains(digest));
-        store.sweep().unwrap();
-        assert_eq!(exist(), [true, true]);
-        drop((temporary, persistent));
-        assert_eq!(exist(), [true, false]);
-        assert_eq!(store.leases("cache-").unwrap(), ["cache-1"]);
-        assert_eq!(store.persistent_lease("cache-1").unwrap().add_blob(&private).unwrap(), None);
-        store.release_lease("cache-1").unwrap();
-        assert_eq!(exist(), [false, false]);
-    }
-
-    #[test]
-    fn the_lease_of_a_dead_process_is_released() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let store = ImageStore::open(dir.path()).expect("opened");
-        let (live, mut dead) = (store.temporary_lease().unwrap(), store.temporary_lease().unwrap());
-        let digests = [write(&live, "live"), write(&dead, "dead")];
-        // Like a crash: the lock is released without any cleanup.
-        dead.lock = None;
-        drop(dead);
-        ImageStore::open(dir.path()).expect("opened");
-        assert_eq!(digests.map(|digest| store.blobs.contains(&digest)), [true, false]);
-    }
-
-    #[test]
-    fn lease_names_are_file_names() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let store = ImageStore::open(dir.path()).expect("opened");
-        for name in ["", "..", "../refs", "a/b", &"x".repeat(256)] {
-            assert!(store.persistent_lease(name).is_err() && store.release_lease(name).is_err(), "{name}");
-        }
     }
 }

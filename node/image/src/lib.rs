@@ -19,139 +19,94 @@
 //! ```
 //!
 //! Specs: OCI image spec 1.1, docker-archive as `docker save` writes it.
+//!
+//! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier
+//! groups. `cargo xtask tidy` checks this.
 
-mod blobs;
-mod compression;
-mod create;
-mod diff;
-mod download;
-mod extract;
-mod import;
-mod layers;
-mod lease;
-mod limits;
-mod manifest;
-mod names;
-mod pipeline;
-mod platform;
-mod provenance;
-mod pull;
-mod push;
-mod reference;
-mod registry;
-mod remote;
-mod remove;
+// Shared types, file formats and the files of a store.
+mod error;
 mod reserve;
-mod save;
-mod share;
-mod store;
+mod tree;
+
+mod json;
+mod locks;
+mod reference;
 mod tar_writer;
 mod temporary;
-mod tree;
-mod unpack;
-mod unsynced;
-mod web;
-mod workloads;
 
+mod platform;
+mod references;
+mod unsynced;
+
+mod manifest;
+
+mod limits;
+mod selection;
+
+mod compression;
+
+mod blobs;
+mod progress;
+
+// Registry access and unpacking.
+mod registry;
+mod unpack;
+
+mod download;
+mod extract;
+mod layers;
+mod remote;
+mod web;
+
+// The components of a store.
+mod catalog;
+mod diff;
+mod lease_files;
+mod pipeline;
+
+mod collector;
+mod provenance;
+
+mod lease;
+
+mod tagger;
+
+mod remove;
+
+mod store;
+
+// Operations that span the components.
+mod import;
+mod pull;
+mod push;
+mod save;
+
+mod share;
+
+pub use blobs::Blob;
+pub use catalog::{Catalog, Image, ImageDetails, ImageKeys, ImageUsers, NamedImage, image_keys_in};
 pub use compression::decompress;
-pub use create::{ImageDetails, Layer, UNTAGGED_REPOSITORY};
 pub use diff::{Change, ChangeKind, DiffOptions, list_changes, write_diff};
+pub use error::{Error, Result};
 pub use extract::{extract_tar, is_tar};
-pub use lease::{Blob, BlobWriter, Lease};
+pub use layers::{Layer, LayerStore};
+pub use lease::{BlobWriter, Lease, Leases};
 pub use limits::{MAX_MANIFEST_VALUES, count_values};
-pub use names::NamedImage;
 pub use platform::Platform;
-pub use pull::{Progress, PullOptions};
+pub use progress::Progress;
+pub use pull::PullOptions;
 pub use push::{LayerState, PushOptions};
 pub use reference::ImageRef;
-pub use registry::{Login, Refusal, Registries, system_ca_certificates};
+pub use references::Origin;
+pub use registry::{ClusterRegistry, Login, Refusal, Registries, system_ca_certificates};
 pub use remote::RemoteManifest;
-pub use remove::{Removal, Removed};
+pub use remove::{Removal, Removed, Remover};
 pub use reserve::{DiskReserve, DiskSpace};
 pub use save::Archive;
-pub use share::{ClusterRegistry, Peer, PeerClient, PeerPull, PeerResponse};
-pub use store::{Image, ImageStore, Origin};
+pub use share::{Peer, PeerClient, PeerPull, PeerResponse};
+pub use store::ImageStore;
+pub use tagger::{Tagger, UNTAGGED_REPOSITORY};
 pub use tar_writer::TarWriter;
 pub use tree::{FileInfo, FileKind, Tree};
 pub use unpack::list_layer;
 pub use web::download;
-pub use workloads::{ImageKeys, ImageUsers, image_keys_in};
-
-use std::path::PathBuf;
-
-/// An error from the image store.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// A name is not a valid image reference.
-    #[error("invalid image name {name:?}: {why}")]
-    InvalidName {
-        /// The name as given.
-        name: String,
-        /// The parse error.
-        why: String,
-    },
-    /// A file operation failed.
-    #[error("cannot {action} {}", path.display())]
-    Io {
-        /// The operation, such as `write`.
-        action: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The underlying error.
-        #[source]
-        source: std::io::Error,
-    },
-    /// Content does not match its descriptor or is malformed.
-    #[error("{what} is not valid: {why}")]
-    Invalid {
-        /// The file, blob or entry.
-        what: String,
-        /// The reason.
-        why: String,
-    },
-    /// An image that the user named cannot be removed.
-    #[error("cannot remove {name}: {why}")]
-    Remove {
-        /// The name as given.
-        name: String,
-        /// The reason.
-        why: String,
-    },
-    /// A pull failed.
-    #[error("failed to pull and unpack image \"{reference}\": {why}")]
-    Pull {
-        /// The requested image.
-        reference: String,
-        /// The registry or network error.
-        why: String,
-    },
-    /// Another request to a registry failed.
-    #[error("cannot {action}: {why}")]
-    Registry {
-        /// The operation and its object, such as `push example.com/web:1`.
-        action: String,
-        /// The registry or network error.
-        why: String,
-    },
-}
-
-impl Error {
-    /// Returns the registry's refusal, if that caused the error.
-    #[must_use]
-    pub fn refusal(&self) -> Option<Refusal> {
-        let (Self::Pull { why, .. } | Self::Registry { why, .. }) = self else { return None };
-        Refusal::find(why)
-    }
-
-    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
-        let path = path.into();
-        move |source| Self::Io { action, path, source }
-    }
-
-    pub(crate) fn invalid(what: impl Into<String>, why: impl std::fmt::Display) -> Self {
-        Self::Invalid { what: what.into(), why: why.to_string() }
-    }
-}
-
-/// Result of image operations.
-pub type Result<T, E = Error> = std::result::Result<T, E>;

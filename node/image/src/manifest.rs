@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde::{Deserialize, Deserializer};
 
+use crate::error::{Error, Result};
+use crate::json::nullable;
 use crate::platform::Platform;
-use crate::{Error, Result};
 
 /// Limit for JSON documents, which are read into memory.
 pub(crate) const MAX_DOCUMENT_BYTES: u64 = 16 << 20;
@@ -118,10 +119,6 @@ fn fold_keys(value: &mut serde_json::Value) {
 
 pub(crate) fn parse<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes).map_err(|error| Error::invalid(what, error))
-}
-
-pub(crate) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(input: D) -> Result<T, D::Error> {
-    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 /// Returns the media type of a manifest or index, which need not state it.

@@ -8,16 +8,19 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::compression::decompress_layer;
+use crate::error::{Error, Result};
+use crate::layers::LayerStore;
 use crate::limits::{STREAMING_UNPACKERS, STREAMING_WINDOW_LOG, max_window_log};
 use crate::manifest::Manifest;
-use crate::{Error, ImageStore, Progress, Result, unpack};
+use crate::progress::Progress;
+use crate::unpack;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Decompressed chunks that may wait for the unpacker.
@@ -25,7 +28,7 @@ const QUEUE_LENGTH: usize = 8;
 
 /// The unpacking of one image. Dropping it stops the threads.
 pub(crate) struct Pipeline<'a> {
-    store: &'a ImageStore,
+    layers: &'a Arc<LayerStore>,
     manifest: &'a Manifest,
     feeds: Vec<Feed>,
 }
@@ -46,9 +49,9 @@ enum Source {
 type Position = (usize, u64);
 
 impl<'a> Pipeline<'a> {
-    pub(crate) fn new(store: &'a ImageStore, manifest: &'a Manifest) -> Self {
+    pub(crate) fn new(layers: &'a Arc<LayerStore>, manifest: &'a Manifest) -> Self {
         let feeds = manifest.layers.iter().map(|_| Feed(watch::Sender::new(Source::Pending))).collect();
-        Self { store, manifest, feeds }
+        Self { layers, manifest, feeds }
     }
 
     pub(crate) fn feed(&self, index: usize) -> &Feed {
@@ -65,7 +68,7 @@ impl<'a> Pipeline<'a> {
     /// Unpacks the layers that have no directory, and returns the directories whose content it has received.
     pub(crate) async fn unpack(&self, progress: &(dyn Fn(Progress<'_>) + Sync)) -> BTreeSet<PathBuf> {
         let Some(slot) = STREAMING_UNPACKERS.try_acquire() else { return BTreeSet::new() };
-        let (store, manifest) = (self.store.clone(), self.manifest.clone());
+        let (layers, manifest) = (Arc::clone(self.layers), self.manifest.clone());
         let sources: Vec<_> = self
             .feeds
             .iter()
@@ -76,10 +79,10 @@ impl<'a> Pipeline<'a> {
         // If the thread cannot start, the channels close.
         let _ = thread::Builder::new().name("unpack".to_owned()).spawn(move || {
             let mut created = BTreeSet::new();
-            if let Err(error) = unpack_all(&store, &manifest, &sources, &reporter, &mut created) {
+            if let Err(error) = unpack_all(&layers, &manifest, &sources, &reporter, &mut created) {
                 tracing::debug!(%error, "cannot unpack during the download");
             }
-            drop((store, reporter, slot));
+            drop((layers, reporter, slot));
             let _ = finish.send(created);
         });
         let (layers, mut reported) = (&self.manifest.layers, 0);
@@ -114,30 +117,30 @@ impl Feed {
 }
 
 fn unpack_all(
-    store: &ImageStore,
+    layers: &LayerStore,
     manifest: &Manifest,
     sources: &[Subscription],
     position: &watch::Sender<Position>,
     created: &mut BTreeSet<PathBuf>,
 ) -> Result<()> {
-    let diff_ids = store.config(&manifest.config.digest)?.rootfs.diff_ids;
+    let diff_ids = layers.blobs.config(&manifest.config.digest)?.rootfs.diff_ids;
     if diff_ids.len() != sources.len() {
         return Err(Error::invalid("the image", "its config and its manifest have different layers"));
     }
-    store.complete_chain(&diff_ids, |index, directory, parents| {
+    layers.complete_chain(&diff_ids, |index, directory, parents| {
         position.send_replace((index, 0));
         let (digest, mut source) = (&manifest.layers[index].digest, sources[index].clone());
         let file = source.open().map_err(Error::io("open", digest))?;
         let blob = Follower { file: &file, source, position };
         let mut has_content = false;
-        store.unpack_layer(&file, digest, &diff_ids[index], directory, |temporary| {
+        layers.unpack_layer(&file, digest, &diff_ids[index], directory, |temporary| {
             has_content = true;
             thread::scope(|scope| {
                 let (sender, chunks) = mpsc::sync_channel(QUEUE_LENGTH);
                 let decompressor = thread::Builder::new().name("decompress".to_owned());
                 let spawned = decompressor.spawn_scoped(scope, move || decompress_into(blob, &sender));
                 spawned.map_err(Error::io("start a thread for", digest))?;
-                let content = store.while_space_lasts(Chunks { chunks, current: Cursor::default() });
+                let content = layers.space.while_space_lasts(Chunks { chunks, current: Cursor::default() });
                 unpack::uncompressed(content, temporary, parents)
             })
         })?;

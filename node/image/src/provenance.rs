@@ -5,10 +5,15 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use crate::layers::check_diff_id;
+use crate::blobs::Blobs;
+use crate::catalog::Catalog;
+use crate::error::Result;
+use crate::layers::{LayerStore, check_diff_id};
 use crate::manifest::Manifest;
-use crate::{ImageRef, ImageStore, Result};
+use crate::reference::ImageRef;
+use crate::references::References;
 
 /// Cache key for the registry that sent a blob, or [`PUBLIC`].
 const SOURCE_KEY: &str = "source";
@@ -22,7 +27,16 @@ pub(crate) enum BlobSource {
     Registry(String),
 }
 
-impl ImageStore {
+/// Records and checks where stored content came from.
+#[derive(Clone, Debug)]
+pub(crate) struct Provenance {
+    pub(crate) references: Arc<References>,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) blobs: Arc<Blobs>,
+    pub(crate) layers: Arc<LayerStore>,
+}
+
+impl Provenance {
     pub(crate) fn record_source(&self, digest: &str, source: &BlobSource) {
         let value = match source {
             BlobSource::Public => PUBLIC,
@@ -38,10 +52,10 @@ impl ImageStore {
 
     /// Returns the manifests and blobs that the readers of a repository can get anyway: its own, and imported ones.
     pub(crate) fn readable_with(&self, repository: &ImageRef) -> Result<BTreeSet<String>> {
-        let mut digests = self.shared_blobs()?;
-        for target in self.targets()? {
+        let mut digests = self.catalog.shared_blobs()?;
+        for target in self.references.all()? {
             if target.name.parse::<ImageRef>().is_ok_and(|name| name.is_same_repository(repository)) {
-                let manifest = self.manifest(&target.manifest);
+                let manifest = self.blobs.manifest(&target.manifest);
                 digests.extend(manifest.iter().flat_map(Manifest::blobs).map(|blob| blob.digest.clone()));
                 digests.insert(target.manifest);
             }
@@ -52,8 +66,8 @@ impl ImageStore {
     /// Fails unless each layer blob has the content that the config states. `unpacked` are the directories that were
     /// just created from these blobs, which verified them.
     pub(crate) fn verify_layers(&self, manifest: &Manifest, unpacked: &BTreeSet<PathBuf>) -> Result<()> {
-        let diff_ids = self.config(&manifest.config.digest)?.rootfs.diff_ids;
-        let directories = self.chain_directories(&diff_ids)?;
+        let diff_ids = self.blobs.config(&manifest.config.digest)?.rootfs.diff_ids;
+        let directories = self.layers.chain_directories(&diff_ids)?;
         let mut unverified = BTreeSet::new();
         for ((layer, diff_id), directory) in manifest.layers.iter().zip(diff_ids).zip(directories) {
             if layer.digest != diff_id && !unpacked.contains(&directory) {
@@ -61,15 +75,18 @@ impl ImageStore {
             }
         }
         // The layers of stored images have been verified. The same image is the most likely to have them all.
-        let mut targets = self.targets()?;
+        let mut targets = self.references.all()?;
         targets.sort_by_key(|target| target.config == manifest.config.digest);
         while let Some(target) = targets.pop().filter(|_| !unverified.is_empty()) {
-            if let (Ok(stored), Ok(config)) = (self.manifest(&target.manifest), self.config(&target.config)) {
+            if let (Ok(stored), Ok(config)) = (self.blobs.manifest(&target.manifest), self.blobs.config(&target.config))
+            {
                 for (layer, diff_id) in stored.layers.into_iter().zip(config.rootfs.diff_ids) {
                     unverified.remove(&(layer.digest, diff_id));
                 }
             }
         }
-        unverified.iter().try_for_each(|(digest, diff_id)| check_diff_id(digest, &self.diff_id_of(digest)?, diff_id))
+        unverified
+            .iter()
+            .try_for_each(|(digest, diff_id)| check_diff_id(digest, &self.layers.diff_id_of(digest)?, diff_id))
     }
 }

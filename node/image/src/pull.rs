@@ -7,19 +7,23 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::blobs::digest_hex;
+use crate::catalog::Image;
 use crate::download::{Download, DownloadError};
+use crate::error::{Error, Result};
 use crate::layers::check_layer_count;
+use crate::limits::{self, STALL_TIMEOUT};
+use crate::locks::PULL_LOCK;
 use crate::manifest::{Descriptor, Manifest};
 use crate::pipeline::{Feed, Pipeline};
-use crate::platform::{self, DocumentRequest, Platform, Selected};
+use crate::platform::Platform;
+use crate::progress::Progress;
 use crate::provenance::BlobSource;
-use crate::registry::{Client, Failover, Resolved};
-use crate::share::Offer;
-use crate::store::{Source, Target};
-use crate::{Error, Image, ImageRef, ImageStore, Origin, Registries, Result, limits};
-
-/// Shared by running pulls and imports, so that their blobs and layers are not swept.
-pub(crate) const LOCK: &str = "pull.lock";
+use crate::reference::ImageRef;
+use crate::references::{Offer, Origin, Target};
+use crate::registry::{Client, Failover, Registries, Resolved};
+use crate::selection::{self, DocumentRequest, Selected};
+use crate::store::ImageStore;
+use crate::tagger::Source;
 
 /// Times that blobs are downloaded if the removal of another image deletes them during the pull.
 const MAX_ROUNDS: usize = 3;
@@ -35,7 +39,7 @@ pub struct PullOptions<'a> {
     /// The platform to select from an index, instead of this machine's.
     pub platform: Option<Platform>,
     /// Leaves the name with an image that was built or imported here and is yet to be pushed. The pulled image is then
-    /// found with [`ImageStore::find_superseding`].
+    /// found with [`crate::Catalog::find_superseding`].
     pub keeps_unpushed: bool,
     /// Time without data after which a request is retried.
     pub stall_timeout: Duration,
@@ -50,52 +54,10 @@ impl Default for PullOptions<'_> {
             login: None,
             platform: None,
             keeps_unpushed: false,
-            stall_timeout: Duration::from_secs(30),
+            stall_timeout: STALL_TIMEOUT,
             progress: &|_| {},
         }
     }
-}
-
-/// A step of a pull.
-#[derive(Clone, Copy, Debug)]
-pub enum Progress<'a> {
-    /// The image exists and has a manifest for the platform.
-    Resolved {
-        /// Digest of the manifest or index that the name refers to.
-        digest: &'a str,
-        /// Digest of the config.
-        id: &'a str,
-    },
-    /// A layer is already in the store.
-    Exists {
-        /// Digest of its blob.
-        digest: &'a str,
-    },
-    /// State of a blob that is not in the store yet. All layers are announced before the first download starts.
-    Downloading {
-        /// Digest of the blob.
-        digest: &'a str,
-        /// Bytes so far.
-        received: u64,
-        /// Bytes in total.
-        size: u64,
-    },
-    /// A layer is being unpacked, which may begin during its download.
-    Extracting {
-        /// Digest of its blob.
-        digest: &'a str,
-        /// Bytes of the blob so far.
-        read: u64,
-        /// Bytes in total.
-        size: u64,
-    },
-    /// A layer is unpacked.
-    Extracted {
-        /// Digest of its blob.
-        digest: &'a str,
-    },
-    /// All blobs are in the store.
-    Unpacking,
 }
 
 impl ImageStore {
@@ -103,7 +65,7 @@ impl ImageStore {
     pub async fn pull(&self, reference: &ImageRef, options: PullOptions<'_>) -> Result<Image> {
         let mut pull = Pull::new(self, reference, &options);
         let repository = reference.clone();
-        pull.reusable = pull.with_store(move |store| store.readable_with(&repository)).await?;
+        pull.reusable = pull.with_store(move |store| store.provenance.readable_with(&repository)).await?;
         let clients = options.registries.clients(reference, options.login.as_ref(), options.stall_timeout);
         pull.clients = Box::pin(clients).await.map_err(|why| pull.error(why))?;
         Box::pin(pull.run()).await
@@ -114,7 +76,7 @@ impl ImageStore {
         let options = PullOptions::default();
         let mut pull = Pull { clients, copy: Some(offer), ..Pull::new(self, reference, &options) };
         // The copy is served in turn, so a node could otherwise obtain a private layer by naming its digest.
-        pull.reusable = pull.with_store(|store| store.shared_blobs()).await?;
+        pull.reusable = pull.with_store(|store| store.catalog.shared_blobs()).await?;
         Box::pin(pull.run()).await
     }
 }
@@ -137,21 +99,24 @@ impl<'a> Pull<'a> {
 
     async fn run(&self) -> Result<Image> {
         self.reference.digest().map(digest_hex).transpose()?;
-        let _lock = self.with_store(|store| store.lock_shared(LOCK)).await?;
+        let _lock = self.with_store(|store| store.locks.shared(PULL_LOCK)).await?;
         let root = self.resolve().await?;
         // A registry's indexes are not stored, but the manifest that was selected from one is named after it.
         let by_digest = self.reference.with_digest(&root.digest);
         let name = by_digest.clone();
         let wanted = self.options.platform.clone().unwrap_or_else(Platform::native);
         let known = self.with_store(move |store| {
-            Ok(store.selected_manifest(&name)?.filter(|digest| store.is_for_platform(digest, &wanted)))
+            Ok(store
+                .references
+                .selected_manifest(&name)?
+                .filter(|digest| store.catalog.is_for_platform(digest, &wanted)))
         });
         let known = known.await?;
         let known = known.filter(|_| self.copy.is_none());
         let start = Descriptor { digest: known.unwrap_or_else(|| root.digest.clone()), ..Descriptor::default() };
         let (name, wanted) = (self.reference.to_string(), self.options.platform.as_ref());
         let Selected { digest, manifest, content } =
-            platform::select(&name, vec![start], wanted, |request| self.load(request, &root)).await?;
+            selection::select(&name, vec![start], wanted, |request| self.load(request, &root)).await?;
         check_layer_count(manifest.layers.len())?;
         (self.options.progress)(Progress::Resolved { digest: &root.digest, id: &manifest.config.digest });
         if let Some(image) = self.pushed_image(&root.digest, &manifest).await? {
@@ -183,9 +148,9 @@ impl<'a> Pull<'a> {
                         store.blobs.write(&mut content.as_slice())?;
                     }
                 }
-                let images = store.tag(&names, source)?;
+                let images = store.tagger.tag(&names, source)?;
                 if let Some(remote) = remote.filter(|_| images.is_some()) {
-                    names.iter().try_for_each(|(name, manifest)| store.set_remote(name, manifest, &remote))?;
+                    names.iter().try_for_each(|(name, manifest)| store.tagger.set_remote(name, manifest, &remote))?;
                 }
                 Ok(images)
             });
@@ -207,8 +172,14 @@ impl<'a> Pull<'a> {
             let is_pushed = |target: &Target| {
                 target.origin == Origin::Imported && target.config == id && target.remote.as_ref() == Some(&digest)
             };
-            let is_complete = |target: &Target| store.details_of(&target.manifest).is_ok();
-            store.target(&name).filter(is_pushed).filter(is_complete).map(|target| store.describe(&target)).transpose()
+            let is_complete = |target: &Target| store.catalog.details_of(&target.manifest).is_ok();
+            store
+                .references
+                .get(&name)
+                .filter(is_pushed)
+                .filter(is_complete)
+                .map(|target| store.catalog.describe(&target))
+                .transpose()
         })
         .await
     }
@@ -282,7 +253,7 @@ impl<'a> Pull<'a> {
         if has_config {
             self.check_config(&manifest.config).await?;
         }
-        let pipeline = Pipeline::new(self.store, manifest);
+        let pipeline = Pipeline::new(&self.store.layers, manifest);
         let downloads = async {
             let download = |index| self.download(&manifest.layers[index], Some(pipeline.feed(index)));
             let downloads = stream::iter(0..manifest.layers.len()).map(download);
@@ -296,19 +267,21 @@ impl<'a> Pull<'a> {
         let unpack = async { if has_config { pipeline.unpack(self.options.progress).await } else { BTreeSet::new() } };
         match futures::join!(downloads, unpack) {
             (Ok(()), directories) => Ok(directories),
-            (Err(error), directories) => self.with_store(move |store| store.discard(directories)).await.and(Err(error)),
+            (Err(error), directories) => {
+                self.with_store(move |store| store.collector.discard(directories)).await.and(Err(error))
+            }
         }
     }
 
     /// Verifies the layers, and discards an invalid image. Returns false if a blob was removed meanwhile.
     async fn verify(&self, manifest: &Manifest, mut unpacked: BTreeSet<PathBuf>) -> Result<bool> {
         let manifest = manifest.clone();
-        self.with_store(move |store| match store.verify_layers(&manifest, &unpacked) {
+        self.with_store(move |store| match store.provenance.verify_layers(&manifest, &unpacked) {
             Ok(()) => Ok(true),
             Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(false),
             Err(error) => {
                 unpacked.extend(manifest.blobs().filter_map(|blob| store.blobs.path(&blob.digest).ok()));
-                store.discard_leftovers(unpacked);
+                store.collector.discard_leftovers(unpacked);
                 Err(error)
             }
         })
@@ -331,7 +304,7 @@ impl<'a> Pull<'a> {
         self.with_store(move |store| {
             let check = |content: &[u8]| limits::check_config(&format!("image config {digest}"), content);
             let path = store.blobs.path(&digest)?;
-            store.blobs.parse(&digest, check).inspect_err(|_| store.discard_leftovers([path].into()))
+            store.blobs.parse(&digest, check).inspect_err(|_| store.collector.discard_leftovers([path].into()))
         })
         .await
     }
@@ -350,7 +323,7 @@ impl<'a> Pull<'a> {
         let external: Vec<_> = urls.filter_map(|url| Client::external(url, self.options.stall_timeout)).collect();
         let mut endpoints = Failover::new(self.clients.iter().chain(&external));
         let temporary = self.store.scratch.temp_path();
-        let mut download = Download::new(self.store, blob, temporary.create()?);
+        let mut download = Download::new(&self.store.layers.space, blob, temporary.create()?);
         loop {
             let client = endpoints.next().await.map_err(|why| self.error(format!("blob {}: {why}", blob.digest)))?;
             let progress = |received| {
@@ -361,7 +334,7 @@ impl<'a> Pull<'a> {
                 Ok(()) => {
                     self.store.blobs.commit(&temporary, &blob.digest)?;
                     let private = self.options.login.as_ref().map(|_| BlobSource::Registry(registry.to_owned()));
-                    self.store.record_source(&blob.digest, &private.unwrap_or(BlobSource::Public));
+                    self.store.provenance.record_source(&blob.digest, &private.unwrap_or(BlobSource::Public));
                     feed.inspect(|feed| feed.complete(&path));
                     return Ok(());
                 }
@@ -380,7 +353,7 @@ impl<'a> Pull<'a> {
         if self.reusable.contains(&blob.digest) {
             return true;
         }
-        match self.store.source_of(&blob.digest).filter(|_| self.copy.is_none()) {
+        match self.store.provenance.source_of(&blob.digest).filter(|_| self.copy.is_none()) {
             Some(BlobSource::Public) => true,
             // Any other registry could claim to have it.
             Some(BlobSource::Registry(registry)) if registry == self.reference.registry() => {

@@ -15,9 +15,16 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, oneshot};
 
-use crate::blobs::{Hashing, digest_of};
-use crate::registry::{Client, Failover, Failure, Upload};
-use crate::{Blob, Error, ImageDetails, ImageRef, ImageStore, Layer, Lease, Origin, Registries, Result, manifest};
+use crate::blobs::{Blob, Hashing, digest_of};
+use crate::catalog::ImageDetails;
+use crate::error::{Error, Result};
+use crate::layers::Layer;
+use crate::lease::Lease;
+use crate::manifest;
+use crate::reference::ImageRef;
+use crate::references::Origin;
+use crate::registry::{Client, Failover, Failure, Registries, Upload};
+use crate::store::ImageStore;
 
 const MAX_PARALLEL_UPLOADS: usize = 3;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -59,7 +66,7 @@ impl ImageStore {
         let origins = options.registries.origins(name).map_err(failed)?;
         let clients = origins.into_iter().map(Client::for_push).collect::<Result<Vec<_>, _>>().map_err(failed)?;
         let (store, tag) = (self.clone(), name.clone());
-        let plan = corten_base::blocking(move || store.plan_push(&tag)).await;
+        let plan = corten_base::blocking(move || plan_push(&store, &tag)).await;
         let plan = plan.map_err(|error| failed(error.to_string()))??;
         let pushed = Push { store: self, name, options: &options, clients, plan: &plan }.run().boxed().await;
         let (store, tag) = (self.clone(), name.clone());
@@ -67,65 +74,64 @@ impl ImageStore {
             // Moves the lease here, because releasing it blocks.
             let plan = plan;
             let pushed = pushed?;
-            store.set_remote(&tag, &plan.image.manifest, &pushed.digest).map(|()| pushed)
+            store.tagger.set_remote(&tag, &plan.image.manifest, &pushed.digest).map(|()| pushed)
         });
         recorded.await.map_err(|error| failed(error.to_string()))?
     }
+}
 
-    fn plan_push(&self, name: &ImageRef) -> Result<Plan> {
-        if name.digest().is_some() {
-            return Err(push_error(name, "only a tag can be pushed, not a digest".to_owned()));
+fn plan_push(store: &ImageStore, name: &ImageRef) -> Result<Plan> {
+    if name.digest().is_some() {
+        return Err(push_error(name, "only a tag can be pushed, not a digest".to_owned()));
+    }
+    let target = store.references.get(&name.to_string()).ok_or_else(|| push_error(name, "no such image".to_owned()))?;
+    let lease = store.leases.temporary()?;
+    let image = lease.add_manifest(&target.manifest)?;
+    let (mut is_from_registry, mut sources) = (false, BTreeMap::new());
+    for other in store.references.all()? {
+        is_from_registry |= other.manifest == image.manifest
+            && (other.origin == Origin::Pulled || other.remote.as_ref() == Some(&other.manifest));
+        let is_neighbour = |remote: &ImageRef| remote.registry() == name.registry() && !remote.is_same_repository(name);
+        if let Some(remote) = other.remote_name().filter(is_neighbour) {
+            let diff_ids = store.blobs.config(&other.config).map(|config| config.rootfs.diff_ids).unwrap_or_default();
+            sources.extend(diff_ids.into_iter().map(|diff_id| (diff_id, remote.repository().to_owned())));
         }
-        let target = self.target(&name.to_string()).ok_or_else(|| push_error(name, "no such image".to_owned()))?;
-        let lease = self.temporary_lease()?;
-        let image = lease.add_manifest(&target.manifest)?;
-        let (mut is_from_registry, mut sources) = (false, BTreeMap::new());
-        for other in self.targets()? {
-            is_from_registry |= other.manifest == image.manifest
-                && (other.origin == Origin::Pulled || other.remote.as_ref() == Some(&other.manifest));
-            let is_neighbour =
-                |remote: &ImageRef| remote.registry() == name.registry() && !remote.is_same_repository(name);
-            if let Some(remote) = other.remote_name().filter(is_neighbour) {
-                let diff_ids = self.config(&other.config).map(|config| config.rootfs.diff_ids).unwrap_or_default();
-                sources.extend(diff_ids.into_iter().map(|diff_id| (diff_id, remote.repository().to_owned())));
+    }
+    let (manifest, config_size) = (store.blobs.read(&image.manifest)?, store.blobs.read(&image.id)?.len() as u64);
+    Ok(Plan { _lease: lease, image, manifest, config_size, is_from_registry, sources })
+}
+
+/// Compresses a blob into a file without a name. Stops when `is_cancelled` returns true.
+fn compress(store: &ImageStore, digest: &str, is_cancelled: impl Fn() -> bool) -> Result<(Blob, Arc<File>)> {
+    let (mut input, temporary) = (store.blobs.open_blob(digest)?, store.scratch.temp_path());
+    let output = BufWriter::with_capacity(BUFFER_BYTES, temporary.create()?);
+    let mut encoder = GzEncoder::new(Hashing { sink: output, hash: Sha256::new() }, Compression::default());
+    let compress = || {
+        // The output may depend on the sizes of the writes, so they are fixed.
+        let mut chunk = Vec::with_capacity(BUFFER_BYTES);
+        while Read::by_ref(&mut input).take(BUFFER_BYTES as u64).read_to_end(&mut chunk)? > 0 {
+            if is_cancelled() {
+                return Err(io::Error::other("the push was cancelled"));
             }
+            encoder.write_all(&chunk)?;
+            chunk.clear();
         }
-        let (manifest, config_size) = (self.blobs.read(&image.manifest)?, self.blobs.read(&image.id)?.len() as u64);
-        Ok(Plan { _lease: lease, image, manifest, config_size, is_from_registry, sources })
-    }
+        let mut output = encoder.finish()?;
+        output.flush()?;
+        let file = File::open(temporary.path())?;
+        let digest = format!("sha256:{}", hex::encode(output.hash.finalize()));
+        Ok((Blob { digest, size: file.metadata()?.len() }, Arc::new(file)))
+    };
+    let (blob, file) = compress().map_err(Error::io("compress a layer into", temporary.path()))?;
+    store.blobs.cache(digest, GZIP_KEY, &format!("{} {}", blob.digest, blob.size));
+    Ok((blob, file))
+}
 
-    /// Compresses a blob into a file without a name. Stops when `is_cancelled` returns true.
-    fn compress(&self, digest: &str, is_cancelled: impl Fn() -> bool) -> Result<(Blob, Arc<File>)> {
-        let (mut input, temporary) = (self.blobs.open_blob(digest)?, self.scratch.temp_path());
-        let output = BufWriter::with_capacity(BUFFER_BYTES, temporary.create()?);
-        let mut encoder = GzEncoder::new(Hashing { sink: output, hash: Sha256::new() }, Compression::default());
-        let compress = || {
-            // The output may depend on the sizes of the writes, so they are fixed.
-            let mut chunk = Vec::with_capacity(BUFFER_BYTES);
-            while Read::by_ref(&mut input).take(BUFFER_BYTES as u64).read_to_end(&mut chunk)? > 0 {
-                if is_cancelled() {
-                    return Err(io::Error::other("the push was cancelled"));
-                }
-                encoder.write_all(&chunk)?;
-                chunk.clear();
-            }
-            let mut output = encoder.finish()?;
-            output.flush()?;
-            let file = File::open(temporary.path())?;
-            let digest = format!("sha256:{}", hex::encode(output.hash.finalize()));
-            Ok((Blob { digest, size: file.metadata()?.len() }, Arc::new(file)))
-        };
-        let (blob, file) = compress().map_err(Error::io("compress a layer into", temporary.path()))?;
-        self.blobs.cache(digest, GZIP_KEY, &format!("{} {}", blob.digest, blob.size));
-        Ok((blob, file))
-    }
-
-    /// Returns the result of an earlier [`Self::compress`].
-    fn compressed(&self, digest: &str) -> Option<Blob> {
-        let cached = self.blobs.cached(digest, GZIP_KEY)?;
-        let (digest, size) = cached.split_once(' ')?;
-        Some(Blob { digest: digest.to_owned(), size: size.parse().ok()? })
-    }
+/// Returns the result of an earlier [`compress`].
+fn compressed(store: &ImageStore, digest: &str) -> Option<Blob> {
+    let cached = store.blobs.cached(digest, GZIP_KEY)?;
+    let (digest, size) = cached.split_once(' ')?;
+    Some(Blob { digest: digest.to_owned(), size: size.parse().ok()? })
 }
 
 /// The image to push, and the store's knowledge of the registry.
@@ -191,7 +197,7 @@ impl Push<'_> {
         let report = |state: LayerState<'_>| {
             content.layer.inspect(|layer| (self.options.progress)(&layer.diff_id, state));
         };
-        let known = if content.compress { self.store.compressed(&content.stored.digest) } else { None };
+        let known = if content.compress { compressed(self.store, &content.stored.digest) } else { None };
         let blob = match known {
             Some(blob) => blob,
             None => self.open(content).await?.0.clone(),
@@ -218,7 +224,7 @@ impl Push<'_> {
         let (cancellation, _keeps_running) = oneshot::channel::<()>();
         let open = move || {
             if compress {
-                return store.compress(&stored.digest, || cancellation.is_closed());
+                return self::compress(&store, &stored.digest, || cancellation.is_closed());
             }
             store.blobs.open_blob(&stored.digest).map(|file| (stored, Arc::new(file)))
         };

@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 pub(crate) const DOCKER_HUB: &str = "docker.io";
 /// Legacy name of Docker Hub.

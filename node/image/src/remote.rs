@@ -6,9 +6,10 @@ use reqwest::header::LINK;
 use serde_json::Value;
 
 use crate::blobs::{digest_hex, digest_of};
+use crate::error::{Error, Result};
 use crate::manifest::{self, MAX_DOCUMENT_BYTES};
-use crate::registry::{Client, Failover, Failure, read_body};
-use crate::{Error, ImageRef, Login, Registries, Result};
+use crate::reference::ImageRef;
+use crate::registry::{Client, Failover, Failure, Login, Registries, read_body};
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TAGS: usize = 100_000;

@@ -5,8 +5,6 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::ImageStore;
-
 /// Bytes of a tar that are unpacked between two checks.
 const CHECK_INTERVAL_BYTES: usize = 64 << 10;
 
@@ -64,27 +62,27 @@ impl fmt::Debug for DiskReserve {
     }
 }
 
-impl ImageStore {
-    /// Returns a handle whose downloads and unpacking fail rather than use the reserve.
-    #[must_use]
-    pub fn with_reserve(mut self, reserve: DiskReserve) -> Self {
-        self.reserve = reserve;
-        self
-    }
+/// Applies a reserve to the file system of a store.
+#[derive(Clone, Debug)]
+pub(crate) struct SpaceLimit {
+    pub(crate) root: Arc<Path>,
+    pub(crate) reserve: DiskReserve,
+}
 
-    pub(crate) fn check_space(&self, bytes: u64) -> io::Result<()> {
-        self.reserve.check(self.root(), bytes)
+impl SpaceLimit {
+    pub(crate) fn check(&self, bytes: u64) -> io::Result<()> {
+        self.reserve.check(&self.root, bytes)
     }
 
     /// Wraps a tar that is being unpacked, whose size no manifest states.
     pub(crate) fn while_space_lasts(&self, content: impl Read) -> impl Read {
-        Checked { store: self, content: self.within_capacity(content), unchecked: 0 }
+        Checked { limit: self, content: self.within_capacity(content), unchecked: 0 }
     }
 
     /// Wraps a tar that must fit the file system. Content that writes nothing could otherwise hold an unpacker for hours.
     pub(crate) fn within_capacity(&self, content: impl Read) -> impl Read {
         let capacity =
-            rustix::fs::statvfs(self.root()).map_or(0, |stats| stats.f_blocks.saturating_mul(stats.f_frsize));
+            rustix::fs::statvfs(&*self.root).map_or(0, |stats| stats.f_blocks.saturating_mul(stats.f_frsize));
         // A tmpfs without a limit reports no size.
         Capped { content, remaining: if capacity == 0 { u64::MAX } else { capacity } }
     }
@@ -105,7 +103,7 @@ impl<R: Read> Read for Capped<R> {
 }
 
 struct Checked<'a, R> {
-    store: &'a ImageStore,
+    limit: &'a SpaceLimit,
     content: R,
     unchecked: usize,
 }
@@ -113,7 +111,7 @@ struct Checked<'a, R> {
 impl<R: Read> Read for Checked<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unchecked >= CHECK_INTERVAL_BYTES {
-            self.store.check_space(buffer.len() as u64)?;
+            self.limit.check(buffer.len() as u64)?;
             self.unchecked = 0;
         }
         self.content.read(buffer).inspect(|count| self.unchecked += count)

@@ -9,7 +9,12 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::blobs::digest_hex;
-use crate::{Error, ImageDetails, ImageRef, ImageStore, Lease, NamedImage, Result, manifest};
+use crate::catalog::{ImageDetails, NamedImage};
+use crate::error::{Error, Result};
+use crate::lease::Lease;
+use crate::manifest;
+use crate::reference::ImageRef;
+use crate::store::ImageStore;
 
 /// Images that are ready to be written. Their content is leased, so dropping it may block.
 pub struct Archive {
@@ -20,7 +25,7 @@ pub struct Archive {
 impl ImageStore {
     /// Prepares an archive of images, each with the tags listed in it. An image may be listed several times.
     pub fn archive(&self, selected: Vec<NamedImage>) -> Result<Archive> {
-        let lease = self.temporary_lease()?;
+        let lease = self.leases.temporary()?;
         let mut images: Vec<(ImageDetails, Vec<ImageRef>)> = Vec::new();
         for image in selected {
             if !images.iter().any(|(known, _)| known.id == image.id) {
@@ -32,16 +37,6 @@ impl ImageStore {
             }
         }
         Ok(Archive { lease, images })
-    }
-}
-
-impl Lease {
-    /// Holds a manifest and its blobs. Fails if one is missing.
-    pub(crate) fn add_manifest(&self, digest: &str) -> Result<ImageDetails> {
-        let manifest = self.store.manifest(digest)?;
-        let digests = manifest.blobs().map(|blob| blob.digest.as_str()).chain([digest]);
-        self.add_parts(&digests.map(|digest| self.store.blobs.path(digest)).collect::<Result<Vec<_>>>()?)?;
-        self.store.details_of(digest)
     }
 }
 
@@ -62,7 +57,7 @@ impl Archive {
             append(&mut tar, directory, 0, 0, io::empty()).map_err(failed)?;
         }
         for (digest, mtime) in mtimes {
-            let blob = self.lease.store.open_blob(digest)?;
+            let blob = self.lease.leases.catalog.open_blob(digest)?;
             let size = blob.metadata().map_err(Error::io("read", digest))?.len();
             append(&mut tar, &blob_path(digest), size, mtime, blob).map_err(failed)?;
         }
@@ -76,7 +71,7 @@ impl Archive {
     fn documents(&self) -> Result<Vec<(&'static str, Value)>> {
         let (mut entries, mut images, mut repositories) = (Vec::new(), Vec::new(), Value::Null);
         for (image, tags) in &self.images {
-            let content = self.lease.store.blobs.read(&image.manifest)?;
+            let content = self.lease.leases.blobs.read(&image.manifest)?;
             let media_type = manifest::media_type(&manifest::parse("manifest", &content)?).to_owned();
             let descriptor = json!({"mediaType": media_type, "digest": image.manifest, "size": content.len()});
             for tag in tags {

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use crate::error::{Error, Result};
 use crate::temporary::lock_dir;
-use crate::{Error, Result, layers};
 
 /// Changes on every boot.
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
@@ -41,7 +41,7 @@ impl UnsyncedLayers {
         for before in fs::read_dir(&all).map_err(Error::io("read", &all))?.flatten().map(|entry| entry.path()) {
             if before != dir {
                 // First use since a reboot: nothing is mounted.
-                layers::remove_legacy(&root.join("layers"))?;
+                remove_legacy(&root.join("layers"))?;
                 remove_unsynced(&before, &root.join("layers")).map_err(Error::io("remove the layers in", before))?;
             }
         }
@@ -86,4 +86,14 @@ fn remove_unsynced(markers: &Path, layers: &Path) -> io::Result<()> {
         }
     }
     fs::remove_dir_all(markers)
+}
+
+/// Deletes the directories that are named by diff ID. None may be mounted.
+fn remove_legacy(layers: &Path) -> Result<()> {
+    for entry in fs::read_dir(layers).map_err(Error::io("read", layers))?.flatten() {
+        if entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_hexdigit) {
+            fs::remove_dir_all(entry.path()).map_err(Error::io("remove", entry.path()))?;
+        }
+    }
+    Ok(())
 }

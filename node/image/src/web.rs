@@ -8,8 +8,8 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use url::Url;
 
+use crate::error::{Error, Result};
 use crate::registry::{Client, Failure};
-use crate::{Error, Result};
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -130,7 +130,7 @@ async fn a_pulled_image_is_stored_and_unpacked() {
     assert_eq!(pulled.cmd, ["/hello"]);
     let layers = store.layers(&pulled.id).expect("unpacked");
     assert_eq!(std::fs::read_to_string(layers[0].join("hello")).expect("a file"), "world");
-    assert!(store.find(&format!("127.0.0.1:{port}/app:v1")).expect("looked").is_some());
+    assert!(store.catalog().find(&format!("127.0.0.1:{port}/app:v1")).expect("looked").is_some());
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ async fn a_multi_platform_image_is_found_by_its_index_digest() {
     let port = serve(content);
     for name in [by_digest.as_str(), "app:v1"] {
         let (_dir, store, pulled) = pull(port, name).await;
-        let found = store.find(&format!("127.0.0.1:{port}/{by_digest}")).expect("looked").expect("there");
+        let found = store.catalog().find(&format!("127.0.0.1:{port}/{by_digest}")).expect("looked").expect("there");
         assert_eq!(found.id, pulled.expect("pulled").id, "{name}");
         assert!(found.digests.contains(&format!("127.0.0.1:{port}/{by_digest}")), "{:?}", found.digests);
     }
@@ -165,7 +165,7 @@ async fn blobs_removed_during_a_pull_are_fetched_again() {
     let id = Arc::clone(&first);
     let port = serve_after(content, move |path| {
         if let Some(id) = id.get().filter(|_| last.iter().any(|config_path| config_path == path)) {
-            server_store.remove(id).expect("removed");
+            server_store.remover().remove(id).expect("removed");
         }
     });
     let name = |tag: &str| format!("127.0.0.1:{port}/app:{tag}").parse::<ImageRef>().expect("a reference");
@@ -173,12 +173,12 @@ async fn blobs_removed_during_a_pull_are_fetched_again() {
     let (second, third) = (name("v2"), name("v3"));
     let (second, third) =
         tokio::join!(store.pull(&second, PullOptions::default()), store.pull(&third, PullOptions::default()));
-    assert_eq!(store.list().expect("listed").len(), 2, "the first was removed");
+    assert_eq!(store.catalog().list().expect("listed").len(), 2, "the first was removed");
     for pulled in [second, third] {
         let id = pulled.expect("pulled").id;
         let layers = store.layers(&id).expect("unpacked");
         assert_eq!(std::fs::read_to_string(layers[0].join("hello")).expect("a file"), "world");
-        store.remove(&id).expect("removed");
+        store.remover().remove(&id).expect("removed");
     }
     for subdir in ["refs", "blobs/sha256", "layers", "tmp/0"] {
         assert_eq!(count(&dir.path().join(subdir)), 0, "{subdir}");
@@ -199,7 +199,7 @@ async fn blobs_of_a_failed_pull_are_reused_until_swept() {
             counter.fetch_add(1, Ordering::Relaxed);
         } else if path.contains("/manifests/") {
             // A sweep does nothing during a pull.
-            server_store.sweep().expect("swept");
+            server_store.remover().sweep().expect("swept");
         }
     });
     let [whole, broken] =
@@ -207,11 +207,11 @@ async fn blobs_of_a_failed_pull_are_reused_until_swept() {
     store.pull(&broken, PullOptions::default()).await.expect_err("its config is missing");
     let id = store.pull(&whole, PullOptions::default()).await.expect("pulled").id;
     assert_eq!(fetched.load(Ordering::Relaxed), 1);
-    store.remove(&id).expect("removed");
+    store.remover().remove(&id).expect("removed");
     store.pull(&broken, PullOptions::default()).await.expect_err("its config is missing");
     let blobs = dir.path().join("blobs/sha256");
     assert_eq!(count(&blobs), 1, "the layer");
-    store.sweep().expect("swept");
+    store.remover().sweep().expect("swept");
     assert_eq!(count(&blobs), 0);
 }
 
@@ -267,7 +267,7 @@ async fn a_name_with_tag_and_digest_means_the_digest() {
     let (_dir, store, pulled) = pull(port, &format!("app:gone@{digest}")).await;
     let id = pulled.expect("pulled").id;
     for name in [format!("app@{digest}"), format!("app:other@{digest}")] {
-        let found = store.find(&format!("127.0.0.1:{port}/{name}")).expect("looked").expect("there");
+        let found = store.catalog().find(&format!("127.0.0.1:{port}/{name}")).expect("looked").expect("there");
         assert_eq!((&found.id, &found.tags[..]), (&id, &[][..]));
         assert_eq!(found.digests, [format!("127.0.0.1:{port}/app@{digest}")]);
     }
@@ -284,7 +284,7 @@ async fn registry_failures_are_errors_and_leave_no_image() {
     let (_dir, store, wrong) = pull(port, "app:v1").await;
     let wrong = message(wrong);
     assert!(wrong.contains("sha256:"), "{wrong}");
-    assert!(store.list().expect("listed").is_empty());
+    assert!(store.catalog().list().expect("listed").is_empty());
     // A closed port fails promptly, without a panic.
     let closed = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port").port();
     let (_dir, _, refused) = pull(closed, "app:v1").await;
@@ -340,7 +340,7 @@ async fn naming_the_digests_of_a_private_image_does_not_yield_its_layers() {
     ] {
         let error = store.pull(forged, PullOptions::default()).await.expect_err(phrase).to_string();
         assert!(error.contains(phrase), "{error}");
-        assert_eq!(store.find(&forged.to_string()).expect("looked"), None);
+        assert_eq!(store.catalog().find(&forged.to_string()).expect("looked"), None);
     }
     store.pull(&name(port, "sibling"), login()).await.expect("its own registry vouches for a layer");
     store.pull(&name(serve(private), "app"), PullOptions::default()).await.expect("pulled");

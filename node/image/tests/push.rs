@@ -95,10 +95,10 @@ async fn push(name: &ImageRef, size: usize) -> corten_image::Result<Blob> {
     header.set_uid(rustix::process::getuid().as_raw().into());
     header.set_gid(rustix::process::getgid().as_raw().into());
     tar.append_data(&mut header, "data", data.as_slice()).expect("appended");
-    let lease = store.temporary_lease()?;
+    let lease = store.leases().temporary()?;
     let layer = lease.write_layer(&[], &mut tar.into_inner().expect("a tar").as_slice())?;
     let config = json!({"rootfs": {"type": "layers", "diff_ids": [layer.diff_id]}});
-    store.create_image(config.to_string().as_bytes(), &[layer], std::slice::from_ref(name))?;
+    store.tagger().create_image(config.to_string().as_bytes(), &[layer], std::slice::from_ref(name))?;
     store.push(name, PushOptions { registries: Registries::default(), progress: &|_, _| {} }).await
 }
 

@@ -68,13 +68,18 @@ struct NodeImages {
 #[async_trait(?Send)]
 impl Images for NodeImages {
     async fn find(&self, name: &str) -> anyhow::Result<Option<LocalImage>> {
-        let Some(image) = self.store.find(name)? else { return Ok(None) };
+        let Some(image) = self.store.catalog().find(name)? else { return Ok(None) };
         let tag = name.parse::<ImageRef>()?.to_string();
         let repository = tag.rsplit_once(':').map(|(repository, _)| repository);
         let digests = image.digests.iter().filter(|digest| digest.split('@').next() == repository);
         // A pulled image keeps its tag, under which nodes of another architecture find theirs.
         let pinned = digests.min().filter(|_| image.origin != Origin::Pulled).cloned();
-        let config = self.store.details(&image.id)?.map(|details| details.config["config"].clone()).unwrap_or_default();
+        let config = self
+            .store
+            .catalog()
+            .details(&image.id)?
+            .map(|details| details.config["config"].clone())
+            .unwrap_or_default();
         Ok(Some(LocalImage { layers: self.store.layers(&image.id)?, id: image.id, pinned, config }))
     }
 

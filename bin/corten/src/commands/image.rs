@@ -123,7 +123,7 @@ pub(super) fn run(command: Image) -> anyhow::Result<ExitCode> {
         Image::Import { file, name, .. } => import(data_dir, &file, name.as_ref()).map(|()| ExitCode::SUCCESS),
         Image::Ls { output, .. } => {
             let store = open_existing(data_dir)?;
-            list(&store.as_ref().map(ImageStore::list).transpose()?.unwrap_or_default(), output)?;
+            list(&store.as_ref().map(|store| store.catalog().list()).transpose()?.unwrap_or_default(), output)?;
             let store = store.as_ref().filter(|_| output == Output::Text);
             if let Some(bytes @ 1..) = store.map(repositories::stored_bytes).transpose()? {
                 eprintln!(
@@ -203,7 +203,10 @@ fn remove(data_dir: &Path, images: &[String], force: bool) -> anyhow::Result<Exi
     let users = users.ok().flatten().unwrap_or_default();
     Ok(for_each(images, |name| {
         let store = store.as_ref().with_context(|| format!("cannot remove {name}: no such image"))?;
-        match store.remove_named(name, &users, || used_images(data_dir).map_err(|error| format!("{error:#}")))? {
+        match store
+            .remover()
+            .remove_named(name, &users, || used_images(data_dir).map_err(|error| format!("{error:#}")))?
+        {
             Removed::Tag(tag) => say!("Untagged {tag}"),
             Removed::Image(id) => say!("Removed {id}"),
         }
@@ -215,7 +218,7 @@ fn remove(data_dir: &Path, images: &[String], force: bool) -> anyhow::Result<Exi
 fn workloads(data_dir: &Path, store: &ImageStore) -> anyhow::Result<ImageUsers> {
     let Some(settings) = Settings::load(data_dir)? else { return Ok(ImageUsers::new()) };
     ensure!(crate::instance::find(&settings.run_dir)?.is_some(), "the cluster is not running");
-    let images: Vec<_> = store.image_keys()?.into_values().filter(|image| image.is_local).collect();
+    let images: Vec<_> = store.catalog().image_keys()?.into_values().filter(|image| image.is_local).collect();
     control::query(&settings.run_dir, async |client| Ok(image_users::find(client, &images).await?))
 }
 

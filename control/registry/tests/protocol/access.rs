@@ -49,7 +49,7 @@ async fn a_digest_gives_no_access_to_other_blobs_of_the_store() {
     let registry = Fixture::new(Limits::default());
     let image = registry.image("a/x", "{}", "private").await;
     let manifest = registry.push("a/x", Some("v1"), &image).await;
-    let lease = ImageStore::open(registry.dir()).unwrap().temporary_lease().unwrap();
+    let lease = ImageStore::open(registry.dir()).unwrap().leases().temporary().unwrap();
     lease.write_blob(&mut "of the node".as_bytes()).unwrap();
     let config = registry.push_blob("b/x", "{}").await;
     registry.call("GET", &format!("b/x/manifests/{manifest}")).user("b").fails(404, "MANIFEST_UNKNOWN").await;

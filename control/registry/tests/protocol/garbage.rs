@@ -19,7 +19,7 @@ async fn deleting_an_index_frees_all_that_only_it_used() {
     let signature = registry.push("a", None, &signature).await;
     let in_push = format!("a/blobs/{}", digest("being pushed"));
     registry.call("HEAD", &in_push).expect(200).await;
-    ImageStore::open(registry.dir()).unwrap().sweep().unwrap();
+    ImageStore::open(registry.dir()).unwrap().remover().sweep().unwrap();
     assert_eq!(registry.files("blobs").len(), 9);
 
     registry.call("DELETE", &format!("a/manifests/{list}")).expect(202).await;

@@ -149,7 +149,7 @@ impl Build {
                 return Err(cancelled());
             }
             if build.request.output == Output::Image {
-                let image = build.shared.config.store.create_image(&built.config, &built.layers, &tags)?;
+                let image = build.shared.config.store.tagger().create_image(&built.config, &built.layers, &tags)?;
                 built.manifest_digest = Some(image.manifest);
             }
             Ok(Some(built))
@@ -160,11 +160,15 @@ impl Build {
     /// Makes an unchanged base image the result. Blocks.
     fn tag_base(&self, id: &str, tags: &[ImageRef]) -> Result<Built> {
         let store = &self.shared.config.store;
-        let base = store.named_image(id)?.ok_or_else(|| Error::failed(format!("the base image {id} was removed")))?;
-        tags.iter().try_for_each(|tag| store.add_tag(&base, tag))?;
-        let ImageDetails { id, manifest, layers, .. } = store.details_of(&base.manifest)?;
+        let base = store
+            .catalog()
+            .named_image(id)?
+            .ok_or_else(|| Error::failed(format!("the base image {id} was removed")))?;
+        tags.iter().try_for_each(|tag| store.tagger().add_tag(&base, tag))?;
+        let ImageDetails { id, manifest, layers, .. } = store.catalog().details_of(&base.manifest)?;
         let mut config = Vec::new();
         store
+            .catalog()
             .open_blob(&id)?
             .read_to_end(&mut config)
             .map_err(Error::context("cannot read the base image's config"))?;

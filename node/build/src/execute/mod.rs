@@ -71,7 +71,7 @@ pub(crate) async fn build(
 ) -> Result<Built> {
     static BUILDS: AtomicU64 = AtomicU64::new(0);
     let store = shared.config.store.clone();
-    let lease = Arc::new(BuildLease::new(blocking(move || store.temporary_lease()).await??));
+    let lease = Arc::new(BuildLease::new(blocking(move || store.leases().temporary()).await??));
     let id = digest(&[&shared.clock.now().to_string(), &BUILDS.fetch_add(1, Ordering::Relaxed).to_string()])[..16]
         .to_owned();
     let build = Arc::new(Build {

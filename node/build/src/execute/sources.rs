@@ -70,7 +70,7 @@ impl Build {
 
     async fn find_image(self: &Arc<Self>, name: &str) -> Result<Option<ImageDetails>> {
         let name = name.to_owned();
-        self.blocking(move |build| match build.shared.config.store.resolve(&name)? {
+        self.blocking(move |build| match build.shared.config.store.catalog().resolve(&name)? {
             Some(id) => Ok(build.lease.add_image(&id)?),
             None => Ok(None),
         })

@@ -135,6 +135,6 @@ async fn the_least_recently_used_entries_are_removed() {
     fixture.build(Request { output: corten_build::Output::None, ..request("FROM base\nRUN touch /unique") }).await;
     assert_eq!(blobs(), before + 1);
     fixture.builder.prune(Prune::default()).await.unwrap();
-    assert!(fixture.store.leases("build-").unwrap().is_empty());
+    assert!(fixture.store.leases().names("build-").unwrap().is_empty());
     wait_until("the layer is deleted", async || blobs() == before).await;
 }

@@ -172,7 +172,7 @@ async fn named_contexts_replace_images_and_results_are_exported() {
     fixture.write("../extra/local", "local");
     let first = request("FROM base\nENV FROM=first\nRUN echo -n built > /built\nONBUILD RUN echo -n $FROM > /trigger");
     let first = fixture.build(Request { output: Output::None, ..first }).await;
-    assert_eq!((&first.manifest_digest, fixture.store.find(&first.id).unwrap()), (&None, None));
+    assert_eq!((&first.manifest_digest, fixture.store.catalog().find(&first.id).unwrap()), (&None, None));
     let contexts = BTreeMap::from([
         ("service".to_owned(), NamedContext::Built(first)),
         ("files".to_owned(), NamedContext::Local("extra".to_owned())),

@@ -105,11 +105,11 @@ impl Fixture {
 
     /// Lists the entries of the layers that a build added to `base`, with the content of small files.
     pub(crate) fn layers(&self, built: &Built) -> String {
-        let image = self.store.details(&built.id).expect("read").expect("in the store");
+        let image = self.store.catalog().details(&built.id).expect("read").expect("in the store");
         let mut listing = String::new();
         for layer in &image.layers[3..] {
             listing.push_str("layer\n");
-            let mut archive = tar::Archive::new(self.store.open_blob(&layer.digest).expect("opened"));
+            let mut archive = tar::Archive::new(self.store.catalog().open_blob(&layer.digest).expect("opened"));
             for entry in archive.entries().expect("a tar") {
                 let (mut entry, mut content) = (entry.expect("an entry"), String::new());
                 entry.by_ref().take(60).read_to_string(&mut content).expect("text");

@@ -145,7 +145,7 @@ COPY --from=a /a /
     fixture.build(request(dockerfile)).await;
     assert_eq!(fixture.client.steps(&Outcome::Done).len(), 3);
 
-    let images = fixture.store.list().unwrap();
+    let images = fixture.store.catalog().list().unwrap();
     let dockerfile =
         "FROM base AS a\nRUN sleep 1000\nFROM base\nRUN echo why >&2; \\\n exit 3\nCOPY --from=a /bin /bin";
     let error = fixture.try_build(request(dockerfile)).await.unwrap_err();
@@ -173,7 +173,7 @@ COPY --from=a /a /
     let forks = request("FROM base\nRUN sleep 9 & sleep 9 & sleep 9 & sleep 9 & true");
     fixture.try_build(Request { resources, ..forks }).await.unwrap_err();
     assert!(fixture.client.log().contains("can't fork"), "{}", fixture.client.log());
-    assert_eq!(fixture.store.list().unwrap(), images);
+    assert_eq!(fixture.store.catalog().list().unwrap(), images);
 }
 
 #[tokio::test]
@@ -193,9 +193,9 @@ async fn cancelled_and_interrupted_builds_leave_nothing() {
         std::fs::create_dir(fixture.dir.path().join(path)).unwrap();
     }
     std::fs::write(fixture.dir.path().join("build/records/damaged"), "{").unwrap();
-    fixture.store.persistent_lease("build-damaged").unwrap();
+    fixture.store.leases().persistent("build-damaged").unwrap();
     fixture.reopen(u64::MAX).await;
     assert!(fixture.is_clean().await);
     assert!(!fixture.dir.path().join("build/mounts/left").exists());
-    assert!(fixture.store.leases("build-damaged").unwrap().is_empty());
+    assert!(fixture.store.leases().names("build-damaged").unwrap().is_empty());
 }

@@ -153,7 +153,7 @@ async fn precedence_warning(builds: &Builds, tag: &ImageRef) -> Option<String> {
     }
     let store = builds.config.store.clone();
     let wanted = tag.clone();
-    let was_pulled = blocking(move || store.origin_of(&wanted)).await.ok()? == Some(Origin::Pulled);
+    let was_pulled = blocking(move || store.catalog().origin_of(&wanted)).await.ok()? == Some(Origin::Pulled);
     (was_pulled || !["docker.io", "localhost"].contains(&tag.registry())).then(|| {
         format!(
             "pods of all namespaces run this build instead of the registry's {name}, even with imagePullPolicy: \

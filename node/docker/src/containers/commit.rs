@@ -78,7 +78,7 @@ fn commit_container(
     overrides: &Value,
     draft: &Draft,
 ) -> Result<(String, Labels)> {
-    let lease = store.temporary_lease()?;
+    let lease = store.leases().temporary()?;
     let base = lease.add_image(&container.image_id)?.ok_or_else(|| {
         Error::conflict(format!("cannot commit container {:.12}: its image has been removed", container.id))
     })?;

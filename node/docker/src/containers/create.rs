@@ -96,7 +96,7 @@ fn create(
 ) -> Result<Record> {
     let dir = containers.dir.join(id);
     fs::create_dir(&dir).map_err(Error::io(format_args!("create {}", dir.display())))?;
-    let lease = containers.config.store.persistent_lease(&lease_name(id))?;
+    let lease = containers.config.store.leases().persistent(&lease_name(id))?;
     lease.pin_image(image_id)?;
     let image =
         lease.add_image(image_id)?.ok_or_else(|| Error::not_found(format!("No such image: {}", config.image)))?;

@@ -169,7 +169,7 @@ async fn descendants(containers: &Arc<Containers>, names: &[String], records: &[
     let (store, mut ids) =
         (containers.config.store.clone(), BTreeSet::from_iter(records.iter().map(|record| record.image_id.clone())));
     let select = move || {
-        let details = |id: &String| store.details(id).ok().flatten();
+        let details = |id: &String| store.catalog().details(id).ok().flatten();
         let history = |image: &ImageDetails| image.config["history"].as_array().cloned().unwrap_or_default();
         let bases: Vec<_> = ancestors.iter().filter_map(details).collect();
         // A build step adds to the history, and may add no layer.

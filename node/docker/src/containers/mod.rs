@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use corten_base::Timestamp;
-use corten_image::ImageStore;
+use corten_image::Leases;
 use corten_runtime::Engine;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -194,5 +194,5 @@ fn requested_name(request: &Request) -> String {
 
 /// Returns the name of the lease on a container's image.
 fn lease_name(id: &str) -> String {
-    format!("{}{id}", ImageStore::PINNING_LEASE_PREFIX)
+    format!("{}{id}", Leases::PINNING_PREFIX)
 }

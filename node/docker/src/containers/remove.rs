@@ -96,6 +96,6 @@ pub(super) fn delete_files(containers: &Containers, id: &str, anonymous_volumes:
     let dir = containers.dir.join(id);
     let _ = std::fs::remove_file(dir.join(record::FILE));
     containers.volumes.release(id, anonymous_volumes);
-    containers.config.store.release_lease(&lease_name(id))?;
+    containers.config.store.leases().release(&lease_name(id))?;
     records::remove_dir(&dir)
 }

@@ -47,7 +47,7 @@ pub(super) fn create(dir: &Path, layers: &[PathBuf], hostname: &str) -> io::Resu
 
 /// Returns the overlayfs lower directories, topmost first. Blocks.
 pub(super) fn lower_dirs(containers: &Containers, record: &Record, dir: &Path) -> Result<Vec<PathBuf>> {
-    let image = containers.config.store.persistent_lease(&lease_name(&record.id))?.add_layers(&record.layers)?;
+    let image = containers.config.store.leases().persistent(&lease_name(&record.id))?.add_layers(&record.layers)?;
     Ok([vec![dir.join(INIT_LAYER)], image].concat())
 }
 

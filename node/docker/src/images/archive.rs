@@ -18,7 +18,7 @@ pub(super) async fn save(images: &Images, request: &Request, names: Vec<String>)
             let (mut images, mut events) = (Vec::new(), Vec::new());
             for name in &names {
                 for image in select(store, name)? {
-                    let config = store.details_of(&image.manifest)?.config;
+                    let config = store.catalog().details_of(&image.manifest)?.config;
                     inspect::check_platform(name, &config, platform.as_ref())?;
                     if !events.iter().any(|(id, _)| *id == image.id) {
                         events.push((image.id.clone(), inspect::labels(&config)));
@@ -46,7 +46,7 @@ pub(super) async fn save(images: &Images, request: &Request, names: Vec<String>)
 fn select(store: &ImageStore, text: &str) -> Result<Vec<NamedImage>> {
     let name = text.parse::<ImageRef>().ok();
     if let Some(name) = name.as_ref().filter(|_| !names::has_version(text)) {
-        let mut images = store.named_images()?;
+        let mut images = store.catalog().named_images()?;
         images.retain_mut(|image| {
             image.tags.retain(|tag| tag.is_same_repository(name));
             !image.tags.is_empty()
@@ -66,7 +66,7 @@ pub(super) async fn load(images: &Images, request: Request) -> Result<Response> 
         if has_platform {
             return Err(Error::unsupported("selecting a platform to load"));
         }
-        let before = store.named_images()?;
+        let before = store.catalog().named_images()?;
         let (mut texts, mut events) = (Vec::new(), Vec::new());
         for (name, image) in store.load(input, "the archive")? {
             if let Some(old) = before.iter().find(|old| old.id != image.id && old.tags.contains(&name)) {
@@ -79,7 +79,7 @@ pub(super) async fn load(images: &Images, request: Request) -> Result<Response> 
             let text = if is_named { format!("image: {}", name.familiar()) } else { format!("image ID: {}", image.id) };
             texts.push(format!("Loaded {text}\n"));
             if !events.iter().any(|(id, _)| *id == image.id) {
-                let labels = store.details(&image.id)?.map(|details| inspect::labels(&details.config));
+                let labels = store.catalog().details(&image.id)?.map(|details| inspect::labels(&details.config));
                 events.push((image.id, labels.unwrap_or_default()));
             }
         }

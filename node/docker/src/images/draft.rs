@@ -59,7 +59,7 @@ impl Draft {
         config["history"] = history.into();
         let diff_ids: Vec<_> = layers.iter().map(|layer| &layer.diff_id).collect();
         config["rootfs"] = json!({"type": "layers", "diff_ids": diff_ids});
-        let image = store.create_image(config.to_string().as_bytes(), layers, self.tag.as_slice())?;
+        let image = store.tagger().create_image(config.to_string().as_bytes(), layers, self.tag.as_slice())?;
         Ok((image.id, inspect::labels(&config)))
     }
 }

@@ -68,7 +68,7 @@ fn prepare(images: &Images, request: &Request, source: &str) -> Result<(Draft, V
 }
 
 fn store_image(store: &ImageStore, (draft, config): (Draft, Value), tar: &mut dyn Read) -> Result<Imported> {
-    let lease = store.temporary_lease()?;
+    let lease = store.leases().temporary()?;
     let layer = lease.write_layer(&[], tar).map_err(|error| match error {
         corten_image::Error::Invalid { .. } => Error::bad_request(error.to_string()),
         other => other.into(),

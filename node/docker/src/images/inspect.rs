@@ -21,14 +21,14 @@ pub(super) struct Described {
 impl Described {
     /// Reads an image's documents. It blocks.
     pub(super) fn read(store: &ImageStore, names: NamedImage) -> Result<Self> {
-        let details = store.details_of(&names.manifest)?;
-        Ok(Self { sizes: store.unpacked_sizes(&details.layers)?, names, details })
+        let details = store.catalog().details_of(&names.manifest)?;
+        Ok(Self { sizes: store.layer_store().unpacked_sizes(&details.layers)?, names, details })
     }
 
     /// Reads all images, newest first. Damaged ones and those that are being removed are left out.
     pub(super) fn read_all(store: &ImageStore) -> Result<Vec<Self>> {
         let mut images: Vec<_> =
-            store.named_images()?.into_iter().filter_map(|names| Self::read(store, names).ok()).collect();
+            store.catalog().named_images()?.into_iter().filter_map(|names| Self::read(store, names).ok()).collect();
         images.sort_by_cached_key(|image| std::cmp::Reverse(image.created()));
         Ok(images)
     }
@@ -53,7 +53,7 @@ impl Described {
 
 /// Returns an image's labels for an event; none if it is damaged. It blocks.
 pub(super) fn labels_of(store: &ImageStore, image: &NamedImage) -> Labels {
-    store.details_of(&image.manifest).map(|details| labels(&details.config)).unwrap_or_default()
+    store.catalog().details_of(&image.manifest).map(|details| labels(&details.config)).unwrap_or_default()
 }
 
 pub(super) fn labels(config: &Value) -> Labels {

@@ -54,8 +54,10 @@ impl Images {
     /// Returns the ID of the image with this name, ID or ID prefix, or the 404 error `No such image: NAME`.
     pub(crate) async fn resolve(&self, name: &str) -> Result<String> {
         let name = name.to_owned();
-        self.with_store(move |store| store.resolve(&name).map_err(names::error)?.ok_or_else(|| names::not_found(&name)))
-            .await
+        self.with_store(move |store| {
+            store.catalog().resolve(&name).map_err(names::error)?.ok_or_else(|| names::not_found(&name))
+        })
+        .await
     }
 
     /// Pulls an image without reporting progress, and returns its ID. An empty `login` keeps the configured credentials.
@@ -141,5 +143,5 @@ fn request_names(request: &Request) -> Vec<String> {
 
 /// Like [`Images::resolve`], with the image's names. It blocks.
 fn find(store: &ImageStore, name: &str) -> Result<NamedImage> {
-    store.named_image(name).map_err(names::error)?.ok_or_else(|| names::not_found(name))
+    store.catalog().named_image(name).map_err(names::error)?.ok_or_else(|| names::not_found(name))
 }

@@ -16,7 +16,7 @@ pub(super) async fn tag(images: &Images, request: &Request, name: &str) -> Resul
     let (id, labels) = images
         .with_store(move |store| {
             let image = find(store, &name)?;
-            store.add_tag(&image, &tag)?;
+            store.tagger().add_tag(&image, &tag)?;
             Ok((image.id.clone(), labels_of(store, &image)))
         })
         .await?;

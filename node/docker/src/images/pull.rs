@@ -87,7 +87,7 @@ impl Pull {
         for name in &names {
             let state = self.pull_tag(name).await?;
             is_current &= state.is_current;
-            let details = self.images.with_store(move |store| Ok(store.details(&state.id)?)).await?;
+            let details = self.images.with_store(move |store| Ok(store.catalog().details(&state.id)?)).await?;
             let config = details.map(|details| details.config).unwrap_or_default();
             warnings.extend(inspect::check_platform(&name.familiar(), &config, self.platform.as_ref()).err());
             labels = inspect::labels(&config);
@@ -104,7 +104,7 @@ impl Pull {
 
     async fn pull_tag(&self, name: &ImageRef) -> Result<State> {
         let text = name.to_string();
-        let before = self.images.with_store(move |store| Ok(store.resolve(&text)?)).await?;
+        let before = self.images.with_store(move |store| Ok(store.catalog().resolve(&text)?)).await?;
         let state = Mutex::new(State::default());
         let progress = |progress: Progress<'_>| self.report(name, before.as_deref(), &mut state.lock(), progress);
         let (registries, platform) = (self.registries.clone(), self.platform.clone());

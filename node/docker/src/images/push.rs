@@ -34,7 +34,7 @@ impl Push {
         let repository = name.familiar_repository();
         self.lines.status(&format!("The push refers to repository [{}/{}]", name.registry(), name.repository()));
         let mut tags = Vec::new();
-        for image in self.images.with_store(|store| Ok(store.named_images()?)).await? {
+        for image in self.images.with_store(|store| Ok(store.catalog().named_images()?)).await? {
             let matching = image.tags.into_iter().filter(|tag| tag.is_same_repository(&name));
             tags.extend(matching.map(|tag| (tag, image.manifest.clone())));
         }
@@ -45,7 +45,7 @@ impl Push {
         tags.sort_by(|(a, _), (b, _)| a.version().cmp(b.version()));
         let mut labels = None;
         for (tag, manifest) in tags {
-            let config = self.images.with_store(move |store| Ok(store.details_of(&manifest)?.config)).await?;
+            let config = self.images.with_store(move |store| Ok(store.catalog().details_of(&manifest)?.config)).await?;
             inspect::check_platform(&tag.familiar(), &config, self.platform.as_ref())?;
             labels = Some(inspect::labels(&config));
             self.push_tag(&tag).await?;

@@ -31,7 +31,11 @@ pub(super) async fn remove(
         .with_store(move |store| {
             let image = find(store, &name)?;
             if platform.is_some() {
-                inspect::check_platform(&name, &store.details_of(&image.manifest)?.config, platform.as_ref())?;
+                inspect::check_platform(
+                    &name,
+                    &store.catalog().details_of(&image.manifest)?.config,
+                    platform.as_ref(),
+                )?;
             }
             let container = |is_running| {
                 let found = containers.iter().find(|used| used.image_id == image.id && used.is_running == is_running);
@@ -43,7 +47,7 @@ pub(super) async fn remove(
             if plan.delete {
                 removal.remove(std::slice::from_ref(&image.id), &pods).map_err(conflict)?;
             } else {
-                store.remove_names(&image.id, &plan.untag)?;
+                store.tagger().remove_names(&image.id, &plan.untag)?;
             }
             Ok((image.id, plan, labels))
         })
@@ -61,7 +65,7 @@ pub(super) async fn prune(images: &Images, uses: ListImageUses<'_>, request: &Re
     let containers = uses();
     let (removed, reclaimed) = images
         .with_store(move |store| {
-            let (stored, pinned) = (Described::read_all(store)?, store.pinned_images()?);
+            let (stored, pinned) = (Described::read_all(store)?, store.leases().pinned_images()?);
             let size = LayerUsage::of(&stored).total_size();
             let (removed, kept): (Vec<_>, Vec<_>) = stored.into_iter().partition(|image| {
                 let id = &image.names.id;
@@ -93,7 +97,7 @@ pub(super) async fn prune(images: &Images, uses: ListImageUses<'_>, request: &Re
 /// an unreachable cluster does not prevent that.
 async fn workloads_of(images: &Images, name: &str) -> Result<ImageUsers> {
     let id = images.resolve(name).await?;
-    let image = images.with_store(move |store| Ok(store.image_keys()?.remove(&id))).await?;
+    let image = images.with_store(move |store| Ok(store.catalog().image_keys()?.remove(&id))).await?;
     let users = (images.config.find_image_users)(image.into_iter().filter(|image| image.is_local).collect()).await;
     Ok(users
         .inspect_err(|error| tracing::warn!(%error, name, "cannot list the workloads of an image"))
@@ -112,7 +116,7 @@ fn check_workloads(plan: &Plan, text: &str, workloads: &ImageUsers) -> Result<()
 
 /// Returns the IDs of the images that no object of the cluster names.
 async fn unneeded_by_workloads(images: &Images) -> Result<BTreeSet<String>> {
-    let mut stored = images.with_store(|store| Ok(store.image_keys()?)).await?;
+    let mut stored = images.with_store(|store| Ok(store.catalog().image_keys()?)).await?;
     let users = (images.config.find_image_users)(stored.values().cloned().collect()).await.map_err(|error| {
         let why = format!("cannot ask the API server which images workloads need: {error}; use `docker rmi` instead");
         Error::new(http::StatusCode::SERVICE_UNAVAILABLE, why)
@@ -123,7 +127,7 @@ async fn unneeded_by_workloads(images: &Images) -> Result<BTreeSet<String>> {
 
 /// Keeps pods from starting containers, and returns the images that they use.
 async fn begin(images: &Images) -> Result<(Removal, BTreeMap<String, String>)> {
-    let removal = images.with_store(|store| Ok(store.begin_removal()?)).await?;
+    let removal = images.with_store(|store| Ok(store.remover().begin()?)).await?;
     let mut used = BTreeMap::new();
     for engine in &images.config.pod_engines {
         used.extend(corten_runtime::used_images(engine).await?);

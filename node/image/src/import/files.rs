@@ -5,9 +5,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use crate::blobs::digest_hex;
+use crate::blobs::{Blob, digest_hex};
 use crate::compression::decompress;
-use crate::{Blob, Error, Lease, Result};
+use crate::error::{Error, Result};
+use crate::lease::Lease;
 
 /// Bytes read after the end of an archive, so that the writer of a pipe can finish its padding.
 const MAX_TRAILER_BYTES: u64 = 16 << 20;
@@ -63,7 +64,7 @@ impl Files {
 
     /// Stores and holds a blob. One that exists is replaced, so that an import repairs a damaged image.
     pub(super) fn write(&self, content: &mut dyn Read) -> Result<Blob> {
-        self.lease.store.blobs.write_with(content, |path| self.lease.add_parts([&path]))
+        self.lease.leases.blobs.write_with(content, |path| self.lease.add_parts([&path]))
     }
 
     pub(super) fn get(&mut self, name: &str) -> Result<Option<Blob>> {

@@ -13,10 +13,17 @@ use futures::FutureExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::manifest::{self, Descriptor, Document, nullable};
-use crate::platform::{self, DocumentRequest};
-use crate::store::Source;
-use crate::{Blob, Error, Image, ImageRef, ImageStore, Result, UNTAGGED_REPOSITORY, compression, pull};
+use crate::blobs::{Blob, Blobs};
+use crate::catalog::Image;
+use crate::error::{Error, Result};
+use crate::json::nullable;
+use crate::locks::PULL_LOCK;
+use crate::manifest::{self, Descriptor, Document};
+use crate::reference::ImageRef;
+use crate::selection::{self, DocumentRequest};
+use crate::store::ImageStore;
+use crate::tagger::{Source, Tagger, UNTAGGED_REPOSITORY};
+use crate::{compression, platform};
 use files::Files;
 
 /// Annotations that name an image in an OCI layout, the full name first.
@@ -89,12 +96,20 @@ impl ImageStore {
         naming: Naming<'_>,
         read: impl FnOnce(&mut Files) -> Result<()>,
     ) -> Result<Vec<(ImageRef, Image)>> {
-        let _lock = self.lock_shared(pull::LOCK)?;
-        let mut files = Files::new(self.temporary_lease()?, source.to_owned());
+        let _lock = self.locks.shared(PULL_LOCK)?;
+        let mut files = Files::new(self.leases.temporary()?, source.to_owned());
         read(&mut files)?;
-        self.add_images(&mut files, naming)
+        Importer { blobs: &self.blobs, tagger: &self.tagger }.add_images(&mut files, naming)
     }
+}
 
+/// Finds the images among the files of a source, and names them.
+struct Importer<'a> {
+    blobs: &'a Blobs,
+    tagger: &'a Tagger,
+}
+
+impl Importer<'_> {
     fn add_images(&self, files: &mut Files, naming: Naming<'_>) -> Result<Vec<(ImageRef, Image)>> {
         let mut roots = self.roots(files)?;
         if matches!(naming, Naming::All) {
@@ -116,7 +131,7 @@ impl ImageStore {
             }
             names.push((reference, manifest));
         }
-        let images = self.tag(&[names.clone(), index_names].concat(), Source::Import)?;
+        let images = self.tagger.tag(&[names.clone(), index_names].concat(), Source::Import)?;
         let images = images
             .ok_or_else(|| Error::invalid(&files.source, "a blob was removed during the import; import it again"))?;
         Ok(names.into_iter().map(|(name, _)| name).zip(images).collect())
@@ -186,7 +201,7 @@ impl ImageStore {
         let load = |(DocumentRequest::Manifest(digest) | DocumentRequest::Config(Descriptor { digest, .. }))| {
             std::future::ready(files.require_blob(&digest).and_then(|_| self.blobs.read(&digest)))
         };
-        let selected = platform::select(name, roots, None, load).now_or_never().expect("`load` never waits")?;
+        let selected = selection::select(name, roots, None, load).now_or_never().expect("`load` never waits")?;
         for Descriptor { digest, size, .. } in selected.manifest.blobs() {
             let actual = files.require_blob(digest)?;
             if actual != *size {

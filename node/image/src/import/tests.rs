@@ -114,10 +114,10 @@ fn both_archive_formats_give_the_same_image() {
     assert_eq!(docker[0].1.entrypoint, ["/hello"]);
     assert_eq!(docker[0].1.volumes, ["/a", "/b"]);
 
-    let found = docker_store.find("localhost/hello:1").expect("readable").expect("there");
+    let found = docker_store.catalog.find("localhost/hello:1").expect("readable").expect("there");
     let layers = docker_store.layers(&found.id).expect("unpacked");
     assert_eq!(fs::read_to_string(layers[0].join("hello")).expect("a file"), "world");
-    assert_eq!(docker_store.find("localhost/hello:9").expect("readable"), None);
+    assert_eq!(docker_store.catalog.find("localhost/hello:9").expect("readable"), None);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_blob_with_a_wrong_digest_is_rejected_and_leaves_nothing() {
     let (dir, store, imported) = import(&oci_archive(true));
     let error = imported.expect_err("refused").to_string();
     assert!(error.contains("the archive lacks blob sha256:"), "{error}");
-    assert_eq!(store.list().expect("readable"), []);
+    assert_eq!(store.catalog.list().expect("readable"), []);
     assert_eq!(fs::read_dir(dir.path().join("store/blobs/sha256")).expect("a directory").count(), 0);
 }
 
@@ -162,7 +162,7 @@ fn concurrent_imports_succeed() {
         tasks.into_iter().map(|task| task.join().expect("no panic")).collect()
     });
     assert_eq!((imported[0], imported[1], imported[3]), (true, true, true));
-    for image in store.list().expect("readable") {
+    for image in store.catalog.list().expect("readable") {
         let layers = store.layers(&image.id).expect("unpacked");
         assert_eq!(fs::read_to_string(layers[0].join("hello")).expect("a file"), "world");
     }
@@ -181,11 +181,11 @@ fn removal_deletes_only_unshared_blobs_and_layers() {
     let shares_layer = store.import(&other, None).expect("imported")[0].1.id.clone();
     let counts = || counts(dir.path());
     assert_eq!(counts(), [2, 5, 1], "a manifest and a config each, and one layer");
-    store.remove(&id).expect("removed");
+    store.remover.remove(&id).expect("removed");
     assert_eq!(counts(), [1, 3, 1]);
     assert_eq!(store.layers(&shares_layer).expect("whole").len(), 1);
-    store.remove(&shares_layer).expect("removed");
-    store.remove(&shares_layer).expect("again");
+    store.remover.remove(&shares_layer).expect("removed");
+    store.remover.remove(&shares_layer).expect("again");
     assert_eq!(counts(), [0, 0, 0]);
 }
 
@@ -199,7 +199,7 @@ fn an_untagged_image_stays_available_by_digest_until_removed() {
     let old = imported.expect("imported")[0].1.id.clone();
     let newer = dir.path().join("newer.tar");
     let (name, layer) = ("localhost/hello:1", digest(&parts().0));
-    let find = |name: &str| store.find(name).expect("readable").expect("there");
+    let find = |name: &str| store.catalog.find(name).expect("readable").expect("there");
     let two = other_archive(&[(name, &layer), ("localhost/broken:1", &digest(b"another"))]);
     fs::write(&newer, two).expect("written");
     let why = store.import(&newer, None).expect_err("refused").to_string();
@@ -211,7 +211,7 @@ fn an_untagged_image_stays_available_by_digest_until_removed() {
     let Image { tags, digests, .. } = find(&old);
     assert!(tags.is_empty() && digests.len() == 1, "{tags:?} {digests:?}");
     assert_eq!(find(&digests[0]).id, old);
-    store.remove(&old).expect("removed");
+    store.remover.remove(&old).expect("removed");
     assert_eq!(counts(dir.path()), [1, 3, 1]);
     assert_eq!(find(name).tags, [name]);
 }
@@ -234,7 +234,7 @@ fn unsynced_layers_are_unpacked_again_after_a_reboot() {
     fs::write(hello(&store), "").expect("emptied");
     let store = next_boot();
     assert_eq!(fs::read_to_string(hello(&store)).expect("a file"), "world");
-    store.unsynced.sync().expect("on disk");
+    store.layers.unsynced.sync().expect("on disk");
     fs::write(hello(&store), "as it was").expect("written");
     assert_eq!(fs::read_to_string(hello(&next_boot())).expect("a file"), "as it was");
 }
@@ -258,11 +258,11 @@ fn sweep_removes_unreferenced_parts_and_damaged_images() {
     let id = imported.expect("imported")[0].1.id.clone();
     store.blobs.write(&mut &b"left by a pull"[..]).expect("written");
     fs::create_dir(dir.path().join("store/layers").join(digest(b"left"))).expect("created");
-    store.sweep().expect("swept");
+    store.remover.sweep().expect("swept");
     assert_eq!(counts(dir.path()), [1, 3, 1]);
     fs::write(store.blobs.path(&id).expect("a path"), "").expect("written");
-    assert_eq!(store.list().expect("readable"), []);
-    store.sweep().expect("swept");
+    assert_eq!(store.catalog.list().expect("readable"), []);
+    store.remover.sweep().expect("swept");
     assert_eq!(counts(dir.path()), [0, 0, 0]);
 }
 
@@ -310,7 +310,7 @@ fn an_import_keeps_its_blobs_while_other_images_come_and_go() {
     let archive = tar_of(&[("config.json", br#"{"rootfs": {}}"#.to_vec()), ("manifest.json", manifest.into_bytes())]);
     let dir = tempfile::tempdir().expect("a directory");
     let store = ImageStore::open(dir.path().join("store")).expect("a store");
-    let import_and_remove = || store.remove(&store.load(&archive[..], "other").unwrap()[0].1.id).unwrap();
+    let import_and_remove = || store.remover.remove(&store.load(&archive[..], "other").unwrap()[0].1.id).unwrap();
     let (config, rest) = archive.split_at(1024);
     store.load(config.chain(Pause(import_and_remove)).chain(rest), "slow").expect("imported");
     assert_eq!(counts(dir.path()), [1, 2, 0]);

@@ -5,27 +5,10 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use sha2::{Digest, Sha256};
-
-use super::{BlobWriter, Lease, entries};
-use crate::blobs::{Hashing, digest_hex};
-use crate::{Error, ImageStore, Result};
-
-impl ImageStore {
-    /// Opens a persistent lease without creating it.
-    pub fn find_lease(&self, name: &str) -> Result<Option<Lease>> {
-        let dir = self.lease_dir(name)?;
-        let exists = dir.try_exists().map_err(Error::io("read", &dir))?;
-        Ok(exists.then(|| Lease { store: self.clone(), dir, lock: None }))
-    }
-
-    /// Starts a blob whose lease is chosen when it is complete.
-    pub fn blob_writer(&self) -> Result<BlobWriter> {
-        let path = self.scratch.allocate();
-        let file = File::create(&path).map_err(Error::io("create", &path))?;
-        Ok(BlobWriter { sink: Hashing { sink: file, hash: Sha256::new() }, size: 0, path, _store: self.clone() })
-    }
-}
+use super::{BlobWriter, Lease};
+use crate::blobs::digest_hex;
+use crate::error::{Error, Result};
+use crate::lease_files::entries;
 
 impl Lease {
     /// Returns the digests of the blobs that the lease holds.
@@ -36,19 +19,20 @@ impl Lease {
 
     /// Stops holding blobs, and deletes those that nothing else refers to. Idempotent.
     pub fn remove_blobs<'a>(&self, digests: impl IntoIterator<Item = &'a str>) -> Result<()> {
-        let paths = digests.into_iter().map(|digest| self.store.blobs.path(digest)).collect::<Result<BTreeSet<_>>>()?;
+        let paths =
+            digests.into_iter().map(|digest| self.leases.blobs.path(digest)).collect::<Result<BTreeSet<_>>>()?;
         for entry in paths.iter().map(|path| self.entry(path)) {
             match fs::remove_file(&entry) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", entry)(error)),
                 _ => {}
             }
         }
-        self.store.discard(paths)
+        self.leases.collector.discard(paths)
     }
 
     /// Makes the lease and the names of its blobs survive a power loss.
     pub fn sync(&self) -> Result<()> {
-        let blobs = self.store.root().join("blobs/sha256");
+        let blobs = self.leases.root.join("blobs/sha256");
         let mut dirs = self.dir.ancestors().take(2).chain([blobs.as_path()]);
         dirs.try_for_each(|dir| File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::io("sync", dir)))
     }

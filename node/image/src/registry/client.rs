@@ -16,10 +16,10 @@ use super::auth::Challenge;
 use super::config::Endpoint;
 use super::failure::{Failure, read_body};
 use super::tls::Tls;
-use crate::ImageRef;
 use crate::blobs::{digest_hex, digest_of};
 use crate::limits::MAX_PULLED_DOCUMENT_BYTES;
 use crate::manifest::SCHEMA_1;
+use crate::reference::ImageRef;
 
 pub(super) const MAX_REDIRECTS: usize = 10;
 /// Maximum number of authentication challenges for one request.

@@ -18,8 +18,9 @@ use url::Url;
 use super::Client;
 use super::auth::Credential;
 use super::tls::Tls;
-use crate::reference::{DOCKER_HUB, DOCKER_INDEX, is_host};
-use crate::{ClusterRegistry, Error, ImageRef, Result};
+use crate::error::{Error, Result};
+use crate::reference::{DOCKER_HUB, DOCKER_INDEX, ImageRef, is_host};
+use crate::registry::ClusterRegistry;
 
 const DOCKER_HUB_API: &str = "registry-1.docker.io";
 const WILDCARD: &str = "*";

@@ -5,16 +5,28 @@
 
 mod auth;
 mod client;
+mod cluster;
 mod config;
 mod failover;
 mod failure;
 mod tls;
 mod upload;
 
+use crate::error::Error;
 pub(crate) use client::{Client, Resolved, Transport};
+pub use cluster::ClusterRegistry;
 pub use config::{Login, Registries};
 pub use corten_http::system_ca_certificates;
 pub(crate) use failover::Failover;
 pub use failure::Refusal;
 pub(crate) use failure::{Failure, Retry, read_body};
 pub(crate) use upload::Upload;
+
+impl Error {
+    /// Returns the registry's refusal, if that caused the error.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Refusal> {
+        let (Self::Pull { why, .. } | Self::Registry { why, .. }) = self else { return None };
+        Refusal::find(why)
+    }
+}

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use url::Url;
 
 use super::{Client, Failure, Retry};
-use crate::Blob;
+use crate::blobs::Blob;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Time for a response, or for the server to accept more data.

@@ -12,11 +12,16 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use url::Url;
 
-use super::{DIGEST_HEADER, Offer, PLATFORM_HEADER, TIME_HEADER};
+use super::{DIGEST_HEADER, PLATFORM_HEADER, TIME_HEADER};
 use crate::blobs::digest_hex;
+use crate::catalog::Image;
+use crate::error::{Error, Result};
+use crate::limits::STALL_TIMEOUT;
 use crate::platform::Platform;
+use crate::reference::ImageRef;
+use crate::references::Offer;
 use crate::registry::{Client, Transport};
-use crate::{Error, Image, ImageRef, ImageStore, PullOptions, Result};
+use crate::store::ImageStore;
 
 /// Time for a node to say whether it has an image. A round of requests takes at most twice as long.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,8 +100,8 @@ impl PeerClient {
         let _guard = self.pulls.lock(&name).await;
         let (handle, wanted) = (store.clone(), reference.clone());
         let find = move || -> Result<_> {
-            let Some((offer, target)) = handle.offer(&wanted)? else { return Ok(None) };
-            Ok(handle.find(&target.config)?.map(|image| (offer, image)))
+            let Some((offer, target)) = handle.catalog.offer(&wanted)? else { return Ok(None) };
+            Ok(handle.catalog.find(&target.config)?.map(|image| (offer, image)))
         };
         let local = corten_base::blocking(find).await.map_err(|error| failed(error.to_string()))??;
         // A digest has only one version.
@@ -130,7 +135,7 @@ impl PeerClient {
             return Ok(Vec::new());
         }
         let _permit = self.lookups.acquire().await.map_err(|error| error.to_string())?;
-        let transport = Transport::direct(&self.tls, PullOptions::default().stall_timeout)?;
+        let transport = Transport::direct(&self.tls, STALL_TIMEOUT)?;
         self.failures().retain(|_, time| time.elapsed() < FAILURE_TTL);
         let mut lookups = Vec::new();
         for Peer { name, url } in peers {

@@ -6,8 +6,12 @@ use std::io::{Seek, SeekFrom};
 use serde_json::Value;
 
 use super::{DIGEST_HEADER, PLATFORM_HEADER, TIME_HEADER};
+use crate::catalog::Catalog;
+use crate::error::{Error, Result};
+use crate::manifest;
 use crate::platform::Platform;
-use crate::{Error, ImageRef, ImageStore, Result, manifest};
+use crate::reference::ImageRef;
+use crate::store::ImageStore;
 
 /// An HTTP response to another node.
 #[derive(Debug)]
@@ -31,44 +35,46 @@ impl ImageStore {
     /// header. Content that was not imported gets the same 404 as content that does not exist.
     pub fn respond(&self, target: &str, range: Option<&str>) -> Result<PeerResponse> {
         let found = match parse_target(target) {
-            Some(("manifests", reference)) => self.manifest_response(&reference)?,
+            Some(("manifests", reference)) => manifest_response(&self.catalog, &reference)?,
             Some(("blobs", reference)) => match reference.digest() {
-                Some(digest) if self.shared_blobs()?.contains(digest) => Some(self.blob_response(digest, range)?),
+                Some(digest) if self.catalog.shared_blobs()?.contains(digest) => {
+                    Some(blob_response(&self.catalog, digest, range)?)
+                }
                 _ => None,
             },
             _ => None,
         };
         Ok(found.unwrap_or_else(|| PeerResponse::empty(404)))
     }
+}
 
-    fn manifest_response(&self, reference: &ImageRef) -> Result<Option<PeerResponse>> {
-        let Some((offer, target)) = self.offer(reference)? else { return Ok(None) };
-        let platform: Platform = manifest::parse("image config", &self.blobs.read(&target.config)?)?;
-        let document: Value = manifest::parse("manifest", &self.blobs.read(&offer.digest)?)?;
-        let media_type = manifest::media_type(&document);
-        let mut response = self.blob_response(&offer.digest, None)?;
-        response.headers.extend([
-            ("content-type", media_type.escape_default().to_string()),
-            (TIME_HEADER, offer.time.to_string()),
-            (PLATFORM_HEADER, platform.to_string()),
-        ]);
-        Ok(Some(response))
-    }
+fn manifest_response(catalog: &Catalog, reference: &ImageRef) -> Result<Option<PeerResponse>> {
+    let Some((offer, target)) = catalog.offer(reference)? else { return Ok(None) };
+    let platform: Platform = manifest::parse("image config", &catalog.blobs.read(&target.config)?)?;
+    let document: Value = manifest::parse("manifest", &catalog.blobs.read(&offer.digest)?)?;
+    let media_type = manifest::media_type(&document);
+    let mut response = blob_response(catalog, &offer.digest, None)?;
+    response.headers.extend([
+        ("content-type", media_type.escape_default().to_string()),
+        (TIME_HEADER, offer.time.to_string()),
+        (PLATFORM_HEADER, platform.to_string()),
+    ]);
+    Ok(Some(response))
+}
 
-    fn blob_response(&self, digest: &str, range: Option<&str>) -> Result<PeerResponse> {
-        let (mut file, path) = (self.blobs.open_blob(digest)?, self.blobs.path(digest)?);
-        let size = file.metadata().map_err(Error::io("read", &path))?.len();
-        let mut headers = vec![(DIGEST_HEADER, digest.to_owned())];
-        // A resumed download sends `bytes=N-`. RFC 9110 lets a server ignore the other forms.
-        let start = range.and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse::<u64>().ok());
-        match start {
-            None => Ok(PeerResponse { status: 200, headers, body: Some((file, size)) }),
-            Some(start) if start >= size => Ok(PeerResponse::empty(416)),
-            Some(start) => {
-                file.seek(SeekFrom::Start(start)).map_err(Error::io("read", path))?;
-                headers.push(("content-range", format!("bytes {start}-{}/{size}", size - 1)));
-                Ok(PeerResponse { status: 206, headers, body: Some((file, size - start)) })
-            }
+fn blob_response(catalog: &Catalog, digest: &str, range: Option<&str>) -> Result<PeerResponse> {
+    let (mut file, path) = (catalog.blobs.open_blob(digest)?, catalog.blobs.path(digest)?);
+    let size = file.metadata().map_err(Error::io("read", &path))?.len();
+    let mut headers = vec![(DIGEST_HEADER, digest.to_owned())];
+    // A resumed download sends `bytes=N-`. RFC 9110 lets a server ignore the other forms.
+    let start = range.and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse::<u64>().ok());
+    match start {
+        None => Ok(PeerResponse { status: 200, headers, body: Some((file, size)) }),
+        Some(start) if start >= size => Ok(PeerResponse::empty(416)),
+        Some(start) => {
+            file.seek(SeekFrom::Start(start)).map_err(Error::io("read", path))?;
+            headers.push(("content-range", format!("bytes {start}-{}/{size}", size - 1)));
+            Ok(PeerResponse { status: 206, headers, body: Some((file, size - start)) })
         }
     }
 }

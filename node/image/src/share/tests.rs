@@ -12,8 +12,12 @@ use serde_json::{Value, json};
 use super::fetch::{Reply, summary};
 use super::*;
 use crate::blobs::digest_of;
+use crate::error::Result;
 use crate::platform::architecture;
-use crate::store::Source;
+use crate::reference::ImageRef;
+use crate::references::{Offer, Origin};
+use crate::store::ImageStore;
+use crate::tagger::Source;
 
 const NAME: &str = "registry.test:5000/team/app:1";
 
@@ -45,7 +49,7 @@ impl Node {
     }
 
     fn tag(&self, manifest: &str, source: Source) -> String {
-        self.store.tag(&[(reference(), manifest.to_owned())], source).unwrap().unwrap().remove(0).id
+        self.store.tagger.tag(&[(reference(), manifest.to_owned())], source).unwrap().unwrap().remove(0).id
     }
 
     async fn pull(&self, name: &str, peers: &[&Node]) -> Result<PeerPull> {
@@ -71,7 +75,7 @@ impl Node {
     }
 
     fn origin(&self, id: &str) -> Origin {
-        self.store.find(id).unwrap().unwrap().origin
+        self.store.catalog.find(id).unwrap().unwrap().origin
     }
 }
 
@@ -113,7 +117,7 @@ async fn the_most_recent_import_wins_and_copies_keep_its_time() {
     let [a, b, c] = ["a", "b", "c"].map(Node::new);
     let one = a.add(&config("one"), Source::Import);
     assert_eq!(b.outcome(&[&a, &c]).await, (one.clone(), "a".to_owned()));
-    let imported = |node: &Node| node.store.find_import(&reference()).unwrap().map(|image| image.id);
+    let imported = |node: &Node| node.store.catalog.find_import(&reference()).unwrap().map(|image| image.id);
     assert_eq!([&a, &b, &c].map(imported), [Some(one.clone()), Some(one.clone()), None]);
     assert_eq!(b.origin(&one), Origin::Imported);
     let two = a.add(&config("two"), Source::Import);
@@ -124,19 +128,19 @@ async fn the_most_recent_import_wins_and_copies_keep_its_time() {
     // A rollback, on another node.
     c.add(&config("one"), Source::Import);
     assert_eq!(a.outcome(&[&c]).await, (one, "c".to_owned()));
-    assert!(a.store.list().unwrap().iter().all(|image| image.origin == Origin::Imported));
+    assert!(a.store.catalog.list().unwrap().iter().all(|image| image.origin == Origin::Imported));
 }
 
 #[test]
 fn pulled_images_and_those_of_the_first_release_are_not_imports() {
     let node = Node::new("a");
     let id = node.add(&config("pulled"), Source::Registry);
-    assert_eq!(node.store.find_import(&reference()).unwrap(), None);
-    let manifest = node.store.targets().unwrap().remove(0).manifest;
+    assert_eq!(node.store.catalog.find_import(&reference()).unwrap(), None);
+    let manifest = node.store.references.all().unwrap().remove(0).manifest;
     let old = json!({"name": NAME, "manifest": manifest, "config": id});
-    fs::write(node.store.reference_path(NAME), old.to_string()).unwrap();
+    fs::write(node.store.references.path(NAME), old.to_string()).unwrap();
     assert_eq!(node.origin(&id), Origin::Unknown);
-    assert_eq!(node.store.find_import(&reference()).unwrap(), None);
+    assert_eq!(node.store.catalog.find_import(&reference()).unwrap(), None);
 }
 
 #[test]
@@ -146,21 +150,21 @@ fn an_import_outranks_the_image_that_it_replaces() {
     node.add(&config("copy"), Source::Peer(future));
     let imported = node.add(&config("import"), Source::Import);
     assert_eq!(node.add(&config("late copy"), Source::Peer(future)), imported);
-    assert_eq!(node.store.find(NAME).unwrap().unwrap().id, imported);
+    assert_eq!(node.store.catalog.find(NAME).unwrap().unwrap().id, imported);
 }
 
 #[test]
 fn only_imported_content_is_served() {
     let node = Node::new("a");
     let id = node.add(&config("app"), Source::Registry);
-    let manifest = node.store.targets().unwrap().remove(0).manifest;
+    let manifest = node.store.references.all().unwrap().remove(0).manifest;
     let paths = ["manifests/1".to_owned(), format!("manifests/{manifest}"), format!("blobs/{id}")];
     let statuses = || paths.each_ref().map(|path| node.get(path, None).0);
     assert_eq!(statuses(), [404; 3]);
     let write_reference = |fields: Value| {
         let mut target = json!({"name": NAME, "manifest": manifest, "config": id});
         target.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-        fs::write(node.store.reference_path(NAME), target.to_string()).unwrap();
+        fs::write(node.store.references.path(NAME), target.to_string()).unwrap();
     };
     write_reference(json!({}));
     assert_eq!(statuses(), [404; 3], "release 0.1.0 recorded no origin");
@@ -219,12 +223,12 @@ async fn an_image_can_be_pinned_by_its_index() {
         let name = reference().with_digest(document["digest"].as_str().unwrap());
         for (node, source) in [(&b, &a), (&c, &b)] {
             assert!(matches!(node.pull(&name, &[source]).await.unwrap(), PeerPull::Copied(..)));
-            node.store.sweep().unwrap();
-            assert_eq!(node.store.find(&name).unwrap().unwrap().id, id);
+            node.store.remover.sweep().unwrap();
+            assert_eq!(node.store.catalog.find(&name).unwrap().unwrap().id, id);
         }
         for node in [&b, &c] {
-            node.store.remove(&id).unwrap();
-            assert_eq!(fs::read_dir(node.store.root().join("blobs/sha256")).unwrap().count(), 0);
+            node.store.remover.remove(&id).unwrap();
+            assert_eq!(fs::read_dir(node.store.root.join("blobs/sha256")).unwrap().count(), 0);
         }
     }
 }

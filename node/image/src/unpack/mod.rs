@@ -25,7 +25,7 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
 use crate::blobs::Hashing;
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 use attributes::{Attributes, path_in, timestamps};
 use paths::{clean, open_directory, resolve};
 use reader::{Entry, Kind, Reader};

@@ -52,7 +52,7 @@ pub(super) fn push(
 pub(super) fn tag(data_dir: &Path, image: &str, name: &ImageRef) -> anyhow::Result<()> {
     let store = open_existing(data_dir)?.with_context(|| no_such_image(image))?;
     let image = find(&store, image)?;
-    store.add_tag(&image, name)?;
+    store.tagger().add_tag(&image, name)?;
     say!("{name} {}", image.id);
     Ok(())
 }
@@ -89,7 +89,7 @@ fn write(archive: &Archive, file: File) -> anyhow::Result<()> {
 }
 
 fn find(store: &ImageStore, name: &str) -> anyhow::Result<NamedImage> {
-    store.named_image(name)?.with_context(|| no_such_image(name))
+    store.catalog().named_image(name)?.with_context(|| no_such_image(name))
 }
 
 fn no_such_image(name: &str) -> String {

@@ -205,7 +205,7 @@ impl ports::Images for ClusterImages {
 
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {
         if let Some((name, store)) = self.registry_tag(reference)
-            && let Some(pushed) = store_call(move || store.find_superseding(&name)).await?
+            && let Some(pushed) = store_call(move || store.catalog().find_superseding(&name)).await?
         {
             return Ok(Some(image(pushed)));
         }
@@ -222,7 +222,8 @@ impl ports::Images for ClusterImages {
 
     async fn still_needed(&self, ids: &[String]) -> Result<Vec<(String, String)>, PortError> {
         let Some(store) = self.store.clone().filter(|_| !ids.is_empty()) else { return Ok(Vec::new()) };
-        let (mut images, pinned) = store_call(move || Ok((store.image_keys()?, store.pinned_images()?))).await?;
+        let (mut images, pinned) =
+            store_call(move || Ok((store.catalog().image_keys()?, store.leases().pinned_images()?))).await?;
         let in_docker = ids.iter().filter(|id| pinned.contains_key(*id));
         let mut needed: Vec<_> = in_docker.map(|id| (id.clone(), "a Docker container uses it".to_owned())).collect();
         self.refresh_names().await;
@@ -245,8 +246,10 @@ impl ports::Images for ClusterImages {
 
     async fn may_be_superseded(&self, reference: &str) -> bool {
         let Some((name, store)) = self.registry_tag(reference) else { return false };
-        let is_local =
-            move || Ok(store.origin_of(&name) == Some(Origin::Imported) && store.find_superseding(&name)?.is_none());
+        let is_local = move || {
+            Ok(store.catalog().origin_of(&name) == Some(Origin::Imported)
+                && store.catalog().find_superseding(&name)?.is_none())
+        };
         store_call(is_local).await.unwrap_or(false)
     }
 

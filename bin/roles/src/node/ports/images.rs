@@ -96,7 +96,7 @@ pub(super) async fn store_call<T: Send + 'static>(
 impl ports::Images for Images {
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {
         let (store, reference) = (self.store.clone(), reference.to_owned());
-        Ok(store_call(move || store.find(&reference)).await?.map(image))
+        Ok(store_call(move || store.catalog().find(&reference)).await?.map(image))
     }
 
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
@@ -111,10 +111,10 @@ impl ports::Images for Images {
     async fn list(&self) -> Result<Vec<Image>, PortError> {
         let (store, agent_dir) = (self.store.clone(), self.agent_dir.clone());
         let mut all: Vec<Image> = store_call(move || {
-            let stored = store.list()?;
+            let stored = store.catalog().list()?;
             let needs_record = stored.iter().any(|image| image.origin == Origin::Unknown);
             let pulled = if needs_record { corten_agent::pulled_images(&agent_dir) } else { BTreeSet::new() };
-            let in_use = store.pinned_images()?;
+            let in_use = store.leases().pinned_images()?;
             let is_pinned =
                 |image: &corten_image::Image| in_use.contains_key(&image.id) || !is_collectable(image, &pulled);
             Ok(stored.into_iter().map(|stored| Image { pinned: is_pinned(&stored), ..image(stored) }).collect())
@@ -131,7 +131,7 @@ impl ports::Images for Images {
 
     async fn remove(&self, id: &str) -> Result<(), PortError> {
         let (store, id) = (self.store.clone(), id.to_owned());
-        store_call(move || store.remove(&id)).await
+        store_call(move || store.remover().remove(&id)).await
     }
 
     async fn sweep(&self) -> Result<(), PortError> {
@@ -143,7 +143,7 @@ impl ports::Images for Images {
             }
         }
         let store = self.store.clone();
-        store_call(move || store.sweep()).await
+        store_call(move || store.remover().sweep()).await
     }
 
     async fn pull_shared(&self, reference: &str) -> Result<SharedPull, PortError> {
@@ -155,7 +155,7 @@ impl ports::Images for Images {
         };
         let Some((peers, ready)) = ready else {
             let store = self.store.clone();
-            let imported = store_call(move || store.find_import(&reference)).await.map_err(pull_failed)?;
+            let imported = store_call(move || store.catalog().find_import(&reference)).await.map_err(pull_failed)?;
             return Ok(imported.map_or(SharedPull::Disabled, |stored| found(stored, self.node_name.clone())));
         };
         let pulled = Box::pin(peers.client.pull(&self.pull_store(), &reference, ready)).await;

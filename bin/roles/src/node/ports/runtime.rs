@@ -86,7 +86,7 @@ impl ports::Runtime for Runtime {
 
     async fn start_container(&self, spec: ContainerSpec) -> Result<ContainerState, PortError> {
         let store = self.images.clone();
-        let _guard = store_call(move || store.block_removals()).await?;
+        let _guard = store_call(move || store.remover().block_removals()).await?;
         let mut images = ImageLayers::from([(spec.image.clone(), self.layers(&spec.image).await?)]);
         for mount in &spec.mounts {
             if let Some(image) = &mount.image {

@@ -157,7 +157,7 @@ async fn run(
 
 async fn has_any_image(builds: &Builds, names: Vec<String>) -> Result<bool> {
     let store = builds.config.store.clone();
-    Ok(blocking(move || names.iter().any(|name| matches!(store.resolve(name), Ok(Some(_))))).await?)
+    Ok(blocking(move || names.iter().any(|name| matches!(store.catalog().resolve(name), Ok(Some(_))))).await?)
 }
 
 /// Returns ignore patterns for the two files that clients send even if they are ignored. They have applied the rest.

@@ -251,7 +251,7 @@ fn layers_of_the_last_release_stay_until_a_reboot_and_are_not_reused() {
 
         let store = ImageStore::open(&root)?;
         contains(&tree(&store.layers(&id)?)?, &["/tmp 41777 0:0", "/tmp/a "])?;
-        ImageStore::open(&root)?.sweep()?;
+        ImageStore::open(&root)?.remover().sweep()?;
         ensure!(mounted.exists(), "removed under a running container");
 
         fs::create_dir(root.join("fresh/earlier-boot"))?;
@@ -259,7 +259,7 @@ fn layers_of_the_last_release_stay_until_a_reboot_and_are_not_reused() {
         ensure!(!mounted.exists() && fs::read_dir(root.join("layers"))?.count() == 2);
 
         unpack_old()?;
-        store.remove(&id)?;
+        store.remover().remove(&id)?;
         ensure!(fs::read_dir(root.join("layers"))?.count() == 0);
         Ok(())
     });

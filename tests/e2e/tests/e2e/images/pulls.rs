@@ -159,7 +159,7 @@ fn containerd_also_accepts_loose_configs_zstd_and_external_layers() {
         let name = Server::with_content(sandbox, &content)?.image("v1");
         containerd.pull(&name).run()?;
         contains(&pull(sandbox, &name, "")?.run()?, &[&id])?;
-        let stored = ImageStore::open(sandbox.data_dir().join("images"))?.list()?.remove(0);
+        let stored = ImageStore::open(sandbox.data_dir().join("images"))?.catalog().list()?.remove(0);
         ensure!(stored.cmd == ["a"] && stored.volumes == ["/v"], "{stored:?}");
         Ok(())
     });

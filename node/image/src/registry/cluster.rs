@@ -7,8 +7,10 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use url::Url;
 
+use crate::error::{Error, Result};
+use crate::limits::STALL_TIMEOUT;
+use crate::reference::ImageRef;
 use crate::registry::{Client, Transport};
-use crate::{Error, ImageRef, PullOptions, Result};
 
 /// The name that is verified. Only the API server has it in a certificate of the cluster's CA, so any address that
 /// leads to the server works.
@@ -71,7 +73,7 @@ impl ClusterRegistry {
         let addresses = tokio::net::lookup_host((self.host.as_str(), self.port)).await;
         let addresses = addresses.map_err(|error| format!("cannot resolve {}: {error}", self.host))?;
         let addresses: Vec<_> = addresses.collect();
-        let transport = Transport::pinned(&self.tls, SERVER_NAME, &addresses, PullOptions::default().stall_timeout);
+        let transport = Transport::pinned(&self.tls, SERVER_NAME, &addresses, STALL_TIMEOUT);
         let root = Url::parse(&format!("https://{SERVER_NAME}:{}/v2", self.port));
         Ok(Client::peer(root.map_err(|error| error.to_string())?, reference, transport?))
     }

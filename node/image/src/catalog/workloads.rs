@@ -7,8 +7,11 @@ use std::sync::LazyLock;
 
 use regex::bytes::Regex;
 
+use super::Catalog;
 use crate::blobs::digest_hex;
-use crate::{ImageRef, ImageStore, Origin, Result};
+use crate::error::Result;
+use crate::reference::ImageRef;
+use crate::references::Origin;
 
 /// For each key that is in use, one object that names it, such as `deployments/default/web`.
 pub type ImageUsers = BTreeMap<String, String>;
@@ -32,11 +35,11 @@ impl ImageKeys {
     }
 }
 
-impl ImageStore {
+impl Catalog {
     /// Returns the keys of all images, by ID.
     pub fn image_keys(&self) -> Result<BTreeMap<String, ImageKeys>> {
         let mut images: BTreeMap<String, ImageKeys> = BTreeMap::new();
-        for target in self.targets()? {
+        for target in self.references.all()? {
             let image = images.entry(target.config.clone()).or_default();
             image.pulled_as.extend(target.remote_name());
             image.is_local |= target.origin != Origin::Pulled;
