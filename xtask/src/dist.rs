@@ -59,7 +59,7 @@ fn tarball(binary: &Path, staging: &Path, directory: &Path) -> Result<PathBuf> {
 fn deb(binary: &Path, staging: &Path, directory: &Path) -> Result<PathBuf> {
     let tree = staging.join("debian/corten");
     write(&tree.join("usr/bin/corten"), &fs::read(binary)?, 0o755)?;
-    copy_files("bin/corten/systemd", &tree.join("lib/systemd/system"), 0o644)?;
+    copy_files("bin/host/systemd", &tree.join("lib/systemd/system"), 0o644)?;
     copy_files("xtask/deb", &tree.join("DEBIAN"), 0o755)?;
     copy_manual(&tree.join("usr/share/doc/corten"))?;
     for (shell, path) in COMPLETIONS {

@@ -55,3 +55,19 @@ fn bash_completes_commands_and_options() {
         assert!(String::from_utf8_lossy(&corten(&["completion", shell]).stdout).contains("tls-san"), "{shell}");
     }
 }
+
+#[test]
+fn the_allocator_has_its_options() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corten"));
+    let output = command.arg("version").env("MALLOC_CONF", "stats_print:true").output().expect("corten runs");
+    let statistics = String::from_utf8_lossy(&output.stderr).into_owned();
+    for option in ["opt.narenas: 2\n", "opt.dirty_decay_ms: 2000 ", "opt.tcache_max: 8192\n"] {
+        assert!(statistics.contains(option), "{option}");
+    }
+}
+
+#[test]
+fn logs_of_a_workload_hints_at_the_right_command() {
+    let output = corten(&["logs", "deployment/web", "--data-dir", "/nonexistent"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("`corten tail deployment/web`"));
+}

@@ -2,90 +2,110 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fs::File;
-use std::io::{self, BufWriter, Read, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use bytes::Bytes;
+use corten_admin_api::routes;
 use corten_api::status::Status;
 use corten_apiserver::{Body, RouteRequest, Server};
-use corten_backup::{Owner, Schedule, ScheduleStatus};
-use corten_base::Tasks;
+use corten_backup::{Owner, ScheduleStatus};
+use corten_base::{Clock, Tasks};
+use corten_config::options::BackupConfig;
 use corten_pki::ClusterCa;
 use corten_store::{Backup, Store};
+use futures::FutureExt;
 use http::header::{CONTENT_TYPE, WARNING};
 use http_body_util::{BodyExt, StreamBody};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::ControlPlaneConfig;
+use crate::control_plane::with_cluster_options;
+use crate::{ControlPlaneConfig, FilesFor, LiveConfig};
 
 const MAX_DOWNLOADS: usize = 2;
 const CHUNK_BYTES: usize = 256 << 10;
 /// A download is abandoned if its client reads nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-const MAX_PASSPHRASE_BYTES: u64 = 4 << 10;
 const STALE: &str = "no quorum confirmed that this server is current, so the snapshot may lack recent writes";
-
-/// Configuration of scheduled snapshots. The default has none.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct BackupConfig {
-    /// When and where they are saved.
-    pub schedule: Schedule,
-    /// File with the passphrase that encrypts them.
-    pub passphrase_file: Option<PathBuf>,
-}
-
-impl BackupConfig {
-    /// Name of the route below /corten/v1 that streams a snapshot, without a passphrase.
-    pub const DOWNLOAD: &str = "snapshot";
-    /// Name of the document below /corten/v1 with the [`ScheduleStatus`].
-    pub const STATUS: &str = "snapshot-schedule";
-
-    /// Reads the passphrase, without its final line break. Blocks.
-    pub fn passphrase(&self) -> anyhow::Result<Option<Vec<u8>>> {
-        let read = |path: &Path| {
-            let mut bytes = Vec::new();
-            File::open(path)?.take(MAX_PASSPHRASE_BYTES + 1).read_to_end(&mut bytes)?;
-            ensure!(bytes.len() as u64 <= MAX_PASSPHRASE_BYTES, "it is larger than {} KiB", MAX_PASSPHRASE_BYTES >> 10);
-            while bytes.pop_if(|byte| matches!(byte, b'\n' | b'\r')).is_some() {}
-            ensure!(!bytes.is_empty(), "it is empty");
-            Ok(bytes)
-        };
-        let Some(path) = &self.passphrase_file else { return Ok(None) };
-        read(path).map(Some).with_context(|| format!("cannot use --snapshot-passphrase-file {}", path.display()))
-    }
-}
 
 /// The source of snapshots.
 struct Source {
     store: Store,
     files: anyhow::Result<BTreeMap<String, Bytes>>,
+    live: LiveConfig,
 }
 
 /// Starts the schedule and adds the routes.
-pub(crate) fn start(server: &Server, store: &Store, config: &ControlPlaneConfig, tasks: &Tasks) {
-    let source = Arc::new(Source { store: store.clone(), files: config.cluster_files() });
+pub(crate) fn start(server: &Arc<Server>, store: &Store, config: &ControlPlaneConfig, tasks: &Tasks) {
+    let files = (config.read_files)(FilesFor::Snapshot);
+    let source = Arc::new(Source { store: store.clone(), files, live: config.live.clone() });
     let (shared, downloads) = (Arc::clone(&source), Arc::new(Semaphore::new(MAX_DOWNLOADS)));
-    server.add_route(BackupConfig::DOWNLOAD, move |request| {
-        Box::pin(download(request, Arc::clone(&shared), Arc::clone(&downloads)))
+    let weak = Arc::downgrade(server);
+    server.add_route(routes::SNAPSHOT, move |request| {
+        let caller = weak.upgrade().map(|server| server.caller(request.user.clone()));
+        let is_administrator = caller.is_some_and(|caller| caller.authorize("*", "*", "*", "", "").is_ok());
+        Box::pin(download(request, is_administrator, Arc::clone(&shared), Arc::clone(&downloads)))
     });
 
     let (status, current) = watch::channel(ScheduleStatus::default());
-    server
-        .add_document(BackupConfig::STATUS, move |path| path.is_empty().then(|| serde_json::json!(*current.borrow())));
-    let owner = Owner::new(&config.node_name, &source.fingerprint().unwrap_or_default());
-    let (backup, clock, cancel) = (config.backup.clone(), config.clock.clone(), tasks.cancelled());
-    tasks.spawn("snapshots", async move {
+    let (live, listings) = (config.live.clone(), Arc::new(Semaphore::new(1)));
+    server.add_route(routes::SNAPSHOT_SCHEDULE, move |request| {
+        Box::pin(describe(request, current.borrow().clone(), live.current().options.backup(), Arc::clone(&listings)))
+    });
+    let owner = Owner::new(&config.node().name, &source.fingerprint().unwrap_or_default());
+    let schedule = run_schedule(source, owner, config.clock.clone(), status);
+    tasks.spawn("snapshots", tasks.cancelled().run_until_cancelled_owned(schedule).map(drop));
+}
+
+/// Saves snapshots, and starts over when the options change.
+async fn run_schedule(source: Arc<Source>, owner: Owner, clock: Clock, status: watch::Sender<ScheduleStatus>) {
+    let mut updates = source.live.subscribe();
+    loop {
+        let backup = updates.borrow_and_update().options.backup();
         let take = || async {
             let ((snapshot, _), backup) = (source.take().await?, backup.clone());
             Ok(move |output: &mut dyn Write| Ok(snapshot.write(output, backup.passphrase()?.as_deref())?))
         };
-        cancel.run_until_cancelled(backup.schedule.run(&owner, &clock, &status, take)).await;
-    });
+        let changed = async { drop(updates.wait_for(|config| config.options.backup() != backup).await) };
+        tokio::select! {
+            () = backup.schedule.run(&owner, &clock, &status, take) => {}
+            () = changed => drop(status.send_replace(ScheduleStatus::default())),
+        }
+    }
+}
+
+/// Serves the schedule's status, and the list of its files.
+async fn describe(
+    request: RouteRequest,
+    status: ScheduleStatus,
+    backup: BackupConfig,
+    listings: Arc<Semaphore>,
+) -> Result<http::Response<Body>, Status> {
+    if request.method != http::Method::GET && request.method != http::Method::HEAD {
+        return Err(Status::method_not_allowed());
+    }
+    let document = match &request.path[..] {
+        [] => serde_json::json!(status),
+        [name] if name == "files" => {
+            let permit = listings.acquire_owned().await.map_err(Status::internal)?;
+            let list = move || {
+                let _permit = permit;
+                backup.list()
+            };
+            let files = corten_base::blocking(list).await.map_err(Status::internal)?;
+            serde_json::json!(files.map_err(|error| Status::failure(
+                503,
+                "ServiceUnavailable",
+                format!("{error:#}")
+            ))?)
+        }
+        _ => return Err(Status::no_such_path()),
+    };
+    Ok(request.respond(&document))
 }
 
 impl Source {
@@ -96,7 +116,7 @@ impl Source {
         if !is_current {
             tracing::warn!("{STALE}");
         }
-        backup.files = files.clone();
+        backup.files = with_cluster_options(files.clone(), &self.live);
         Ok((backup, is_current))
     }
 
@@ -109,11 +129,12 @@ impl Source {
 
 async fn download(
     request: RouteRequest,
+    is_administrator: bool,
     source: Arc<Source>,
     downloads: Arc<Semaphore>,
 ) -> Result<http::Response<Body>, Status> {
-    if !request.user.is_in("system:masters") {
-        let why = "a snapshot contains the cluster's keys: only the group system:masters may download one";
+    if !is_administrator {
+        let why = "a snapshot contains the cluster's keys: only system:masters and cluster-admin may download one";
         return Err(Status::failure(403, "Forbidden", why));
     }
     if !request.path.is_empty() {

@@ -1,34 +1,36 @@
 //! The control plane role: store, PKI, API server, image registry, controllers and scheduler.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use corten_apiserver::{AuditConfig, Identity, OidcConfig, OptionalPlugin, Server};
+use corten_admin_api::routes::CLUSTER_INFO;
+use corten_apiserver::{Identity, Server};
 use corten_base::{Clock, Random, Tasks, blocking};
 use corten_client::Informers;
+use corten_config::cluster::{CACHE_FILE, Cache};
+use corten_config::network::Ranges;
+use corten_config::paths::Paths;
+use corten_config::{Options, identity};
 use corten_controllers::{CertificateOrder, Signer};
 use corten_etcd::LocalMember;
-use corten_join::{CLUSTER_INFO, ClusterInfo};
+use corten_join::ClusterInfo;
 use corten_pki::{Pki, PkiOptions, SigningParams};
-use corten_store::{Location, Role, Store};
+use corten_store::{Role, Store};
 use futures::future::{BoxFuture, FutureExt};
-use ipnet::Ipv4Net;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{self, BackupConfig};
+use crate::config::LiveConfig;
 use crate::dialer::Dialer;
 use crate::election::Election;
 use crate::fence::Fence;
 use crate::members::Members;
-use crate::{dashboard, datastore, registry, scheduling};
+use crate::{backup, dashboard, datastore, registry, scheduling};
 
 /// Short, because a corrected clock can invalidate certificates at any moment.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -50,64 +52,10 @@ pub enum FilesFor {
 
 /// Configuration of the control plane.
 pub struct ControlPlaneConfig {
-    /// Name of this machine, in the serving certificate and as the leader election identity.
-    pub node_name: String,
-    /// Address at which clients reach the API server.
-    pub address: Ipv4Addr,
-    /// Port of the API server.
-    pub port: u16,
-    /// Additional names and addresses in the serving certificate.
-    pub tls_sans: Vec<String>,
-    /// Where the store keeps its data.
-    pub store: Location,
-    /// Port on which the servers replicate the store.
-    pub peer_port: u16,
-    /// Address of the etcd API, if it is served.
-    pub etcd_listen: Option<SocketAddr>,
-    /// Scheduled snapshots.
-    pub backup: BackupConfig,
-    /// The audit log, if there is one.
-    pub audit: Option<AuditConfig>,
-    /// The OpenID provider of the API and the dashboard, if there is one.
-    pub oidc: Option<OidcConfig>,
-    /// The ACME server, if automatic HTTPS is enabled.
-    pub acme: Option<corten_ingress_controller::AcmeConfig>,
-    /// Load balancers in front of the ingress proxies.
-    pub trusted_proxies: Vec<ipnet::IpNet>,
-    /// Directory of the history journal.
-    pub journal_dir: PathBuf,
-    /// Size limit of the history journal in bytes; 0 switches it off.
-    pub history_size: u64,
+    /// The options.
+    pub live: LiveConfig,
     /// Reads the keys and options that belong to the cluster and not to this server.
     pub read_files: Arc<dyn Fn(FilesFor) -> anyhow::Result<ClusterFiles> + Send + Sync>,
-    /// Directory of keys and certificates.
-    pub pki_dir: PathBuf,
-    /// Directory of the image store, which holds the registry's content.
-    pub images_dir: PathBuf,
-    /// The eviction thresholds of this machine's node, which pushes must not cross.
-    pub eviction: corten_agent::settings::Eviction,
-    /// Time that the registry keeps an unused image after it lost its last tag; `None` for ever.
-    pub registry_retention: Option<Duration>,
-    /// CIDR of pod IPs.
-    pub cluster_cidr: Ipv4Net,
-    /// Prefix length of each node's pod CIDR.
-    pub node_cidr_mask_size: u8,
-    /// CIDR of Service cluster IPs.
-    pub service_cidr: Ipv4Net,
-    /// Cluster IP of the `kubernetes` Service.
-    pub api_service_address: Ipv4Addr,
-    /// Cluster IP of the `kube-dns` Service.
-    pub dns_address: Ipv4Addr,
-    /// Addresses for LoadBalancer Services; empty to use the nodes' addresses.
-    pub load_balancer_pool: Vec<RangeInclusive<Ipv4Addr>>,
-    /// UDP port of the VXLAN overlay.
-    pub overlay_port: u16,
-    /// The admission plugins that run in addition to the default ones.
-    pub admission_plugins: Vec<OptionalPlugin>,
-    /// Names of controllers that do not run.
-    pub disabled_controllers: Vec<String>,
-    /// Scheduler profiles.
-    pub scheduler_profiles: Vec<corten_scheduler::Profile>,
     /// Called before the API is served, and after every certificate renewal.
     pub save_credentials: Arc<SaveCredentials>,
     /// Source of time.
@@ -117,9 +65,28 @@ pub struct ControlPlaneConfig {
 }
 
 impl ControlPlaneConfig {
-    pub(crate) fn cluster_files(&self) -> anyhow::Result<ClusterFiles> {
-        (self.read_files)(FilesFor::Snapshot)
+    /// Returns the options with which the process started.
+    pub(crate) fn options(&self) -> &Options {
+        &self.live.started().options
     }
+
+    pub(crate) fn node(&self) -> &identity::Identity {
+        self.live.started().node()
+    }
+
+    pub(crate) fn paths(&self) -> &Paths {
+        self.live.started().paths()
+    }
+
+    pub(crate) fn ranges(&self) -> Ranges {
+        self.live.started().network().ranges
+    }
+}
+
+/// Adds the current cluster options to the files for a snapshot or a new server.
+pub(crate) fn with_cluster_options(mut files: ClusterFiles, live: &LiveConfig) -> ClusterFiles {
+    files.insert(CACHE_FILE.to_owned(), Cache::of(live.current().cache.document.clone()).encode().into());
+    files
 }
 
 /// A running control plane.
@@ -140,7 +107,7 @@ impl ControlPlane {
     ) -> BoxFuture<'_, anyhow::Result<Self>> {
         Box::pin(async move {
             // The store is created first, so that a used PKI without a store means lost data.
-            let (store, pki) = match Pki::was_used(&config.pki_dir) {
+            let (store, pki) = match Pki::was_used(&config.paths().pki_dir()) {
                 true => tokio::try_join!(datastore::open(&config), open_pki(&config))?,
                 false => (datastore::open(&config).await?, open_pki(&config).await?),
             };
@@ -148,13 +115,13 @@ impl ControlPlane {
             let fence = Box::new(Fence::new(&config, &store, &pki).await?);
             let server =
                 Server::new(server_config(&config, &store, &pki)?).await.context("cannot start the API server")?;
-            server.enable_admission_plugins(&config.admission_plugins);
-            if let Some(audit) = &config.audit {
+            server.set_admission_plugins(&config.options().enable_admission_plugins);
+            if let Some(audit) = config.options().audit()? {
                 let path = audit.file.as_ref().map_or_else(|| "-".into(), |file| file.path.clone());
-                let started = server.start_audit_log(audit.clone());
+                let started = server.start_audit_log(audit);
                 started.with_context(|| format!("cannot open --audit-log-path {}", path.display()))?;
             }
-            if let Some(oidc) = config.oidc.clone() {
+            if let Some(oidc) = config.options().oidc()? {
                 server.enable_oidc(oidc).map_err(anyhow::Error::msg).context("cannot use --oidc-issuer-url")?;
             }
             crate::history::start(&server, &config, &pki).await?;
@@ -165,15 +132,16 @@ impl ControlPlane {
             crate::why::serve(&server, &config.clock);
             backup::start(&server, &store, &config, tasks);
             dashboard::serve(&server, config.random.clone());
-            registry::start(&server, &store, &config, pki.apiserver_hosts(), tasks);
+            registry::start(&server, &store, &config, pki.apiserver_hosts(), tasks)?;
+            let informers = Informers::new(client(&server, Identity::controller_manager()), tasks.cancelled());
+            crate::config::start(&config.live, &server, &store, &informers, pki.service_account_key(), tasks);
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));
-            let informers = Informers::new(client(&server, Identity::controller_manager()), tasks.cancelled());
             let control_plane = Self { store, pki, server, informers, fence };
-            control_plane.start_controllers(&config, tasks);
+            control_plane.start_controllers(&config, tasks)?;
             control_plane.start_scheduler(&config, tasks)?;
-            config.etcd_listen.map_or(Ok(()), |address| control_plane.serve_etcd(&config, address, tasks))?;
+            config.options().etcd_listen.map_or(Ok(()), |address| control_plane.serve_etcd(&config, address, tasks))?;
             Ok(control_plane)
         })
     }
@@ -221,23 +189,23 @@ impl ControlPlane {
         self.store.close().await;
     }
 
-    fn start_controllers(&self, config: &ControlPlaneConfig, tasks: &Tasks) {
+    fn start_controllers(&self, config: &ControlPlaneConfig, tasks: &Tasks) -> anyhow::Result<()> {
         let controllers = corten_controllers::Config {
             clock: config.clock.clone(),
             random: config.random.clone(),
             root_ca_pem: self.pki.ca_pem().to_owned(),
             apiserver_addresses: self.pki.apiserver_addresses().to_vec(),
             signer: signer(Arc::clone(&self.pki)),
-            cluster_cidr: config.cluster_cidr,
-            node_cidr_mask_size: config.node_cidr_mask_size,
-            load_balancer_pool: config.load_balancer_pool.clone(),
-            service_cidr: config.service_cidr,
-            overlay_port: config.overlay_port,
-            peer_port: config.peer_port,
-            disabled: config.disabled_controllers.clone(),
+            cluster_cidr: config.ranges().cluster_cidr,
+            node_cidr_mask_size: config.options().node_cidr_mask_size,
+            load_balancer_pool: config.options().load_balancer_pool.clone(),
+            service_cidr: config.ranges().service_cidr,
+            overlay_port: config.options().overlay_port,
+            peer_port: config.options().peer_port,
+            disabled: config.options().disable_controllers.clone(),
         };
         let (client, informers) = (self.client(Identity::controller_manager()), self.informers.clone());
-        let ingress = crate::ingress::start(self, config, tasks);
+        let ingress = crate::ingress::start(self, config, tasks)?;
         let run = move |stop: CancellationToken| {
             let ingress = stop.clone().run_until_cancelled_owned(Arc::clone(&ingress).lead());
             let others = corten_controllers::run(client.clone(), informers.clone(), controllers.clone(), stop);
@@ -248,11 +216,12 @@ impl ControlPlane {
         let election = self.election(config, "kube-controller-manager");
         tasks.spawn("controllers", election.lead(tasks.cancelled(), Box::new(run)));
         self.report_health("controller-manager", tasks.cancelled());
+        Ok(())
     }
 
     fn start_scheduler(&self, config: &ControlPlaneConfig, tasks: &Tasks) -> anyhow::Result<()> {
         let scheduler = corten_scheduler::Config {
-            profiles: config.scheduler_profiles.clone(),
+            profiles: config.options().scheduler_profiles()?,
             ..corten_scheduler::Config::new(config.clock.clone(), config.random.clone())
         };
         let (decisions, metrics) = (scheduler.decisions.clone(), scheduler.metrics.clone());
@@ -266,7 +235,7 @@ impl ControlPlane {
     }
 
     fn election(&self, config: &ControlPlaneConfig, lease: &'static str) -> Election {
-        let (client, identity) = (self.client(Identity::controller_manager()), config.node_name.clone());
+        let (client, identity) = (self.client(Identity::controller_manager()), config.node().name.clone());
         let (informers, clock) = (self.informers.clone(), config.clock.clone());
         Election { client, informers, lease, identity, clock, role: self.store.role() }
     }
@@ -275,10 +244,10 @@ impl ControlPlane {
         let listener = std::net::TcpListener::bind(address)
             .and_then(|listener| listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)))
             .with_context(|| format!("cannot listen on --etcd-listen {address}"))?;
-        let ip = if address.ip().is_unspecified() { config.address.into() } else { address.ip() };
+        let ip = if address.ip().is_unspecified() { config.node().ip.into() } else { address.ip() };
         let client_url = format!("https://{}", SocketAddr::new(ip, address.port()));
         let (member, tls) =
-            (LocalMember { name: config.node_name.clone(), client_url }, self.pki.administrators_tls(&[b"h2"])?);
+            (LocalMember { name: config.node().name.clone(), client_url }, self.pki.administrators_tls(&[b"h2"])?);
         tasks.spawn("etcd", corten_etcd::serve(self.store.clone(), listener, tls, member, tasks.cancelled()));
         Ok(())
     }
@@ -310,11 +279,11 @@ fn server_config(
         store: store.clone(),
         clock: config.clock.clone(),
         random: config.random.clone(),
-        service_range: (config.service_cidr.network(), config.service_cidr.prefix_len()),
+        service_range: (config.ranges().service_cidr.network(), config.ranges().service_cidr.prefix_len()),
         second_service_range: None,
-        dns_address: Some(config.dns_address),
-        node_address: IpAddr::V4(config.address),
-        port: config.port,
+        dns_address: Some(config.ranges().dns_address()),
+        node_address: IpAddr::V4(config.node().ip),
+        port: config.node().api_port,
         pki: Arc::clone(pki),
         dialer: Arc::new(Dialer::new(pki.kubelet_client_tls()?)),
     })
@@ -322,12 +291,12 @@ fn server_config(
 
 async fn open_pki(config: &ControlPlaneConfig) -> anyhow::Result<Arc<Pki>> {
     let options = PkiOptions {
-        node_name: config.node_name.clone(),
-        addresses: vec![IpAddr::V4(config.address)],
-        service_address: IpAddr::V4(config.api_service_address),
-        names: config.tls_sans.clone(),
+        node_name: config.node().name.clone(),
+        addresses: vec![IpAddr::V4(config.node().ip)],
+        service_address: IpAddr::V4(config.ranges().api_address()),
+        names: config.options().tls_san.clone(),
     };
-    let (dir, now) = (config.pki_dir.clone(), config.clock.now());
+    let (dir, now) = (config.paths().pki_dir(), config.clock.now());
     let opened = blocking(move || Pki::open(&dir, &options, now)).await.context("the task panicked")?;
     Ok(Arc::new(opened.context("cannot open the cluster's PKI")?))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use corten_store::Store;
+use corten_store::{EtcdOptions, Location, Store, cluster_version};
 
 use crate::ControlPlaneConfig;
 
@@ -20,10 +20,11 @@ pub const SECRETS_PREFIX: &str = "/registry/secrets/";
 pub const CLUSTER_ID_FILE: &str = "cluster-id";
 
 pub(crate) async fn open(config: &ControlPlaneConfig) -> anyhow::Result<Store> {
-    let (location, clock) = (config.store.clone(), config.clock.clone());
+    let (location, clock) = (location(config)?, config.clock.clone());
     let options = corten_store::Options { location, history: HISTORY_RETENTION, history_bytes: HISTORY_BYTES, clock };
     let store = Store::open(options).await.context("cannot open the store")?;
-    let path = config.pki_dir.join(CLUSTER_ID_FILE);
+    cluster_version::check(&store.snapshot())?;
+    let path = config.paths().pki_dir().join(CLUSTER_ID_FILE);
     if let (Ok(expected), Some(found)) = (std::fs::read_to_string(&path), cluster_id(&store)) {
         ensure!(
             expected.trim() == found,
@@ -36,9 +37,18 @@ pub(crate) async fn open(config: &ControlPlaneConfig) -> anyhow::Result<Store> {
     Ok(store)
 }
 
+fn location(config: &ControlPlaneConfig) -> anyhow::Result<Location> {
+    let (options, directory) = (config.options(), config.live.started().settings.store_directory());
+    if !options.uses_external_etcd() {
+        return Ok(Location::Disk(directory));
+    }
+    let (endpoints, encrypted_prefix) = (options.datastore_endpoint.clone(), SECRETS_PREFIX.into());
+    Ok(Location::Etcd(EtcdOptions { endpoints, tls: options.datastore_tls()?, directory, encrypted_prefix }))
+}
+
 /// Saves the cluster's ID once the store has one. A failure only postpones this to the next start.
 pub(crate) fn record_cluster_id(config: &ControlPlaneConfig, store: &Store) {
-    let path = config.pki_dir.join(CLUSTER_ID_FILE);
+    let path = config.paths().pki_dir().join(CLUSTER_ID_FILE);
     if let Some(id) = cluster_id(store).filter(|_| !path.exists())
         && let Err(error) = corten_base::write_atomic(&path, format!("{id}\n").as_bytes(), 0o600)
     {

@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_join::{CLUSTER_INFO, ClusterInfo, KnownEpoch, probe};
+use corten_admin_api::routes::CLUSTER_INFO;
+use corten_join::{ClusterInfo, KnownEpoch, probe};
 use corten_pki::Pki;
 use corten_store::{Peer, Role, Store};
 use futures::future::join_all;
@@ -31,10 +32,10 @@ impl Fence {
     pub(crate) async fn new(config: &ControlPlaneConfig, store: &Store, pki: &Pki) -> anyhow::Result<Self> {
         let fence = Self {
             store: store.clone(),
-            known: KnownEpoch::load(&config.pki_dir),
+            known: KnownEpoch::load(&config.paths().pki_dir()),
             tls: pki.node().api_tls()?,
-            node_name: config.node_name.clone(),
-            api_port: config.port,
+            node_name: config.node().name.clone(),
+            api_port: config.node().api_port,
         };
         fence.check(store.peers().await).await?;
         Ok(fence)

@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use corten_apiserver::{HistoryConfig, JournalConfig, PeerTransport, Server};
 use corten_pki::Pki;
-use corten_store::Location;
 use http::header::{CONTENT_TYPE, HOST};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
@@ -19,21 +18,19 @@ use crate::dialer::Dialer;
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 pub(crate) async fn start(server: &Arc<Server>, config: &ControlPlaneConfig, pki: &Pki) -> anyhow::Result<()> {
-    let (dir, max_bytes) = (config.journal_dir.clone(), config.history_size);
-    let key_file = match &config.store {
-        Location::Disk(directory) => Some(directory.key_file.clone()),
-        Location::Etcd(etcd) => Some(etcd.directory.key_file.clone()),
-        Location::Memory => None,
-    };
+    let dir = config.paths().data_dir.join("journal");
+    let max_bytes = config.options().history_size;
+    let key_file = config.live.started().settings.store_directory().key_file;
     if max_bytes == 0
         && let Err(error) = tokio::fs::remove_dir_all(&dir).await
         && error.kind() != std::io::ErrorKind::NotFound
     {
         tracing::warn!(%error, "cannot delete {}", dir.display());
     }
-    let journal = key_file.filter(|_| max_bytes > 0).map(|key_file| JournalConfig { dir, key_file, max_bytes });
-    let transport = Arc::new(Transport { dialer: Dialer::new(pki.kubelet_client_tls()?), port: config.port });
-    server.start_history(HistoryConfig { journal, node_name: config.node_name.clone(), transport }).await;
+    let journal = (max_bytes > 0).then_some(JournalConfig { dir, key_file, max_bytes });
+    let transport =
+        Arc::new(Transport { dialer: Dialer::new(pki.kubelet_client_tls()?), port: config.node().api_port });
+    server.start_history(HistoryConfig { journal, node_name: config.node().name.clone(), transport }).await;
     Ok(())
 }
 

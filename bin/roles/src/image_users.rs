@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use corten_admin_api::routes::IMAGE_USERS;
 use corten_api::status::Status;
 use corten_apiserver::Server;
 use corten_image::{ImageKeys, ImageUsers, image_keys_in};
@@ -14,7 +15,6 @@ use futures::FutureExt;
 use tokio::runtime::Handle;
 use url::form_urlencoded;
 
-const ROUTE: &str = "image-users";
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps a request within the limit on headers.
 const MAX_QUERY_BYTES: usize = 8 << 10;
@@ -31,7 +31,7 @@ pub async fn find(client: &kube::Client, images: &[ImageKeys]) -> io::Result<Ima
         while let Some(key) = keys.pop_if(|_| query.len() < MAX_QUERY_BYTES) {
             form_urlencoded::Serializer::new(&mut query).append_pair("key", key);
         }
-        let request = http::Request::get(format!("/corten/v1/{ROUTE}?{query}")).body(Vec::new());
+        let request = http::Request::get(format!("{IMAGE_USERS}?{query}")).body(Vec::new());
         let response = Box::pin(client.request_text(request.map_err(io::Error::other)?));
         let text = tokio::time::timeout(TIMEOUT, response).await?.map_err(io::Error::other)?;
         users.append(&mut serde_json::from_str(&text)?);
@@ -40,7 +40,7 @@ pub async fn find(client: &kube::Client, images: &[ImageKeys]) -> io::Result<Ima
 }
 
 pub(crate) fn serve(server: &Server, store: Store) {
-    server.add_route(ROUTE, move |request| {
+    server.add_route(IMAGE_USERS, move |request| {
         let store = store.clone();
         async move {
             let keys = form_urlencoded::parse(request.query.as_bytes()).map(|(_, key)| key.into_owned()).collect();

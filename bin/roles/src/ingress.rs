@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corten_admin_api::routes::INGRESS;
 use corten_api::status::Status;
 use corten_apiserver::{Body, RouteRequest};
 use corten_base::Tasks;
@@ -12,14 +13,18 @@ use http_body_util::{BodyExt, StreamBody};
 
 use crate::{ControlPlane, ControlPlaneConfig};
 
-pub(crate) fn start(plane: &ControlPlane, config: &ControlPlaneConfig, tasks: &Tasks) -> Arc<Controller> {
+pub(crate) fn start(
+    plane: &ControlPlane,
+    config: &ControlPlaneConfig,
+    tasks: &Tasks,
+) -> anyhow::Result<Arc<Controller>> {
     let settings = Config {
-        acme: config.acme.clone(),
-        trusted_proxies: config.trusted_proxies.clone(),
-        has_address_pool: !config.load_balancer_pool.is_empty(),
-        reserved_ports: [config.port, config.peer_port]
+        acme: config.options().acme()?,
+        trusted_proxies: config.options().ingress_trusted_proxies.clone(),
+        has_address_pool: !config.options().load_balancer_pool.is_empty(),
+        reserved_ports: [config.node().api_port, config.options().peer_port]
             .into_iter()
-            .chain(config.etcd_listen.map(|it| it.port()))
+            .chain(config.options().etcd_listen.map(|it| it.port()))
             .collect(),
         cluster_secret: plane.pki().service_account_key().to_owned(),
     };
@@ -29,7 +34,7 @@ pub(crate) fn start(plane: &ControlPlane, config: &ControlPlaneConfig, tasks: &T
         tasks.cancelled().run_until_cancelled_owned(Arc::clone(&controller).run()).map(drop),
     );
     let (weak, own_node, role, stop) =
-        (Arc::downgrade(&controller), config.node_name.clone(), plane.role(), tasks.cancelled());
+        (Arc::downgrade(&controller), config.node().name.clone(), plane.role(), tasks.cancelled());
     let serve = move |request: RouteRequest| {
         let (node, mut role) = (requesting_node(&request)?, role.clone());
         let feed = weak.upgrade().ok_or_else(Status::no_such_path)?.feed(node.to_owned(), node == own_node);
@@ -38,12 +43,12 @@ pub(crate) fn start(plane: &ControlPlane, config: &ControlPlaneConfig, tasks: &T
         let feed = feed.take_until(stop.clone().run_until_cancelled_owned(disconnected));
         Ok(http::Response::<Body>::new(StreamBody::new(feed.map(http_body::Frame::data).map(Ok)).boxed_unsync()))
     };
-    plane.server().add_route("ingress", move |request| std::future::ready(serve(request)).boxed());
-    controller
+    plane.server().add_route(INGRESS, move |request| std::future::ready(serve(request)).boxed());
+    Ok(controller)
 }
 
 fn requesting_node(request: &RouteRequest) -> Result<&str, Status> {
-    if format!("/corten/v1/ingress/{}", request.path.join("/")) != corten_routes::FEED_PATH {
+    if format!("{INGRESS}/{}", request.path.join("/")) != corten_routes::FEED_PATH {
         return Err(Status::no_such_path());
     }
     if request.method != http::Method::GET {

@@ -4,6 +4,7 @@
 //! plane only through its [`NodeConnection`].
 
 mod backup;
+mod config;
 mod control_plane;
 mod dashboard;
 mod datastore;
@@ -17,14 +18,15 @@ mod ingress;
 pub mod members;
 mod node;
 mod registry;
-pub mod repositories;
+mod repositories;
 mod scheduling;
 pub mod sockets;
 mod why;
 
-pub use backup::BackupConfig;
+pub use config::LiveConfig;
+pub use config::worker::follow as follow_cluster_options;
 pub use control_plane::{ClusterFiles, ControlPlane, ControlPlaneConfig, FilesFor};
 pub use datastore::{CLUSTER_ID_FILE, SECRETS_PREFIX};
-pub use node::resolver::{HOST_RESOLV_CONF, dns_process};
+pub use node::resolver::dns_process;
 pub use node::servers::api_servers;
-pub use node::{BuiltinRuntime, DockerConfig, Node, NodeConfig, NodeConnection, OpeningNode, RuntimeConfig};
+pub use node::{Node, NodeConfig, NodeConnection, OpeningNode};

@@ -1,29 +1,28 @@
 //! The servers of a cluster: starts replication, and serves the routes that add, list and remove servers.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::sync::{Arc, Weak};
 
 use anyhow::Context;
+use corten_admin_api::Route;
+use corten_admin_api::members::MemberInfo;
+use corten_admin_api::routes::{JOIN_SERVER, MEMBERS, ROTATE_KEY};
 use corten_api::api::core::v1::Node;
 use corten_api::status::Status;
 use corten_apiserver::{Identity, RouteRequest, Server};
 use corten_client::Api;
-use corten_join::JOIN_SERVER;
 use corten_pki::Pki;
-use corten_store::{Invitation, Location, Member, Peer, PeerConfig, Store, StoreError};
+use corten_store::{Invitation, Member, Peer, PeerConfig, Store, StoreError, cluster_version};
 use futures::FutureExt;
 use http::Method;
 use kube::api::DeleteParams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{ClusterFiles, ControlPlaneConfig, FilesFor};
+use crate::control_plane::with_cluster_options;
+use crate::{ClusterFiles, ControlPlaneConfig, FilesFor, LiveConfig};
 
-/// Name of the route under `/corten/v1/` that lists the [`MemberInfo`]s. DELETE on a member's name removes it.
-pub const MEMBERS: &str = "members";
-/// Name of the route under `/corten/v1/` that rotates the encryption key on POST.
-const ROTATE_KEY: &str = "rotate-key";
 /// Only servers have this name in a certificate of the cluster's CA.
 const SERVER_NAME: &str = "kubernetes";
 
@@ -37,6 +36,9 @@ pub struct JoinRequest {
     /// replaces its former member.
     #[serde(default)]
     pub former_addresses: Vec<IpAddr>,
+    /// The highest cluster version that it supports. Earlier releases omit it.
+    #[serde(default)]
+    pub version: Option<u32>,
 }
 
 /// The response to a [`JoinRequest`].
@@ -48,53 +50,21 @@ pub struct JoinResponse {
     pub invitation: Option<Invitation>,
 }
 
-/// A member of the built-in store.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct MemberInfo {
-    /// Name of its node.
-    pub name: String,
-    /// Its ID, hexadecimal.
-    pub id: String,
-    /// Its peer address.
-    pub address: SocketAddr,
-    /// `leader`, `follower`, `learner` or `unreachable`.
-    pub role: String,
-    /// Its revision, if it is reachable.
-    pub revision: Option<u64>,
-    /// Its version of Corten, if it is reachable.
-    pub version: Option<String>,
-    /// Its problem, if any.
-    pub error: Option<String>,
-}
-
-impl MemberInfo {
-    /// Formats a member's ID as in [`Self::id`].
-    #[must_use]
-    pub fn format_id(id: u64) -> String {
-        format!("{id:016x}")
-    }
-}
-
-impl From<Member> for MemberInfo {
-    fn from(Member { id, peer, is_voter, status }: Member) -> Self {
-        let (role, error) = match &status {
-            Err(why) => ("unreachable", Some(why.as_str())),
-            Ok(status) => (
-                match () {
-                    () if status.leader == Some(id) => "leader",
-                    () if is_voter => "follower",
-                    () => "learner",
-                },
-                status
-                    .is_disk_full
-                    .then_some("its disk is full")
-                    .or(status.leader.is_none().then_some("it has no leader")),
-            ),
-        };
-        let (role, error, status) = (role.to_owned(), error.map(str::to_owned), status.ok());
-        let (revision, version) = status.map(|status| (status.revision, status.version)).unzip();
-        Self { name: peer.name, id: Self::format_id(id), address: peer.address, role, revision, version, error }
-    }
+fn describe(Member { id, peer, is_voter, status }: Member) -> MemberInfo {
+    let (role, error) = match &status {
+        Err(why) => ("unreachable", Some(why.as_str())),
+        Ok(status) => (
+            match () {
+                () if status.leader == Some(id) => "leader",
+                () if is_voter => "follower",
+                () => "learner",
+            },
+            status.is_disk_full.then_some("its disk is full").or(status.leader.is_none().then_some("it has no leader")),
+        ),
+    };
+    let (role, error, status) = (role.to_owned(), error.map(str::to_owned), status.ok());
+    let (revision, version) = status.map(|status| (status.revision, status.version)).unzip();
+    MemberInfo { name: peer.name, id: MemberInfo::format_id(id), address: peer.address, role, revision, version, error }
 }
 
 /// Binds the peer port.
@@ -113,6 +83,7 @@ pub(crate) struct Members {
     /// This server; `None` with an external etcd.
     peer: Option<Peer>,
     read_files: Arc<dyn Fn(FilesFor) -> anyhow::Result<ClusterFiles> + Send + Sync>,
+    live: LiveConfig,
     /// Held while replication starts.
     starting: tokio::sync::Mutex<()>,
 }
@@ -120,12 +91,14 @@ pub(crate) struct Members {
 impl Members {
     /// Starts replication if the store has other members.
     pub(crate) async fn start(config: &ControlPlaneConfig, store: &Store, pki: &Arc<Pki>) -> anyhow::Result<Arc<Self>> {
-        let peer = Peer { name: config.node_name.clone(), address: (config.address, config.peer_port).into() };
+        let peer =
+            Peer { name: config.node().name.clone(), address: (config.node().ip, config.options().peer_port).into() };
         let members = Self {
             store: store.clone(),
             pki: Arc::clone(pki),
-            peer: matches!(config.store, Location::Disk(_)).then_some(peer),
+            peer: (!config.options().uses_external_etcd()).then_some(peer),
             read_files: Arc::clone(&config.read_files),
+            live: config.live.clone(),
             starting: tokio::sync::Mutex::default(),
         };
         if store.is_shared() {
@@ -149,7 +122,7 @@ impl Members {
         }
     }
 
-    async fn handle(&self, route: &str, request: &RouteRequest, server: &Arc<Server>) -> Result<Value, Status> {
+    async fn handle(&self, route: Route, request: &RouteRequest, server: &Arc<Server>) -> Result<Value, Status> {
         let nodes = &Api::all(kube::Client::new(server.service(Identity::admin()), "default"));
         match (route, &request.method, request.path.as_slice()) {
             (JOIN_SERVER, &Method::POST, []) => {
@@ -162,9 +135,7 @@ impl Members {
                 );
                 Ok(json!(response))
             }
-            (MEMBERS, &Method::GET, []) => {
-                Ok(json!(self.list().await?.into_iter().map(MemberInfo::from).collect::<Vec<_>>()))
-            }
+            (MEMBERS, &Method::GET, []) => Ok(json!(self.list().await?.into_iter().map(describe).collect::<Vec<_>>())),
             (MEMBERS, &Method::DELETE, [name]) => self.remove(name, nodes).await.map(|()| json!({})),
             (ROTATE_KEY, &Method::POST, []) => {
                 // Also after a failure, which may have come after the old key was discarded.
@@ -187,7 +158,13 @@ impl Members {
     }
 
     async fn invite(&self, join: &JoinRequest, nodes: &Api<Node>) -> Result<JoinResponse, Status> {
-        let JoinRequest { node_name: name, former_addresses } = join;
+        let JoinRequest { node_name: name, former_addresses, version } = join;
+        let required = cluster_version::of(&self.store.snapshot());
+        if version.unwrap_or(cluster_version::FIRST) < required {
+            return Err(refused(&format!(
+                "the cluster has version {required}: install the servers' release on {name}"
+            )));
+        }
         let members = if self.peer.is_some() { self.list().await? } else { Vec::new() };
         let namesake = members.iter().find(|member| member.peer.name == *name);
         if namesake.is_some_and(|member| member.status.is_ok() || !former_addresses.contains(&member.peer.address.ip()))
@@ -214,7 +191,8 @@ impl Members {
         }
         let prepare = async {
             let text = |(name, bytes): (String, bytes::Bytes)| Ok((name, String::from_utf8(bytes.into())?));
-            let files = (self.read_files)(FilesFor::Server)?.into_iter().map(text).collect::<anyhow::Result<_>>()?;
+            let files = with_cluster_options((self.read_files)(FilesFor::Server)?, &self.live);
+            let files = files.into_iter().map(text).collect::<anyhow::Result<_>>()?;
             anyhow::Ok(JoinResponse { files, invitation: self.replicate().await? })
         };
         prepare.await.map_err(|error| refused(&format!("{error:#}")))

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corten_admin_api::routes;
 use corten_apiserver::{Body, Caller, Extension, Incoming, Server};
 use corten_base::Tasks;
 use corten_registry::{Limits, Registry, User, Verb};
@@ -12,8 +13,6 @@ use serde::{Deserialize, Serialize};
 use crate::image_users::{self, StoredWorkloads};
 use crate::{ControlPlaneConfig, disk_reserve, repositories};
 
-/// Name of the document under `/corten/v1/` that holds the [`RegistryNames`].
-pub(crate) const NAMES_DOCUMENT: &str = "registry";
 /// The resource that RBAC rules name. The API does not serve it.
 const GROUP: &str = "registry.corten.dev";
 const RESOURCE: &str = "repositories";
@@ -32,30 +31,32 @@ pub(crate) fn start(
     config: &ControlPlaneConfig,
     hosts: Vec<String>,
     tasks: &Tasks,
-) {
-    let (port, weak) = (config.port, Arc::downgrade(server));
+) -> anyhow::Result<()> {
+    let (port, weak) = (config.node().api_port, Arc::downgrade(server));
     let with_port = move |host: String| match host.contains(':') {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),
     };
-    server.add_document(NAMES_DOCUMENT, move |path| {
+    server.add_document(routes::REGISTRY, move |path| {
         let others = weak.upgrade()?.servers().into_iter().map(|address| address.to_string());
         let names = hosts.iter().cloned().chain(others.filter(|other| !hosts.contains(other))).map(with_port);
         path.is_empty().then(|| serde_json::json!(RegistryNames { names: names.collect() }))
     });
-    let reserve = disk_reserve::for_pushes(config.eviction.clone());
-    let limits = Limits { reserve, retention: config.registry_retention, ..Limits::default() };
+    let reserve = disk_reserve::for_pushes(config.options().node_settings()?.eviction);
+    let retention = Some(config.options().registry_retention).filter(|time| !time.is_zero());
+    let limits = Limits { reserve, retention, ..Limits::default() };
     let workloads = Arc::new(StoredWorkloads(store.clone()));
     let registry = Arc::new(Registry::start(
-        config.images_dir.clone(),
+        config.paths().images_dir(),
         limits,
         workloads,
         config.random.clone(),
         tasks.cancelled(),
     ));
     image_users::serve(server, store.clone());
-    repositories::serve(server, Arc::clone(&registry), config.node_name.clone());
+    repositories::serve(server, Arc::clone(&registry), config.node().name.clone());
     server.add_extension("/v2", Arc::new(RegistryExtension(registry)));
+    Ok(())
 }
 
 struct RegistryExtension(Arc<Registry>);

@@ -2,23 +2,20 @@
 
 use std::sync::Arc;
 
+use corten_admin_api::routes::REPOSITORIES;
 use corten_agent::settings::parse_duration;
 use corten_api::status::Status;
 use corten_apiserver::{RouteRequest, Server};
 use corten_registry::{Prune, Registry};
-pub use corten_registry::{Pruned, RepositoryUsage, Usage, stored_bytes};
 use futures::FutureExt;
 use http::Method;
 use serde_json::{Value, json};
 
 use crate::registry::ClusterUser;
 
-/// Name of the route under `/corten/v1/`.
-pub const ROUTE: &str = "repositories";
-
 pub(crate) fn serve(server: &Arc<Server>, registry: Arc<Registry>, server_name: String) {
     let weak = Arc::downgrade(server);
-    server.add_route(ROUTE, move |request| {
+    server.add_route(REPOSITORIES, move |request| {
         let user = weak.upgrade().map(|server| ClusterUser(server.caller(request.user.clone())));
         let registry = Arc::clone(&registry);
         let server_name = server_name.clone();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
+use corten_admin_api::routes::SCHEDULING;
 use corten_api::api::coordination::v1::Lease;
 use corten_api::api::core::v1::Node;
 use corten_api::status::Status;
@@ -22,7 +23,6 @@ use crate::dialer::{self, Dialer};
 use crate::{ControlPlane, ControlPlaneConfig, election};
 
 pub(crate) const LEASE: &str = "kube-scheduler";
-const ROUTE: &str = "scheduling";
 /// The first path segment of a forwarded request, which is never forwarded again.
 const LOCAL: &str = "local";
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -39,9 +39,10 @@ struct Decisions {
 
 pub(crate) fn serve(plane: &ControlPlane, config: &ControlPlaneConfig, local: Source) -> anyhow::Result<()> {
     let dialer = Dialer::new(plane.pki().kubelet_client_tls()?);
-    let decisions = Arc::new(Decisions { local, node_name: config.node_name.clone(), port: config.port, dialer });
+    let decisions =
+        Arc::new(Decisions { local, node_name: config.node().name.clone(), port: config.node().api_port, dialer });
     let server = Arc::downgrade(plane.server());
-    plane.server().add_route(ROUTE, move |request| {
+    plane.server().add_route(SCHEDULING, move |request| {
         let (decisions, server) = (Arc::clone(&decisions), server.upgrade());
         async move { decisions.get(&server.ok_or_else(Status::no_such_path)?, &request).await }.boxed()
     });
@@ -81,7 +82,7 @@ impl Decisions {
         let stream = TokioIo::new(self.dialer.connect(address).await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let request = http::Request::get(format!("/corten/v1/{ROUTE}/{LOCAL}/{}", path.join("/")));
+        let request = http::Request::get(format!("{SCHEDULING}/{LOCAL}/{}", path.join("/")));
         let request = request.header(http::header::HOST, address.to_string()).body(Empty::<Bytes>::new())?;
         let response = sender.send_request(request).await?;
         match response.status() {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_admin_api::routes::WHY;
 use corten_api::status::Status;
 use corten_apiserver::{Body, RouteRequest, Server};
 use corten_base::Clock;
@@ -18,7 +19,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn serve(server: &Arc<Server>, clock: &Clock) {
     let (weak, clock, permits) = (Arc::downgrade(server), clock.clone(), Arc::new(Semaphore::new(MAX_CONCURRENT)));
-    server.add_route("why", move |request| {
+    server.add_route(WHY, move |request| {
         let (server, clock, permits) = (weak.upgrade(), clock.clone(), Arc::clone(&permits));
         async move { get(&server.ok_or_else(Status::no_such_path)?, &clock, &permits, request).await }.boxed()
     });

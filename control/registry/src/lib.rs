@@ -32,9 +32,9 @@ use bytes::Bytes;
 use corten_image::DiskReserve;
 use http_body_util::combinators::UnsyncBoxBody;
 
-pub use prune::{Prune, Pruned};
+pub use prune::Prune;
 pub use server::Registry;
-pub use usage::{RepositoryUsage, Usage, stored_bytes};
+pub use usage::stored_bytes;
 
 /// A request body.
 pub type Incoming = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use corten_admin_api::repositories::Pruned;
 use corten_base::Clock;
-use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
 use crate::graph::{Digests, Graph};
@@ -27,22 +27,6 @@ pub struct Prune {
     pub older_than: Duration,
     /// Only reports.
     pub dry_run: bool,
-}
-
-/// The result for one repository.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Pruned {
-    /// Its name.
-    pub repository: String,
-    /// Digests of the removed manifests.
-    pub manifests: Vec<String>,
-    /// Size of the removed blobs. Those that another repository or an image of the node has stay on the disk.
-    pub bytes: u64,
-    /// Number of manifests that only workloads kept.
-    pub in_use: usize,
-    /// Why it could not be pruned.
-    pub error: Option<String>,
 }
 
 /// How long manifests without a tag are kept.

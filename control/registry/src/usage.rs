@@ -4,38 +4,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use corten_admin_api::repositories::{RepositoryUsage, Usage};
 use corten_base::try_blocking;
 use corten_image::ImageStore;
-use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
 use crate::repository::{LEASE_PREFIX, Repository};
 use crate::{Registry, User, Verb};
-
-/// The repositories that a user may list, and their disk.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Usage {
-    /// Sorted by name.
-    pub repositories: Vec<RepositoryUsage>,
-    /// Free space on the disk.
-    pub free_bytes: u64,
-    /// The free space below which pushes are refused.
-    pub reserved_bytes: u64,
-}
-
-/// The content of one repository.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct RepositoryUsage {
-    /// Its name.
-    pub name: String,
-    /// Number of tags.
-    pub tags: usize,
-    /// Number of manifests and indexes.
-    pub manifests: usize,
-    /// Size of its blobs, including those that it shares.
-    pub bytes: u64,
-}
 
 impl Registry {
     /// Measures the repositories that the user may list.

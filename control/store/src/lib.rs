@@ -23,6 +23,7 @@ mod snapshot;
 mod topics;
 
 mod barrier;
+pub mod cluster_version;
 mod history;
 mod keyring;
 pub mod script;

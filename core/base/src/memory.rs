@@ -6,11 +6,24 @@ use std::path::{Path, PathBuf};
 /// Returns the machine's memory in bytes, or the limit of the process's cgroup if that is lower.
 #[must_use]
 pub fn memory_limit() -> usize {
-    let info = rustix::system::sysinfo();
-    let machine = (u128::from(info.totalram) * u128::from(info.mem_unit)).try_into().unwrap_or(usize::MAX);
     let files = limit_files(&fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
     // A cgroup without a limit has `max`, or no file.
-    files.iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).fold(machine, usize::min)
+    files
+        .iter()
+        .filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok())
+        .fold(machine_memory(), usize::min)
+}
+
+#[cfg(target_os = "linux")]
+fn machine_memory() -> usize {
+    let info = rustix::system::sysinfo();
+    (u128::from(info.totalram) * u128::from(info.mem_unit)).try_into().unwrap_or(usize::MAX)
+}
+
+/// Only clients run on other systems.
+#[cfg(not(target_os = "linux"))]
+fn machine_memory() -> usize {
+    usize::MAX
 }
 
 /// Returns the limit files of the cgroups in `/proc/self/cgroup`, and those of their ancestors.

@@ -1,11 +1,40 @@
-//! Docker-style commands, as clients of the Docker socket.
+//! The commands that are clients: of the API server, with a kubeconfig or through the control socket, and of the Docker
+//! socket.
 //!
-//! Architecture invariant: the commands only send requests and print responses. The daemon validates all options.
+//! Architecture invariant: the commands only send requests and print responses, and the server validates all options.
+//! Nothing here depends on the crates that run a node or a server; [`Machine`] finds the cluster on this machine.
+
+/// Prints a line to standard output. Write errors, such as a pipe closed by `head`, are ignored.
+#[macro_export]
+macro_rules! say {
+    ($($text:tt)*) => {{
+        let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", format_args!($($text)*)));
+    }};
+}
 
 pub mod build;
 mod client;
+mod commands;
+mod config;
+pub mod connection;
 pub mod containers;
+pub mod control;
 pub mod credentials;
+mod dashboard;
+mod docker;
+mod explain_scheduling;
+mod history;
+mod machine;
+pub mod member;
+mod output;
+mod registry;
+mod search_logs;
+pub mod status;
+mod token;
+mod why;
 
 pub use build::build;
 pub use client::{ApiError, Client, Request, Response};
+pub use commands::Command;
+pub use machine::{ClusterDirs, DataDir, LocalServer, Machine};
+pub use output::{Output, format_size, printable};

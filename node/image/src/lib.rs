@@ -98,7 +98,7 @@ pub use pull::PullOptions;
 pub use push::{LayerState, PushOptions};
 pub use reference::ImageRef;
 pub use references::Origin;
-pub use registry::{ClusterRegistry, Login, Refusal, Registries, system_ca_certificates};
+pub use registry::{ClusterRegistry, Login, Refusal, Registries};
 pub use remote::RemoteManifest;
 pub use remove::{Removal, Removed, Remover};
 pub use reserve::{DiskReserve, DiskSpace};

@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use corten_admin_api::Route;
+use corten_admin_api::routes::{CLUSTER_CONFIG, CLUSTER_INFO, JOIN_SERVER};
 use corten_base::Clock;
 use corten_pki::{ClusterCa, NodePki, NodeUsage};
 use http::StatusCode;
@@ -10,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::connection::{Connection, RESPONSE_TIMEOUT};
-use crate::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, Error, JOIN_SERVER, JoinToken, ServerUrl, compatibility, csr};
+use crate::{ClusterInfo, Error, JoinToken, ServerUrl, compatibility, csr};
 
 /// A connection to a verified server, authenticated by a join token. Nothing that it does adds a node.
 pub struct Bootstrap {
@@ -62,8 +64,8 @@ impl Bootstrap {
         self.document(CLUSTER_CONFIG).await
     }
 
-    async fn document<T: DeserializeOwned>(&self, name: &str) -> Result<T, Error> {
-        self.connection.document(name).await?.map_err(|status| {
+    async fn document<T: DeserializeOwned>(&self, route: Route) -> Result<T, Error> {
+        self.connection.document(route).await?.map_err(|status| {
             let why = match status {
                 StatusCode::UNAUTHORIZED => "it is wrong, has expired or was deleted".to_owned(),
                 StatusCode::FORBIDDEN => "it may not add nodes".to_owned(),
@@ -83,8 +85,7 @@ impl Bootstrap {
         let invalid =
             |error: &dyn std::error::Error| Error::new("RequestFailed", error.to_string(), "see the server's log");
         let body = serde_json::to_vec(request).map_err(|error| invalid(&error))?;
-        let request =
-            http::Request::post(format!("/corten/v1/{JOIN_SERVER}")).body(body).map_err(|error| invalid(&error))?;
+        let request = http::Request::post(JOIN_SERVER.path()).body(body).map_err(|error| invalid(&error))?;
         let client = self.connection.client(str::to_owned);
         let response = tokio::time::timeout(RESPONSE_TIMEOUT * 2, client.request_text(request)).await;
         match response.map_err(|error| invalid(&error))? {

@@ -5,6 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_admin_api::Route;
+use corten_admin_api::routes::CLUSTER_INFO;
 use corten_base::{Clock, Timestamp, chain};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -21,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::{CLUSTER_INFO, ClusterInfo, Error, KnownEpoch, ServerUrl, compatibility};
+use crate::{ClusterInfo, Error, KnownEpoch, ServerUrl, compatibility};
 
 /// The name that is verified. Only the API server has it in a certificate of the cluster's CA, so any address or
 /// name that leads to the server works.
@@ -43,8 +45,6 @@ const MAX_DOCUMENT_BYTES: usize = 64 << 10;
 /// The state of the connection, from the latest attempt or response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
-    /// Number of connections opened so far.
-    pub(crate) connections: u64,
     pub(crate) unreachable: Option<Error>,
     pub(crate) unauthorized: bool,
     pub(crate) clock_skew: Option<Error>,
@@ -108,10 +108,10 @@ impl Connection {
         kube::Client::new(service, "default")
     }
 
-    /// Downloads `/corten/v1/NAME`. The inner error is the status of a response without that document.
-    pub(crate) async fn document<T: DeserializeOwned>(&self, name: &str) -> Result<Result<T, StatusCode>, Error> {
+    /// Downloads the document of a route. The inner error is the status of a response without that document.
+    pub(crate) async fn document<T: DeserializeOwned>(&self, route: Route) -> Result<Result<T, StatusCode>, Error> {
         let download = async {
-            let response = self.send(&format!("/corten/v1/{name}"), Request::new(Body::empty())).await?;
+            let response = self.send(route.path(), Request::new(Body::empty())).await?;
             Ok(read_document(response).await)
         };
         let limit = CONNECT_TIMEOUT + RESPONSE_TIMEOUT * 2;
@@ -158,7 +158,7 @@ impl Connection {
         let date = date.and_then(|date| Timestamp::try_from(date).ok());
         let clock_skew = date.and_then(|date| compatibility::check_clock(self.clock.now(), date).err());
         let unauthorized = response.status() == StatusCode::UNAUTHORIZED;
-        self.update(|health| Health { unreachable: None, unauthorized, clock_skew, ..health });
+        self.update(|_| Health { unreachable: None, unauthorized, clock_skew });
     }
 
     fn update(&self, change: impl FnOnce(Health) -> Health) {
@@ -180,7 +180,7 @@ impl Connection {
         match self.connect_any(pool.unavailable.as_ref()).await {
             Ok(sender) => {
                 pool.open.push(sender.clone());
-                self.update(|health| Health { connections: health.connections + 1, unreachable: None, ..health });
+                self.update(|health| Health { unreachable: None, ..health });
                 Ok(sender)
             }
             Err(error) => {
@@ -225,7 +225,7 @@ impl Connection {
     async fn check_epoch(&self, url: &ServerUrl, mut requests: SendRequest<Body>) -> Result<SendRequest<Body>, Error> {
         let Some(known) = self.epoch.get() else { return Ok(requests) };
         let download = async {
-            let request = Request::get(format!("{url}/corten/v1/{CLUSTER_INFO}")).body(Body::empty())?;
+            let request = Request::get(format!("{url}{CLUSTER_INFO}")).body(Body::empty())?;
             Ok::<_, tower::BoxError>(read_document(requests.send_request(request).await?).await)
         };
         let response =

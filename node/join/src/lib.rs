@@ -23,17 +23,10 @@ pub use token::JoinToken;
 pub use url::ServerUrl;
 pub use worker::Worker;
 
-/// Name of the public document under `/corten/v1/` that holds the [`ClusterInfo`].
-pub const CLUSTER_INFO: &str = "cluster-info";
-/// Name of the document under `/corten/v1/` that holds the settings which all nodes share.
-pub const CLUSTER_CONFIG: &str = "cluster-config";
-
-/// Name of the route under `/corten/v1/` that gives a new server the cluster's keys.
-pub const JOIN_SERVER: &str = "join-server";
 /// The group of the tokens that may add servers.
 pub const SERVER_JOIN_GROUP: &str = "system:bootstrappers:corten:servers";
 
-/// The information that a server gives to any client.
+/// The document of the route `cluster-info`, which any client may read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterInfo {

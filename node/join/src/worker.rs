@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_admin_api::routes::{CLUSTER_CONFIG, CLUSTER_INFO};
 use corten_api::api::core::v1::{Node, NodeAddress, NodeStatus};
 use corten_api::meta::ObjectMeta;
 use corten_base::{Backoff, Clock, Timestamp};
@@ -17,13 +18,12 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::connection::Connection;
-use crate::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, Error, KnownEpoch, ServerUrl, compatibility, csr};
+use crate::{ClusterInfo, Error, KnownEpoch, ServerUrl, compatibility, csr};
 
 /// Longest wait before the certificates are checked again, because the clock may be corrected.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// How far in the future a certificate may start because of ordinary clock skew.
 const MAX_POSTDATING: Duration = Duration::from_secs(120);
-const CONFIG_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// A node's access to a remote API server.
 pub struct Worker {
@@ -115,23 +115,6 @@ impl Worker {
         let version = compatibility::check_version(compatibility::VERSION, &info.version).err();
         self.faults.send_modify(|faults| faults.version = version);
         self.connection.document(CLUSTER_CONFIG).await?.map_err(failed)
-    }
-
-    /// Waits until the cluster's settings differ from `current`. They change only when the server restarts, so they
-    /// are read once for each new connection.
-    pub async fn cluster_config_changed<T: DeserializeOwned + PartialEq>(&self, current: &T) -> T {
-        let mut health = self.connection.health.subscribe();
-        loop {
-            let seen = health.borrow().connections;
-            match self.cluster_config().await {
-                Ok(config) if config != *current => return config,
-                Ok(_) => drop(health.wait_for(|health| health.connections != seen).await),
-                Err(error) => {
-                    tracing::debug!(%error, "cannot check the cluster's settings");
-                    tokio::time::sleep(CONFIG_RETRY_DELAY).await;
-                }
-            }
-        }
     }
 
     /// Renews each certificate after two thirds of its lifetime, and the serving certificate at once if it is for

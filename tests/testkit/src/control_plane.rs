@@ -119,7 +119,7 @@ impl ControlPlane {
     pub fn start_scheduler(&self, client: Client, informers: Informers, cancel: CancellationToken) -> JoinHandle<()> {
         let config = corten_scheduler::Config::new(self.clock.clone(), self.random.clone());
         let decisions = config.decisions.clone();
-        self.server().add_document("scheduling", move |path| decisions.get_json(path));
+        self.server().add_document(corten_admin_api::routes::SCHEDULING, move |path| decisions.get_json(path));
         tokio::spawn(corten_scheduler::run(client, informers, config, cancel))
     }
 }

@@ -9,6 +9,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-base", &[]),
     ("corten-typed", &[]),
     ("corten-api", &["corten-typed"]),
+    ("corten-admin-api", &["corten-api"]),
     ("corten-grpc", &[]),
     ("corten-http", &[]),
     ("corten-pki", &["corten-http"]),
@@ -32,6 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "corten-apiserver",
         &[
+            "corten-admin-api",
             "corten-api",
             "corten-cel",
             "corten-http",
@@ -64,13 +66,24 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corten-streams",
         ],
     ),
-    ("corten-join", &["corten-api", "corten-client", "corten-pki"]),
+    ("corten-join", &["corten-admin-api", "corten-api", "corten-client", "corten-pki"]),
     ("corten-cri", &["corten-agent", "corten-api", "corten-grpc"]),
     ("corten-hollow", &["corten-agent", "corten-api", "corten-client"]),
     ("corten-build", &["corten-http", "corten-image", "corten-runtime"]),
-    ("corten-registry", &["corten-image"]),
+    ("corten-registry", &["corten-admin-api", "corten-image"]),
     ("corten-docker", &["corten-build", "corten-image", "corten-network", "corten-runtime", "corten-streams"]),
-    ("corten-cli", &[]),
+    (
+        "corten-cli",
+        &[
+            "corten-admin-api",
+            "corten-api",
+            "corten-client",
+            "corten-join",
+            "corten-log-query",
+            "corten-pki",
+            "corten-why",
+        ],
+    ),
     ("corten-dashboard", &[]),
     ("corten-compose", &["corten-api", "corten-client"]),
     ("corten-why", &["corten-api", "corten-client"]),
@@ -78,7 +91,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 /// Crates that wire up or test the others, and may depend on any of them.
-const UNRESTRICTED: &[&str] = &["corten", "corten-roles", "corten-testkit", "corten-e2e", "corten-simulation"];
+const UNRESTRICTED: &[&str] =
+    &["corten", "corten-config", "corten-host", "corten-roles", "corten-testkit", "corten-e2e", "corten-simulation"];
 
 /// Returns the dependencies that the table does not allow. Dev and build dependencies are not checked.
 pub(super) fn violations(packages: &[Package]) -> Vec<String> {

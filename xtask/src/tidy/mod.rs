@@ -13,7 +13,15 @@ use crate::metadata::{packages, rust_files};
 use crate::run::step;
 
 /// The crates whose top-level modules are layered.
-const LAYERED_CRATES: &[&str] = &["corten-agent", "corten-apiserver", "corten-docker", "corten-image", "corten-store"];
+const LAYERED_CRATES: &[&str] = &[
+    "corten-agent",
+    "corten-apiserver",
+    "corten-config",
+    "corten-docker",
+    "corten-host",
+    "corten-image",
+    "corten-store",
+];
 
 /// Fails if a crate or module depends on one that it may not use.
 pub(crate) fn check() -> Result<()> {

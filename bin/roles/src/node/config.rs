@@ -1,108 +1,97 @@
 //! The inputs of the node role.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::Context;
 use corten_agent::settings::NodeSettings;
-use corten_agent::{Manifests, ShutdownGracePeriod};
+use corten_agent::{Manifests, ShutdownGracePeriod, log_root};
 use corten_base::{Clock, Random};
 use corten_client::Informers;
+use corten_config::network::{DOMAIN, split_cidr};
+use corten_config::options::ShutdownGrace;
+use corten_config::paths::Paths;
+use corten_config::{Configuration, Options, registries};
 use corten_image::Registries;
+use corten_network::Server;
 use corten_pki::NodePki;
 use corten_runtime::EngineConfig;
+use corten_store::Endpoint;
+
+use super::resolver::{HOST_RESOLV_CONF, dns_process};
+use crate::LiveConfig;
 
 /// Loads the registry configuration.
 pub(super) type LoadRegistries = dyn Fn() -> corten_image::Result<Registries> + Send + Sync;
 
 /// Configuration of a node.
 pub struct NodeConfig {
+    live: LiveConfig,
     /// The pod network. Also has the node's name and address, and the cluster's DNS settings.
-    pub network: corten_network::Config,
-    /// The container runtime.
-    pub runtime: RuntimeConfig,
-    /// Whether imported images are exchanged with other nodes.
-    pub share_images: bool,
-    /// Socket of the built-in CRI server, if enabled.
-    pub cri_socket: Option<PathBuf>,
-    /// Port of the kubelet API.
-    pub port: u16,
-    /// The agent's directory for persistent state.
-    pub agent_dir: PathBuf,
-    /// The agent's directory for runtime state.
-    pub agent_run_dir: PathBuf,
-    /// The ingress proxy's directory for persistent state.
-    pub ingress_dir: PathBuf,
-    /// Directory of the ingress proxy's control socket.
-    pub run_dir: PathBuf,
-    /// Directory of container logs, if they are not kept in `agent_dir`.
-    pub pod_logs_dir: Option<PathBuf>,
-    /// Directory of static pod manifests.
-    pub manifests_dir: PathBuf,
+    pub(super) network: corten_network::Config,
     /// Resource and eviction settings.
-    pub settings: NodeSettings,
-    /// Unsafe sysctls that pods may set.
-    pub unsafe_sysctls: Vec<String>,
-    /// Grace periods for graceful node shutdown.
-    pub shutdown: Vec<ShutdownGracePeriod>,
-    /// Source of time.
-    pub clock: Clock,
-    /// Source of randomness.
-    pub random: Random,
+    pub(super) settings: NodeSettings,
+    pub(super) clock: Clock,
+    pub(super) random: Random,
 }
 
 impl NodeConfig {
+    /// Derives it from the options with which the process started.
+    pub fn new(live: LiveConfig, clock: Clock, random: Random) -> anyhow::Result<Self> {
+        let (network, settings) = (network(live.started()), live.started().options.node_settings()?);
+        Ok(Self { live, network, settings, clock, random })
+    }
+
+    pub(super) fn options(&self) -> &Options {
+        &self.live.started().options
+    }
+
+    pub(super) fn paths(&self) -> &Paths {
+        self.live.started().paths()
+    }
+
     pub(super) fn manifests(&self) -> Manifests {
         let clock = self.clock.clone();
         let read = Arc::new(move |text: &[u8]| corten_apiserver::decode_static_pod(text, clock.now()));
-        Manifests { dir: self.manifests_dir.clone(), read }
+        Manifests { dir: self.paths().pod_manifest_path.clone(), read }
     }
-}
 
-/// The container runtime of a node.
-pub enum RuntimeConfig {
-    /// Corten's own runtime and image store.
-    Builtin(Box<BuiltinRuntime>),
-    /// An external CRI runtime, such as containerd.
-    External {
-        /// The connection to the runtime.
-        cri: Box<corten_cri::Config>,
-        /// Parent of the pods' cgroups.
-        cgroup_root: PathBuf,
-    },
-}
+    pub(super) fn shutdown(&self) -> Vec<ShutdownGracePeriod> {
+        let period = |grace: &ShutdownGrace| ShutdownGracePeriod {
+            priority: grace.priority,
+            time: Duration::from_secs(grace.seconds.into()),
+        };
+        self.options().shutdown_grace_period_by_pod_priority.iter().map(period).collect()
+    }
 
-/// Configuration of the built-in runtime.
-pub struct BuiltinRuntime {
-    /// The engine for the agent's pods.
-    pub engine: EngineConfig,
-    /// The engine for pods created through the CRI socket.
-    pub cri_engine: EngineConfig,
-    /// The Docker API.
-    pub docker: DockerConfig,
-    /// Directory of the image store.
-    pub images_dir: PathBuf,
-    /// Called before every pull, so that edits apply without a restart.
-    pub load_registries: Arc<LoadRegistries>,
-}
+    /// Returns an engine of the built-in runtime, with the limits of its logs.
+    pub(super) fn engine(&self, engine: fn(&Paths) -> EngineConfig) -> EngineConfig {
+        EngineConfig { logs: self.options().log_limits(), ..engine(self.paths()) }
+    }
 
-/// Configuration of the Docker API.
-pub struct DockerConfig {
-    /// Path of its socket.
-    pub socket: PathBuf,
-    /// Path of a second socket.
-    pub public_socket: Option<PathBuf>,
-    /// Name or ID of the group that may use `public_socket`.
-    pub group: Option<String>,
-    /// Directory for its persistent state.
-    pub data_dir: PathBuf,
-    /// Directory for the mounts of volumes that are file systems of their own.
-    pub mount_dir: PathBuf,
-    /// The engine for its containers.
-    pub engine: EngineConfig,
-    /// The engine for build steps.
-    pub build_engine: EngineConfig,
-    /// Size limit of the build cache, unless it is the default.
-    pub build_cache_size: Option<u64>,
+    /// Returns the function that is called before every pull, so that changes apply without a restart.
+    pub(super) fn load_registries(&self) -> Arc<LoadRegistries> {
+        let live = self.live.clone();
+        Arc::new(move || registries::load(&live.current()))
+    }
+
+    /// Returns the connection to an external runtime, if one is used.
+    pub(super) fn external_runtime(&self) -> anyhow::Result<Option<corten_cri::Config>> {
+        let (paths, logs) = (self.paths(), self.options().log_limits());
+        let Some(external) = paths.external_runtime.clone() else { return Ok(None) };
+        Ok(Some(corten_cri::Config {
+            runtime: external.socket,
+            images: external.image_socket,
+            owner: paths.owner(),
+            log_root: log_root(&paths.agent_dir()),
+            cni_socket: paths.cni_socket(),
+            program: std::env::current_exe().context("cannot find this program")?,
+            log_limits: (logs.size, logs.files),
+            clock: self.clock.clone(),
+        }))
+    }
 }
 
 /// Everything that a node uses of the control plane.
@@ -118,4 +107,38 @@ pub struct NodeConnection {
     pub pki: NodePki,
     /// Whether a deleted Node is recreated at once. Otherwise only the next start registers it again.
     pub recreate_node: bool,
+}
+
+fn network(config: &Configuration) -> corten_network::Config {
+    let (node, options, ranges) = (config.node(), &config.options, config.network().ranges);
+    corten_network::Config {
+        node_name: node.name.clone(),
+        node_ip: IpAddr::V4(node.ip),
+        cluster_range: split_cidr(ranges.cluster_cidr),
+        service_range: split_cidr(ranges.service_cidr),
+        dns_address: ranges.dns_address(),
+        cluster_domain: DOMAIN.to_owned(),
+        // Upstream queries are sent from the host network namespace, so a stub resolver is reachable.
+        resolv_conf: PathBuf::from(HOST_RESOLV_CONF),
+        dns: dns_process(&config.paths().run_dir, &config.paths().cgroup_root),
+        overlay: options.overlay,
+        overlay_port: options.overlay_port,
+        reserved_ports: if node.is_worker() {
+            vec![node.port]
+        } else {
+            vec![node.port, node.api_port, options.peer_port]
+        },
+        servers: servers(config),
+        ingress_user: corten_ingress::USER_ID,
+        manage_firewall: !options.disable_firewall_rules,
+    }
+}
+
+/// Returns the servers of a node that need not be nodes themselves: a load balancer, etcd, or a member that is joining.
+fn servers(config: &Configuration) -> Vec<Server> {
+    if let Some(url) = &config.node().server {
+        return vec![Server { address: url.address(), port: url.port() }];
+    }
+    let etcd = config.options.datastore_endpoint.iter().map(Endpoint::port);
+    etcd.chain([config.options.peer_port]).map(|port| Server { address: None, port }).collect()
 }

@@ -4,37 +4,36 @@ use std::sync::Arc;
 
 use corten_agent::ListDockerContainers;
 use corten_base::Tasks;
+use corten_config::paths::Paths;
 use corten_docker::{Config, Server};
 use corten_image::ImageStore;
 use corten_network::Network;
 
+use super::NodeConfig;
 use super::ports::ClusterImages;
-use super::{BuiltinRuntime, DockerConfig, NodeConfig};
 use crate::sockets;
 
 /// Serves the Docker socket. Pods do not depend on it, so a failure is only logged.
 pub(super) fn serve(
     node: &NodeConfig,
-    builtin: &BuiltinRuntime,
     store: ImageStore,
     cluster: Arc<ClusterImages>,
     network: Arc<Network>,
     tasks: &Tasks,
 ) -> Option<Arc<Server>> {
-    let DockerConfig { socket, public_socket, group, data_dir, mount_dir, engine, build_engine, build_cache_size } =
-        &builtin.docker;
+    let (paths, options) = (node.paths(), node.options());
     let failed = |error: &anyhow::Error| tracing::warn!(error = format!("{error:#}"), "cannot serve a Docker socket");
-    let listener = sockets::bind(socket).inspect_err(failed).ok()?;
+    let listener = sockets::bind(&paths.docker_socket()).inspect_err(failed).ok()?;
     let workloads = Arc::clone(&cluster);
     let config = Config {
-        data_dir: data_dir.clone(),
-        mount_dir: mount_dir.clone(),
-        engine: engine.clone(),
-        build_engine: build_engine.clone(),
-        build_cache_size: *build_cache_size,
-        pod_engines: vec![builtin.engine.clone(), builtin.cri_engine.clone()],
+        data_dir: paths.docker_dir(),
+        mount_dir: paths.run_dir.join("docker-volumes"),
+        engine: node.engine(Paths::docker_engine),
+        build_engine: node.engine(Paths::build_engine),
+        build_cache_size: options.build_cache_size,
+        pod_engines: vec![node.engine(Paths::engine), node.engine(Paths::cri_engine)],
         store,
-        load_registries: Arc::clone(&builtin.load_registries),
+        load_registries: node.load_registries(),
         find_cluster_registry: Box::new(move |name| {
             let cluster = Arc::clone(&cluster);
             Box::pin(async move { cluster.registry_named(&name).await })
@@ -49,7 +48,10 @@ pub(super) fn serve(
     };
     let server = Server::new(config, tasks.cancelled());
     tasks.spawn("docker", Arc::clone(&server).serve(listener));
-    let public = public_socket.as_ref().map(|path| sockets::bind_for_group(path, group.as_deref()).inspect_err(failed));
+    let public = paths
+        .public_docker_socket
+        .as_ref()
+        .map(|path| sockets::bind_for_group(path, options.docker_group.as_deref()).inspect_err(failed));
     if let Some(Ok(listener)) = public {
         tasks.spawn("docker-public", Arc::clone(&server).serve(listener));
     }

@@ -23,8 +23,8 @@ pub(super) fn start(
         node_name: config.network.node_name.clone(),
         internal_ranges: ranges.map(|(address, length)| ipnet::IpNet::new_assert(address.into(), length)).into(),
         program: config.network.dns.program.clone(),
-        data_dir: config.ingress_dir.clone(),
-        run_dir: config.run_dir.clone(),
+        data_dir: config.paths().data_dir.join("corten-ingress"),
+        run_dir: config.paths().run_dir.clone(),
         move_to_cgroup: Arc::clone(&config.network.dns.move_to_cgroup),
         publish_logs: Box::new(move |directory| log_agent.add_system_logs(PROXY_PROGRAM, directory)),
     };

@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use crate::sockets;
-pub use config::{BuiltinRuntime, DockerConfig, NodeConfig, NodeConnection, RuntimeConfig};
+pub use config::{NodeConfig, NodeConnection};
 use peers::Peers;
 use ports::Containers;
 
@@ -62,21 +62,22 @@ impl OpeningNode {
             let network = join(self.network).await.context("cannot set up the node's network")?;
             network.expect_run();
             let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));
-            if let RuntimeConfig::External { cri, .. } = &config.runtime {
-                let socket = sockets::bind(&cri.cni_socket)?;
+            if config.paths().external_runtime.is_some() {
+                let socket = sockets::bind(&config.paths().cni_socket())?;
                 tasks.spawn("cni", corten_cri::cni::serve(socket, agent_network.clone(), tasks.cancelled()));
             }
-            if let Some(images) = containers.builtin_images.as_ref().filter(|_| config.share_images) {
+            if let Some(images) = containers.builtin_images.as_ref().filter(|_| !config.options().disable_image_sharing)
+            {
                 images.share_with(Peers::new(config.network.node_name.clone(), informers.get(), pki.peer_tls()?));
             }
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),
-                data_dir: config.agent_dir.clone(),
-                run_dir: config.agent_run_dir.clone(),
-                pod_logs_dir: config.pod_logs_dir.clone(),
+                data_dir: config.paths().agent_dir(),
+                run_dir: config.paths().agent_run_dir(),
+                pod_logs_dir: Some(config.options().pod_logs_dir.clone()),
                 client: client.clone(),
                 services: informers.get(),
-                machine: corten_agent::Machine::detect(&config.agent_dir),
+                machine: corten_agent::Machine::detect(&config.paths().agent_dir()),
                 clock: config.clock.clone(),
                 random: config.random.clone(),
                 runtime: Arc::clone(&containers.runtime),
@@ -88,22 +89,18 @@ impl OpeningNode {
                 resolv_conf: config.network.resolv_conf.clone(),
                 versions: containers.versions.clone(),
                 node: config.settings.clone(),
-                port: config.port,
-                unsafe_sysctls: config.unsafe_sysctls.clone(),
+                port: config.options().node_port,
+                unsafe_sysctls: config.options().allowed_unsafe_sysctls.clone(),
                 labels: BTreeMap::new(),
                 manifests: Some(config.manifests()),
                 plugins: true,
                 secrets_in_memory: true,
                 recreate_node,
-                shutdown: config.shutdown.clone(),
+                shutdown: config.shutdown(),
             });
             ingress::start(config, &agent, client, &informers, tasks);
-            let docker = match (&config.runtime, &containers.builtin_images) {
-                (RuntimeConfig::Builtin(builtin), Some(images)) => {
-                    docker::serve(config, builtin, images.store.clone(), cluster, Arc::clone(&network), tasks)
-                }
-                _ => None,
-            };
+            let store = containers.builtin_images.as_ref().map(|images| images.store.clone());
+            let docker = store.and_then(|store| docker::serve(config, store, cluster, Arc::clone(&network), tasks));
             let mut node = Node { agent, network, engine: containers.engine.clone(), cri_sandboxes: None, docker };
 
             let (network, cancel) = (Arc::clone(&node.network), tasks.cancelled());
@@ -115,7 +112,7 @@ impl OpeningNode {
             let (agent, tls, cancel) = (Arc::clone(&node.agent), pki.kubelet_tls()?, tasks.cancelled());
             let list_containers = node.docker.clone().map(docker::list_containers);
             tasks.spawn("node-server", async move { agent.serve(listener, tls, list_containers, cancel).await });
-            if let Some(socket) = &config.cri_socket {
+            if let Some(socket) = &config.paths().cri_socket {
                 node.serve_cri(socket, config, containers, tasks).await?;
             }
             let (agent, cancel) = (Arc::clone(&node.agent), tasks.cancelled());
@@ -194,9 +191,9 @@ impl Node {
         let Containers { cri_runtime, images, versions, image_dir, .. } = containers;
         let streams = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot serve streams")?;
         let stream_tokens = StreamTokens::new(streams.local_addr()?, config.random.clone());
-        if let (Some(runtime), RuntimeConfig::Builtin(builtin)) = (cri_runtime, &config.runtime) {
+        if let Some(runtime) = cri_runtime {
             let sandboxes = CriSandboxes::open(CriSandboxDeps {
-                dir: builtin.cri_engine.data_dir.join("sandboxes"),
+                dir: config.paths().cri_engine().data_dir.join("sandboxes"),
                 runtime,
                 network: Arc::new(ports::Network::for_cri(Arc::clone(&self.network))),
                 images: Arc::clone(&images),

@@ -11,7 +11,7 @@ use corten_network::{DNS_PROGRAM, DnsProcess, Network};
 use corten_runtime::Executable;
 
 /// The host's resolver configuration.
-pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
+pub(super) const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The upstream name servers of systemd-resolved.
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 const THIS_PROGRAM: &str = "/proc/self/exe";

@@ -28,6 +28,7 @@ pub(crate) struct Admission {
     pub(super) ca_pem: String,
     pub(super) dynamic: Dynamic,
     enabled: RwLock<Vec<OptionalPlugin>>,
+    pub(crate) system_guard: RwLock<Option<guards::SystemGuard>>,
 }
 
 impl Admission {
@@ -38,11 +39,19 @@ impl Admission {
         outbound: Arc<Outbound>,
         ca_pem: String,
     ) -> Self {
-        Self { storage, authorizer, tokens, ca_pem, dynamic: Dynamic::new(outbound), enabled: RwLock::default() }
+        Self {
+            storage,
+            authorizer,
+            tokens,
+            ca_pem,
+            dynamic: Dynamic::new(outbound),
+            enabled: RwLock::default(),
+            system_guard: RwLock::default(),
+        }
     }
 
-    pub(crate) fn enable(&self, plugins: &[OptionalPlugin]) {
-        self.enabled.write().extend(plugins);
+    pub(crate) fn set_enabled(&self, plugins: &[OptionalPlugin]) {
+        *self.enabled.write() = plugins.to_vec();
     }
 
     pub(super) fn is_enabled(&self, plugin: OptionalPlugin) -> bool {

@@ -6,6 +6,24 @@ use serde_json::Value;
 use super::dynamic::param_access;
 use super::{AdmissionOperation, Attempt, certificate_signers, namespace_lifecycle, node_restriction};
 use crate::authz::escalation;
+use crate::identity::Identity;
+
+/// A write to a ConfigMap or a Secret in `kube-system`.
+pub struct SystemWrite<'a> {
+    /// `ConfigMap` or `Secret`.
+    pub kind: &'a str,
+    /// The object's name.
+    pub name: &'a str,
+    /// `None` for a creation.
+    pub old: Option<&'a Value>,
+    /// `None` for a deletion.
+    pub new: Option<&'a Value>,
+    /// The user.
+    pub user: &'a Identity,
+}
+
+/// The check of a component that keeps its state in such objects.
+pub(crate) type SystemGuard = Box<dyn Fn(&SystemWrite<'_>) -> Result<(), Status> + Send + Sync>;
 
 /// A check. The object is the new or posted one; `None` for deletions.
 type Guard = fn(&Attempt<'_>, Option<&Value>) -> Result<(), Status>;
@@ -16,11 +34,22 @@ static GUARDS: &[Guard] = &[
     rbac_escalation,
     signer_permission,
     param_access::check,
+    system_object,
 ];
 
 /// Runs all guards.
 pub(super) fn check(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Status> {
     GUARDS.iter().try_for_each(|guard| guard(write, new))
+}
+
+fn system_object(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Status> {
+    let kind = ["ConfigMap", "Secret"].into_iter().find(|kind| write.is("", kind));
+    let (Some(kind), Some("kube-system")) = (kind, write.namespace) else { return Ok(()) };
+    let new = new.filter(|_| write.operation != AdmissionOperation::Delete);
+    let guard = write.admission.system_guard.read();
+    guard
+        .iter()
+        .try_for_each(|check| check(&SystemWrite { kind, name: write.name, old: write.old, new, user: write.user }))
 }
 
 /// Users cannot grant permissions that they do not hold.

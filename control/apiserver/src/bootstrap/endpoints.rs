@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use super::ensure;
 use crate::write::Pipeline;
 
-pub(crate) const PREFIX: &str = "/registry/masterleases/";
+/// The keys of the servers that are alive.
+pub const PREFIX: &str = "/registry/masterleases/";
 /// A server that has died stays an endpoint for this long.
 const TTL: Duration = Duration::from_secs(5);
 pub(crate) const RENEW_INTERVAL: Duration = Duration::from_millis(1500);

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corten_admin_api::Route;
 use corten_api::status::Status;
 use futures::future::{BoxFuture, FutureExt};
 use http::Method;
@@ -40,18 +41,18 @@ impl RouteRequest {
 
 type Handler = Arc<dyn Fn(RouteRequest) -> BoxFuture<'static, Result<Response, Status>> + Send + Sync>;
 
-/// The handlers by name.
+/// The handlers by route.
 #[derive(Default)]
-pub(crate) struct Documents(Mutex<HashMap<&'static str, Handler>>);
+pub(crate) struct Documents(Mutex<HashMap<Route, Handler>>);
 
 impl Documents {
-    /// Registers a handler, replacing one of the same name.
-    pub(crate) fn add_route(&self, name: &'static str, handler: Handler) {
-        self.0.lock().insert(name, handler);
+    /// Registers a handler, replacing an earlier one.
+    pub(crate) fn add_route(&self, route: Route, handler: Handler) {
+        self.0.lock().insert(route, handler);
     }
 
     /// Registers a read-only source, which returns the document for the given path segments if there is one.
-    pub(crate) fn add(&self, name: &'static str, source: impl Fn(&[&str]) -> Option<Value> + Send + Sync + 'static) {
+    pub(crate) fn add(&self, route: Route, source: impl Fn(&[&str]) -> Option<Value> + Send + Sync + 'static) {
         let serve = move |request: RouteRequest| {
             if request.method != Method::GET && request.method != Method::HEAD {
                 return Err(Status::method_not_allowed());
@@ -59,12 +60,12 @@ impl Documents {
             let document = source(&request.path.iter().map(String::as_str).collect::<Vec<_>>());
             Ok(request.respond(&document.ok_or_else(Status::no_such_path)?))
         };
-        self.add_route(name, Arc::new(move |request| std::future::ready(serve(request)).boxed()));
+        self.add_route(route, Arc::new(move |request| std::future::ready(serve(request)).boxed()));
     }
 
     /// Serves `/corten/v1/NAME/PATH`.
-    pub(crate) async fn serve(&self, request: &Request, name: &str, path: &[&str]) -> Result<Response, Status> {
-        let handler = self.0.lock().get(name).cloned().ok_or_else(Status::no_such_path)?;
+    pub(crate) async fn serve(&self, request: &Request, route: Route, path: &[&str]) -> Result<Response, Status> {
+        let handler = self.0.lock().get(&route).cloned().ok_or_else(Status::no_such_path)?;
         let (method, body, user) = (request.method.clone(), request.body.clone(), request.user.clone());
         let path = path.iter().map(ToString::to_string).collect();
         let query = request.uri.query().unwrap_or_default().to_owned();

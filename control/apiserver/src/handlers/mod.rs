@@ -15,6 +15,7 @@ mod virtual_kinds;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
+use corten_admin_api::{Route, routes};
 use corten_api::names::Scope;
 use corten_api::status::Status;
 use corten_base::metrics::Exposition;
@@ -34,7 +35,7 @@ use crate::http::response::{self, Response};
 use crate::http::route::Target;
 use crate::kubelet::NodeDialer;
 use crate::metrics::Metrics;
-use crate::sessions::{self, Sessions};
+use crate::sessions::Sessions;
 use crate::version;
 use crate::write::Pipeline;
 
@@ -117,19 +118,19 @@ impl Handlers {
         if let Some(response) = openid::serve(&self.authenticator.tokens, self.address, request) {
             return response;
         }
-        if request.path == sessions::CODE_PATH {
-            return Box::pin(sign_in::create_code(&self.sessions, request)).await;
-        }
         let parts: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
-        if let ["corten", "v1", "metrics", rest @ ..] = parts.as_slice() {
-            let storage = self.pipeline.storage();
-            return Box::pin(metrics_history::serve(storage, &self.authorizer, &*self.dialer, request, rest)).await;
-        }
-        if parts == ["corten", "v1", "logs"] {
-            return log_search::serve(self, request).await;
-        }
         if let ["corten", "v1", name, rest @ ..] = parts.as_slice() {
-            return self.documents.serve(request, name, rest).await;
+            return match Route::named(name).ok_or_else(Status::no_such_path)? {
+                routes::DASHBOARD if request.path == routes::DASHBOARD.path() => {
+                    Box::pin(sign_in::create_code(&self.sessions, request)).await
+                }
+                routes::METRICS => {
+                    let storage = self.pipeline.storage();
+                    Box::pin(metrics_history::serve(storage, &self.authorizer, &*self.dialer, request, rest)).await
+                }
+                routes::LOGS if rest.is_empty() => log_search::serve(self, request).await,
+                route => self.documents.serve(request, route, rest).await,
+            };
         }
         if request.method != Method::GET && request.method != Method::HEAD {
             return Err(Status::method_not_allowed());

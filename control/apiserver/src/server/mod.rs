@@ -15,6 +15,7 @@ mod static_pods;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
+use corten_admin_api::Route;
 use corten_api::status::Status;
 use corten_base::{Clock, Random};
 use corten_pki::{Pki, PkiError};
@@ -26,7 +27,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Admission, OptionalPlugin};
+use crate::admission::{Admission, OptionalPlugin, SystemWrite};
 use crate::aggregator::Aggregator;
 use crate::authn::jwt::Tokens;
 use crate::authn::{Authenticator, Oidc, OidcConfig, legacy_token_usage};
@@ -201,9 +202,14 @@ impl Server {
         oidc.set(Oidc::new(config, storage.clock().clone())?).map_err(|_| "a provider is already set".to_owned())
     }
 
-    /// Enables admission plugins in addition to the default ones.
-    pub fn enable_admission_plugins(&self, plugins: &[OptionalPlugin]) {
-        self.handlers.pipeline.admission().enable(plugins);
+    /// Sets the admission plugins that run in addition to the default ones.
+    pub fn set_admission_plugins(&self, plugins: &[OptionalPlugin]) {
+        self.handlers.pipeline.admission().set_enabled(plugins);
+    }
+
+    /// Sets the check of every write to a ConfigMap or a Secret in `kube-system`. It must not block for long.
+    pub fn guard_system_objects(&self, check: impl Fn(&SystemWrite<'_>) -> Result<(), Status> + Send + Sync + 'static) {
+        *self.handlers.pipeline.admission().system_guard.write() = Some(Box::new(check));
     }
 
     /// Ends watches and other long-running requests.
@@ -222,17 +228,17 @@ impl Server {
         self.handlers.metrics.sources.lock().push(Box::new(source));
     }
 
-    /// Serves read-only JSON under `/corten/v1/NAME`. `source` receives the remaining path segments and must not block.
-    pub fn add_document(&self, name: &'static str, source: impl Fn(&[&str]) -> Option<Value> + Send + Sync + 'static) {
-        self.handlers.documents.add(name, source);
+    /// Serves read-only JSON under a route. `source` receives the remaining path segments and must not block.
+    pub fn add_document(&self, route: Route, source: impl Fn(&[&str]) -> Option<Value> + Send + Sync + 'static) {
+        self.handlers.documents.add(route, source);
     }
 
-    /// Serves all methods under `/corten/v1/NAME`, which RBAC authorizes as a non-resource path.
+    /// Serves all methods under a route, which RBAC authorizes as a non-resource path.
     pub fn add_route(
         &self,
-        name: &'static str,
+        route: Route,
         handler: impl Fn(RouteRequest) -> BoxFuture<'static, Result<Response, Status>> + Send + Sync + 'static,
     ) {
-        self.handlers.documents.add_route(name, Arc::new(handler));
+        self.handlers.documents.add_route(route, Arc::new(handler));
     }
 }

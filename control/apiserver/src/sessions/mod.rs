@@ -24,7 +24,7 @@ use crate::{audit, storage};
 use record::{Lifetime, Record};
 
 /// The path at which a POST creates a code.
-pub(crate) const CODE_PATH: &str = "/corten/v1/dashboard";
+pub(crate) const CODE_PATH: &str = corten_admin_api::routes::DASHBOARD.path();
 const CODE_PREFIX: &str = "corten-code.";
 const TOKEN_PREFIX: &str = "corten-session.";
 const CODE_SECONDS: i64 = 5 * 60;

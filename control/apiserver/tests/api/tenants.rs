@@ -22,7 +22,7 @@ async fn external_ips_can_only_be_removed_once_they_are_denied() {
     let api = Api::new().await;
     let spec = |ips: &[&str]| json!({"ports": [{"port": 80}], "externalIPs": ips});
     assert_eq!(create(&api, "services", "old", spec(&["192.0.2.1", "192.0.2.2"])).await, 201);
-    api.server.enable_admission_plugins(&[OptionalPlugin::DenyServiceExternalIps]);
+    api.server.set_admission_plugins(&[OptionalPlugin::DenyServiceExternalIps]);
     assert_eq!(create(&api, "services", "new", spec(&["192.0.2.1"])).await, 403);
     assert_eq!(create(&api, "services", "new", spec(&[])).await, 201);
     for (ips, expected) in [(&["192.0.2.2"][..], 200), (&["192.0.2.1"], 403), (&[], 200)] {

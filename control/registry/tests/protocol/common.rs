@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_admin_api::repositories::Pruned;
 use corten_base::Random;
-use corten_registry::{Incoming, Limits, Prune, Pruned, Registry, User, Verb, Workloads};
+use corten_registry::{Incoming, Limits, Prune, Registry, User, Verb, Workloads};
 use futures::{Stream, StreamExt};
 use http::HeaderMap;
 use http_body::Frame;

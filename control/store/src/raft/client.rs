@@ -17,6 +17,8 @@ use tokio_rustls::client::TlsStream;
 
 use super::State;
 use super::protocol::{self, Request, Response, within};
+use crate::cluster_version;
+use crate::view::View;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,6 +77,7 @@ type Call = (Request, Responder);
 #[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) cluster: u64,
+    pub(super) view: Arc<View>,
     pub(super) tls: TlsConnector,
     pub(super) server_name: ServerName<'static>,
     pub(super) state: watch::Receiver<State>,
@@ -102,7 +105,8 @@ impl Dialer {
             stream.set_nodelay(true)?;
             let handshake = async {
                 let mut stream = self.tls.connect(self.server_name.clone(), stream).await?;
-                let hello = Request::Hello { version: protocol::VERSION, cluster: self.cluster, to };
+                let version = cluster_version::of(&self.view.snapshot());
+                let hello = Request::Hello { version, cluster: self.cluster, to };
                 protocol::write(&mut stream, &hello).await?;
                 match protocol::read(&mut stream).await? {
                     Response::Refused(why) => Err(io::Error::other(why)),

@@ -243,6 +243,7 @@ impl Node {
         let state = watch::Sender::new(State { leader: None, membership });
         let dialer = Dialer {
             cluster: identity.cluster,
+            view: Arc::clone(&view),
             tls: client_tls.into(),
             server_name,
             state: state.subscribe(),

@@ -15,12 +15,12 @@ use crate::command::{Batch, LogEntry, LogId, Vote};
 use crate::members::{MemberStatus, Peer};
 use crate::model::LeaseId;
 
-pub(super) const VERSION: u32 = 1;
 const MAX_MESSAGE_BYTES: u32 = 64 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// The first request of a connection. `to` is the member that the client expects, if it knows one.
+    /// The first request of a connection. `version` is the cluster version that the client knows, and so limits the
+    /// messages that it may send. `to` is the member that it expects, if it knows one.
     Hello {
         version: u32,
         cluster: u64,

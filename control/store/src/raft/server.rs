@@ -23,6 +23,7 @@ use super::log_store::MAX_KEPT_BYTES;
 use super::protocol::{self, Request, Response, within};
 use super::{Node, types};
 use crate::chunks::Assembler;
+use crate::cluster_version::SUPPORTED;
 use crate::command::{Batch, LogEntry, LogId, Vote};
 use crate::model::LeaseId;
 
@@ -89,11 +90,8 @@ async fn connection(
 
 fn check_hello(hello: &Request, own_cluster: u64, own_id: u64) -> Result<(), String> {
     let why = match *hello {
-        Request::Hello { version, .. } if version != protocol::VERSION => {
-            format!(
-                "it speaks version {} of the peer protocol, not {version}: upgrade the older server",
-                protocol::VERSION
-            )
+        Request::Hello { version, .. } if version > SUPPORTED => {
+            format!("it supports cluster versions up to {SUPPORTED}, not {version}: upgrade the older server")
         }
         Request::Hello { cluster, .. } if cluster != own_cluster => {
             "it has another cluster's data, or was recovered or restored: run `corten join --server` on the abandoned side".to_owned()
@@ -219,5 +217,18 @@ impl Node {
         self.view.wait_for_index(read.index).await;
         self.view.deadlines.lead(read.term);
         Response::Lease(self.view.deadlines.remaining(id, renew))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster_version::FIRST;
+
+    #[test]
+    fn every_supported_cluster_version_is_accepted() {
+        let check = |version| check_hello(&Request::Hello { version, cluster: 7, to: None }, 7, 1);
+        assert!((FIRST..=SUPPORTED).all(|version| check(version).is_ok()));
+        assert!(check(SUPPORTED + 1).unwrap_err().contains("upgrade the older server"));
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::container_path;
 use super::output::{BROKEN_PIPE, Output};
-use crate::Client;
+use crate::{ApiError, Client, printable};
 
 /// The arguments of `corten logs`.
 #[derive(clap::Args)]
@@ -34,7 +34,8 @@ pub struct Logs {
 impl Logs {
     /// Prints the log.
     pub async fn run(&self, client: &Client) -> Result<ExitCode> {
-        let container: Value = client.get(&container_path(&self.container, "/json")?).send().await?.json().await?;
+        let inspect = async { client.get(&container_path(&self.container, "/json")?).send().await };
+        let container: Value = inspect.await.map_err(|error| self.with_hint(error))?.json().await?;
         let mut request = client.get(&container_path(&self.container, "/logs")?).query("tail", &self.tail);
         for (name, value) in
             [("stdout", true), ("stderr", true), ("follow", self.follow), ("timestamps", self.timestamps)]
@@ -51,6 +52,20 @@ impl Logs {
             }
         }
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// The name may be that of a pod.
+    fn with_hint(&self, error: anyhow::Error) -> anyhow::Error {
+        let is_missing =
+            error.downcast_ref::<ApiError>().is_some_and(|error| error.status == http::StatusCode::NOT_FOUND);
+        if !is_missing && !self.container.contains('/') {
+            return error;
+        }
+        let name = printable(&self.container);
+        let object = if name.contains('/') { name.to_string() } else { format!("pod/{name}") };
+        anyhow::anyhow!(
+            "{error}\nhint: this command is for Docker containers; for pods, run `corten tail {object}` or `kubectl logs {object}`"
+        )
     }
 }
 

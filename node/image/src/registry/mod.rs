@@ -16,7 +16,6 @@ use crate::error::Error;
 pub(crate) use client::{Client, Resolved, Transport};
 pub use cluster::ClusterRegistry;
 pub use config::{Login, Registries};
-pub use corten_http::system_ca_certificates;
 pub(crate) use failover::Failover;
 pub use failure::Refusal;
 pub(crate) use failure::{Failure, Retry, read_body};

@@ -19,7 +19,7 @@ use super::Containers;
 use super::images::{image, port_error, pull_failed, store_call};
 use crate::image_users;
 use crate::node::servers::api_servers;
-use crate::registry::{NAMES_DOCUMENT, RegistryNames};
+use crate::registry::RegistryNames;
 
 /// Time to wait for the registry's names. Pulls from other registries must work while the server is unreachable.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(3);
@@ -164,7 +164,7 @@ impl ClusterImages {
     }
 
     async fn download_names(&self) -> anyhow::Result<RegistryNames> {
-        let request = http::Request::get(format!("/corten/v1/{NAMES_DOCUMENT}")).body(Vec::new())?;
+        let request = http::Request::get(corten_admin_api::routes::REGISTRY.path()).body(Vec::new())?;
         let text = tokio::time::timeout(NAMES_TIMEOUT, Box::pin(self.client.request_text(request))).await??;
         Ok(serde_json::from_str(&text)?)
     }

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use corten_agent::{Versions, ports};
+use corten_config::paths::Paths;
 use corten_image::ImageStore;
 use corten_runtime::{Engine, Resources};
 
-use super::{BuiltinRuntime, NodeConfig, RuntimeConfig};
+use super::NodeConfig;
 use images::Images;
 use machine::Machine;
 use runtime::Runtime;
@@ -38,24 +39,24 @@ pub(crate) struct Containers {
 
 /// Opens the configured runtime.
 pub(crate) async fn containers(config: Arc<NodeConfig>) -> anyhow::Result<Containers> {
-    let limits = config.settings.limits(&corten_agent::Machine::detect(&config.agent_dir));
-    match &config.runtime {
-        RuntimeConfig::Builtin(builtin) => open_builtin(&config, builtin, limits).await,
-        RuntimeConfig::External { cri, cgroup_root } => open_external((**cri).clone(), cgroup_root, limits).await,
+    let limits = config.settings.limits(&corten_agent::Machine::detect(&config.paths().agent_dir()));
+    match config.external_runtime()? {
+        None => open_builtin(&config, limits).await,
+        Some(cri) => open_external(cri, &config.paths().cgroup_root, limits).await,
     }
 }
 
-async fn open_builtin(config: &NodeConfig, builtin: &BuiltinRuntime, limits: Resources) -> anyhow::Result<Containers> {
-    let store = ImageStore::open(builtin.images_dir.clone())?;
-    let engine = Engine::open(builtin.engine.clone()).await?;
+async fn open_builtin(config: &NodeConfig, limits: Resources) -> anyhow::Result<Containers> {
+    let store = ImageStore::open(config.paths().images_dir())?;
+    let engine = Engine::open(config.engine(Paths::engine)).await?;
     engine.limit_all(limits).await?;
     engine.self_test().await;
     engine.adopt().await?;
-    let cri_runtime = match &config.cri_socket {
-        Some(_) => Some(open_cri_runtime(builtin, &store).await?),
+    let cri_runtime = match &config.paths().cri_socket {
+        Some(_) => Some(open_cri_runtime(config, &store).await?),
         None => None,
     };
-    let (agent_dir, load_registries) = (config.agent_dir.clone(), Arc::clone(&builtin.load_registries));
+    let (agent_dir, load_registries) = (config.paths().agent_dir(), config.load_registries());
     let runtime = Arc::new(Runtime::new(Arc::clone(&engine), store.clone()));
     let (node_name, peers) = (config.network.node_name.clone(), OnceLock::new());
     let reserve = crate::disk_reserve::for_pulls(config.settings.eviction.clone());
@@ -75,13 +76,13 @@ async fn open_builtin(config: &NodeConfig, builtin: &BuiltinRuntime, limits: Res
         images: Arc::clone(&images) as _,
         builtin_images: Some(images),
         versions: Versions::default(),
-        image_dir: builtin.images_dir.clone(),
+        image_dir: config.paths().images_dir(),
     })
 }
 
 /// Opens the runtime for pods created through the CRI socket.
-async fn open_cri_runtime(builtin: &BuiltinRuntime, store: &ImageStore) -> anyhow::Result<Arc<dyn ports::Runtime>> {
-    let engine = Engine::open(builtin.cri_engine.clone()).await?;
+async fn open_cri_runtime(config: &NodeConfig, store: &ImageStore) -> anyhow::Result<Arc<dyn ports::Runtime>> {
+    let engine = Engine::open(config.engine(Paths::cri_engine)).await?;
     engine.adopt().await?;
     Ok(Arc::new(Runtime::new(engine, store.clone())))
 }

@@ -73,7 +73,7 @@ impl Server {
         let scans = Arc::new(Semaphore::new(MAX_SCANS));
         let history = Arc::new(History { journal, node_name: config.node_name, transport: config.transport, scans });
         let server = Arc::downgrade(self);
-        self.add_route("history", move |request| {
+        self.add_route(corten_admin_api::routes::HISTORY, move |request| {
             let (history, server) = (Arc::clone(&history), server.upgrade());
             async move {
                 let document = history.serve(&server.ok_or_else(Status::no_such_path)?, &request).await?;

@@ -71,7 +71,7 @@ impl History {
             Action::Undo(_) => (UNDO_TIMEOUT, "; look at the history before you repeat the undo"),
         };
         let failed = |why: &str| Status::failure(503, "ServiceUnavailable", format!("{why}{consequence}"));
-        let (path, body) = (format!("/corten/v1/history/{LOCAL}"), json!(call).to_string());
+        let (path, body) = (format!("{}/{LOCAL}", corten_admin_api::routes::HISTORY), json!(call).to_string());
         let (code, body) = match tokio::time::timeout(timeout, self.transport.post(address, &path, body.into())).await {
             Ok(response) => response.map_err(|why| failed(&format!("the server is unreachable: {why}")))?,
             Err(_) => return Err(failed(&format!("the server did not respond within {} s", timeout.as_secs()))),

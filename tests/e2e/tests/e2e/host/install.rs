@@ -35,7 +35,8 @@ fn the_service_is_installed_and_removed_but_a_foreign_unit_is_kept() {
             "ExecStart=/usr/local/bin/corten up",
             "ExecStop=/usr/local/bin/corten down",
             &format!("data-dir: \"{}\"\n", sandbox.data_dir().display()),
-            "node-name: \"n1\"\ntls-san: [\"a.test\"]\nmax-pods: \"9\"\n",
+            "node-name: \"n1\"\n",
+            "tls-san: [\"a.test\"]\nmax-pods: \"9\"\n",
             "was not written by `corten install`",
         ] {
             assert_contains(&output, expected);

@@ -12,7 +12,7 @@ use super::{check, create_certificates, in_directory};
 fn a_token_is_the_same_user_as_at_kube_apiserver() {
     let Some(packages) = Sandbox::tool("CORTEN_OIDC_PROVIDER") else { return };
     for mapping in ["--oidc-groups-prefix=oidc:", "--oidc-username-claim=email"] {
-        check(2, |lan| {
+        check(3, |lan| {
             create_certificates(lan)?;
             let options = format!(
                 "--oidc-issuer-url=https://172.30.0.254:9443 --oidc-client-id=shop --oidc-ca-file={}/ca.crt \
@@ -20,11 +20,12 @@ fn a_token_is_the_same_user_as_at_kube_apiserver() {
                 lan.server().dir().display()
             );
             let options = Vec::from_iter(options.split(' '));
-            let (upstream, server) = (Upstream::start_in(lan.hosts.remove(1), &options)?, lan.server());
-            lan.start(&options)?;
+            let (upstream, server) = (Upstream::start_in(lan.hosts.remove(2), &options)?, lan.server());
+            // The second server gets the options and the CA file from the cluster.
+            lan.start_servers(2, &options)?;
             symlink(packages.join("node_modules"), server.dir().join("node_modules"))?;
             let script = concat!(env!("CARGO_MANIFEST_DIR"), "/ingress/id-tokens.mjs");
-            let node = lan.outside.inside(["node", script, &server.url(), &upstream.sandbox.url()]);
+            let node = lan.outside.inside(["node", script, &lan.hosts[1].url(), &upstream.sandbox.url()]);
             in_directory(server, node).timeout(Duration::from_mins(2)).run().map(drop)
         });
     }

@@ -6,6 +6,7 @@ mod epochs;
 mod failover;
 mod growth;
 mod membership;
+mod options;
 mod smoke;
 mod upgrade;
 

@@ -1,0 +1,86 @@
+//! Checks a new state of the cluster options before it is stored.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use corten_admin_api::config::{Change, Value};
+use corten_admin_api::files::MAIN;
+use corten_image::Registries;
+
+use super::{Document, Effective, Entry, REGISTRIES};
+use crate::network::Ranges;
+use crate::options::{self, Values};
+
+/// Fails if no server could run with `new`. `nodes` are the nodes' addresses, and `scratch` is a private directory.
+pub fn validate(
+    old: &Document,
+    new: &Document,
+    ranges: Ranges,
+    nodes: &[IpAddr],
+    scratch: &Path,
+) -> anyhow::Result<()> {
+    let is_changed = |name: &str| old.value(name) != new.value(name);
+    for (name, entry) in new.entries.iter().filter(|(name, _)| is_changed(name)) {
+        check_entry(name, entry)?;
+    }
+    for option in options::all().filter(|option| option.policy.change == Change::Fixed) {
+        let name = option.name();
+        ensure!(old.value(name).is_none() || !is_changed(name), "{name} is fixed when the cluster is created");
+    }
+
+    // The components that read a file at each use have their own parsers, which take a path.
+    let mut effective = Effective::of(new, Path::new(""));
+    let mut copies = Vec::new();
+    for (name, resolved) in
+        effective.0.iter_mut().filter(|(name, it)| is_changed(name) && matches!(it.value, Ok(Value::File(_))))
+    {
+        let directory =
+            tempfile::tempdir_in(scratch).with_context(|| format!("cannot write to {}", scratch.display()))?;
+        let path = directory.path().join(MAIN);
+        new.entries[name].write_files(&path)?;
+        resolved.text = path.display().to_string();
+        copies.push((format!("{}/", directory.path().display()), directory));
+    }
+    let check = || {
+        let options = effective.parse(&effective.over(&Values::default()))?;
+        options.check()?;
+        Ranges::choose(options.cluster_cidr, options.service_cidr, Some(ranges))?;
+        ranges.check_mask_size(options.node_cidr_mask_size)?;
+        if is_changed("load-balancer-pool") {
+            ranges.check_pool(&options.load_balancer_pool, nodes)?;
+        }
+        let backup = options.backup();
+        if is_changed("snapshot-passphrase-file") {
+            backup.passphrase()?;
+        }
+        if is_changed("snapshot-s3-credentials-file") && backup.schedule.s3.credentials_file.is_some() {
+            backup.schedule.s3.check()?;
+        }
+        if let Some(path) = options.private_registry.filter(|_| is_changed(REGISTRIES)) {
+            Registries::load(&path).context("cannot use --private-registry")?;
+        }
+        anyhow::Ok(())
+    };
+    check().map_err(|error| anyhow!(copies.iter().fold(format!("{error:#}"), |text, (path, _)| text.replace(path, ""))))
+}
+
+fn check_entry(name: &str, entry: &Entry) -> anyhow::Result<()> {
+    let option = options::cluster_option(name)?;
+    match &entry.value {
+        Some(Value::Text(_)) if option.is_cluster_file() => bail!("{name} takes the content of a file"),
+        Some(Value::File(_)) if !option.is_cluster_file() => bail!("{name} does not take a file"),
+        Some(Value::Text(text)) if option.is_path(text) && !text.starts_with('/') => {
+            bail!("{name} is a path on each server, so it must be absolute, unlike {text:?}")
+        }
+        Some(Value::File(content)) if !content.contains_key(MAIN) => bail!(
+            "{name} must name an immutable Secret in kube-system with the key {MAIN:?}, unlike {:?}: `corten config set \
+             {name} FILE` creates one",
+            entry.secret.as_deref().unwrap_or_default()
+        ),
+        Some(Value::File(content)) if content.keys().any(|key| key.contains('/') || key.starts_with('.')) => {
+            bail!("{name} has a file with an invalid name")
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,179 @@
+//! The options of `corten up`: their declarations, and their conversion to the configuration of each component.
+
+mod audit;
+mod datastore;
+mod declarations;
+pub mod file;
+mod ingress;
+mod node;
+mod oidc;
+mod parse;
+mod policy;
+#[cfg(test)]
+mod reference;
+mod snapshot;
+mod values;
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+use anyhow::{Context, anyhow, ensure};
+use clap::{Arg, ArgAction, CommandFactory};
+use corten_admin_api::files;
+use corten_scheduler::Profile;
+
+pub use declarations::Options;
+pub use parse::{CpuManagerPolicy, MemoryReservationPolicy, ShutdownGrace};
+pub use policy::{Policy, Retention, Workers};
+pub use snapshot::BackupConfig;
+pub use values::Values;
+
+/// A declared option.
+pub struct Declaration {
+    /// Its flag.
+    pub argument: Arg,
+    /// Its behaviour.
+    pub policy: Policy,
+}
+
+/// Returns all options, in the order of `--help`.
+pub fn all() -> impl Iterator<Item = &'static Declaration> {
+    static ALL: LazyLock<Vec<Declaration>> = LazyLock::new(|| {
+        let declare = |argument: &Arg| {
+            let (_, policy) = declarations::POLICIES.iter().find(|(field, _)| argument.get_id() == field)?;
+            Some(Declaration { argument: argument.clone(), policy: *policy })
+        };
+        Options::command().get_arguments().filter_map(declare).collect()
+    });
+    ALL.iter()
+}
+
+/// Returns the option with this name.
+#[must_use]
+pub fn find(name: &str) -> Option<&'static Declaration> {
+    all().find(|option| option.name() == name)
+}
+
+/// Whether there is an option with this name, and its policy passes the test.
+pub fn has_policy(name: &str, test: impl FnOnce(Policy) -> bool) -> bool {
+    find(name).is_some_and(|option| test(option.policy))
+}
+
+/// Returns the cluster option with this name.
+pub fn cluster_option(name: &str) -> anyhow::Result<&'static Declaration> {
+    let option = find(name).with_context(|| unknown_key(name))?;
+    ensure!(
+        option.policy.is_cluster(),
+        "{name} is not a cluster option: give it to `corten up`, or put it in the configuration file of each machine"
+    );
+    Ok(option)
+}
+
+/// Describes a key that names no option.
+fn unknown_key(key: &str) -> String {
+    let names = all().filter(|option| option.policy.has_key).map(Declaration::name);
+    let scored = names.map(|name| (strsim::jaro(&key.to_lowercase(), name), name));
+    match scored.filter(|(score, _)| *score > 0.8).max_by(|a, b| a.0.total_cmp(&b.0)) {
+        Some((_, name)) => format!("unknown key {key:?}: did you mean {name:?}?"),
+        None => format!("unknown key {key:?}: the keys are the options of `corten up --help`, without the dashes"),
+    }
+}
+
+impl Declaration {
+    /// Returns the name of its flag, which is also its key.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.argument.get_long().unwrap_or_default()
+    }
+
+    /// Returns the value that applies if none is given, unless that depends on other things.
+    #[must_use]
+    pub fn default_value(&self) -> Option<&str> {
+        let declared = self.argument.get_default_values().first().and_then(|value| value.to_str());
+        declared.or(matches!(self.argument.get_action(), ArgAction::SetTrue).then_some("false"))
+    }
+
+    /// Whether it takes several values.
+    #[must_use]
+    pub fn is_list(&self) -> bool {
+        matches!(self.argument.get_action(), ArgAction::Append)
+    }
+
+    /// Whether the store holds the content of its file.
+    #[must_use]
+    pub fn is_cluster_file(&self) -> bool {
+        self.policy.is_cluster() && self.value_name() == "FILE"
+    }
+
+    /// Joins its values into one text.
+    #[must_use]
+    pub fn join(&self, items: &[String]) -> String {
+        items.join(if self.argument.get_value_delimiter().is_some() { "," } else { "\n" })
+    }
+
+    /// Splits a text into its values.
+    #[must_use]
+    pub fn split(&self, text: &str) -> Vec<String> {
+        if !self.is_list() {
+            return vec![text.trim().to_owned()];
+        }
+        let items = text.split(|c| c == '\n' || Some(c) == self.argument.get_value_delimiter());
+        items.map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Whether this value of the option is a path.
+    pub(crate) fn is_path(&self, value: &str) -> bool {
+        match self.value_name() {
+            "FILE" | "DIR" => !value.is_empty(),
+            "LOCATION" => !value.is_empty() && !value.contains("://"),
+            "OUTPUT" => !value.is_empty() && value != "-",
+            _ => false,
+        }
+    }
+
+    fn value_name(&self) -> &str {
+        self.argument.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str())
+    }
+}
+
+impl Options {
+    /// Checks that the options fit together, and that their files are valid.
+    pub fn check(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.image_service_endpoint.is_none() || self.container_runtime_endpoint.is_some(),
+            "--image-service-endpoint requires --container-runtime-endpoint"
+        );
+        self.check_datastore()?;
+        self.audit()?;
+        self.oidc()?;
+        self.acme()?;
+        self.scheduler_profiles()?;
+        self.node_settings().map(drop)
+    }
+
+    /// Returns the scheduler's profiles.
+    pub fn scheduler_profiles(&self) -> anyhow::Result<Vec<Profile>> {
+        let parse = |content: &[u8]| Ok(corten_scheduler::profiles(content)?);
+        let profiles = self.parse_file("scheduler-config", self.scheduler_config.as_deref(), parse)?;
+        Ok(profiles.unwrap_or_else(|| vec![Profile::default()]))
+    }
+
+    /// Parses the content of a cluster option's file, if it has one.
+    fn parse_file<T>(
+        &self,
+        option: &str,
+        path: Option<&Path>,
+        parse: impl FnOnce(&[u8]) -> anyhow::Result<T>,
+    ) -> anyhow::Result<Option<T>> {
+        let (Some(path), Some(content)) = (path, self.files.get(option)) else { return Ok(None) };
+        let content = content.as_ref().map_err(|why| anyhow!("{why}"))?.get(files::MAIN);
+        let parsed = content.context("its Secret is missing").and_then(|content| parse(&content.0));
+        parsed.map(Some).with_context(|| format!("cannot use --{option} {}", path.display()))
+    }
+
+    fn text(&self, option: &str, path: Option<&Path>) -> anyhow::Result<Option<String>> {
+        self.parse_file(option, path, |content| {
+            Ok(String::from_utf8_lossy(content).trim_start_matches('\u{feff}').trim().to_owned())
+        })
+    }
+}

@@ -1,0 +1,19 @@
+//! `corten completion`.
+
+use std::process::ExitCode;
+
+use corten_cli::say;
+
+#[derive(clap::Args)]
+pub(super) struct Arguments {
+    /// Shell to generate the script for
+    shell: clap_complete::Shell,
+}
+
+pub(super) fn run(arguments: &Arguments, mut program: clap::Command) -> ExitCode {
+    // Buffered, because the generator panics on a closed pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(arguments.shell, &mut program, "corten", &mut script);
+    say!("{}", String::from_utf8_lossy(&script).trim_end());
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,182 @@
+//! Publishes the host's problems: in the log, at `/corten/v1/problems`, and as a node condition.
+//!
+//! The `Ready` condition is not affected. Clearing it would evict pods and remove endpoints that may still work.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use corten_admin_api::problem::{CONDITION, NO_QUORUM, Problem, Severity};
+use corten_api::api::core::v1::{Node, NodeCondition};
+use corten_api::meta::Time;
+use corten_base::{Clock, Timestamp, chain};
+use corten_client::{Api, Informer};
+use corten_config::Settings;
+use corten_join::Worker;
+use corten_network::{AddressWatch, Network};
+use corten_roles::LiveConfig;
+use corten_runtime::Engine;
+use corten_store::Role;
+use futures::future::OptionFuture;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use tokio::sync::{Notify, watch};
+
+const RETRY: Duration = Duration::from_secs(1);
+/// Limits the rate of checks and writes when the node object changes often.
+const MIN_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) struct Monitor {
+    config: LiveConfig,
+    network: Arc<Network>,
+    engine: Option<Arc<Engine>>,
+    nodes: Informer<Node>,
+    worker: Option<Arc<Worker>>,
+    /// A server's role in the store.
+    store: Option<watch::Receiver<Role>>,
+    node_deleted: AtomicBool,
+    recheck: Notify,
+    /// Whether the node condition has been written.
+    published: watch::Sender<bool>,
+}
+
+impl Monitor {
+    pub(crate) fn new(
+        config: LiveConfig,
+        node: &corten_roles::Node,
+        nodes: Informer<Node>,
+        worker: Option<Arc<Worker>>,
+        store: Option<watch::Receiver<Role>>,
+    ) -> Arc<Self> {
+        let (network, engine) = (Arc::clone(node.network()), node.engine().cloned());
+        let (node_deleted, recheck, published) = Default::default();
+        Arc::new(Self { config, network, engine, nodes, worker, store, node_deleted, recheck, published })
+    }
+
+    fn settings(&self) -> &Settings {
+        &self.config.started().settings
+    }
+
+    /// Returns the current problems, and brings the node condition up to date.
+    pub(crate) fn recheck(&self) -> Vec<Problem> {
+        self.recheck.notify_one();
+        self.check()
+    }
+
+    /// Waits until the node condition has been written.
+    pub(crate) async fn published(&self) {
+        let _ = self.published.subscribe().wait_for(|is_published| *is_published).await;
+    }
+
+    /// Checks whenever the network, the connection or the node object changes; the latter includes the periodic status
+    /// update.
+    pub(crate) async fn run(self: Arc<Self>, client: kube::Client, mut addresses: AddressWatch) {
+        let monitor = Arc::downgrade(&self);
+        self.nodes.on_change(move |before, after| {
+            if let (Some(monitor), Some(node)) = (monitor.upgrade(), after.or(before))
+                && node.metadata.name.as_ref() == Some(&monitor.settings().node.name)
+            {
+                monitor.node_deleted.store(after.is_none(), Ordering::Relaxed);
+                monitor.recheck.notify_one();
+            }
+        });
+        let (api, mut network, mut logged) = (Api::<Node>::all(client), self.network.problems(), Vec::new());
+        let mut options = self.config.problems();
+        // Without the API server the network is never reconciled, and the reason must still be logged.
+        let mut is_reconciled = false;
+        loop {
+            let connection_changed = OptionFuture::from(self.worker.as_deref().map(Worker::problems_changed));
+            let problems = if is_reconciled { self.check() } else { self.membership_problems() };
+            for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+                tracing::warn!(reason = problem.reason, remedy = problem.remedy, "{}", problem.message);
+            }
+            logged.clone_from(&problems);
+            let is_connected = self.worker.as_ref().is_none_or(|worker| worker.disconnected().is_none());
+            if let Some(node) = self.nodes.get("", &self.settings().node.name).filter(|_| is_reconciled && is_connected)
+            {
+                if let Err(error) = self.publish(&api, &node, &problems).await {
+                    tracing::warn!(error = chain(&error), "cannot update the {CONDITION} condition; retrying");
+                    tokio::time::sleep(RETRY).await;
+                    continue;
+                }
+                tokio::time::sleep(MIN_INTERVAL).await;
+            }
+            tokio::select! {
+                () = self.network.reconciled(), if !is_reconciled => is_reconciled = true,
+                () = self.recheck.notified() => {}
+                Ok(()) = network.changed() => {}
+                Ok(()) = options.changed() => {}
+                () = addresses.changed() => {}
+                Some(()) = connection_changed => {}
+            }
+        }
+    }
+
+    fn membership_problems(&self) -> Vec<Problem> {
+        let Some(worker) = &self.worker else { return Vec::new() };
+        let faults = worker.problems().into_iter();
+        let faults = faults.map(|error| Problem::new(Severity::Error, error.reason, error.message, error.remedy));
+        let deleted = self.node_deleted.load(Ordering::Relaxed).then(|| {
+            let message = format!("node {} was deleted from the cluster", self.settings().node.name);
+            let remedy = "restart corten to register it again, or run `corten reset` to delete it and its volumes";
+            Problem::new(Severity::Error, "NodeDeleted", message, remedy)
+        });
+        faults.chain(deleted).collect()
+    }
+
+    fn check(&self) -> Vec<Problem> {
+        let mut problems = self.membership_problems();
+        if self.store.as_ref().is_some_and(|role| *role.borrow() == Role::Disconnected) {
+            problems.push(no_quorum(self.config.started().options.uses_external_etcd()));
+        }
+        problems.extend(self.config.problems().borrow().iter().cloned());
+        problems.extend(super::check(self.settings()));
+        problems.extend(self.network.problems().borrow().iter().cloned().map(super::network_problem));
+        problems.extend(self.engine.as_ref().and_then(|engine| engine.self_test_failure()).map(|error| {
+            let remedy = "remove the restriction behind this error, such as a sandboxed service, an enclosing container, \
+                          a security module or an unsuitable --data-dir, and restart corten";
+            Problem::new(Severity::Error, "ContainersCannotStart", format!("a test container failed: {error}"), remedy)
+        }));
+        problems.sort_by_key(|problem| problem.severity);
+        problems
+    }
+
+    async fn publish(&self, api: &Api<Node>, node: &Node, problems: &[Problem]) -> Result<(), kube::Error> {
+        if let Some(condition) = changed_condition(node, problems, Clock::system().now()) {
+            let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
+            api.patch_status(&self.settings().node.name, &PatchParams::default(), &patch).await?;
+        }
+        self.published.send_replace(true);
+        Ok(())
+    }
+}
+
+fn no_quorum(is_external: bool) -> Problem {
+    let (message, remedy) = match is_external {
+        true => ("the external etcd is unreachable or has no quorum", "check it with `etcdctl endpoint health`"),
+        false => (
+            "this server has no quorum, because it cannot reach a majority of the servers; it keeps trying",
+            "start the others, and open --peer-port between them (see `corten member list`); if their addresses have \
+             changed, stop this one and run `corten join NEW-URL --server`; if they are lost, run `corten member recover`",
+        ),
+    };
+    Problem::new(Severity::Error, NO_QUORUM, message, remedy)
+}
+
+/// The condition to write, unless the node has it already.
+fn changed_condition(node: &Node, problems: &[Problem], now: Timestamp) -> Option<NodeCondition> {
+    let (status, reason, message) = match problems.first() {
+        Some(first) => ("True", first.reason.clone(), Problem::condition_message(problems)),
+        None => ("False", "HostChecksPassed".to_owned(), "the host passed all checks".to_owned()),
+    };
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let current = conditions.find(|condition| condition.type_ == CONDITION && condition.status == status);
+    current.is_none_or(|current| current.message.as_ref() != Some(&message)).then(|| NodeCondition {
+        type_: CONDITION.to_owned(),
+        status: status.to_owned(),
+        reason: Some(reason),
+        message: Some(message),
+        last_heartbeat_time: Some(Time(now)),
+        last_transition_time: current.and_then(|current| current.last_transition_time.clone()).or(Some(Time(now))),
+    })
+}

@@ -1,0 +1,213 @@
+//! This machine's part of a cluster: a node, and either the control plane or a connection to it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use corten_admin_api::config::Report;
+use corten_admin_api::problem::Problem;
+use corten_admin_api::routes;
+use corten_apiserver::Identity;
+use corten_base::{Clock, Random, Tasks};
+use corten_client::Informers;
+use corten_config::{Configuration, Settings};
+use corten_join::{KnownEpoch, ServerUrl, Worker};
+use corten_pki::NodePki;
+use corten_roles::{ControlPlane, ControlPlaneConfig, FilesFor, LiveConfig, Node, NodeConfig, NodeConnection, sockets};
+use corten_store::Role as StoreRole;
+use futures::FutureExt;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use crate::checks::Monitor;
+use crate::listeners::Listeners;
+use crate::{cluster_files, control, known_servers, kubeconfig};
+
+const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The running components.
+pub(crate) struct Cluster {
+    role: Role,
+    pub(crate) config: LiveConfig,
+    pub(crate) node: Node,
+    monitor: Arc<Monitor>,
+    /// Cancelled when a component fails or the process is stopping.
+    pub(crate) tasks: Tasks,
+}
+
+enum Role {
+    Server(ControlPlane),
+    Worker(Arc<Worker>),
+}
+
+impl Cluster {
+    /// Starts the components. A server's API is serving on return; the node may become Ready later.
+    pub(crate) async fn start(config: Arc<Configuration>, listeners: Listeners) -> anyhow::Result<Self> {
+        let (clock, random, tasks) = (Clock::system(), Random::system(), Tasks::new());
+        let (live, settings) = (LiveConfig::new(Arc::clone(&config)), &config.settings);
+        let node = Node::open(NodeConfig::new(live.clone(), clock.clone(), random.clone())?);
+        let socket = || sockets::bind(&corten_cli::control::socket(&settings.paths.run_dir));
+        let (role, connection) = match &settings.node.server {
+            Some(url) => start_worker(settings, url, &clock, &tasks)?,
+            None => {
+                let listener = listeners.api.context("the API server's port is not bound")?;
+                let listener = TcpListener::from_std(listener).context("cannot use the API server's socket")?;
+                let config = control_plane_config(&live, clock, random);
+                let control_plane = ControlPlane::start(config, listener, &tasks).await?;
+                let service = control_plane.server().service(Identity::admin());
+                tasks.spawn("control", control::serve(socket()?, service, tasks.cancelled()));
+                start_server(settings, control_plane)
+            }
+        };
+        let (client, informers) = (connection.client.clone(), connection.informers.clone());
+        let (store, worker) = match &role {
+            Role::Server(plane) => (Some(plane.role()), None),
+            Role::Worker(worker) => (None, Some(Arc::clone(worker))),
+        };
+        let follow = known_servers::follow(worker.clone(), &informers.get(), &settings.paths.data_dir);
+        tasks.spawn("servers", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
+        let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
+        let node = node.start(connection, listener, &tasks).await?;
+
+        let monitor = Monitor::new(live.clone(), &node, informers.get(), worker, store);
+        let shared = Arc::clone(&monitor);
+        let problems = move || json!(shared.recheck());
+        match &role {
+            Role::Server(plane) => {
+                plane.server().add_document(routes::PROBLEMS, move |path| path.is_empty().then(&problems));
+            }
+            Role::Worker(worker) => {
+                let follow = corten_roles::follow_cluster_options(live.clone(), Arc::clone(worker)).boxed();
+                tasks.spawn("config", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
+                let live = live.clone();
+                let local = move |route| match route {
+                    routes::PROBLEMS => Some(problems()),
+                    routes::CONFIG => Some(json!(worker_options(&live.current()))),
+                    _ => None,
+                };
+                tasks.spawn("control", control::serve_worker(socket()?, client.clone(), local, tasks.cancelled()));
+            }
+        }
+        let checks = Arc::clone(&monitor).run(client, corten_network::AddressWatch::open()?);
+        let cancel = tasks.cancelled();
+        tasks.spawn("host-monitor", async move { cancel.run_until_cancelled(checks).await.unwrap_or_default() });
+        Ok(Self { role, config: live, node, monitor, tasks })
+    }
+
+    /// Waits until the node is Ready, and returns the host's problems. A worker does not wait for a server that it
+    /// cannot reach, nor a server for a quorum.
+    pub(crate) async fn ready(&self) -> Vec<Problem> {
+        let ready = async {
+            self.node.ready().await;
+            tracing::info!(node = self.config.started().node().name, "the node is Ready");
+            self.config.reconciled().await;
+            self.monitor.published().await;
+            self.monitor.recheck()
+        };
+        let ready = async {
+            self.store_role(|role| *role != StoreRole::Learner).await;
+            ready.await
+        };
+        let disconnected = async {
+            match &self.role {
+                Role::Server(_) => drop(self.store_role(|role| *role == StoreRole::Disconnected).await),
+                Role::Worker(worker) => {
+                    while let (changed, None) = (worker.problems_changed(), worker.disconnected()) {
+                        changed.await;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            problems = ready => problems,
+            () = disconnected => self.monitor.recheck(),
+        }
+    }
+
+    /// Waits until the store has stopped for good or was abandoned, and returns why. Never returns on a worker.
+    pub(crate) async fn store_failed(&self) -> String {
+        let Role::Server(plane) = &self.role else { return std::future::pending().await };
+        tokio::select! {
+            Some(StoreRole::Failed(why)) = self.store_role(|role| matches!(role, StoreRole::Failed(_))) => why,
+            error = plane.abandoned() => error.to_string(),
+        }
+    }
+
+    /// Waits for a role in the store. Returns `None` at once on a worker.
+    async fn store_role(&self, matches: fn(&StoreRole) -> bool) -> Option<StoreRole> {
+        let Role::Server(plane) = &self.role else { return None };
+        plane.role().wait_for(matches).await.ok().map(|role| role.clone())
+    }
+
+    /// Stops all components. Containers keep running.
+    pub(crate) async fn stop(self) {
+        self.tasks.stop(TASK_STOP_TIMEOUT).await;
+        if let Role::Server(control_plane) = self.role {
+            control_plane.close().await;
+        }
+    }
+}
+
+fn control_plane_config(live: &LiveConfig, clock: Clock, random: Random) -> ControlPlaneConfig {
+    let config = Arc::clone(live.started());
+    let (path, url) = (config.paths().kubeconfig.clone(), config.node().url());
+    ControlPlaneConfig {
+        live: live.clone(),
+        read_files: Arc::new(move |receiver| match receiver {
+            FilesFor::Snapshot => {
+                cluster_files::collect(&config.settings, &config.effective.over(&config.settings.sources.all()))
+            }
+            FilesFor::Server => cluster_files::collect_for_server(&config),
+        }),
+        save_credentials: Arc::new(move |pki| kubeconfig::write(&path, &pki.admin_kubeconfig(&url))),
+        clock,
+        random,
+    }
+}
+
+fn worker_options(config: &Configuration) -> Report {
+    Report {
+        node: config.node().name.clone(),
+        cluster_version: None,
+        revision: 0,
+        options: config.describe(),
+        servers: Vec::new(),
+    }
+}
+
+/// Connects the node in process.
+fn start_server(settings: &Settings, control_plane: ControlPlane) -> (Role, NodeConnection) {
+    tracing::info!("the API is served at {}", settings.node.url());
+    let connection = NodeConnection {
+        url: settings.node.url(),
+        client: control_plane.client(Identity::node(&settings.node.name)),
+        informers: control_plane.informers().clone(),
+        pki: control_plane.pki().node(),
+        recreate_node: true,
+    };
+    (Role::Server(control_plane), connection)
+}
+
+fn start_worker(
+    settings: &Settings,
+    url: &ServerUrl,
+    clock: &Clock,
+    tasks: &Tasks,
+) -> anyhow::Result<(Role, NodeConnection)> {
+    let (dir, address) = (settings.paths.pki_dir(), IpAddr::V4(settings.node.ip));
+    let pki = NodePki::load(&dir).map_err(|error| {
+        let name = &settings.node.name;
+        anyhow::anyhow!("{error}; run `kubectl delete node {name}`, then here `corten join {url} --token TOKEN`")
+    })?;
+    let worker =
+        Arc::new(Worker::new(url, pki.clone(), &settings.node.name, clock)?.with_epoch(KnownEpoch::load(&dir)));
+    let (shared, cancel) = (Arc::clone(&worker), tasks.cancelled());
+    tasks.spawn("renewal", async move {
+        cancel.run_until_cancelled(shared.renew_certificates(&dir, address)).await;
+    });
+    let informers = Informers::new(worker.network_client(), tasks.cancelled());
+    let connection =
+        NodeConnection { url: url.to_string(), client: worker.client(), informers, pki, recreate_node: false };
+    Ok((Role::Worker(worker), connection))
+}

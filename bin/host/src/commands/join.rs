@@ -1,0 +1,165 @@
+//! `corten join`.
+
+use std::io::Read;
+use std::net::IpAddr;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use corten_base::Clock;
+use corten_config::Values;
+use corten_config::network::NetworkDocument;
+use corten_config::options::{self, Policy};
+use corten_join::{Bootstrap, JoinToken, KnownEpoch, ServerUrl, Worker};
+use corten_pki::NodePki;
+
+use crate::daemon::{self, Executable};
+use crate::instance::DataLock;
+use crate::layers::{Layers, Membership};
+use crate::{checks, preflight, remove};
+
+const MAX_TOKEN_FILE_BYTES: u64 = 4096;
+
+#[derive(clap::Args)]
+#[command(mut_args = hide_server_option)]
+pub(super) struct Arguments {
+    /// URL of the API server, such as https://192.0.2.1:6443
+    #[expect(clippy::doc_markdown, rustdoc::bare_urls, reason = "this comment is the help text")]
+    #[arg(value_name = "SERVER")]
+    url: ServerUrl,
+    /// Join as a server, which replicates the store and serves the API; accepts all options of `up`
+    #[arg(long)]
+    server: bool,
+    /// Join although this machine has seen a later restore or recovery; a server also replaces an intact store
+    #[arg(long)]
+    force: bool,
+    /// Token from `corten token create` on the server; needed only the first time
+    #[arg(long, value_name = "TOKEN")]
+    token: Option<String>,
+    /// File that holds the token, which keeps it out of the shell's history
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    flags: Values,
+}
+
+fn hide_server_option(option: clap::Arg) -> clap::Arg {
+    let is_for_server = option.get_long().is_some_and(|name| options::has_policy(name, Policy::is_for_servers));
+    option.hide(is_for_server)
+}
+
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let token = arguments.token()?;
+    preflight::check_privileges()?;
+    let executable = Executable::current()?;
+    let mut layers = Layers::load(&arguments.flags)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    match arguments.server {
+        true => {
+            runtime.block_on(Box::pin(super::join_server::join(
+                &mut layers,
+                &arguments.url,
+                token.as_ref(),
+                arguments.force,
+            )))?;
+        }
+        false => runtime.block_on(join(&mut layers, &arguments.url, token.as_ref(), arguments.force))?,
+    }
+    runtime.shutdown_background();
+    // A new program image, so that the token is not in the arguments of the long-running process.
+    Err(executable.command().arg("up").args(arguments.flags.arguments()).exec()).context("cannot start corten")
+}
+
+impl Arguments {
+    /// Parsed here, because clap would repeat an almost correct token in its error.
+    fn token(&self) -> anyhow::Result<Option<JoinToken>> {
+        let read = |path: &Path| {
+            let mut text = String::new();
+            std::fs::File::open(path)
+                .and_then(|file| file.take(MAX_TOKEN_FILE_BYTES).read_to_string(&mut text))
+                .with_context(|| format!("cannot read --token-file {}", path.display()))?;
+            anyhow::Ok(text.trim_start_matches('\u{feff}').to_owned())
+        };
+        let text = self.token_file.as_deref().map(read).transpose()?.or_else(|| self.token.clone());
+        text.map(|text| text.parse().map_err(anyhow::Error::msg)).transpose()
+    }
+}
+
+/// Makes the data directory that of a worker of `server`.
+async fn join(layers: &mut Layers, server: &ServerUrl, token: Option<&JoinToken>, force: bool) -> anyhow::Result<()> {
+    let clock = Clock::system();
+    let mut saved_pki = None;
+    if let Some(saved) = &layers.previous {
+        let data_dir = saved.paths.data_dir.display();
+        ensure!(
+            saved.node.server.is_some(),
+            "{data_dir} holds a cluster of its own: add --server if it was a server of this cluster; otherwise choose \
+             another --data-dir, or delete it and its volumes with `corten reset`"
+        );
+        if force {
+            let _lock = DataLock::acquire(saved)?;
+            KnownEpoch::load(&saved.paths.pki_dir()).forget()?;
+        }
+        let is_new_address = saved.node.server.as_ref() != Some(server);
+        if token.is_none() && !is_new_address {
+            return Ok(());
+        }
+        saved_pki = NodePki::load(&saved.paths.pki_dir()).ok();
+        if let Some(pki) = saved_pki.clone() {
+            let worker = Worker::new(server, pki, &saved.node.name, &clock)?;
+            match worker.with_epoch(KnownEpoch::load(&saved.paths.pki_dir())).cluster_config::<NetworkDocument>().await
+            {
+                Ok(network) => {
+                    let membership = Membership { server: server.clone(), network: network.into() };
+                    layers.membership = Some(membership.clone());
+                    let _reserved = daemon::reserve(layers, &layers.resolve()?, false)?;
+                    let _lock = DataLock::acquire(saved)?;
+                    return membership.apply_to(saved).save();
+                }
+                // The token replaces the certificates.
+                Err(error) if error.reason == "CertificateRejected" && token.is_some() => {}
+                // The worker keeps trying, and reports the problem.
+                Err(error) if matches!(error.reason, "ServerUnreachable" | "AbandonedCluster") && !is_new_address => {
+                    return Ok(());
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    let token = token.ok_or_else(|| anyhow!("--token is required: run `corten token create` on the server"))?;
+    let bootstrap = Bootstrap::connect(server, token, &clock).await?;
+    if saved_pki.is_some_and(|pki| pki.ca() != bootstrap.ca()) {
+        bail!("this machine is a worker of another cluster: first run `corten reset`, which deletes its volumes");
+    }
+    let network = bootstrap.cluster_config::<NetworkDocument>().await?.into();
+    let membership = Membership { server: server.clone(), network };
+    layers.membership = Some(membership.clone());
+    enroll(layers, &membership, &bootstrap, &clock).await
+}
+
+/// Obtains certificates and creates the Node. A failure leaves neither a node nor a data directory.
+async fn enroll(layers: &Layers, membership: &Membership, bootstrap: &Bootstrap, clock: &Clock) -> anyhow::Result<()> {
+    let config = layers.resolve()?;
+    let settings = &config.settings;
+    layers.check_node_name(settings)?;
+    let _reserved = daemon::reserve(layers, &config, false)?;
+    if !layers.options.ignore_preflight_errors {
+        checks::require_to_join(&config)?;
+    }
+    let address = IpAddr::V4(settings.node.ip);
+    let pki = bootstrap.request_certificates(&settings.node.name, address).await?;
+    preflight::create_data_dir(settings)?;
+    let _lock = DataLock::acquire(settings)?;
+    let register = async {
+        // First, so that `reset` finds the files. The settings of an earlier start locate pods that may still run.
+        membership.apply_to(layers.previous.as_ref().unwrap_or(settings)).save()?;
+        pki.save(&settings.paths.pki_dir())?;
+        Ok(Worker::new(&membership.server, pki, &settings.node.name, clock)?.register(address).await?)
+    };
+    register.await.inspect_err(|_| {
+        if layers.previous.is_none() {
+            let _ = remove::undo_join(settings);
+        }
+    })
+}

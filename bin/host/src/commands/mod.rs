@@ -1,0 +1,89 @@
+//! The commands that work on this machine's files and processes, one file each.
+
+mod compose;
+mod doctor;
+mod down;
+mod hollow;
+mod image;
+mod install;
+mod join;
+mod join_server;
+mod member;
+pub(crate) mod oci;
+mod reset;
+mod shutdown;
+mod snapshot;
+mod status;
+mod store;
+mod uninstall;
+mod up;
+
+use std::process::ExitCode;
+
+#[derive(clap::Subcommand)]
+#[expect(missing_docs, reason = "a comment would replace the help text of the program")]
+#[expect(private_interfaces, reason = "only clap constructs the arguments")]
+pub enum Command {
+    /// Start a cluster on this machine: API server, controllers, scheduler and node; or restart a worker
+    Up(up::Arguments),
+    /// Add this machine to a cluster, as a worker or as a server
+    Join(join::Arguments),
+    /// Manage the servers that replicate the store
+    #[command(subcommand)]
+    Member(member::Member),
+    /// Back up and restore the control plane
+    #[command(subcommand)]
+    Snapshot(Box<snapshot::Snapshot>),
+    /// Verify or repair this server's store, or rotate its encryption key
+    #[command(subcommand)]
+    Store(store::Store),
+    /// Show the status of the cluster, its node and its pods
+    Status(status::Arguments),
+    /// Check whether this machine can run pods and suggest fixes; accepts the options of `up`
+    Doctor(doctor::Arguments),
+    /// Run the cluster as a systemd service; accepts the options of `up` and adds them to the configuration file
+    Install(install::Arguments),
+    /// Stop the cluster and remove its systemd service; data is preserved
+    Uninstall,
+    /// Stop the pods gracefully, then the cluster; data is preserved
+    Down(down::Arguments),
+    /// Perform a graceful node shutdown: terminate pods in priority order, then exit
+    Shutdown(shutdown::Arguments),
+    /// Stop the cluster and delete all of its data
+    Reset(reset::Arguments),
+    /// Run hollow nodes (simulated, without containers) for scale testing
+    Hollow(hollow::Arguments),
+    /// Manage container images on this machine
+    #[command(subcommand)]
+    Image(image::Image),
+    /// Run a Compose file as cluster workloads
+    Compose(Box<compose::Arguments>),
+    /// Run OCI bundles; a runc-compatible runtime for containerd, Podman and Docker
+    Oci(Box<oci::Arguments>),
+}
+
+impl Command {
+    /// Runs the command.
+    pub fn run(self) -> anyhow::Result<ExitCode> {
+        // A stricter inherited umask would make volumes and /etc/hosts unreadable in non-root containers.
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+        match self {
+            Self::Up(arguments) => up::run(&arguments),
+            Self::Join(arguments) => join::run(&arguments),
+            Self::Member(member) => member::run(&member),
+            Self::Snapshot(snapshot) => snapshot::run(&snapshot),
+            Self::Store(store) => store::run(&store),
+            Self::Doctor(arguments) => doctor::run(&arguments),
+            Self::Install(arguments) => install::run(&arguments),
+            Self::Uninstall => uninstall::run(),
+            Self::Status(arguments) => status::run(&arguments),
+            Self::Down(arguments) => down::run(&arguments),
+            Self::Shutdown(arguments) => shutdown::run(&arguments),
+            Self::Reset(arguments) => reset::run(&arguments),
+            Self::Hollow(arguments) => hollow::run(arguments),
+            Self::Image(image) => image::run(image),
+            Self::Compose(arguments) => compose::run(&arguments),
+            Self::Oci(arguments) => oci::run(*arguments),
+        }
+    }
+}

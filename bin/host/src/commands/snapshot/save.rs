@@ -1,0 +1,115 @@
+//! `corten snapshot save`.
+
+use std::io::{BufReader, Read, Write};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use corten_admin_api::routes::SNAPSHOT;
+use corten_backup::Destination;
+use corten_base::Clock;
+use corten_cli::connection::Remote;
+use corten_cli::{control, printable};
+use corten_config::cluster::{CACHE_FILE, Cache};
+use corten_config::options::BackupConfig;
+use corten_store::{Backup, offline};
+use futures::StreamExt;
+use http_body_util::BodyExt;
+use kube::client::Body;
+use tokio::runtime::Runtime;
+
+use super::server_dir::{ServerDir, State};
+use crate::cluster_files;
+
+/// Time that the server may take to send the next part of a snapshot.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) fn run(server: &ServerDir, config: &BackupConfig) -> anyhow::Result<()> {
+    save(config, || match server.state()? {
+        State::Running(run_dir) => download(async || Ok(control::client(&run_dir))),
+        State::Stopped(_lock) => {
+            server.require_store("start the server with `corten up` to save a snapshot")?;
+            let (mut backup, is_current) = offline::backup(&server.store, Clock::system().now())?;
+            if !is_current {
+                eprintln!("warning: this server is stopped, so the snapshot lacks the other servers' later writes");
+            }
+            backup.files = cluster_files::collect(&server.settings, &server.options)?;
+            backup.files.insert(CACHE_FILE.to_owned(), Cache::of(server.cache.document.clone()).encode().into());
+            if cluster_files::fixed_options(&server.settings).0.is_empty() {
+                eprintln!("warning: the cluster's options are unknown: pass them to `corten up` after a restore");
+            }
+            Ok(backup)
+        }
+    })
+}
+
+/// Saves a snapshot of the cluster of a kubeconfig.
+pub(super) fn from_remote(remote: &Remote, config: &BackupConfig) -> anyhow::Result<()> {
+    save(config, || download(async || Ok(remote.connect().await?.client)))
+}
+
+fn save(config: &BackupConfig, take: impl FnOnce() -> anyhow::Result<Backup>) -> anyhow::Result<()> {
+    let (file, passphrase) = (&config.schedule.location, config.passphrase()?);
+    let (directory, name) = file.split()?;
+    let destination = Destination::open(&directory, &config.schedule.s3)?;
+    let backup = take()?;
+    let mut content = |output: &mut dyn Write| Ok(backup.write(output, passphrase.as_deref())?);
+    let verify = |input: &mut dyn Read| {
+        let read = Backup::read(input, passphrase.as_deref())?;
+        ensure!((read.revision(), read.keys()) == (backup.revision(), backup.keys()), "it has other content");
+        Ok(())
+    };
+    let size = destination.save(&name, &mut content, &verify)?;
+    say!("Saved {file}: {} objects at revision {}, {size} bytes.", backup.keys(), backup.revision());
+    if passphrase.is_none() {
+        say!("It has no passphrase: anyone who can read it gets all Secrets and the cluster's keys.");
+    }
+    say!("Volume data, images and registry content are not included.");
+    Ok(())
+}
+
+fn download(connect: impl AsyncFnOnce() -> anyhow::Result<kube::Client>) -> anyhow::Result<Backup> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let client = runtime.block_on(connect())?;
+    read(&runtime, &client).context("cannot get a snapshot from the server")
+}
+
+fn read(runtime: &Runtime, client: &kube::Client) -> anyhow::Result<Backup> {
+    let request = http::Request::get(SNAPSHOT.path()).body(Body::empty())?;
+    let (head, body) = wait(runtime, async { client.send(request).await })??.into_parts();
+    if head.status == http::StatusCode::NOT_FOUND {
+        bail!("the running process is of a release without snapshots: stop it with `corten down`, and try again");
+    }
+    if !head.status.is_success() {
+        let status: serde_json::Value = serde_json::from_slice(&wait(runtime, body.collect_bytes())??)?;
+        bail!("{}", printable(status["message"].as_str().unwrap_or(head.status.as_str())));
+    }
+    for warning in head.headers.get_all(http::header::WARNING) {
+        eprintln!("warning: {}", warning.to_str()?.trim_start_matches("299 - ").trim_matches('"'));
+    }
+    let mut chunks = body.into_data_stream();
+    let next = || wait(runtime, chunks.next()).and_then(|chunk| Ok(chunk.transpose()?));
+    let mut input = BufReader::new(ChunkReader { next, chunk: bytes::Bytes::new() });
+    Backup::read(&mut input, None).map_err(|error| anyhow!("the download failed: {error}"))
+}
+
+fn wait<T>(runtime: &Runtime, future: impl Future<Output = T>) -> anyhow::Result<T> {
+    runtime.block_on(async { tokio::time::timeout(STALL_TIMEOUT, future).await }).context("the request timed out")
+}
+
+/// Reads the chunks that a blocking function returns.
+struct ChunkReader<F> {
+    next: F,
+    chunk: bytes::Bytes,
+}
+
+impl<F: FnMut() -> anyhow::Result<Option<bytes::Bytes>>> Read for ChunkReader<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        while self.chunk.is_empty() {
+            let Some(chunk) = (self.next)().map_err(std::io::Error::other)? else { return Ok(0) };
+            self.chunk = chunk;
+        }
+        let count = buffer.len().min(self.chunk.len());
+        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
+        Ok(count)
+    }
+}

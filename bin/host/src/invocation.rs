@@ -1,0 +1,27 @@
+//! The other programs that this binary is, depending on the name under which it runs.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+use crate::allocator;
+use crate::commands::oci;
+
+/// Runs the CNI plugin, the DNS server, the ingress proxy or the OCI runtime. Returns `None` for `corten` itself.
+#[must_use]
+pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
+    let name = std::env::args_os().next();
+    match name.as_deref() {
+        name if corten_cri::cni::is_plugin(name) => Some(Ok(corten_cri::cni::plugin())),
+        name if oci::is_invoked_as_runc(name) => Some(oci::run(oci::Arguments::parse())),
+        Some(name) if name == corten_network::DNS_PROGRAM => {
+            allocator::release_in_background();
+            Some(Ok(corten_network::dns_main()))
+        }
+        Some(name) if name == corten_ingress::PROXY_PROGRAM => {
+            allocator::release_in_background();
+            Some(Ok(corten_ingress::proxy_main()))
+        }
+        _ => None,
+    }
+}

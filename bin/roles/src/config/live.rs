@@ -1,0 +1,88 @@
+//! The configuration of this process, as it changes.
+
+use std::sync::Arc;
+
+use corten_admin_api::problem::Problem;
+use corten_config::Configuration;
+use tokio::sync::watch;
+
+/// The configuration with which the process started, and the current one.
+#[derive(Clone)]
+pub struct LiveConfig {
+    started: Arc<Configuration>,
+    current: watch::Sender<Arc<Configuration>>,
+    phase: watch::Sender<Phase>,
+    problems: watch::Sender<Vec<Problem>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    /// The options have not been compared with the store yet.
+    Starting,
+    /// That failed, and is retried.
+    Unconfirmed,
+    Current,
+    /// The process must restart. Its new options are saved.
+    Outdated,
+}
+
+impl LiveConfig {
+    /// Starts with this configuration.
+    #[must_use]
+    pub fn new(started: Arc<Configuration>) -> Self {
+        Self {
+            current: watch::Sender::new(Arc::clone(&started)),
+            started,
+            phase: watch::Sender::new(Phase::Starting),
+            problems: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the configuration with which the components were started.
+    #[must_use]
+    pub fn started(&self) -> &Arc<Configuration> {
+        &self.started
+    }
+
+    /// Returns the current configuration. Only its live options are sure to be in effect.
+    #[must_use]
+    pub fn current(&self) -> Arc<Configuration> {
+        Arc::clone(&self.current.borrow())
+    }
+
+    /// Subscribes to the problems of the configuration.
+    #[must_use]
+    pub fn problems(&self) -> watch::Receiver<Vec<Problem>> {
+        self.problems.subscribe()
+    }
+
+    /// Waits until the options have been compared with the cluster's, or that has failed once.
+    pub async fn reconciled(&self) {
+        self.reached(Phase::Unconfirmed).await;
+    }
+
+    /// Waits until the process must restart, and it is its turn.
+    pub async fn outdated(&self) {
+        self.reached(Phase::Outdated).await;
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Configuration>> {
+        self.current.subscribe()
+    }
+
+    async fn reached(&self, phase: Phase) {
+        let _ = self.phase.subscribe().wait_for(|reached| *reached >= phase).await;
+    }
+
+    pub(super) fn advance(&self, phase: Phase) {
+        self.phase.send_modify(|reached| *reached = phase.max(*reached));
+    }
+
+    pub(super) fn replace(&self, config: Arc<Configuration>) {
+        self.current.send_replace(config);
+    }
+
+    pub(super) fn report(&self, problems: Vec<Problem>) {
+        self.problems.send_if_modified(|reported| std::mem::replace(reported, problems) != *reported);
+    }
+}

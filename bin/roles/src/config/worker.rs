@@ -1,0 +1,107 @@
+//! A worker follows the cluster options that nodes use.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::ensure;
+use corten_admin_api::routes;
+use corten_base::{Backoff, blocking};
+use corten_config::cluster::{Cache, Document};
+use corten_config::network::NetworkDocument;
+use corten_config::options::Workers;
+use corten_config::{Configuration, Settings};
+use corten_join::Worker;
+use futures::{AsyncBufReadExt, AsyncReadExt};
+use serde::{Deserialize, Serialize};
+
+use super::live::Phase;
+use super::{LiveConfig, records};
+
+const MAX_LINE_BYTES: usize = 8 << 20;
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), 2, Duration::from_secs(3));
+
+/// A line of [`routes::NODE_CONFIG`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct NodeOptions {
+    network: NetworkDocument,
+    /// The other options. It has none that only servers use.
+    document: Option<Document>,
+}
+
+impl NodeOptions {
+    pub(super) fn of(server: &Configuration) -> Self {
+        let document = server.cache.document.as_ref().map(|all| {
+            let mut part = all.select(|policy| policy.workers == Workers::Default);
+            part.unsettled.clear();
+            part
+        });
+        Self { network: (*server.network()).into(), document: document.filter(|part| !part.entries.is_empty()) }
+    }
+}
+
+/// Applies each change, until the process must restart. The last options stay while the servers are unreachable.
+pub async fn follow(live: LiveConfig, worker: Arc<Worker>) {
+    let mut backoff = RETRY;
+    loop {
+        if let Err(error) = Box::pin(read(&live, &worker, &mut backoff)).await {
+            tracing::debug!(error = format!("{error:#}"), "cannot follow the cluster's options");
+        }
+        live.advance(Phase::Unconfirmed);
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn read(live: &LiveConfig, worker: &Worker, backoff: &mut Backoff) -> anyhow::Result<()> {
+    // This also checks the server's version.
+    let network = worker.cluster_config().await?;
+    let client = worker.client();
+    let body = match client.request_stream(http::Request::get(routes::NODE_CONFIG.path()).body(Vec::new())?).await {
+        // The server is of an earlier release.
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
+            return apply(live, NodeOptions { network, document: live.current().cache.document.clone() }).await;
+        }
+        body => body?,
+    };
+    let mut body = pin!(body);
+    loop {
+        let mut line = Vec::new();
+        let length = body.as_mut().take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut line).await?;
+        ensure!((1..MAX_LINE_BYTES).contains(&length), "the stream has ended, or its line is too long");
+        apply(live, serde_json::from_slice(&line)?).await?;
+        backoff.reset();
+    }
+}
+
+async fn apply(live: &LiveConfig, options: NodeOptions) -> anyhow::Result<()> {
+    let current = live.current();
+    let result = blocking(move || save(&current, options)).await?;
+    let problem =
+        result.as_ref().err().map(|error| records::not_applied(&live.started().node().name, &format!("{error:#}")));
+    live.report(problem.into_iter().collect());
+    let config = Arc::new(result?);
+    if config.network() != live.started().network() {
+        tracing::info!(network = ?config.network(), "the cluster's options changed; restarting");
+        live.advance(Phase::Outdated);
+    }
+    live.replace(config);
+    live.advance(Phase::Current);
+    Ok(())
+}
+
+fn save(current: &Configuration, NodeOptions { network, document }: NodeOptions) -> anyhow::Result<Configuration> {
+    let settings = Settings { network: network.into(), ..current.settings.clone() };
+    let config = Configuration::new(settings, current.own.clone(), Cache::of(document))?;
+    let paths = config.paths();
+    if config.cache != current.cache {
+        let document = config.cache.document.clone().unwrap_or_default();
+        document.write_files(&paths.run_dir)?;
+        config.cache.save(&paths.data_dir)?;
+        document.remove_other_files(&paths.run_dir)?;
+    }
+    if config.network() != current.network() {
+        config.options.check()?;
+        config.settings.save()?;
+    }
+    Ok(config)
+}

@@ -1,0 +1,13 @@
+//! The routes under `/corten/v1` and their documents.
+//!
+//! Architecture invariant: released clients and workers read these documents, so fields are only added.
+
+pub mod config;
+pub mod files;
+pub mod members;
+pub mod problem;
+pub mod repositories;
+pub mod routes;
+pub mod snapshots;
+
+pub use routes::Route;

@@ -1,0 +1,80 @@
+//! Every route under `/corten/v1`. RBAC authorizes them as non-resource URLs.
+
+use std::fmt;
+
+/// The common start of all paths.
+pub const PREFIX: &str = "/corten/v1/";
+
+/// A route. It is displayed as its path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Route(&'static str);
+
+macro_rules! routes {
+    ($($(#[$doc:meta])* $constant:ident = $name:literal;)*) => {
+        $($(#[$doc])* pub const $constant: Route = Route(concat!("/corten/v1/", $name));)*
+        const ALL: &[Route] = &[$($constant),*];
+    };
+}
+
+routes! {
+    /// The network options that a joining node needs.
+    CLUSTER_CONFIG = "cluster-config";
+    /// The CA certificate, version and epoch; public.
+    CLUSTER_INFO = "cluster-info";
+    /// The options in effect. POST changes cluster options.
+    CONFIG = "config";
+    /// POST creates a sign-in code.
+    DASHBOARD = "dashboard";
+    /// The changes in the servers' journals, and undoing one.
+    HISTORY = "history";
+    /// The objects that name an image.
+    IMAGE_USERS = "image-users";
+    /// A stream of a node's routing table.
+    INGRESS = "ingress";
+    /// POST gives a new server the cluster's keys.
+    JOIN_SERVER = "join-server";
+    /// Log search.
+    LOGS = "logs";
+    /// The members of the store. DELETE on a member's name removes it.
+    MEMBERS = "members";
+    /// The history of resource usage.
+    METRICS = "metrics";
+    /// A stream of the cluster options that workers use.
+    NODE_CONFIG = "node-config";
+    /// The problems of the node that responds.
+    PROBLEMS = "problems";
+    /// The names of the cluster's registry.
+    REGISTRY = "registry";
+    /// The disk usage of the registry. POST prunes it.
+    REPOSITORIES = "repositories";
+    /// POST rotates the encryption key.
+    ROTATE_KEY = "rotate-key";
+    /// The scheduler's decisions.
+    SCHEDULING = "scheduling";
+    /// A snapshot of the store, without a passphrase.
+    SNAPSHOT = "snapshot";
+    /// The result of the last scheduled snapshot. Its subpath `files` lists the scheduled snapshots.
+    SNAPSHOT_SCHEDULE = "snapshot-schedule";
+    /// Root cause analysis.
+    WHY = "why";
+}
+
+impl Route {
+    /// Returns the route whose path has this segment after the [`PREFIX`].
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        ALL.iter().copied().find(|route| route.0.strip_prefix(PREFIX) == Some(name))
+    }
+
+    /// Returns its path, such as `/corten/v1/why`.
+    #[must_use]
+    pub const fn path(self) -> &'static str {
+        self.0
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.0)
+    }
+}

@@ -1,0 +1,53 @@
+//! The list of the commands of this crate.
+
+use std::process::ExitCode;
+
+use crate::{Machine, config, dashboard, docker, explain_scheduling, history, registry, search_logs, token, why};
+
+#[derive(clap::Subcommand)]
+#[expect(missing_docs, reason = "a comment would replace the help text of the program")]
+#[expect(private_interfaces, reason = "only clap constructs the arguments")]
+pub enum Command {
+    /// Show and change the options of the cluster
+    Config(config::Arguments),
+    /// Search the logs of pods on all nodes, including deleted pods
+    SearchLogs(Box<search_logs::Arguments>),
+    /// Follow the logs of all pods of a Deployment or another object, including later ones
+    Tail(Box<search_logs::TailArguments>),
+    /// Manage the tokens with which machines join the cluster
+    #[command(subcommand)]
+    Token(token::Token),
+    /// Print a one-time link that signs in to the web dashboard
+    Dashboard(dashboard::Arguments),
+    /// Explain why an object is unhealthy, or list everything that is, with causes and next steps
+    Why(why::Arguments),
+    /// Show why a pod was scheduled to its node, or why it is unschedulable
+    ExplainScheduling(explain_scheduling::Arguments),
+    /// Show who changed which objects and when, with field diffs
+    History(history::Arguments),
+    /// Revert a change from `corten history`, or restore a deleted object
+    Undo(history::undo::Arguments),
+    /// Show or free the disk space of the cluster's image registry
+    Registry(registry::Arguments),
+    #[command(flatten)]
+    Docker(docker::Command),
+}
+
+impl Command {
+    /// Runs the command. Without a kubeconfig, it uses the cluster of `machine`.
+    pub fn run(self, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
+        match self {
+            Self::Config(arguments) => config::run(&arguments, machine),
+            Self::SearchLogs(arguments) => search_logs::run(&arguments, machine).map(|()| ExitCode::SUCCESS),
+            Self::Tail(arguments) => search_logs::tail(*arguments, machine).map(|()| ExitCode::SUCCESS),
+            Self::Token(token) => token::run(&token, machine),
+            Self::Dashboard(arguments) => dashboard::run(&arguments, machine),
+            Self::Why(arguments) => why::run(&arguments, machine),
+            Self::ExplainScheduling(arguments) => explain_scheduling::run(&arguments, machine),
+            Self::History(arguments) => history::run(&arguments, machine),
+            Self::Undo(arguments) => history::undo::run(&arguments, machine),
+            Self::Registry(arguments) => registry::run(&arguments, machine),
+            Self::Docker(command) => docker::run(&command, machine),
+        }
+    }
+}

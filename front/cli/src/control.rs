@@ -1,0 +1,43 @@
+//! The client of the control socket, through which root reaches the API without credentials.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use hyper_util::rt::TokioIo;
+use kube::client::Body;
+use tokio::net::UnixStream;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the path of the control socket in the run directory.
+#[must_use]
+pub fn socket(run_dir: &Path) -> PathBuf {
+    run_dir.join("api.sock")
+}
+
+/// Makes requests from a command, with a timeout for all of them together.
+pub fn query<T>(run_dir: &Path, requests: impl AsyncFnOnce(&kube::Client) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        tokio::time::timeout(TIMEOUT, requests(&client(run_dir))).await.context("the request timed out")?
+    })
+}
+
+/// Creates a client that connects to the control socket in `run_dir`.
+#[must_use]
+pub fn client(run_dir: &Path) -> kube::Client {
+    let path = socket(run_dir);
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        let path = path.clone();
+        async move {
+            let stream = UnixStream::connect(&path).await?;
+            let (mut sender, connection) =
+                hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+            tokio::spawn(connection.with_upgrades());
+            sender.send_request(request).await.map_err(io::Error::other)
+        }
+    });
+    kube::Client::new(service, "default")
+}

@@ -1,0 +1,89 @@
+//! `corten dashboard`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use corten_admin_api::routes::DASHBOARD;
+use corten_base::{Clock, Timestamp};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use kube::client::Body;
+use serde::Deserialize;
+
+use crate::connection::{ClusterOptions, Connection};
+use crate::{Machine, Output, printable};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_REASON_BYTES: usize = 4096;
+
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Sign in as this user or as system:serviceaccount:NAMESPACE:NAME; needs the permission to impersonate
+    #[arg(long = "as", value_name = "USER", value_parser = parse_name)]
+    user: Option<HeaderValue>,
+    /// A group of the user in --as; can be repeated
+    #[arg(long = "as-group", value_name = "GROUP", requires = "user", value_parser = parse_name)]
+    groups: Vec<HeaderValue>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Output,
+}
+
+#[derive(Deserialize)]
+struct Code {
+    code: String,
+    expires: Timestamp,
+    user: String,
+}
+
+pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
+    let mut headers = HeaderMap::new();
+    for (name, values) in [("impersonate-user", arguments.user.as_slice()), ("impersonate-group", &arguments.groups)] {
+        for value in values {
+            headers.append(name, value.clone());
+        }
+    }
+    let (server, Code { code, expires, user }) = arguments.cluster.run(machine, async |connection| {
+        let (server, missing) = match &connection.server {
+            Some(url) => (url.to_string(), missing_on_server(&connection).await),
+            None => (machine.running_server(&arguments.cluster.dirs())?.url, machine.missing_dashboard()),
+        };
+        if let Some(reason) = missing {
+            bail!("{}", printable(reason.trim()));
+        }
+        let code = connection.json_with_headers(Method::POST, DASHBOARD.path(), headers).await?;
+        Ok((server, serde_json::from_value(code).context("cannot decode the response")?))
+    })?;
+    let url = format!("{}/ui/#code={}", server.trim_end_matches('/'), printable(&code));
+    if arguments.output == Output::Json {
+        println!("{:#}", serde_json::json!({"url": url, "expires": expires, "user": user}));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let minutes = ((expires.as_second() - Clock::system().now().as_second() + 30) / 60).max(1);
+    eprintln!("Open this link to sign in as {}. It works once, and expires in {minutes} min:", printable(&user));
+    println!("{url}");
+    eprintln!(
+        "hint: the browser warns about the certificate unless it trusts the cluster's CA, which is pki/ca.crt in a \
+         server's data directory"
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+fn parse_name(text: &str) -> Result<HeaderValue, &'static str> {
+    let value = HeaderValue::from_bytes(text.trim().as_bytes()).ok().filter(|value| !value.is_empty());
+    value.ok_or("a name must not be empty or contain control characters")
+}
+
+/// Returns the server's reason for having no dashboard. Other failures are left to the request for the code.
+async fn missing_on_server(connection: &Connection) -> Option<String> {
+    let reason = async {
+        let response = connection.client.send(http::Request::get("/ui/").body(Body::empty()).ok()?).await.ok();
+        let body = response.filter(|response| response.status() == StatusCode::NOT_IMPLEMENTED)?.into_body();
+        let bytes = Limited::new(body, MAX_REASON_BYTES).collect().await.ok()?.to_bytes();
+        Some(format!("the server's {}", String::from_utf8_lossy(&bytes)))
+    };
+    tokio::time::timeout(TIMEOUT, reason).await.ok()?
+}

@@ -1,0 +1,98 @@
+//! `corten undo`: previews and reverts one change.
+
+use std::io::{self, IsTerminal, Write};
+use std::process::ExitCode;
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use corten_admin_api::routes::HISTORY;
+use http::Method;
+use serde_json::Value;
+
+use super::render::{self, Style};
+use crate::connection::ClusterOptions;
+use crate::{Machine, Output};
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    /// The revision of the change, from `corten history`
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    revision: u64,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// Only show what would change
+    #[arg(long)]
+    dry_run: bool,
+    /// Undo the change even if its fields were changed again since
+    #[arg(long)]
+    force: bool,
+    /// Output format; json requires --yes or --dry-run
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+}
+
+pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
+    let (revision, is_json) = (arguments.revision, arguments.output == Output::Json);
+    ensure!(!is_json || arguments.yes || arguments.dry_run, "-o json requires --yes or --dry-run");
+    let path = format!("{HISTORY}/{revision}/undo");
+    arguments.cluster.run(machine, async |connection| {
+        let preview = connection.json(Method::POST, &path, &[("dryRun", Some("true"))]).await?;
+        let object = render::object(&preview["object"], true);
+        let is_empty = preview["operation"] == "update" && preview["changes"][0].is_null();
+        let (verb, done) = match preview["operation"].as_str() {
+            Some("create") => ("restores", "Restored"),
+            Some("delete") => ("deletes", "Deleted"),
+            _ => ("changes", "Changed"),
+        };
+        if is_json && (is_empty || arguments.dry_run) {
+            say!("{}", render::json(&preview)?);
+        } else if is_empty {
+            say!("Nothing to undo: {object} already has the values from before revision {revision}.");
+        } else if !is_json {
+            say!("Undoing revision {revision} {verb} {object}:\n{}", describe(&preview));
+        }
+        if is_empty || arguments.dry_run {
+            return Ok(ExitCode::SUCCESS);
+        }
+        if !preview["conflicts"][0].is_null() && !arguments.force {
+            bail!("{object} has changed again since revision {revision}\nhint: add --force to undo it anyway");
+        }
+        if !arguments.yes && !confirm()? {
+            say!("Nothing was changed.");
+            return Ok(ExitCode::FAILURE);
+        }
+        let query =
+            [("resourceVersion", preview["resourceVersion"].as_str()), ("force", arguments.force.then_some("true"))];
+        let result = connection.json(Method::POST, &path, &query).await?;
+        say!("{}", if is_json { render::json(&result)? } else { format!("{done} {object}.") });
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+fn describe(preview: &Value) -> String {
+    let mut text = render::changes(&preview["changes"], Style::detect(true));
+    let conflicts = preview["conflicts"].as_array().map_or(&[][..], Vec::as_slice);
+    if !conflicts.is_empty() {
+        text += "\nThese later changes would be lost:\n";
+        text.extend(conflicts.iter().map(|path| format!("    {}\n", render::text(path))));
+    }
+    if preview["warning"].is_string() {
+        text += &format!("\n{}\n", render::text(&preview["warning"]));
+    }
+    text
+}
+
+fn confirm() -> anyhow::Result<bool> {
+    ensure!(
+        io::stdin().is_terminal(),
+        "cannot ask for confirmation without a terminal\nhint: add --yes to undo the change, or --dry-run to only see it"
+    );
+    eprint!("Proceed? [y/N] ");
+    io::stderr().flush()?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}

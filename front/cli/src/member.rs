@@ -1,0 +1,76 @@
+//! `corten member list` and `corten member remove`.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use corten_admin_api::members::MemberInfo;
+use corten_admin_api::routes::MEMBERS;
+use http::Method;
+
+use crate::connection::{ServerOptions, is_object_name};
+use crate::{Machine, Output};
+
+/// Covers an election, the check of all members and the change itself.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(clap::Subcommand)]
+#[expect(missing_docs, reason = "comments would become help text")]
+pub enum Member {
+    /// List the servers, with their roles and revisions; also works without a quorum
+    List {
+        #[command(flatten)]
+        server: ServerOptions,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Output,
+    },
+    /// Remove another server and its node, unless the cluster would lose its quorum
+    Remove {
+        #[command(flatten)]
+        server: ServerOptions,
+        /// Name or ID of the server
+        name: String,
+    },
+}
+
+/// Runs the command.
+pub fn run(command: &Member, machine: &dyn Machine) -> anyhow::Result<()> {
+    match command {
+        Member::List { server, output } => list(server, machine, *output),
+        Member::Remove { server, name } => remove(server, machine, name),
+    }
+}
+
+fn list(server: &ServerOptions, machine: &dyn Machine, output: Output) -> anyhow::Result<()> {
+    let members: Vec<MemberInfo> =
+        server.run(machine, LIST_TIMEOUT, async |connection, _| connection.get(MEMBERS.path()).await)?;
+    if output == Output::Json {
+        say!("{}", serde_json::to_string_pretty(&members)?);
+        return Ok(());
+    }
+    let width = members.iter().map(|member| member.name.len()).fold("NAME".len(), usize::max) + 2;
+    say!("{:width$}{:18}{:23}{:13}{:18}{:9}PROBLEM", "NAME", "ID", "ADDRESS", "ROLE", "REVISION", "VERSION");
+    for MemberInfo { name, id, address, role, revision, version, error } in members {
+        let (address, revision) =
+            (address.to_string(), revision.map_or("-".to_owned(), |revision| revision.to_string()));
+        let (version, error) = (version.unwrap_or("-".to_owned()), error.unwrap_or_default());
+        let line = format!("{name:width$}{id:18}{address:23}{role:13}{revision:18}{version:9}{error}");
+        say!("{}", line.replace(char::is_control, " ").trim_end());
+    }
+    Ok(())
+}
+
+fn remove(server: &ServerOptions, machine: &dyn Machine, name: &str) -> anyhow::Result<()> {
+    ensure!(is_object_name(name), "{name:?} is not a server's name: see `corten member list`");
+    let path = format!("{MEMBERS}/{name}");
+    server.run(machine, REMOVE_TIMEOUT, async |connection, _| {
+        connection.json(Method::DELETE, &path, &[]).await.with_context(|| format!("cannot remove {name}"))
+    })?;
+    say!("removed {name}");
+    eprintln!(
+        "That machine still has its volumes and the cluster's keys. There, `corten join --server` adds it again, and \
+         `corten reset` deletes both."
+    );
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! The report of `corten status`, and the problems of a cluster as its API shows them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use corten_admin_api::problem::{CONDITION, NO_QUORUM, Problem, Severity};
+use corten_admin_api::routes::{PROBLEMS, SNAPSHOT_SCHEDULE};
+use corten_api::api::core::v1::{Node, NodeCondition, Pod};
+use corten_client::Api;
+use kube::api::ListParams;
+use serde::Serialize;
+
+use crate::connection::Connection;
+use crate::printable;
+
+/// How long a worker waits for the API server before it reports without it.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The state of a cluster.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// Whether its process runs.
+    pub running: bool,
+    /// The ID of that process, if it is on this machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pid: Option<i32>,
+    /// The URL of the API server.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_server: Option<String>,
+    /// The path of the administrator's kubeconfig.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubeconfig: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    nodes: Vec<NodeStatus>,
+    /// Pods by phase.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pods: BTreeMap<String, usize>,
+    #[serde(skip)]
+    pods_unknown: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    problems: Vec<Problem>,
+}
+
+#[derive(Serialize)]
+struct NodeStatus {
+    name: String,
+    ready: bool,
+    /// Reason that the node is not Ready.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    message: String,
+}
+
+impl Status {
+    /// Asks the process on this machine. `worker` is the name of its node if it is a worker, which sees only itself
+    /// and its pods.
+    pub async fn fetch_local(&mut self, client: &kube::Client, worker: Option<&str>) -> anyhow::Result<()> {
+        self.problems = node_problems(client).await?;
+        if worker.is_none() {
+            self.problems.extend(snapshot_problem(client).await);
+        }
+        self.pods_unknown = lacks_quorum(&self.problems);
+        if self.pods_unknown {
+            return Ok(());
+        }
+        let Some(name) = worker else { return Ok(self.fetch_objects(client, None).await?) };
+        let why = match tokio::time::timeout(WORKER_TIMEOUT, self.fetch_objects(client, worker)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(_)) => "the request to the API server failed",
+            Err(_) => "the API server does not respond",
+        };
+        self.nodes = vec![NodeStatus { name: name.to_owned(), ready: false, message: why.to_owned() }];
+        self.pods_unknown = true;
+        Ok(())
+    }
+
+    /// Asks the server of a kubeconfig.
+    pub async fn fetch_remote(connection: &Connection) -> anyhow::Result<Self> {
+        let problems = cluster_problems(connection).await?;
+        let pods_unknown = lacks_quorum(&problems);
+        let mut status =
+            Self { running: true, api_server: connection.url(), pods_unknown, problems, ..Self::default() };
+        if !pods_unknown {
+            status.fetch_objects(&connection.client, None).await.map_err(|error| connection.explain(error))?;
+        }
+        Ok(status)
+    }
+
+    async fn fetch_objects(&mut self, client: &kube::Client, only: Option<&str>) -> kube::Result<()> {
+        let select = |field: &str| ListParams {
+            field_selector: only.map(|name| format!("{field}={name}")),
+            ..ListParams::default()
+        };
+        let nodes = Api::<Node>::all(client.clone()).list(&select("metadata.name")).await?;
+        self.nodes = nodes.iter().map(node_status).collect();
+        for pod in Api::<Pod>::all(client.clone()).list(&select("spec.nodeName")).await? {
+            let phase = pod.status.and_then(|status| status.phase).unwrap_or_else(|| "Unknown".to_owned());
+            *self.pods.entry(phase).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    /// Prints the status of a running cluster as text.
+    pub fn print(&self) {
+        if let Some(pid) = self.pid {
+            say!("Running as process {pid}.");
+        }
+        if let Some(url) = &self.api_server {
+            say!("API server  {url}");
+        }
+        if let Some(kubeconfig) = &self.kubeconfig {
+            say!("Kubeconfig  {kubeconfig}");
+        }
+        for node in &self.nodes {
+            let state =
+                if node.ready { "Ready".to_owned() } else { format!("not ready: {}", printable(&node.message)) };
+            say!("Node        {}: {state}", node.name);
+        }
+        let pods: Vec<String> = self.pods.iter().map(|(phase, count)| format!("{count} {phase}")).collect();
+        let without = if self.pods_unknown { "unknown" } else { "none" };
+        say!(
+            "Pods        {}",
+            if pods.is_empty() { without.to_owned() } else { printable(&pods.join(", ")).into_owned() }
+        );
+        self.problems.iter().for_each(print_problem);
+    }
+}
+
+/// Prints a problem, whose text may come from any node.
+pub fn print_problem(problem: &Problem) {
+    let [reason, message, remedy] = [&problem.reason, &problem.message, &problem.remedy].map(|text| printable(text));
+    say!("{}", Problem::new(problem.severity, &reason, message, remedy));
+}
+
+/// Returns the problems of the node that responds.
+pub async fn node_problems(client: &kube::Client) -> anyhow::Result<Vec<Problem>> {
+    match client.request(http::Request::get(PROBLEMS.path()).body(Vec::new())?).await {
+        // The process is still starting, or belongs to an earlier release.
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
+        response => Ok(response?),
+    }
+}
+
+/// Returns the problems of the server that responds, and those that the other nodes have reported.
+pub async fn cluster_problems(connection: &Connection) -> anyhow::Result<Vec<Problem>> {
+    let mut problems: Vec<Problem> = connection.get(PROBLEMS.path()).await?;
+    let listed = Problem::condition_message(&problems);
+    problems.extend(snapshot_problem(&connection.client).await);
+    if lacks_quorum(&problems) {
+        return Ok(problems);
+    }
+    let nodes = Api::<Node>::all(connection.client.clone()).list(&ListParams::default()).await;
+    for node in nodes.map_err(|error| connection.explain(error))? {
+        let NodeStatus { name, ready, message } = node_status(&node);
+        let remedy = format!("run `corten doctor` on {name}");
+        let reported = condition(&node, CONDITION)
+            .filter(|found| found.status == "True" && found.message.as_ref() != Some(&listed));
+        if !ready {
+            problems.push(Problem::new(
+                Severity::Error,
+                "NodeNotReady",
+                format!("{name} is not ready: {message}"),
+                remedy,
+            ));
+        } else if let Some(NodeCondition { reason: Some(reason), message: Some(message), .. }) = reported {
+            // The condition does not tell the severity.
+            problems.push(Problem::new(Severity::Warning, reason, format!("{name}: {message}"), remedy));
+        }
+    }
+    Ok(problems)
+}
+
+/// Returns why the last scheduled snapshot failed, if it did.
+pub async fn snapshot_error(client: &kube::Client) -> Option<String> {
+    let request = http::Request::get(SNAPSHOT_SCHEDULE.path()).body(Vec::new()).ok()?;
+    Some(client.request::<serde_json::Value>(request).await.ok()?["error"].as_str()?.to_owned())
+}
+
+async fn snapshot_problem(client: &kube::Client) -> Option<Problem> {
+    let message = format!("the last scheduled snapshot failed: {}", snapshot_error(client).await?);
+    Some(Problem::new(Severity::Warning, "SnapshotFailed", message, "check the --snapshot options"))
+}
+
+fn lacks_quorum(problems: &[Problem]) -> bool {
+    problems.iter().any(|problem| problem.reason == NO_QUORUM)
+}
+
+fn condition<'a>(node: &'a Node, name: &str) -> Option<&'a NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == name)
+}
+
+fn node_status(node: &Node) -> NodeStatus {
+    let name = node.metadata.name.clone().unwrap_or_default();
+    match condition(node, "Ready") {
+        Some(ready) if ready.status == "True" => NodeStatus { name, ready: true, message: String::new() },
+        Some(ready) => NodeStatus { name, ready: false, message: ready.message.clone().unwrap_or_default() },
+        None => NodeStatus { name, ready: false, message: "it has not reported yet".to_owned() },
+    }
+}
