@@ -134,7 +134,9 @@ mod smoke {
             corten(sandbox, "snapshot save").args([file("good")]).run()?;
             assert!(restore(sandbox, "good").fail()?.contains("is in use"));
             let download = ["get", "--raw", "/corten/v1/snapshot"];
-            sandbox.kubectl(["create", "clusterrolebinding", "a", "--clusterrole=cluster-admin", "--user=a"]).run()?;
+            // Monitoring roles often allow every URL.
+            sandbox.kubectl(["create", "clusterrole", "urls", "--verb=get", "--non-resource-url=*"]).run()?;
+            sandbox.kubectl(["create", "clusterrolebinding", "a", "--clusterrole=urls", "--user=a"]).run()?;
             assert!(sandbox.kubectl(download).args(["--as=a"]).fail()?.contains("system:masters"));
             sandbox.corten("down", [""; 0]).run()?;
 
