@@ -10,9 +10,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http_body_util::BodyExt;
+use tracing::Instrument;
 
 use super::Server;
 use super::auditing::annotate_authorization;
+use super::request_log::RequestLog;
 use crate::aggregator::ApiService;
 use crate::audit;
 use crate::authz::impersonate::impersonate;
@@ -36,6 +38,7 @@ impl Server {
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
+        let log = RequestLog::begin(request.method(), request.uri().path(), &user);
         let query = Query::parse(request.uri().query());
         let audited = self.begin_audit(&user, &mut request);
         let response = match user {
@@ -45,10 +48,12 @@ impl Server {
                 transcode(format, response::status(&status)).boxed()
             }
         };
-        match audited {
-            Some(audited) => audited.run(response).await,
-            None => response.await,
-        }
+        let response = match audited {
+            Some(audited) => audited.run(response).instrument(log.span()).await,
+            None => response.instrument(log.span()).await,
+        };
+        log.finish(response.status());
+        response
     }
 
     // Boxed and not generic, so that the handlers are compiled once for all body types.
@@ -104,7 +109,11 @@ impl Server {
                 })
             }
         };
-        let response = result.unwrap_or_else(|status| response::status(&status));
+        let response = result.unwrap_or_else(|status| {
+            // Not the message, which may quote the object.
+            tracing::debug!(reason = %status.reason, "request failed");
+            response::status(&status)
+        });
         let mut response = warnings::attach(response, &warnings.take());
         if let Some(flow) = flow {
             flow.add_headers(&mut response);
@@ -172,18 +181,23 @@ impl Server {
         }
         if let Some(impersonated) = impersonate(authorizer, &request.user, &mut request.headers, &attributes)? {
             audit::current().inspect(|trace| trace.record_impersonation(&impersonated));
+            tracing::debug!(user = impersonated.name, "impersonating");
             request.user = impersonated;
         }
         *flow = self.handlers.flows.classify(&request.user, &attributes);
         let seat = match flow {
             Some(flow) => {
                 let _wait = current::Wait::begin();
-                Some(flow.acquire(&request.user, &attributes).await.inspect_err(|_| current::mark_terminated())?)
+                let seat =
+                    flow.acquire(&request.user, &attributes).await.inspect_err(|_| current::mark_terminated())?;
+                tracing::debug!("passed flow control");
+                Some(seat)
             }
             None => None,
         };
         let authorized = authz::authorize_request(authorizer, &request.user, &attributes);
         annotate_authorization(authorizer, &request.user, &attributes, authorized.is_ok());
+        tracing::debug!(verb = %attributes.verb, allowed = authorized.is_ok(), "checked authorization");
         authorized?;
         Ok(seat)
     }

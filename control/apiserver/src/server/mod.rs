@@ -8,6 +8,7 @@ mod history;
 mod listener;
 mod network;
 mod policy_status;
+mod request_log;
 mod service;
 mod shared_store;
 mod static_pods;

@@ -217,8 +217,14 @@ impl Pipeline {
                 attempts += 1;
                 let warnings = corten_kinds::Warnings::default();
                 let result = match self.attempt(write, intent, &warnings).await {
-                    Ok(Outcome::Done { object, removed }) => Ok(Written { object, removed }),
-                    Ok(Outcome::Conflict(_)) if attempts < MAX_ATTEMPTS => continue,
+                    Ok(Outcome::Done { object, removed }) => {
+                        tracing::debug!(attempts, removed, dry_run = write.dry_run, "write completed");
+                        Ok(Written { object, removed })
+                    }
+                    Ok(Outcome::Conflict(_)) if attempts < MAX_ATTEMPTS => {
+                        tracing::debug!(attempts, "write conflicted; retrying");
+                        continue;
+                    }
                     Ok(Outcome::Conflict(status)) | Err(status) => Err(status),
                 };
                 if let Some(for_response) = write.warnings {
@@ -279,6 +285,7 @@ impl Pipeline {
             admission
                 .validate(&AdmissionRequest { managed_fields: managers.as_ref(), ..request }, object.as_ref(), changed)
                 .await?;
+            tracing::debug!(name = request.name, changed, "passed admission");
         }
 
         let change = match (intent, &stored, object) {

@@ -160,6 +160,7 @@ impl Webhook {
                 (CallResult::FailedClosed, Err(internal_error(&format!("failed calling webhook {name:?}: {error}"))))
             }
         };
+        tracing::debug!(webhook = name, is_mutating, allowed = result.is_ok(), elapsed = ?started.elapsed(), "called admission webhook");
         let call = Call { name, is_mutating, operation: subject.request.operation, result: outcome };
         subject.admission.dynamic.metrics.observe(&call, started.elapsed());
         result
