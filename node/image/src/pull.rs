@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use tracing::Instrument;
 
 use crate::blobs::digest_hex;
 use crate::catalog::Image;
@@ -68,7 +69,7 @@ impl ImageStore {
         pull.reusable = pull.with_store(move |store| store.provenance.readable_with(&repository)).await?;
         let clients = options.registries.clients(reference, options.login.as_ref(), options.stall_timeout);
         pull.clients = Box::pin(clients).await.map_err(|why| pull.error(why))?;
-        Box::pin(pull.run()).await
+        pull.run_in_span().await
     }
 
     /// Pulls an imported image from other nodes that all offer it.
@@ -77,7 +78,7 @@ impl ImageStore {
         let mut pull = Pull { clients, copy: Some(offer), ..Pull::new(self, reference, &options) };
         // The copy is served in turn, so a node could otherwise obtain a private layer by naming its digest.
         pull.reusable = pull.with_store(|store| store.catalog.shared_blobs()).await?;
-        Box::pin(pull.run()).await
+        pull.run_in_span().await
     }
 }
 
@@ -95,6 +96,17 @@ struct Pull<'a> {
 impl<'a> Pull<'a> {
     fn new(store: &'a ImageStore, reference: &'a ImageRef, options: &'a PullOptions<'a>) -> Self {
         Self { store, reference, options, clients: Vec::new(), copy: None, reusable: BTreeSet::new() }
+    }
+
+    async fn run_in_span(&self) -> Result<Image> {
+        let span = tracing::debug_span!("pull", image = %self.reference);
+        tracing::debug!(parent: &span, endpoints = self.clients.len(), from_nodes = self.copy.is_some(), "starting pull");
+        let result = Box::pin(self.run()).instrument(span.clone()).await;
+        match &result {
+            Ok(image) => tracing::debug!(parent: &span, id = image.id, "pull finished"),
+            Err(_) => tracing::debug!(parent: &span, "pull failed"),
+        }
+        result
     }
 
     async fn run(&self) -> Result<Image> {
@@ -118,6 +130,7 @@ impl<'a> Pull<'a> {
         let Selected { digest, manifest, content } =
             selection::select(&name, vec![start], wanted, |request| self.load(request, &root)).await?;
         check_layer_count(manifest.layers.len())?;
+        tracing::debug!(digest, layers = manifest.layers.len(), "selected manifest");
         (self.options.progress)(Progress::Resolved { digest: &root.digest, id: &manifest.config.digest });
         if let Some(image) = self.pushed_image(&root.digest, &manifest).await? {
             return Ok(image);
@@ -138,6 +151,7 @@ impl<'a> Pull<'a> {
         }
         for _ in 0..MAX_ROUNDS {
             let unpacked = self.fetch_all(&manifest).await?;
+            tracing::debug!(unpacked = unpacked.len(), "all blobs are stored; verifying layers");
             if !self.verify(&manifest, unpacked).await? {
                 continue;
             }
@@ -195,6 +209,7 @@ impl<'a> Pull<'a> {
             match client.resolve(self.reference.version()).await {
                 Ok(resolved) => {
                     endpoints.log_skipped();
+                    tracing::debug!(endpoint = %client, digest = resolved.digest, "resolved name");
                     return Ok(resolved);
                 }
                 Err(failure) => endpoints.failed(failure),
@@ -316,6 +331,7 @@ impl<'a> Pull<'a> {
         let path = self.store.blobs.path(&blob.digest)?;
         let is_cluster = self.options.registries.is_cluster();
         if path.exists() && self.may_reuse(blob).await {
+            tracing::debug!(digest = blob.digest, "reusing stored blob");
             feed.inspect(|feed| feed.complete(&path));
             return Ok(());
         }
@@ -333,6 +349,7 @@ impl<'a> Pull<'a> {
             match download.attempt(client, progress).await {
                 Ok(()) => {
                     self.store.blobs.commit(&temporary, &blob.digest)?;
+                    tracing::debug!(digest = blob.digest, bytes = blob.size, "downloaded blob");
                     let private = self.options.login.as_ref().map(|_| BlobSource::Registry(registry.to_owned()));
                     self.store.provenance.record_source(&blob.digest, &private.unwrap_or(BlobSource::Public));
                     feed.inspect(|feed| feed.complete(&path));

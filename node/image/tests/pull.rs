@@ -362,3 +362,23 @@ async fn documents_that_would_exhaust_memory_are_refused() {
         assert!(error.contains(phrase), "{error}");
     }
 }
+
+#[tokio::test]
+async fn the_debug_log_follows_a_pull_without_its_credentials() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let subscriber = tracing_subscriber::fmt().with_env_filter("info,corten_image=debug").with_ansi(false);
+    let _guard = tracing::subscriber::set_default(subscriber.with_writer(file.reopen().expect("opened")).finish());
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = ImageStore::open(dir.path()).expect("a store");
+    let name: ImageRef = format!("127.0.0.1:{}/app:v1", serve(image(<[u8]>::to_vec))).parse().expect("a reference");
+    let login = Some(("team".into(), "correct-horse".into()));
+    store.pull(&name, PullOptions { login, ..PullOptions::default() }).await.expect("pulled");
+    let log = std::fs::read_to_string(file.path()).expect("a log");
+    let mut lines = log.lines().filter(|line| line.contains(&format!("pull{{image={name}}}")));
+    for step in
+        ["starting pull", "resolved name", "selected manifest", "downloaded blob", "verifying layers", "pull finished"]
+    {
+        assert!(lines.any(|line| line.contains(step)), "no {step:?} in order in:\n{log}");
+    }
+    assert!(!log.contains("correct-horse"), "{log}");
+}

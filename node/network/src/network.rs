@@ -9,6 +9,7 @@ use corten_base::try_blocking;
 use corten_client::Informers;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
@@ -58,16 +59,23 @@ impl Network {
 
     /// Allocates an IP and creates a veth pair for a pod's network namespace. Idempotent by UID, also across processes.
     pub async fn attach(&self, pod_uid: &str, netns: &Path) -> Result<Vec<IpAddr>, Error> {
+        self.connect(pod_uid, netns).instrument(tracing::debug_span!("attach", uid = %pod_uid)).await
+    }
+
+    async fn connect(&self, pod_uid: &str, netns: &Path) -> Result<Vec<IpAddr>, Error> {
         let address = self.address_for(pod_uid).await?;
+        tracing::debug!(%address, "allocated pod IP");
         policy::admit(&self.state, pod_uid, address)
             .await
             .map_err(|error| Error::cannot(format_args!("apply the network policies of pod {pod_uid}"), error))?;
+        tracing::debug!("network policies are in place");
         let (pod, netns, state) = (pod_uid.to_owned(), netns.to_owned(), Arc::clone(&self.state));
         // On failure the IP stays allocated, since a partly configured link may use it. `detach` or `retain` releases
         // it.
         try_blocking(move || state.attach(pod, address, &netns))
             .await
             .map_err(|error| Error::cannot(format_args!("connect pod {pod_uid}"), error))?;
+        tracing::debug!("created pod link");
         Ok(vec![IpAddr::V4(address)])
     }
 
@@ -89,6 +97,7 @@ impl Network {
             all.insert(pod_uid.to_owned(), (address, ports.to_vec()));
         }
         if before.as_ref() != all.get(pod_uid) {
+            tracing::debug!(uid = pod_uid, ports = ports.len(), "host ports changed");
             self.state.changed.notify_one();
         }
         Ok(())
@@ -125,6 +134,7 @@ impl Network {
         .map_err(|error| Error::cannot(format_args!("disconnect pod {pod_uid}"), error))?;
         self.state.addresses.lock().release(pod_uid);
         policy::release(&self.state, pod_uid);
+        tracing::debug!(uid = pod_uid, "removed pod link and released its IP");
         Ok(())
     }
 
@@ -157,6 +167,7 @@ impl Network {
         }
         self.state.addresses.lock().set_range(range);
         self.range.send_replace(Some(range));
+        tracing::debug!(cidr = %format_args!("{}/{}", range.0, range.1), "pod CIDR changed");
         let state = Arc::clone(&self.state);
         try_blocking(move || {
             let mut desired = state.host.write();

@@ -143,6 +143,7 @@ async fn reconcile_links_and_routes(state: &Arc<State>) -> io::Result<()> {
         let pass =
             move || ([host::enable_forwarding(), policy_routing::reconcile(&shared.config)], shared.reconcile_host());
         let (settings, repaired) = blocking(pass).await?;
+        tracing::debug!(succeeded = repaired.is_ok(), "checked pod links and routes");
         if let Ok(count @ 1..) = repaired {
             tracing::info!(count, "restored pod links and routes");
         }

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use tracing::Instrument;
 
 use crate::app_armor;
 use crate::capabilities;
@@ -122,7 +123,8 @@ impl Engine {
             }
         }
         self.finish_removal(&spec.uid).await?;
-        let created = self.create_sandbox(&spec, options).await;
+        let span = tracing::debug_span!("sandbox", namespace = %spec.namespace, name = %spec.name, uid = %spec.uid);
+        let created = self.create_sandbox(&spec, options).instrument(span).await;
         if created.is_err()
             && let Err(error) = self.finish_removal(&spec.uid).await
         {
@@ -143,6 +145,7 @@ impl Engine {
         })
         .await?
         .map_err(failed("cannot create the pod's cgroup"))?;
+        tracing::debug!(qos = spec.qos, "created pod cgroup");
         let first_id = if spec.user_namespace {
             let _guard = self.ids.lock();
             Some(self.dirs.claim_ids(&spec.uid).map_err(failed("cannot allocate IDs for the pod's user namespace"))?)
@@ -164,6 +167,7 @@ impl Engine {
             options,
         })
         .await?;
+        tracing::debug!(host_network = spec.host_network, user_namespace = spec.user_namespace, "started shim");
         let state = self.state(&spec.uid).await?;
         // Without a watch, nothing would report the death of the shim.
         self.watch(&spec.uid).await?;
@@ -218,6 +222,7 @@ impl Engine {
         if !dir.exists() {
             return Ok(());
         }
+        tracing::debug!(uid, "removing sandbox");
         let spec = self.dirs.last_spec(uid);
         // Mark the pod first, so that its watcher expects the exit and a later engine resumes the removal.
         self.dirs.mark_for_removal(uid).map_err(Error::io("RemovePodError", "cannot mark the pod for removal"))?;
@@ -249,6 +254,16 @@ impl Engine {
     /// [`Self::start_container`] with settings that Kubernetes does not have, in a pod that this release created. Also
     /// returns a session if `options.attach` is set.
     pub async fn start_with(
+        &self,
+        spec: ContainerSpec,
+        images: &ImageLayers,
+        options: ContainerOptions,
+    ) -> Result<(ContainerState, Option<Session>)> {
+        let span = tracing::debug_span!("container", uid = %spec.pod_uid, name = %spec.name, id = %spec.id);
+        Box::pin(self.launch(spec, images, options)).instrument(span).await
+    }
+
+    async fn launch(
         &self,
         spec: ContainerSpec,
         images: &ImageLayers,
@@ -291,6 +306,7 @@ impl Engine {
             ))
         });
         let (procs, restricted) = created.await?.map_err(failed("cannot create the container's cgroup"))?;
+        tracing::debug!(image = spec.image, layers = layers.len(), mounts = mounts.len(), "created container cgroup");
         if !restricted {
             capabilities.retain(|capability| *capability != capabilities::MKNOD);
         }
@@ -337,6 +353,7 @@ impl Engine {
         };
         match started.await {
             Ok((Reply::Started(state), mut connection)) => {
+                tracing::debug!(pid = state.pid, "started container");
                 if let Err(error) = self.dirs.claim(&uid, &id, &Record { state: Some(state.clone()), ..record }) {
                     tracing::warn!(container = id, %error, "cannot record the start of a container");
                 }

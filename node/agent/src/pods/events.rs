@@ -1,4 +1,4 @@
-//! Events of one pod.
+//! Events of one pod. Their messages are not logged, because they may quote a command line with Secret data.
 
 use std::sync::Arc;
 
@@ -22,10 +22,12 @@ impl Events {
     }
 
     pub(crate) fn normal(&self, container: Option<&str>, reason: &str, message: impl Into<String>) {
+        tracing::debug!(container, reason, "recorded event");
         self.recorder.normal(&self.clock, self.object(container), reason, message);
     }
 
     pub(crate) fn warning(&self, container: Option<&str>, reason: &str, message: impl Into<String>) {
+        tracing::debug!(container, reason, "recorded warning event");
         self.recorder.warning(&self.clock, self.object(container), reason, message);
     }
 

@@ -41,6 +41,7 @@ use futures::FutureExt;
 use kube::ResourceExt;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use crate::api_pod::{is_static, is_static_pod, is_terminal};
 use crate::config::Config;
@@ -340,6 +341,8 @@ impl PodManager {
     }
 
     fn start(&mut self, uid: String, pod: Arc<Pod>) {
+        let span = tracing::debug_span!(parent: None, "pod", name = %Key::from_object(&*pod), %uid);
+        let _entered = span.enter();
         let found = self.unadopted.remove(&uid);
         let (sender, inbox) = mpsc::unbounded_channel();
         if is_static_pod(&pod)
@@ -355,9 +358,10 @@ impl PodManager {
         if rejection.is_some() {
             self.rejected.insert(uid.clone());
         }
+        tracing::debug!(adopted = found.is_some(), admitted = rejection.is_none(), "starting pod worker");
         let worker = Worker::new(Arc::clone(&self.shared), pod, (found, rejection), (sender.downgrade(), inbox));
         self.workers.insert(uid.clone(), sender);
-        let run = Box::pin(worker.run());
+        let run = Box::pin(worker.run().in_current_span());
         self.tasks.spawn(async move {
             if AssertUnwindSafe(run).catch_unwind().await.is_ok() {
                 return WorkerExit::Finished(uid);

@@ -7,6 +7,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tracing::Instrument;
 
 use super::credentials::Credential;
 use super::pull_records::PullRecords;
@@ -73,7 +74,7 @@ impl ImagePuller {
             let _permit = permit;
             pull(&*images, &records, &reference, &credentials).await
         };
-        let pull = pull.boxed().shared();
+        let pull = pull.in_current_span().boxed().shared();
         if !key.1.is_empty() {
             tokio::spawn(pull.clone());
         }

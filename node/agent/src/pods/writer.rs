@@ -10,6 +10,7 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tracing::Instrument;
 
 use super::status::TRANSIENT_CONDITIONS;
 
@@ -58,7 +59,7 @@ impl StatusWriter {
         let (seen, server) = watch::channel(ServerStatus::from_pod(pod));
         let uid = pod.uid().unwrap_or_default();
         let target = Target { api, name: pod.name_any(), uid: uid.clone() };
-        Self { uid, desired, seen, task: tokio::spawn(run(target, server, receiver)) }
+        Self { uid, desired, seen, task: tokio::spawn(run(target, server, receiver).in_current_span()) }
     }
 
     /// Whether it writes for this pod.
@@ -157,7 +158,10 @@ impl Target {
         if *status != written.status {
             let patch = Patch::Strategic(patch(&self.uid, status, written));
             let pod = match self.api.patch_status(&self.name, &PatchParams::default(), &patch).await {
-                Ok(pod) => Some(pod),
+                Ok(pod) => {
+                    tracing::debug!(phase = status.phase, "updated pod status");
+                    Some(pod)
+                }
                 // Retrying would fail again; the next status may be valid.
                 Err(kube::Error::Api(response)) if response.code == 422 => {
                     tracing::error!(pod = self.name, why = response.message, "pod status rejected as invalid");

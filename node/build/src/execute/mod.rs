@@ -19,6 +19,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tracing::{Instrument, Span};
+
 use corten_base::{blocking, try_blocking};
 use futures::FutureExt;
 use image::Snapshot;
@@ -74,6 +76,8 @@ pub(crate) async fn build(
     let lease = Arc::new(BuildLease::new(blocking(move || store.leases().temporary()).await??));
     let id = digest(&[&shared.clock.now().to_string(), &BUILDS.fetch_add(1, Ordering::Relaxed).to_string()])[..16]
         .to_owned();
+    let span = tracing::debug_span!("build", %id);
+    tracing::debug!(parent: &span, tags = ?Vec::from_iter(request.tags.iter().map(ToString::to_string)), "starting build");
     let build = Arc::new(Build {
         shared,
         request,
@@ -88,9 +92,14 @@ pub(crate) async fn build(
         sandboxes: Mutex::default(),
         removals: TaskTracker::new(),
     });
-    let result = AssertUnwindSafe(Box::pin(build.execute())).catch_unwind().await;
-    build.clean_up().await;
+    let result = AssertUnwindSafe(Box::pin(build.execute())).catch_unwind().instrument(span.clone()).await;
+    build.clean_up().instrument(span.clone()).await;
     let result = result.unwrap_or_else(|_| Err(Error::failed("internal error: the build panicked")));
+    match &result {
+        Ok(built) => tracing::debug!(parent: &span, image = built.id, "build finished"),
+        // Not the message, which may quote a command.
+        Err(_) => tracing::debug!(parent: &span, "build failed"),
+    }
     result.map_err(|error| build.failure.lock().take().unwrap_or(error))
 }
 
@@ -105,6 +114,7 @@ impl Build {
             dockerfile::parse(name.unwrap_or("Dockerfile"), &request.dockerfile)
         };
         let graph = self.resolve(Arc::new(self.blocking(parse).await?)).await?;
+        tracing::debug!(stages = graph.plan.stages.len(), "planned build");
         for (message, location) in graph.plan.warnings.clone() {
             self.report(Event::Warning { message, location }).await;
         }
@@ -157,22 +167,25 @@ impl Build {
         let _ = self.or_cancel(self.client.progress(event)).await;
     }
 
-    /// Runs a step and reports its progress. A failure cancels the build.
-    async fn step<T>(&self, step: Step, work: impl Future<Output = Result<(T, Outcome)>>) -> Result<T> {
+    /// Runs a step in `span` and reports its progress. A failure cancels the build.
+    async fn step<T>(&self, step: Step, span: Span, work: impl Future<Output = Result<(T, Outcome)>>) -> Result<T> {
         let id = step.id.clone();
         self.or_cancel(self.client.progress(Event::Started(step))).await?;
-        let (result, outcome) = match work.await {
+        tracing::debug!(parent: &span, "starting step");
+        let (result, outcome) = match work.instrument(span.clone()).await {
             Ok((value, outcome)) => (Ok(value), outcome),
             Err(error) => (Err(error.clone()), Outcome::Failed(error.message)),
         };
+        tracing::debug!(parent: &span, succeeded = result.is_ok(), cached = outcome == Outcome::Cached, "step finished");
         self.report(Event::Finished { step: id, outcome }).await;
         result.inspect_err(|error| self.fail(error))
     }
 
     /// Runs a step that has no instruction.
     async fn internal_step<T>(&self, name: String, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let span = tracing::debug_span!("step", name);
         let step = Step { id: format!("sha256:{}", self.unique_id()), name, instruction: None, is_metadata: false };
-        self.step(step, work.map(|result| result.map(|value| (value, Outcome::Done)))).await
+        self.step(step, span, work.map(|result| result.map(|value| (value, Outcome::Done)))).await
     }
 
     /// Cancels the other steps. The first error becomes the build's.

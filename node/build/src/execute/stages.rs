@@ -81,7 +81,10 @@ impl Build {
             let task = Task { graph, id: &id, description: &planned.location.text, parent: &snapshot, ignores_cache };
             let work =
                 async { Box::pin(self.run_step(task, planned)).await.map_err(|error| error.at(&planned.location)) };
-            snapshot = self.step(step, work).await?;
+            // Only the keyword, because the arguments may have credentials.
+            let keyword = planned.location.text.split_whitespace().next();
+            let span = tracing::debug_span!("step", stage = position, line = planned.location.line, keyword);
+            snapshot = self.step(step, span, work).await?;
         }
         let _ = graph.stages[position].set(snapshot);
         Ok(())

@@ -199,3 +199,20 @@ async fn cancelled_and_interrupted_builds_leave_nothing() {
     assert!(!fixture.dir.path().join("build/mounts/left").exists());
     assert!(fixture.store.leases().names("build-damaged").unwrap().is_empty());
 }
+
+#[tokio::test]
+async fn the_debug_log_follows_a_build_without_its_arguments() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let subscriber =
+        tracing_subscriber::fmt().with_env_filter("info,corten_build=debug,corten_runtime=debug").with_ansi(false);
+    let _guard = tracing::subscriber::set_default(subscriber.with_writer(file.reopen().expect("opened")).finish());
+    let dockerfile = format!("FROM base\nARG TOKEN={SECRET}\nRUN echo $TOKEN {SECRET}");
+    fixture.build(request(&dockerfile)).await;
+    let log = std::fs::read_to_string(file.path()).expect("a log");
+    let mut lines = log.lines().filter(|line| line.contains("build{id="));
+    for step in ["starting build", "planned build", "line=3", "started container", "step finished", "build finished"] {
+        assert!(lines.any(|line| line.contains(step)), "no {step:?} in order in:\n{log}");
+    }
+    assert!(!log.contains(SECRET), "{log}");
+}

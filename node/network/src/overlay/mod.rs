@@ -88,6 +88,7 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers, services_port
         let (shared_config, path_mtus) = (config.clone(), checks.path_mtus());
         let result;
         (result, kernel) = blocking(move || (kernel.reconcile(&shared_config, &desired, &path_mtus), kernel)).await?;
+        tracing::debug!(succeeded = result.is_ok(), "synced overlay");
         let retry = result.is_err().then(|| backoff.next_delay());
         let applied = result.inspect(|_| backoff.reset()).unwrap_or_else(Applied::failed);
         checks.set_targets(&applied.targets);

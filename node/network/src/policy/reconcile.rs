@@ -105,6 +105,7 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
         let (shared, cache) = (Arc::clone(state), Arc::clone(&cache));
         let result;
         (result, table) = blocking(move || (sync(&shared, &mut table, &cache, policies), table)).await?;
+        tracing::debug!(succeeded = result.is_ok(), elapsed = ?start.elapsed(), "synced network policy rules");
         let result = result.map_err(|error| table::problem(&error));
         let failure = result.as_ref().err().cloned();
         state.problems.report(Source::Policy, failure.clone().or_else(|| table.size_problem()));

@@ -134,6 +134,7 @@ impl ServiceProxy {
                 .inspect_err(|error| tracing::warn!(%error, "cannot update the service rules; replacing them"))
                 .is_ok();
         if !is_updated {
+            tracing::debug!("replacing the whole table");
             self.replace(&self.planner.tables())?;
         }
         self.is_programmed = true;

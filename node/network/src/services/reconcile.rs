@@ -75,12 +75,17 @@ async fn reconcile_service_rules(
         }
         let (shared, shared_cache) = (Arc::clone(state), Arc::clone(cache));
         let guard = Arc::clone(&state.rule_sync).lock_owned().await;
+        let span = tracing::debug_span!("services");
+        let sync_span = span.clone();
         let sync = move || {
             let _guard = guard;
+            let _entered = sync_span.enter();
             (sync_rules(&shared, &mut table, &shared_cache, refresh_listeners), table)
         };
         let (planned, result);
+        let started = Instant::now();
         ((planned, result), table) = blocking(sync).await?;
+        span.in_scope(|| log_sync(&planned, &result, started));
         changed.extend(planned);
         if let Err(error) = result {
             state.problems.report(Source::Rules, [services::problem(&error)]);
@@ -102,6 +107,13 @@ async fn reconcile_service_rules(
             () = sleep_until(next_poll), if table.needs_listeners() => {}
         }
     }
+}
+
+fn log_sync(planned: &BTreeSet<Key>, result: &io::Result<()>, started: Instant) {
+    for service in planned {
+        tracing::debug!(%service, "planned rules of a changed Service");
+    }
+    tracing::debug!(succeeded = result.is_ok(), elapsed = ?started.elapsed(), "synced service rules");
 }
 
 /// Plans the changed Services, which it returns, and writes the table.

@@ -156,6 +156,7 @@ impl Engine {
             if let Some(mut connection) = connection {
                 while let Ok(reply) = connection.receive().await {
                     if let Reply::Exited { id, exit } = reply {
+                        tracing::debug!(uid = pod_uid, id, code = exit.code, "container exited");
                         let _ = events.send(Event::Exited { pod_uid: pod_uid.clone(), id, exit });
                     }
                 }

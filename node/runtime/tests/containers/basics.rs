@@ -188,3 +188,27 @@ async fn containers_outlive_the_engine_and_leave_nothing_behind() {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
     assert!(!mounts.contains(&fixture.dir.path().display().to_string()), "a mount is left");
 }
+
+#[tokio::test]
+async fn the_debug_log_follows_a_container_without_its_environment() {
+    let Some(fixture) = Fixture::new() else { return };
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let subscriber = tracing_subscriber::fmt().with_env_filter("info,corten_runtime=debug").with_ansi(false);
+    let _guard = tracing::subscriber::set_default(subscriber.with_writer(file.reopen().expect("opened")).finish());
+    let engine = fixture.engine().await;
+    let mut events = engine.events();
+    engine.create_pod(Fixture::pod("logged")).await.expect("a pod");
+    let spec =
+        corten_runtime::ContainerSpec { pod_uid: "logged".to_owned(), ..fixture.container("one", &["testbox", "env"]) };
+    engine.start_container(spec, &fixture.images).await.expect("starts");
+    wait_for_exit(&mut events, "one").await;
+    engine.remove_pod("logged").await.expect("removed");
+    let log = std::fs::read_to_string(file.path()).expect("a log");
+    let mut lines = log.lines().filter(|line| line.contains("logged"));
+    for step in
+        ["created pod cgroup", "started shim", "created container cgroup", "container exited", "removing sandbox"]
+    {
+        assert!(lines.any(|line| line.contains(step)), "no {step:?} in order in:\n{log}");
+    }
+    assert!(log.contains("started container") && !log.contains("COLOR"), "{log}");
+}

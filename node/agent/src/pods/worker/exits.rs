@@ -25,6 +25,7 @@ impl Worker {
         }
         self.hooks.remove(id);
         let name = name.clone();
+        tracing::debug!(container = name, code = exit.code, "container exited");
         let listed = container_named(&self.pod, &name);
         let outdated = listed.as_ref().is_some_and(|(_, container)| slot.restart_reason(container).is_some());
         let restart_all = listed.as_ref().is_some_and(|(_, container)| restarts_all(container, exit.code));

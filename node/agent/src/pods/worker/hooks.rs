@@ -41,6 +41,7 @@ impl Worker {
         let has_id = |slot: &ContainerSlot| slot.newest.as_ref().is_some_and(|newest| newest.id == id);
         let Some((name, slot)) = slots.iter_mut().find(|(_, slot)| slot.is_running() && has_id(slot)) else { return };
         let name = name.clone();
+        tracing::debug!(container = name, ?kind, succeeded = result.is_ok(), "hook finished");
         match (kind, result) {
             (HookKind::PostStart, Ok(())) => slot.post_start = PostStart::Done,
             (HookKind::PostStart, Err(why)) => {

@@ -208,12 +208,14 @@ impl Worker {
             let performed = if self.observed.stop.is_some() { "kill" } else { performed };
             self.shared.lookup.metrics().observe_sync(performed, began.elapsed());
             if finished {
+                tracing::debug!("pod is cleaned up");
                 return Box::pin(self.finish()).await;
             }
             self.publish();
             let phase = self.last_status.as_ref().and_then(|status| status.phase.as_deref());
             if let Some(since) = starting_since.take_if(|_| phase == Some("Running")) {
                 self.shared.lookup.metrics().observe_pod_start(since.elapsed());
+                tracing::debug!(elapsed = ?since.elapsed(), "pod is running");
             }
             let sleep = async {
                 match wake {
@@ -287,6 +289,7 @@ impl Worker {
                 return (false, wake);
             }
             for action in actions {
+                tracing::debug!(?action, "executing action");
                 match action {
                     Action::CreateSandbox => self.create_sandbox().await,
                     Action::FetchImage(container) => self.fetch(&container),

@@ -30,6 +30,7 @@ impl Worker {
 
     pub(super) fn on_probe_result(&mut self, verdict: ProbeUpdate) {
         let ProbeUpdate { container, id, kind, healthy } = verdict;
+        tracing::debug!(container, ?kind, healthy, "probe result changed");
         let spec = self.pod.spec.clone().unwrap_or_default();
         let Some((_, container_spec)) = containers(&spec).find(|(_, candidate)| candidate.name == container) else {
             return;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use corten_api::api::core::v1::Container;
 use corten_base::{Timestamp, chain};
 use corten_streams::log_files;
+use tracing::Instrument;
 
 use super::super::admission::host_ports;
 use super::super::images::{self, ImageFailure};
@@ -80,6 +81,7 @@ impl Worker {
         spec.handler = handler;
         self.shared.cpus.apply_to(&mut spec.resources, &self.uid, None);
         let state = config.runtime.create_pod(spec).await.map_err(failed("cannot create namespaces"))?;
+        tracing::debug!("created sandbox");
         self.reconcile_containers(&state).await.map_err(failed("cannot kill a lost container"))?;
         let config = &self.shared.config;
         self.observed.ips = match &state.netns {
@@ -99,10 +101,12 @@ impl Worker {
             }
             None => vec![config.node_ip],
         };
+        tracing::debug!(ips = ?self.observed.ips, "network is ready");
         let volumes = self.shared.volumes.mount(&self.pod, &self.observed.ips).await;
         let volumes = Arc::new(volumes.map_err(|error| (VolumeError::REASON, error.to_string()))?);
         self.shared.lookup.register_volumes(&self.uid, &volumes);
         self.volumes = Some(volumes);
+        tracing::debug!("mounted volumes");
         Ok(())
     }
 
@@ -161,10 +165,10 @@ impl Worker {
         slot.image = ImageState::Pulling;
         let reference = container.image.clone();
         let (shared, pod, events) = (Arc::clone(&self.shared), Arc::clone(&self.pod), self.events.clone());
-        let work =
-            tokio::spawn(
-                async move { images::fetch(&shared.puller, &shared.sources, &pod, &container, &events).await },
-            );
+        let work = tokio::spawn(
+            async move { images::fetch(&shared.puller, &shared.sources, &pod, &container, &events).await }
+                .in_current_span(),
+        );
         let (sender, name) = (self.self_sender.clone(), name.to_owned());
         let reference = reference.unwrap_or_default();
         let named = reference.clone();
@@ -243,6 +247,7 @@ impl Worker {
         let name = Some(container.name.as_str());
         self.shared.cpus.apply_to(&mut spec.resources, &self.uid, name);
         let state = config.runtime.start_container(spec).await?;
+        tracing::debug!(container = container.name, id = state.id, attempt, "started container");
         self.events.normal(name, "Created", "Container created");
         self.events.normal(name, "Started", "Container started");
         self.record_start(container, state).await;

@@ -379,3 +379,27 @@ fn host_ports_forward_to_pods() {
         finish.send(()).expect("the cluster waits");
     });
 }
+
+#[test]
+fn the_debug_log_follows_new_pods_and_a_new_service() {
+    let Some(machine) = Machine::new() else { return };
+    machine.run(|| async {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let subscriber = tracing_subscriber::fmt().with_env_filter("info,corten_network=debug").with_ansi(false);
+        // For the whole process, because the reconcile loops run on other threads.
+        subscriber.with_writer(file.reopen().expect("opened")).init();
+        let cluster = Cluster::start().await;
+        cluster.api.apply(service("web", "10.43.0.20", 80, json!({})));
+        let read = || std::fs::read_to_string(file.path()).expect("a log");
+        until("the Service is logged", || {
+            read().lines().any(|line| line.contains("services:") && line.contains("/web"))
+        })
+        .await;
+        let log = read();
+        let mut lines = log.lines().filter(|line| line.contains("attach{uid="));
+        for step in ["allocated pod IP", "network policies are in place", "created pod link"] {
+            assert!(lines.any(|line| line.contains(step)), "no {step:?} in order in:\n{log}");
+        }
+        assert!(log.contains("synced service rules succeeded=true"), "{log}");
+    });
+}

@@ -9,6 +9,7 @@ mod hooks;
 mod images;
 mod init_containers;
 mod lifecycle;
+mod logging;
 mod node;
 mod pressure;
 mod probes;
