@@ -30,7 +30,7 @@ pub use authority::valid_from;
 pub use csr::SigningParams;
 use leaf::{CertSpec, Leaf};
 pub use node::{NodePki, NodeUsage, SigningRequest};
-pub use trust::{ClusterCa, unverified_tls};
+pub use trust::ClusterCa;
 
 /// The group with unrestricted access.
 pub const ADMINISTRATORS: &str = "system:masters";

@@ -49,9 +49,3 @@ impl ClusterCa {
         tls::client(&self.der, client.map(ReloadableCert::new).transpose()?, tls::HTTP2)
     }
 }
-
-/// Returns a TLS configuration that offers these ALPN protocols and accepts any certificate. The connection is
-/// encrypted, but the server is not authenticated.
-pub fn unverified_tls(protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, PkiError> {
-    Ok(Arc::new(corten_http::Trust::Insecure.tls_config(protocols)))
-}

@@ -4,7 +4,7 @@
 //! worker is a thin shell around a pure planner (`pods::plan`): spec and observed state in, actions out.
 //!
 //! Architecture invariant: the agent never uses the kernel's container, image or network facilities directly; it calls
-//! the traits in [`ports`], which `bin/corten` and the tests implement. Nothing here imports the runtime, image or
+//! the traits in [`ports`], which `bin/roles` and the tests implement. Nothing here imports the runtime, image or
 //! network crates.
 //!
 //! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use corten_admin_api::Route;
 use corten_admin_api::routes::{CLUSTER_CONFIG, CLUSTER_INFO, JOIN_SERVER};
 use corten_base::Clock;
+use corten_http::Trust;
 use corten_pki::{ClusterCa, NodePki, NodeUsage};
 use http::StatusCode;
 use serde::Serialize;
@@ -25,7 +26,7 @@ pub struct Bootstrap {
 impl Bootstrap {
     /// Downloads the cluster's CA certificate, and checks its fingerprint and the server's version and clock.
     pub async fn connect(url: &ServerUrl, token: &JoinToken, clock: &Clock) -> Result<Self, Error> {
-        let unverified = Connection::new(url, corten_pki::unverified_tls(&[b"h2"])?, None, clock);
+        let unverified = Connection::new(url, Arc::new(Trust::Insecure.tls_config(&[b"h2"])), None, clock);
         let info: ClusterInfo = unverified.document(CLUSTER_INFO).await?.map_err(|status| {
             let message = format!("{url} does not accept workers (HTTP status {})", status.as_u16());
             let remedy = "check the address and port, and that the server runs this version of corten or a later one";
