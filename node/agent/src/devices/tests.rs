@@ -14,9 +14,10 @@ use serde_json::json;
 
 use super::*;
 use crate::cpus::CpuManager;
+use crate::machine::Processor;
 use crate::plugins::Registry;
 use crate::settings::{CpuPolicy, NodeSettings};
-use crate::{Processor, testing};
+use crate::testing;
 
 const WIDGET: &str = "example.com/widget";
 

@@ -51,6 +51,7 @@ use crate::eviction::Pressure;
 use crate::lookup::Lookup;
 use crate::node::object::external_resources;
 use crate::node_info::NodeInfo;
+use crate::pod_logs::remove_pod_logs;
 use crate::ports::{PodState, RuntimeEvent};
 use crate::shutdown::NodeShutdown;
 use crate::sources::Sources;
@@ -269,7 +270,7 @@ impl PodManager {
         }
         let (catalog, kept) = (Arc::clone(&self.shared.log_catalog), holders.clone());
         let _ = corten_base::blocking(move || catalog.archive_pods_except(&kept)).await;
-        if let Err(error) = crate::remove_pod_logs(&config.data_dir, &holders) {
+        if let Err(error) = remove_pod_logs(&config.data_dir, &holders) {
             tracing::warn!(%error, "cannot remove logs of orphaned pods");
         }
         self.shared.devices.retain(|uid| holders.iter().any(|holder| holder == uid));
