@@ -14,7 +14,7 @@ use crate::settings::{Settings, Sources};
 /// The paths, the identity and the options of this node.
 #[derive(Clone)]
 pub struct Configuration {
-    /// What later commands need to know.
+    /// The settings that are saved for later commands.
     pub settings: Settings,
     /// The options in effect.
     pub options: Options,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::Files;
 
-/// What an option applies to.
+/// The scope of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Scope {
@@ -78,7 +78,7 @@ pub struct OptionValue {
     pub key: String,
     /// In the syntax of the flag. For a file in the store, the name of its Secret.
     pub value: Option<String>,
-    /// What it applies to.
+    /// The cluster, one node or one invocation.
     pub scope: Scope,
     /// How a new value takes effect.
     pub change: Change,

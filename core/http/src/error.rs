@@ -27,7 +27,7 @@ pub enum CertificateError {
     WrongName {
         /// The name or address that the client connected to.
         expected: String,
-        /// What the certificate has instead.
+        /// The certificate's actual value.
         detail: String,
     },
     /// It is not for servers.

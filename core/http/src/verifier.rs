@@ -69,7 +69,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// What a server presented. Its certificate is current, is for servers, and has the right name.
+/// The chain that a server presented. Its certificate is current, is for servers, and has the right name.
 struct Chain<'a> {
     der: &'a CertificateDer<'a>,
     leaf: X509Certificate<'a>,

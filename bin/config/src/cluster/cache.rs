@@ -1,4 +1,4 @@
-//! What a machine remembers of the cluster options, so that it starts without a quorum or a server.
+//! A machine's cache of the cluster options, with which it starts without a quorum or a server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

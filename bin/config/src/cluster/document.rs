@@ -47,7 +47,7 @@ pub struct Entry {
     pub value: Option<Value>,
     /// The Secret of a file, once it has been created.
     pub secret: Option<String>,
-    /// Who wrote the value.
+    /// The origin of the value.
     pub source: Source,
 }
 

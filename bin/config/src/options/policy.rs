@@ -5,13 +5,13 @@ use corten_admin_api::config::{Change, Scope};
 /// The behaviour of an option.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
-    /// What it applies to.
+    /// The cluster, one node or one invocation.
     pub scope: Scope,
     /// How a new value takes effect.
     pub change: Change,
-    /// What happens to its flag at the next start.
+    /// Whether its flag still applies at the next start.
     pub retention: Retention,
-    /// What it means on a worker.
+    /// Its effect on a worker.
     pub workers: Workers,
     /// Whether a server that joins or is restored starts with the value of the server that it came from. For a cluster
     /// option, that matters only until the servers have agreed on a value.
@@ -22,7 +22,7 @@ pub struct Policy {
     pub is_volatile: bool,
 }
 
-/// What happens to a flag that the next start omits.
+/// The handling of a flag that the next start omits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
     /// It still applies.
@@ -35,7 +35,7 @@ pub enum Retention {
     Unrecorded,
 }
 
-/// What an option means on a worker.
+/// The effect of an option on a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workers {
     /// Each has its own value.

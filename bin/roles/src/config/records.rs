@@ -1,4 +1,4 @@
-//! What each server records about itself in the store, and what follows from all records. Pure.
+//! Each server's record in the store, and the decisions that follow from all records. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
