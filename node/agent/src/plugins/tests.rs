@@ -61,7 +61,7 @@ async fn plugins_are_registered_replaced_and_deregistered() {
     kubelet_dir::create_dirs(dir.path()).expect("created");
     let directory = dir.path().join(REGISTRY);
     let (statuses, mut errors) = unbounded_channel();
-    let serve = |file: &str, kind, name| {
+    let serve = |file: &str, kind, name, statuses: &UnboundedSender<String>| {
         let incoming = corten_grpc::listen(&directory.join(file)).expect("a socket");
         let service = RegistrationServer::new(FakePlugin { kind, name, statuses: statuses.clone() });
         let serving = Server::builder().add_service(service).serve_with_incoming(incoming);
@@ -71,22 +71,24 @@ async fn plugins_are_registered_replaced_and_deregistered() {
     let registry = Registry::new(dir.path(), vec![Arc::new(RecordingHandler(sender))]);
     let running = AbortOnDropHandle::new(tokio::spawn(async move { registry.run().await }));
 
-    let _first = serve("a.sock", "Test", "first");
+    let _first = serve("a.sock", "Test", "first", &statuses);
     assert_eq!([next(&mut calls).await, next(&mut errors).await], ["+first", ""]);
-    let _second = serve("a.sock", "Test", "second");
+    let _second = serve("a.sock", "Test", "second", &statuses);
     assert_eq!([next(&mut calls).await, next(&mut calls).await], ["-first", "+second"], "one after the other");
     assert_eq!(next(&mut errors).await, "");
     std::fs::remove_file(directory.join("a.sock")).expect("removed");
     assert_eq!(next(&mut calls).await, "-second");
 
-    let _strange = serve("b.sock", "Other", "strange");
-    let why = next(&mut errors).await;
+    // This registration is retried, so its errors have a channel of their own.
+    let (refusals, mut refused) = unbounded_channel();
+    let _strange = serve("b.sock", "Other", "strange", &refusals);
+    let why = next(&mut refused).await;
     assert!(why.contains("no handler registered for plugin type: Other"), "{why}");
 
-    let _last = serve("c.sock", "Test", "last");
+    let _last = serve("c.sock", "Test", "last", &statuses);
     assert_eq!([next(&mut calls).await, next(&mut errors).await], ["+last", ""]);
     std::fs::create_dir_all(directory.join("of/its")).expect("created");
-    let _nested = serve("of/its/own.sock", "Test", "inner");
+    let _nested = serve("of/its/own.sock", "Test", "inner", &statuses);
     assert_eq!([next(&mut calls).await, next(&mut errors).await], ["+inner", ""]);
     drop(running);
     assert_eq!(calls.recv().await, None, "stopping the node deregisters no plugin");
