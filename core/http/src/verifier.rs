@@ -3,6 +3,8 @@
 //! Go accepts two things that webpki rejects, and so does this: a certificate that is itself in the CA bundle, and one
 //! with `CA:TRUE`, which is the default of `openssl req -x509`.
 
+use std::net::IpAddr;
+
 use jiff::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -164,17 +166,28 @@ fn check_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<()
 fn wrong_name(leaf: &X509Certificate<'_>, name: &ServerName<'_>) -> CertificateError {
     let extension = leaf.subject_alternative_name().ok().flatten();
     let names = extension.iter().flat_map(|extension| &extension.value.general_names);
-    let dns_names: Vec<&str> =
-        names.filter_map(|name| if let GeneralName::DNSName(name) = name { Some(*name) } else { None }).collect();
+    let names: Vec<String> = names.filter_map(host_of).collect();
     let expected = name.to_str().into_owned();
-    let detail = if matches!(name, ServerName::IpAddress(_)) {
-        format!("cannot validate certificate for {expected} because it doesn't contain that IP SAN")
-    } else if !dns_names.is_empty() {
-        format!("certificate is valid for {}, not {expected}", dns_names.join(", "))
+    let detail = if !names.is_empty() {
+        format!("certificate is valid for {}, not {expected}", names.join(", "))
+    } else if matches!(name, ServerName::IpAddress(_)) {
+        format!("cannot validate certificate for {expected} because it doesn't contain any IP SANs")
     } else if leaf.subject().iter_common_name().any(|common| common.as_str() == Ok(&expected)) {
         "certificate relies on legacy Common Name field, use SANs instead".to_owned()
     } else {
         format!("certificate is not valid for any names, but wanted to match {expected}")
     };
     CertificateError::WrongName { expected, detail }
+}
+
+/// Returns the DNS name or IP address of an alternative name.
+fn host_of(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let address = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            address.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|address| address.to_string())
+        }
+        _ => None,
+    }
 }

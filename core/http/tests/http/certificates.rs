@@ -76,6 +76,7 @@ async fn a_trusted_certificate_still_needs_its_name_dates_and_usage() {
     unnamed.subject_alt_names.clear();
     for (params, expected) in [
         (params("other.test", true), "certificate is valid for other.test, not server.test"),
+        (params("192.0.2.1", true), "certificate is valid for 192.0.2.1, not server.test"),
         (expired, "is after 2001-01-01T00:00:00Z"),
         (early, "is before 4000-01-01T00:00:00Z"),
         (endless, "ok"),
