@@ -27,13 +27,13 @@ pub(crate) const NETWORK: &str = "corten-network::network";
 const ROOT_BINARIES: &[&str] = &[BUILDS, DOCKER, E2E, HA, NETWORK, "corten-runtime::containers"];
 /// Unit tests that need root, for example to mount.
 const ROOT_UNIT_TESTS: &[Test] = &[
-    ("corten", "existing_mounts_can_be_unmounted_after_sharing"),
     ("corten-agent", "bind_mount_replaces_the_previous_one"),
     ("corten-agent", "fs_group_is_applied_recursively_without_following_symlinks"),
     ("corten-agent", "memory_and_sub_paths_are_mounted_and_unmounted"),
     ("corten-agent", "missing_mount_helper_is_reported"),
     ("corten-agent", "nothing_is_deleted_through_a_mount_or_a_link"),
     ("corten-agent", "unresponsive_storage_server_times_out"),
+    ("corten-host", "existing_mounts_can_be_unmounted_after_sharing"),
     ("corten-image", "a_repeated_layer_gets_a_directory_for_each_position"),
     ("corten-image", "an_untagged_image_stays_available_by_digest_until_removed"),
     ("corten-image", "an_upper_directory_survives_a_round_trip_through_a_layer"),

@@ -18,7 +18,13 @@ const RELEASES: [&str; 2] = ["12b0b6e", "35f9359"];
 pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
     variable: "CORTEN_RELEASES",
     description: "the earlier releases",
-    tests: &[(E2E, "upgrade::"), (HA, "upgrade::"), (HA, "servers::upgrade::"), (HA, "recovery::upgrade::")],
+    tests: &[
+        (E2E, "upgrade::"),
+        (HA, "upgrade::"),
+        (HA, "servers::upgrade::"),
+        (HA, "servers::options::upgrade::"),
+        (HA, "recovery::upgrade::"),
+    ],
     fetch: releases,
 }];
 
