@@ -91,8 +91,10 @@ fn objects(sandbox: &Sandbox) -> Result<Vec<Value>> {
     let items = list["items"].as_array().context("no items")?;
     Ok(items
         .iter()
-        // The upgrade adds this ConfigMap.
-        .filter(|item| item["metadata"]["name"] != "extension-apiserver-authentication")
+        // The upgrade adds these ConfigMaps.
+        .filter(|item| {
+            !matches!(item["metadata"]["name"].as_str(), Some("corten-config" | "extension-apiserver-authentication"))
+        })
         .map(|item| [&item["metadata"]["uid"], &item["spec"], &item["data"]].map(Value::clone).into())
         .collect())
 }
@@ -174,6 +176,8 @@ fn a_stopped_cluster_starts_with_all_its_data() {
         upgrade.start_new()?;
         serves(sandbox)?;
         assert_eq!(objects(sandbox)?, before);
+        let options = get(sandbox, &["-n=kube-system", "configmap/corten-config"])?;
+        assert_eq!(options["data"]["service-cidr"], "10.53.0.0/16");
         volume_holds_its_file(sandbox)?;
         reset_leaves_nothing(sandbox)
     });
