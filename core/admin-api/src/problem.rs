@@ -28,7 +28,7 @@ pub struct Problem {
     pub severity: Severity,
     /// A stable CamelCase identifier.
     pub reason: String,
-    /// What is wrong.
+    /// The description of the problem.
     pub message: String,
     /// The action that fixes it.
     pub remedy: String,

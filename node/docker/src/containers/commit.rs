@@ -19,7 +19,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// The end marker alone.
 const EMPTY_TAR_BYTES: u64 = 1024;
 
-/// What a commit needs of a container.
+/// The fields of a container that a commit reads.
 struct ContainerView {
     id: String,
     image_id: String,
