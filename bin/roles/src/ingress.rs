@@ -48,7 +48,7 @@ pub(crate) fn start(
 }
 
 fn requesting_node(request: &RouteRequest) -> Result<&str, Status> {
-    if format!("{INGRESS}/{}", request.path.join("/")) != corten_routes::FEED_PATH {
+    if request.path != [corten_routes::FEED_VERSION] {
         return Err(Status::no_such_path());
     }
     if request.method != http::Method::GET {

@@ -1,7 +1,7 @@
 //! The routing table that the ingress controller sends to the proxies.
 //!
 //! Architecture invariant: a proxy never ignores a part of a rule, which could be its access control. Unknown fields
-//! are errors, and a change of the format needs a new version in [`FEED_PATH`].
+//! are errors, and a change of the format needs a new [`FEED_VERSION`].
 
 pub mod path;
 mod rule;
@@ -13,8 +13,8 @@ pub use rule::{
 };
 pub use table::{Certificate, IdentityProvider, Settings, Site, Table, Update};
 
-/// Where a node reads its [`Update`]s from the API server, one JSON document per line.
-pub const FEED_PATH: &str = "/corten/v1/ingress/1";
+/// The subpath of the API server's route `ingress` at which a node reads its [`Update`]s, one JSON document per line.
+pub const FEED_VERSION: &str = "1";
 /// Where an ACME server requests the responses to HTTP-01 challenges.
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 

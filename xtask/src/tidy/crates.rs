@@ -49,7 +49,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-ingress-controller", &["corten-api", "corten-client", "corten-oidc", "corten-routes"]),
     (
         "corten-ingress",
-        &["corten-api", "corten-client", "corten-http", "corten-oidc", "corten-routes", "corten-supervisor"],
+        &[
+            "corten-admin-api",
+            "corten-api",
+            "corten-client",
+            "corten-http",
+            "corten-oidc",
+            "corten-routes",
+            "corten-supervisor",
+        ],
     ),
     ("corten-scheduler", &["corten-api", "corten-client"]),
     ("corten-network", &["corten-api", "corten-client", "corten-supervisor"]),

@@ -4,9 +4,10 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use corten_admin_api::routes::INGRESS;
 use corten_base::Backoff;
 use corten_client::{Client, error_message};
-use corten_routes::{FEED_PATH, Table, Update};
+use corten_routes::{FEED_VERSION, Table, Update};
 use futures::{AsyncBufReadExt, AsyncReadExt};
 use tokio::sync::watch;
 
@@ -30,7 +31,7 @@ pub(super) async fn follow(client: &Client, tables: &watch::Sender<Option<Table>
 }
 
 async fn read(client: &Client, mut publish: impl FnMut(Update)) -> io::Result<()> {
-    let request = http::Request::get(FEED_PATH).body(Vec::new()).map_err(io::Error::other)?;
+    let request = http::Request::get(format!("{INGRESS}/{FEED_VERSION}")).body(Vec::new()).map_err(io::Error::other)?;
     let mut body = pin!(client.request_stream(request).await.map_err(|error| io::Error::other(error_message(&error)))?);
     loop {
         let mut line = Vec::new();
