@@ -125,6 +125,10 @@ impl Layers {
         }
         let config = Configuration::new(settings, own, cache)?;
         config.options.check()?;
+        let previous = self.previous.as_ref().map(|saved| saved.sources.given()).unwrap_or_default();
+        if given.first("max-pods") != previous.first("max-pods") {
+            config.options.check_max_pods()?;
+        }
         if self.typed.is_some() && given.0.contains_key("snapshot-dir") {
             config.options.backup().check_environment()?;
         }

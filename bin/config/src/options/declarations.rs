@@ -124,7 +124,7 @@ options! {
         /// CIDR for service cluster IPs; fixed at the first start [default: 10.43.0.0/16]
         #[arg(value_name = "CIDR", value_parser = network::parse_cidr)]
         service_cidr: Option<Ipv4Net> = NETWORK.fixed();
-        /// Prefix length of each node's pod CIDR
+        /// Prefix length of each new node's pod CIDR
         #[arg(value_name = "BITS", default_value_t = NODE_CIDR_MASK_SIZE, value_parser = clap::value_parser!(u8).range(16..=28))]
         node_cidr_mask_size: u8 = NETWORK;
         /// How pod traffic travels between nodes: vxlan, or host-gw if all nodes are on one link

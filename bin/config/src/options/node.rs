@@ -9,26 +9,28 @@ use corten_runtime::LogLimits;
 
 use super::{CpuManagerPolicy, MemoryReservationPolicy, Options};
 
-/// Addresses in a node's pod CIDR that pods cannot use: network, gateway and broadcast.
-const RESERVED_ADDRESSES: u32 = 3;
-
 impl Options {
-    /// Returns the agent's resource and eviction settings.
-    pub fn node_settings(&self) -> anyhow::Result<NodeSettings> {
+    /// Fails if a new node would have fewer addresses than `max-pods`. An existing one may have a larger pod CIDR.
+    pub fn check_max_pods(&self) -> anyhow::Result<()> {
         let mask_size = self.node_cidr_mask_size;
-        let addresses = (1_u32 << (32 - mask_size)) - RESERVED_ADDRESSES;
+        let addresses = settings::pod_addresses(mask_size);
         if let Some(requested) = self.max_pods.filter(|requested| *requested > addresses) {
             bail!(
                 "--max-pods {requested}: with --node-cidr-mask-size {mask_size} a node has {addresses} addresses for pods"
             );
         }
+        Ok(())
+    }
+
+    /// Returns the agent's resource and eviction settings.
+    pub fn node_settings(&self) -> anyhow::Result<NodeSettings> {
         let soft: Vec<Threshold> = self.eviction_soft.iter().copied().flatten().collect();
         let graces = self.eviction_soft_grace_period.iter().copied().flatten().collect();
         let grace = u64::try_from(self.eviction_max_pod_grace_period).ok();
         let defaults = NodeSettings::default();
         let images = ImageGcPolicy { min_age: self.minimum_image_ttl_duration, ..ImageGcPolicy::default() };
         let settings = NodeSettings {
-            max_pods: self.max_pods.unwrap_or(defaults.max_pods.min(addresses)),
+            max_pods: self.max_pods.unwrap_or(defaults.max_pods),
             pod_max_pids: Some(self.pod_max_pids).filter(|limit| *limit > 0),
             kube_reserved: self.kube_reserved.iter().flatten().cloned().collect(),
             system_reserved: self.system_reserved.iter().flatten().cloned().collect(),
@@ -75,7 +77,7 @@ mod tests {
     fn settings(words: &str) -> Result<NodeSettings, String> {
         let words = std::iter::once("corten").chain(words.split_whitespace());
         let options = Options::try_parse_from(words).map_err(|error| error.to_string())?;
-        options.node_settings().map_err(|error| error.to_string())
+        options.check_max_pods().and_then(|()| options.node_settings()).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -111,11 +113,8 @@ mod tests {
 
     #[test]
     fn common_kubelet_options_are_accepted() {
-        let empty =
-            Options::try_parse_from(["corten", "--eviction-hard=", "--kube-reserved=", "--node-cidr-mask-size=26"])
-                .expect("it is right");
+        let empty = Options::try_parse_from(["corten", "--eviction-hard=", "--kube-reserved="]).expect("it is right");
         let empty = empty.node_settings().expect("it is right");
-        assert_eq!(empty.max_pods, 61);
         assert!(empty.eviction.hard.is_empty() && empty.kube_reserved.is_empty());
         let off = "--eviction-hard imagefs.available<0%,nodefs.available<100%,memory.available<1Gi, \
                    --eviction-minimum-reclaim nodefs.available=0,imagefs.available=2Gi \

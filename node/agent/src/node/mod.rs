@@ -21,6 +21,7 @@ use crate::config::Config;
 use crate::devices::DeviceCounts;
 use crate::eviction::Pressure;
 use crate::machine::Machine;
+use crate::settings;
 use crate::shutdown::NodeShutdown;
 
 /// Lease duration and renewal, as upstream's defaults.
@@ -56,13 +57,11 @@ struct NodeView {
 impl NodeView {
     /// `fixed` holds the status fields that are constant while the agent runs.
     fn from_node(node: &Node, fixed: &NodeStatus, devices: &DeviceCounts) -> Self {
-        let text = node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone()).filter(|text| !text.is_empty());
-        let pod_cidr = text.map(|text| parse_range(&text)).transpose();
         let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
         let marked_unknown = conditions.into_iter().flatten().any(|condition| condition.status == "Unknown");
         let extended = object::extended_resource_changes(node.status.as_ref(), devices);
         let overwritten = object::is_overwritten(node.status.as_ref(), fixed);
-        Self { pod_cidr, missing: false, marked_unknown, extended, overwritten }
+        Self { pod_cidr: pod_cidr(node), missing: false, marked_unknown, extended, overwritten }
     }
 }
 
@@ -275,6 +274,8 @@ impl NodeStatusManager {
         let images = self.config.images.list().await.unwrap_or_default();
         // Bypass the cache: after a disconnect it may lack what others wrote to this Node.
         let before = self.api().get_opt(&self.config.node_name).await.ok().flatten();
+        let node = before.clone().map(Arc::new).or_else(|| self.nodes.get("", &self.config.node_name));
+        let addresses = node.as_deref().and_then(pod_addresses);
         let before = before.and_then(|node| node.status);
         let devices = self.inputs.devices.borrow().clone();
         let extended = object::extended_resource_changes(before.as_ref(), &devices);
@@ -286,6 +287,11 @@ impl NodeStatusManager {
             now: self.config.clock.now(),
         };
         let mut change = json!({"status": object::status(&self.config, &self.machine, &before, &state)});
+        if let Some(addresses) = addresses.filter(|addresses| *addresses < self.config.node.max_pods) {
+            for field in ["capacity", "allocatable"] {
+                change["status"][field]["pods"] = json!(addresses.to_string());
+            }
+        }
         for (name, amount) in extended {
             change["status"]["allocatable"][name] = json!(amount);
         }
@@ -326,6 +332,16 @@ impl NodeStatusManager {
 pub(crate) fn reference_to(name: &str) -> ObjectReference {
     let metadata = ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
     ObjectReference { uid: Some(name.to_owned()), ..reference(&Node { metadata, ..Node::default() }) }
+}
+
+/// Returns the number of pods that the node's pod CIDR has addresses for, once it has one.
+pub(crate) fn pod_addresses(node: &Node) -> Option<u32> {
+    pod_cidr(node).ok()?.map(|(_, prefix_length)| settings::pod_addresses(prefix_length))
+}
+
+fn pod_cidr(node: &Node) -> Result<Option<(std::net::Ipv4Addr, u8)>, String> {
+    let text = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_deref());
+    text.filter(|text| !text.is_empty()).map(parse_range).transpose()
 }
 
 fn parse_range(text: &str) -> Result<(std::net::Ipv4Addr, u8), String> {

@@ -71,6 +71,8 @@ pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
 /// The changing node state that admission depends on.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeState {
+    /// The number of addresses in the node's pod CIDR, if it has one.
+    pub(crate) pod_addresses: Option<u32>,
     /// Resource pressure conditions.
     pub(crate) pressure: Pressure,
     /// Extended resources that others added to the node status.
@@ -120,7 +122,7 @@ fn shortage_of(resource: &str, pod: &Pod, others: &[Arc<Pod>], capacity: i64) ->
 /// Returns the first request that does not fit. Resources that the node does not advertise here are checked elsewhere.
 fn first_shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable, state: &NodeState) -> Option<Shortage> {
     let capacity = |resource: &str| match resource {
-        "pods" => Some(node.pods),
+        "pods" => Some(node.pods.min(state.pod_addresses.map_or(i64::MAX, i64::from))),
         "cpu" => Some(node.cpu_millis),
         "memory" => Some(node.memory_bytes),
         "ephemeral-storage" => Some(node.ephemeral_bytes),
@@ -281,6 +283,9 @@ mod tests {
         check(json!({"example.com/elsewhere": "2"}), &others, "", "");
         let two = [Arc::clone(&others[0]), Arc::new(pod_requesting(json!({})))];
         check(json!({}), &two, "pods", "requested: 1, used: 2, capacity: 2");
+        let small_cidr = NodeState { pod_addresses: Some(1), ..NodeState::default() };
+        let rejected = rejection(&pod_requesting(json!({})), &others, &node, &small_cidr);
+        assert_eq!(rejected.map(|rejected| rejected.reason).as_deref(), Some("OutOfpods"));
     }
 
     fn pod_requesting(requests: Value) -> Pod {

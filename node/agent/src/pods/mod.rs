@@ -115,7 +115,11 @@ impl Shared {
         let allocatable = node.as_ref().and_then(|node| node.status.as_ref()?.allocatable.as_ref());
         let extended = external_resources(allocatable, &self.devices.counts().borrow());
         let units = |(name, amount)| Some((name, Quantity::from_api(&amount).ok()?.units()));
-        NodeState { pressure: *self.pressure.borrow(), extended: extended.into_iter().filter_map(units).collect() }
+        NodeState {
+            pressure: *self.pressure.borrow(),
+            extended: extended.into_iter().filter_map(units).collect(),
+            pod_addresses: node.as_deref().and_then(crate::node::pod_addresses),
+        }
     }
 
     /// Returns the pods that this node should run: static and bound pods, without mirror pods.

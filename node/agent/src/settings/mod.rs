@@ -22,10 +22,16 @@ pub use eviction::{
     soft_thresholds,
 };
 
+/// Returns the number of pod addresses in a pod CIDR: all but those of the network, the gateway and broadcasts.
+#[must_use]
+pub fn pod_addresses(prefix_length: u8) -> u32 {
+    u32::MAX.checked_shr(prefix_length.into()).unwrap_or(0).saturating_sub(2)
+}
+
 /// Resource settings of a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeSettings {
-    /// Maximum number of pods.
+    /// Maximum number of pods. The node's pod CIDR may allow fewer.
     pub max_pods: u32,
     /// Maximum number of processes and threads per pod.
     pub pod_max_pids: Option<i64>,

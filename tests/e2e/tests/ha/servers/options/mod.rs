@@ -80,6 +80,30 @@ fn an_unchanged_line_never_reverts_a_value() {
 }
 
 #[test]
+fn a_node_keeps_its_pod_capacity_when_the_mask_size_changes() {
+    check(2, |lan| {
+        let (server, worker) = (lan.server(), &lan.hosts[1]);
+        let up = |max_pods: &str| server.up().args(["--detach", "--max-pods", max_pods]).timeout(TIMEOUT);
+        let nodes =
+            "-ojsonpath={range .items[*]}{.spec.podCIDR} {.status.capacity.pods} {.status.allocatable.pods};{end}";
+        let expected = "10.42.0.0/24 200 200;10.42.1.0/28 13 13;";
+        up("200").run()?;
+        config(server, "set node-cidr-mask-size 28").run()?;
+        lan.join(worker)?;
+        assert_eq!(server.kubectl(["get", "nodes", nodes]).run()?, expected);
+
+        server.terminate()?;
+        assert_mentions(&up("201").fail()?, &["13 addresses for pods"]);
+        up("200").run()?;
+        config(server, "unset node-cidr-mask-size").run()?;
+        worker.terminate()?;
+        worker.resume()?;
+        assert_eq!(server.kubectl(["get", "nodes", nodes]).run()?, expected);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_server_that_cannot_start_with_new_options_returns_to_the_previous_ones() {
     check(1, |lan| {
         let server = lan.server();
