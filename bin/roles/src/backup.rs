@@ -66,6 +66,9 @@ async fn run_schedule(source: Arc<Source>, owner: Owner, clock: Clock, status: w
     let mut updates = source.live.subscribe();
     loop {
         let backup = updates.borrow_and_update().options.backup();
+        // The first attempt is minutes away, and each server has its own environment.
+        let error = backup.check_environment().err().map(|error| format!("{error:#}"));
+        status.send_replace(ScheduleStatus { error, last_success: None });
         let take = || async {
             let ((snapshot, _), backup) = (source.take().await?, backup.clone());
             Ok(move |output: &mut dyn Write| Ok(snapshot.write(output, backup.passphrase()?.as_deref())?))
@@ -73,7 +76,7 @@ async fn run_schedule(source: Arc<Source>, owner: Owner, clock: Clock, status: w
         let changed = async { drop(updates.wait_for(|config| config.options.backup() != backup).await) };
         tokio::select! {
             () = backup.schedule.run(&owner, &clock, &status, take) => {}
-            () = changed => drop(status.send_replace(ScheduleStatus::default())),
+            () = changed => {}
         }
     }
 }

@@ -57,6 +57,9 @@ pub fn validate(
         if is_changed("snapshot-s3-credentials-file") && backup.schedule.s3.credentials_file.is_some() {
             backup.schedule.s3.check()?;
         }
+        if is_changed("snapshot-dir") || is_changed("snapshot-s3-credentials-file") {
+            backup.check_environment()?;
+        }
         if let Some(path) = options.private_registry.filter(|_| is_changed(REGISTRIES)) {
             Registries::load(&path).context("cannot use --private-registry")?;
         }

@@ -104,6 +104,28 @@ fn a_node_keeps_its_pod_capacity_when_the_mask_size_changes() {
 }
 
 #[test]
+fn a_bucket_needs_credentials_on_each_server() {
+    check(2, |lan| {
+        let [first, second] = &lan.hosts[..] else { unreachable!() };
+        first.up().args(["--detach"]).env("AWS_ACCESS_KEY_ID", "a").env("AWS_SECRET_ACCESS_KEY", "b").run()?;
+        second.join_as_server(first)?.env("AWS_ACCESS_KEY_ID", "").run()?;
+        let status = |host: &Sandbox| host.corten("status", [""; 0]).output().map(|output| output.all());
+        assert_mentions(&config(second, "set snapshot-dir s3://backups").fail()?, &["no S3 credentials"]);
+        assert_eq!(option(first, "snapshot-dir")?, "none from default");
+
+        config(first, "set snapshot-dir s3://backups").run()?;
+        assert_mentions(&status(second)?, &["SnapshotFailed", "no S3 credentials"]);
+        ensure!(!status(first)?.contains("SnapshotFailed"));
+
+        let file = write_file(first, "credentials", "aws_access_key_id = a\naws_secret_access_key = b")?;
+        config(second, &format!("set snapshot-s3-credentials-file {file}")).run()?;
+        ensure!(!status(second)?.contains("SnapshotFailed"));
+        assert_mentions(&config(second, "unset snapshot-s3-credentials-file").fail()?, &["no S3 credentials"]);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_server_that_cannot_start_with_new_options_returns_to_the_previous_ones() {
     check(1, |lan| {
         let server = lan.server();
