@@ -99,15 +99,20 @@ impl Configuration {
                 && !(self.node().is_worker() && policy.workers == options::Workers::Refused)
         };
         let describe = |option: &Declaration| {
-            let (value, source) = self.find(option).unwrap_or_else(|| {
-                (option.default_value().filter(|value| !value.is_empty()).map(str::to_owned), "default".to_owned())
-            });
+            let found = self.find(option);
+            let default = option.default_value().filter(|value| !value.is_empty()).map(str::to_owned);
+            let default = default.or_else(|| option.help().1).filter(|_| found.is_none());
+            // A default of several words is a rule, not a value.
+            let default_rule = default.clone().filter(|default| default.contains(' '));
+            let (value, source) =
+                found.unwrap_or_else(|| (default.filter(|_| default_rule.is_none()), "default".to_owned()));
             OptionValue {
                 key: option.name().to_owned(),
                 value,
                 scope: option.policy.scope,
                 change: option.policy.change,
                 source,
+                default_rule,
                 takes_file: option.is_cluster_file(),
                 is_list: option.is_list(),
             }

@@ -168,7 +168,9 @@ async fn wait(connection: &Connection, mut report: Report) -> anyhow::Result<Rep
 
 fn print_table<'a>(options: impl Iterator<Item = &'a OptionValue>) {
     let row = |option: &OptionValue| {
-        let (value, source) = (option.value.as_deref().unwrap_or_default(), &option.source);
+        let value = option.value.as_deref().unwrap_or_default();
+        let rule = option.default_rule.as_ref().map(|rule| format!(": {rule}")).unwrap_or_default();
+        let source = &format!("{}{rule}", option.source);
         [&option.key, value, option.scope.name(), option.change.name(), source].map(|cell| printable(cell).into_owned())
     };
     let header = ["KEY", "VALUE", "SCOPE", "CHANGE", "SOURCE"].map(str::to_owned);

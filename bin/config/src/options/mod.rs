@@ -93,6 +93,16 @@ impl Declaration {
         declared.or(matches!(self.argument.get_action(), ArgAction::SetTrue).then_some("false"))
     }
 
+    /// Returns its help text, and the default that the text states in place of [`Self::default_value`].
+    #[must_use]
+    pub fn help(&self) -> (String, Option<String>) {
+        let text = self.argument.get_help().map(ToString::to_string).unwrap_or_default();
+        match text.split_once(" [default: ") {
+            Some((help, default)) => (help.to_owned(), Some(default.trim_end_matches(']').to_owned())),
+            None => (text, None),
+        }
+    }
+
     /// Whether it takes several values.
     #[must_use]
     pub fn is_list(&self) -> bool {

@@ -16,22 +16,12 @@ These are the flags of `corten up`, `join`, `install` and `doctor`, and the keys
 ";
 
 fn row(option: &Declaration) -> String {
-    let Declaration { argument, policy } = option;
-    let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
-    let (help, default) = match help.split_once(" [default: ") {
-        Some((help, default)) => (help, default.trim_end_matches(']').to_owned()),
-        None => (
-            &*help,
-            option
-                .default_value()
-                .filter(|value| !value.is_empty())
-                .map(|value| format!("`{value}`"))
-                .unwrap_or_default(),
-        ),
-    };
+    let (policy, (help, default)) = (option.policy, option.help());
+    let declared = option.default_value().filter(|value| !value.is_empty());
+    let default = default.or(declared.map(|value| format!("`{value}`"))).unwrap_or_default();
     let scope = if !policy.is_cluster() && policy.workers == Workers::Refused { "server" } else { policy.scope.name() };
     let saved = if policy.retention == Retention::Saved { "yes" } else { "" };
-    let [help, default] = [help, &default].map(|text| text.replace('<', "&lt;").replace('*', "\\*"));
+    let [help, default] = [help, default].map(|text| text.replace('<', "&lt;").replace('*', "\\*"));
     let (name, value, change) = (option.name(), option.value_name(), policy.change.name());
     format!("| `{name}` | `{value}` | {default} | {scope} | {change} | {saved} | {help} |\n")
 }

@@ -49,6 +49,9 @@ mod smoke {
             }
             assert_eq!((state()?, secrets()?), (before, String::new()));
 
+            assert_eq!(option(server, "audit-log-maxsize")?, "100 from default");
+            assert_mentions(&config(server, "get snapshot-dir").run()?, &["default: snapshots in the data directory"]);
+
             patch(r#"{"snapshot-retention":"7"}"#).run()?;
             assert_eq!(option(server, "snapshot-retention")?, "7 from ConfigMap edit");
             config(server, &format!("set private-registry {file}")).run()?;
