@@ -49,8 +49,8 @@ pub(crate) fn busybox() -> Result<PathBuf> {
     debian::file("busybox-static", "bookworm", "bin/busybox")
 }
 
-/// Returns a directory with docker, crane and oras in `bin`, buildx and compose in `cli-plugins`, and the image
-/// `busybox.tar`.
+/// Returns a directory with docker, crane, oras and kubectl in `bin`, buildx and compose in `cli-plugins`, and the
+/// image `busybox.tar`.
 pub(crate) fn client_tools() -> Result<PathBuf> {
     let dir = target().join("clients/docker");
     for (package, program, link) in [
@@ -62,6 +62,7 @@ pub(crate) fn client_tools() -> Result<PathBuf> {
     ] {
         replace_link(&debian::file(package, "sid", program)?, &dir.join(link))?;
     }
+    replace_link(&clients::kubectl()?, &dir.join("bin/kubectl"))?;
     fs::write(dir.join("busybox.tar"), busybox_image()?)?;
     Ok(dir)
 }

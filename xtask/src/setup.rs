@@ -37,6 +37,8 @@ static IS_UPDATED: AtomicBool = AtomicBool::new(false);
 pub(crate) fn machine() -> Result<()> {
     compiler()?;
     programs(&PROGRAMS)?;
+    // nft prints protocols as numbers without it.
+    files(&[("/etc/protocols", "netbase")])?;
     python()
 }
 
