@@ -53,9 +53,13 @@ pub(super) fn prepare() -> Result<()> {
 /// Installs Debian into a directory or a tar file, in a mount namespace so that an interruption leaves no mounts.
 pub(super) fn bootstrap(options: &[&str], destination: &Path) -> Result<()> {
     step(format!("bootstrap Debian {SUITE}"));
+    // apt verifies as the user _apt, who cannot read a checkout in /root.
+    let keyring = tempfile::tempdir()?;
+    run(Command::new("cp").arg("-rT").arg(debian::keyring()).arg(keyring.path()))?;
+    run(Command::new("chmod").args(["-R", "a+rX"]).arg(keyring.path()))?;
     run(Command::new("unshare")
         .args(["--mount", "mmdebstrap", "--keyring"])
-        .arg(debian::keyring())
+        .arg(keyring.path())
         .args(options)
         .arg(SUITE)
         .arg(destination)
