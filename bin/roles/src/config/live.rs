@@ -56,22 +56,23 @@ impl LiveConfig {
         self.problems.subscribe()
     }
 
-    /// Waits until the options have been compared with the cluster's, or that has failed once.
+    /// Waits until the options have been compared with the cluster's, or that has failed once. Never returns in a
+    /// process that is about to restart.
     pub async fn reconciled(&self) {
-        self.reached(Phase::Unconfirmed).await;
+        self.wait_for(|phase| matches!(phase, Phase::Unconfirmed | Phase::Current)).await;
     }
 
     /// Waits until the process must restart, and it is its turn.
     pub async fn outdated(&self) {
-        self.reached(Phase::Outdated).await;
+        self.wait_for(|phase| *phase == Phase::Outdated).await;
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Configuration>> {
         self.current.subscribe()
     }
 
-    async fn reached(&self, phase: Phase) {
-        let _ = self.phase.subscribe().wait_for(|reached| *reached >= phase).await;
+    async fn wait_for(&self, is_reached: fn(&Phase) -> bool) {
+        let _ = self.phase.subscribe().wait_for(is_reached).await;
     }
 
     pub(super) fn advance(&self, phase: Phase) {

@@ -237,8 +237,7 @@ impl Reconciler {
                 unsettled: BTreeMap::new(),
             };
             if member.name == node.name {
-                let revision =
-                    if is_final { state.revision } else { member.record.as_ref().map_or(0, |record| record.revision) };
+                let revision = if is_final { state.revision } else { member.revision_before(state.revision) };
                 let (version, unsettled) = (cluster_version::SUPPORTED, self.fingerprints(state));
                 let record = Record { version, revision, error: error.clone(), unsettled, ..empty };
                 if member.record.as_ref() != Some(&record) {

@@ -47,6 +47,11 @@ impl Member {
         self.record.as_ref().map_or(FIRST, |record| record.version)
     }
 
+    /// Returns the revision to record until it has restarted for `pending`, which it may have failed to apply before.
+    pub(super) fn revision_before(&self, pending: u64) -> u64 {
+        self.record.as_ref().map(|record| record.revision).filter(|revision| *revision != pending).unwrap_or(0)
+    }
+
     fn upgraded(&self) -> Option<(&str, &Record)> {
         Some((&self.name, self.record.as_ref().filter(|record| record.version >= CLUSTER_OPTIONS)?))
     }
@@ -149,6 +154,14 @@ mod tests {
         let [problem] = &problems(&[member("s1", "4790"), member("s2", "-")], &unsettled)[..] else { panic!() };
         assert_eq!(problem.message, "the servers have no common value for overlay-port (s1: 4790; s2: default)");
         assert_eq!(problem.severity, Severity::Error);
+    }
+
+    #[test]
+    fn a_server_that_retries_a_revision_is_updating_until_it_has_restarted() {
+        let mut member = member("s1", "-");
+        assert_eq!(member.revision_before(8), 7);
+        member.record.as_mut().unwrap().revision = member.revision_before(7);
+        assert_eq!(member.progress(7, None).state, ServerState::Updating);
     }
 
     #[test]
