@@ -84,7 +84,7 @@ pub struct OptionValue {
     pub change: Change,
     /// Where the value came from.
     pub source: String,
-    /// What applies in place of a value, if the default depends on other things.
+    /// A description of the default, if that applies and is not a fixed value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_rule: Option<String>,
     /// Whether a new value is the content of a file.
