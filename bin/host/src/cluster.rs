@@ -75,6 +75,7 @@ impl Cluster {
         let problems = move || json!(shared.recheck());
         match &role {
             Role::Server(plane) => {
+                plane.use_failure_detection(&node, &tasks);
                 plane.server().add_document(routes::PROBLEMS, move |path| path.is_empty().then(&problems));
             }
             Role::Worker(worker) => {

@@ -15,7 +15,7 @@ use corten_config::cluster::{CACHE_FILE, Cache};
 use corten_config::network::Ranges;
 use corten_config::paths::Paths;
 use corten_config::{Options, identity};
-use corten_controllers::{CertificateOrder, Signer};
+use corten_controllers::{CertificateOrder, Signer, SilentNodes};
 use corten_etcd::LocalMember;
 use corten_join::ClusterInfo;
 use corten_pki::{Pki, PkiOptions, SigningParams};
@@ -96,6 +96,7 @@ pub struct ControlPlane {
     server: Arc<Server>,
     informers: Informers,
     fence: Box<Fence>,
+    silent_nodes: watch::Sender<SilentNodes>,
 }
 
 impl ControlPlane {
@@ -138,7 +139,7 @@ impl ControlPlane {
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));
-            let control_plane = Self { store, pki, server, informers, fence };
+            let control_plane = Self { store, pki, server, informers, fence, silent_nodes: watch::Sender::default() };
             control_plane.start_controllers(&config, tasks)?;
             control_plane.start_scheduler(&config, tasks)?;
             config.options().etcd_listen.map_or(Ok(()), |address| control_plane.serve_etcd(&config, address, tasks))?;
@@ -176,6 +177,13 @@ impl ControlPlane {
         self.store.role()
     }
 
+    /// Tells the controllers which nodes do not respond to this server's own.
+    pub fn use_failure_detection(&self, node: &crate::Node, tasks: &Tasks) {
+        crate::node::forward_unreachable(node.network(), self.silent_nodes.clone(), "node-failures", tasks, |nodes| {
+            nodes.iter().map(|node| (node.name.clone(), node.since)).collect()
+        });
+    }
+
     /// Waits until another server turns out to have been restored or recovered. This one must then stop.
     pub fn abandoned(&self) -> BoxFuture<'_, anyhow::Error> {
         self.fence.abandoned().boxed()
@@ -202,6 +210,8 @@ impl ControlPlane {
             service_cidr: config.ranges().service_cidr,
             overlay_port: config.options().overlay_port,
             peer_port: config.options().peer_port,
+            silent_nodes: self.silent_nodes.subscribe(),
+            replace_pods_after: config.options().replace_pods_after,
             disabled: config.options().disable_controllers.clone(),
         };
         let (client, informers) = (self.client(Identity::controller_manager()), self.informers.clone());

@@ -91,9 +91,16 @@ pub struct Config {
     pub overlay_port: u16,
     /// TCP port of the store's replication, which no Service gets on a node's address.
     pub peer_port: u16,
+    /// The nodes that do not respond to this server's probes.
+    pub silent_nodes: tokio::sync::watch::Receiver<SilentNodes>,
+    /// Time after which the stateless pods of a node that is down are replaced, unless they have their own.
+    pub replace_pods_after: Option<std::time::Duration>,
     /// Names of disabled controllers, such as `service`, the load balancer controller.
     pub disabled: Vec<String>,
 }
+
+/// Since when nodes have not responded, by name.
+pub type SilentNodes = std::collections::BTreeMap<String, tokio::time::Instant>;
 
 /// Validates a controller name.
 ///

@@ -71,12 +71,12 @@ fn no_execute_taints(node: &Node) -> Vec<Taint> {
 
 /// How long a pod tolerates a set of taints.
 #[derive(Debug, PartialEq, Eq)]
-enum Tolerated {
+pub(crate) enum Tolerated {
     Forever,
     For(Duration),
 }
 
-fn toleration_time(pod: &Pod, taints: &[Taint]) -> Tolerated {
+pub(crate) fn toleration_time(pod: &Pod, taints: &[Taint]) -> Tolerated {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut shortest: Option<Duration> = None;
     for taint in taints {
@@ -126,19 +126,25 @@ async fn sync(
         return Ok(Next::RequeueAfter(remaining));
     }
     cx.recorder.normal(clock, reference(&*pod), REASON, format!("Marking for deletion Pod {key}"));
+    evict(&cx, &pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint").await?;
+    pending.lock().remove(&key);
+    Ok(Next::Wait)
+}
+
+/// Deletes a pod, after recording why in its condition `DisruptionTarget`.
+pub(crate) async fn evict(cx: &Context, pod: &Pod, reason: &str, message: &str) -> Result<(), Error> {
+    let key = Key::from_object(pod);
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &key.namespace);
-    let now = clock.now();
+    let now = cx.config.clock.now();
     let condition = json!({
-        "type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
-        "message": "Taint manager: deleting due to NoExecute taint",
+        "type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
         "lastTransitionTime": Timestamp::from_second(now.as_second()).unwrap_or(now),
     });
     let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [condition]}}));
     ignore_not_found(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
     let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
     ignore_not_found(api.delete(&key.name, &DeleteParams::default().preconditions(preconditions)).await)?;
-    pending.lock().remove(&key);
-    Ok(Next::Wait)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -65,6 +65,32 @@ pub fn tolerates_taint(toleration: &Toleration, taint: &Taint) -> bool {
         }
 }
 
+/// The annotation of a pod that says when it is replaced after its node has stopped responding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplaceAfter {
+    /// The cluster's option applies.
+    Unset,
+    /// As if it were unset.
+    Invalid,
+    /// Only its tolerations apply.
+    Never,
+    /// After this time.
+    Delay(std::time::Duration),
+}
+
+impl ReplaceAfter {
+    /// Reads the annotation.
+    #[must_use]
+    pub fn of(metadata: &crate::meta::ObjectMeta) -> Self {
+        let annotations = metadata.annotations.as_ref();
+        match annotations.and_then(|all| all.get(crate::well_known::REPLACE_AFTER_ANNOTATION)).map(String::as_str) {
+            None => Self::Unset,
+            Some("never") => Self::Never,
+            Some(text) => corten_base::duration::parse(text).map_or(Self::Invalid, Self::Delay),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};

@@ -6,6 +6,10 @@ pub const HOLLOW_NODE_LABEL: &str = "corten.dev/hollow";
 pub const POOL_ADDRESS_CONDITION: &str = "corten.dev/LoadBalancerPoolAddress";
 /// Annotation of a Service. If `true`, its cluster IP also forwards the ports and protocols that it does not list.
 pub const ALL_PORTS_ANNOTATION: &str = "corten.dev/all-ports";
+/// Annotation of a pod: how long after its node has stopped responding it is replaced, or `never`.
+pub const REPLACE_AFTER_ANNOTATION: &str = "corten.dev/replace-after";
+/// Taint of a node that the cluster autoscaler is about to remove.
+pub const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Annotation of a pod: names, separated by commas, that its `/etc/hosts` maps to its own address.
 pub const OWN_NAMES_ANNOTATION: &str = "corten.dev/own-names";
 /// Name of the built-in proxy's IngressClass and GatewayClass.

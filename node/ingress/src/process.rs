@@ -58,6 +58,7 @@ async fn serve(stream: &mut UnixStream, proxy: &mut Proxy, build: &str) -> io::R
         match request {
             Request::Hello | Request::Start { .. } => (text, attached) = (build.to_owned(), proxy.sockets()),
             Request::Update(update) => proxy.update(*update),
+            Request::Unreachable(ranges) => proxy.set_unreachable(&ranges),
             Request::Listen => proxy.listen(fds.into_iter().map(Into::into).collect()).await?,
             Request::Metrics => text = proxy.metrics(),
             Request::Retire => {

@@ -24,6 +24,8 @@ pub(crate) enum Request {
     Start { build: String, internal_ranges: Vec<ipnet::IpNet> },
     /// Changes the table.
     Update(Box<Update>),
+    /// Replaces the addresses and pod CIDRs of the nodes that do not respond.
+    Unreachable(Vec<ipnet::IpNet>),
     /// Replaces the listening sockets with the attached ones.
     Listen,
     /// Returns the metrics.

@@ -1,19 +1,22 @@
-//! Health-check listeners for Services with `externalTrafficPolicy: Local`. Load balancers query `healthCheckNodePort`
-//! to learn whether this node has endpoints.
+//! Health-check listeners for external load balancers. The node's own tells whether its service rules are current. The
+//! `healthCheckNodePort` of a Service with `externalTrafficPolicy: Local` also tells whether the node has endpoints.
 //!
-//! Behaviour: upstream's pkg/proxy/healthcheck/service_health.go.
+//! Behaviour: upstream's pkg/proxy/healthcheck.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::future::ready;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_client::Key;
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
-use http::{Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -47,14 +50,36 @@ fn plan(cache: &ServiceCache, key: &Key, node: &str) -> Option<(u16, ServiceHeal
     Some((port, ServiceHealth { service: key.clone(), local_endpoints: local }))
 }
 
+/// The state of this node's service rules.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NodeHealth {
+    /// Whether the last attempt to write them succeeded.
+    pub(crate) is_current: bool,
+    /// Whether the node is about to be removed from the cluster.
+    pub(crate) is_leaving: bool,
+}
+
 /// The running health-check listeners. Dropping this closes them.
-#[derive(Default)]
 pub(crate) struct HealthCheckListeners {
+    node: watch::Sender<NodeHealth>,
+    _node_listener: Option<AbortOnDropHandle<()>>,
     ports: BTreeMap<Key, u16>,
     listeners: BTreeMap<u16, (watch::Sender<ServiceHealth>, AbortOnDropHandle<()>)>,
 }
 
 impl HealthCheckListeners {
+    /// Opens the node's listener, which reports a failure until [`Self::set_node`] is called.
+    pub(crate) fn new(node_port: Option<u16>) -> Self {
+        let (node, health) = watch::channel(NodeHealth::default());
+        let respond = move |path: &str| node_response(path, *health.borrow());
+        let listener = node_port.map(|port| listen(port, "--proxy-health-port".to_owned(), Arc::new(respond)));
+        Self { node, _node_listener: listener, ports: BTreeMap::new(), listeners: BTreeMap::new() }
+    }
+
+    pub(crate) fn set_node(&self, health: NodeHealth) {
+        self.node.send_replace(health);
+    }
+
     /// Opens, updates and closes the listeners of the `changed` Services.
     pub(crate) fn update(&mut self, cache: &ServiceCache, changed: &BTreeSet<Key>, node: &str) {
         let before: Vec<u16> = changed.iter().filter_map(|key| self.ports.remove(key)).collect();
@@ -63,9 +88,11 @@ impl HealthCheckListeners {
             if let Some((existing, _)) = self.listeners.get(&port) {
                 existing.send_replace(health);
             } else {
+                let owner = format!("Service {}", health.service);
                 let (sender, health) = watch::channel(health);
-                let serving = AbortOnDropHandle::new(tokio::spawn(serve(port, health)));
-                self.listeners.insert(port, (sender, serving));
+                let node = self.node.subscribe();
+                let respond = move |_: &str| service_response(&health.borrow(), *node.borrow());
+                self.listeners.insert(port, (sender, listen(port, owner, Arc::new(respond))));
             }
         }
         // A port that passed to another Service keeps its listener.
@@ -79,59 +106,81 @@ impl HealthCheckListeners {
     }
 }
 
+/// Computes the response for a path.
+type Respond = Arc<dyn Fn(&str) -> Response<String> + Send + Sync>;
+
+fn listen(port: u16, owner: String, respond: Respond) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(serve(port, owner, respond)))
+}
+
 /// Serves health checks on `port` until the future is dropped.
-async fn serve(port: u16, health: watch::Receiver<ServiceHealth>) {
+async fn serve(port: u16, owner: String, respond: Respond) {
+    let mut has_warned = false;
     let listener = loop {
         match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
             Ok(listener) => break listener,
-            Err(error) => {
-                let service = health.borrow().service.clone();
-                tracing::warn!(%service, port, %error, "cannot bind the health-check node port; retrying");
-                tokio::time::sleep(BIND_RETRY_DELAY).await;
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                tracing::warn!(owner, port, %error, "cannot bind a health-check port; retrying");
             }
+            Err(_) => {}
         }
+        tokio::time::sleep(BIND_RETRY_DELAY).await;
     };
     let mut connections = JoinSet::new();
-    corten_base::accept(&listener, "a health-check node port", &CancellationToken::new(), |stream| {
+    corten_base::accept(&listener, "a health-check port", &CancellationToken::new(), |stream| {
         while connections.try_join_next().is_some() {}
         // Load balancers never need this many connections.
         if connections.len() < MAX_CONNECTIONS {
-            connections.spawn(serve_connection(stream, health.clone()));
+            connections.spawn(serve_connection(stream, Arc::clone(&respond)));
         }
     })
     .await;
 }
 
-async fn serve_connection(stream: TcpStream, health: watch::Receiver<ServiceHealth>) {
-    let service = service_fn(move |_| {
-        let response = response(&health.borrow());
-        async move { Ok::<_, Infallible>(response) }
-    });
+async fn serve_connection(stream: TcpStream, respond: Respond) {
+    let service = service_fn(move |request: Request<_>| ready(Ok::<_, Infallible>(respond(request.uri().path()))));
     let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
     // The client sees any failure, so it is not logged.
     let _ = tokio::time::timeout(TIMEOUT, connection).await;
 }
 
-fn response(health: &ServiceHealth) -> Response<String> {
+fn node_response(path: &str, NodeHealth { is_current, is_leaving }: NodeHealth) -> Response<String> {
+    match path {
+        "/healthz" => {
+            response(status(is_current && !is_leaving), &json!({"healthy": is_current, "nodeEligible": !is_leaving}))
+        }
+        "/livez" => response(status(is_current), &json!({"healthy": is_current})),
+        _ => response(StatusCode::NOT_FOUND, &json!({"error": "the paths are /healthz and /livez"})),
+    }
+}
+
+fn service_response(health: &ServiceHealth, node: NodeHealth) -> Response<String> {
     let ServiceHealth { service, local_endpoints: local } = health;
-    let body = serde_json::json!({
+    let body = json!({
         "service": {"namespace": service.namespace, "name": service.name},
         "localEndpoints": local,
-        "serviceProxyHealthy": true,
+        "serviceProxyHealthy": node.is_current,
     });
+    let mut response = response(status(*local > 0 && node.is_current), &body);
+    response.headers_mut().insert("x-load-balancing-endpoint-weight", (*local).into());
+    response
+}
+
+fn status(is_healthy: bool) -> StatusCode {
+    if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+fn response(status: StatusCode, body: &Value) -> Response<String> {
     let mut response = Response::new(body.to_string());
-    *response.status_mut() = if *local > 0 { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
-    headers.insert("x-load-balancing-endpoint-weight", (*local).into());
     response
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
-
     use super::*;
     use crate::service_cache::cache_of;
 
@@ -163,9 +212,22 @@ mod tests {
             .into_iter()
             .filter_map(|name| plan(&cache, &Key::new("a", name), "here"))
             .map(|(port, health)| {
-                format!("{port} {} {} {}", health.service, health.local_endpoints, response(&health).status().as_u16())
+                let status = service_response(&health, NodeHealth { is_current: true, is_leaving: false }).status();
+                format!("{port} {} {} {}", health.service, health.local_endpoints, status.as_u16())
             })
             .collect();
         assert_eq!(found, ["31000 a/web 2 200", "31001 a/empty 0 503"]);
+    }
+
+    #[test]
+    fn outdated_rules_fail_every_check_and_a_leaving_node_only_healthz() {
+        let statuses = |is_current, is_leaving| {
+            let node = NodeHealth { is_current, is_leaving };
+            let service = service_response(&ServiceHealth { service: Key::new("a", "web"), local_endpoints: 1 }, node);
+            [node_response("/healthz", node), node_response("/livez", node), service].map(|it| it.status().as_u16())
+        };
+        assert_eq!(statuses(true, false), [200, 200, 200]);
+        assert_eq!(statuses(true, true), [503, 200, 200]);
+        assert_eq!(statuses(false, false), [503, 503, 503]);
     }
 }

@@ -41,7 +41,7 @@ pub use bridge::{Bridge, Bridges, DEFAULT_BRIDGE, Endpoint, PortRequest, Publish
 pub use dns::{DNS_PROGRAM, DnsProcess, EMBEDDED_DNS, EmbeddedDns, Names, dns_main, stop_dns};
 pub use error::Error;
 pub use network::{Network, purge};
-pub use overlay::{Overlay, VXLAN_PORT};
+pub use overlay::{Overlay, UnreachableNode, VXLAN_PORT};
 pub use problems::{Problem, diagnose};
 pub use service_cache::Protocol;
 pub use services::host_ports::HostPort;
@@ -77,6 +77,8 @@ pub struct Config {
     pub reserved_ports: Vec<u16>,
     /// The servers that this node depends on. No external IP redirects its connections to them.
     pub servers: Vec<Server>,
+    /// TCP port on which external load balancers check this node, as they check kube-proxy.
+    pub health_port: Option<u16>,
     /// User ID of the ingress proxy, whose connections to external addresses are subject to network policies.
     pub ingress_user: u32,
     /// Whether to add accept rules to a host firewall that blocks pods, instead of only reporting it.

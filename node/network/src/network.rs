@@ -15,8 +15,8 @@ use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
 use crate::{
-    Bridges, Config, Error, Problem, Range, bridge, firewall, host, links, overlay, policy, policy_routing, probe,
-    services,
+    Bridges, Config, Error, Problem, Range, UnreachableNode, bridge, firewall, host, links, overlay, policy,
+    policy_routing, probe, services,
 };
 
 /// How long `attach` waits for the node's pod CIDR to be assigned.
@@ -202,6 +202,12 @@ impl Network {
         *self.state.dns_replacement.lock() = Some(crate::dns::Replacement { program, done });
         self.state.names_changed.notify_one();
         replaced.await.map_err(|_| Error::cannot("replace the DNS server", "its successor did not start"))
+    }
+
+    /// The nodes that do not respond to this one, as [`Self::run`] finds them.
+    #[must_use]
+    pub fn unreachable_nodes(&self) -> watch::Receiver<Vec<UnreachableNode>> {
+        self.state.unreachable.subscribe()
     }
 
     /// The faults that currently keep pods from resolving names or reaching Services.

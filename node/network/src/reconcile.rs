@@ -11,7 +11,7 @@ use std::time::Duration;
 use corten_base::blocking;
 use corten_client::Informers;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::ipam::IpAllocator;
 use crate::netlink::Socket;
@@ -19,7 +19,7 @@ use crate::problems::{Problems, Source};
 use crate::service_cache::ServiceCache;
 use crate::services::host_ports::HostPorts;
 use crate::services::{self, ServiceProxy};
-use crate::{Config, dns, firewall, host, links, overlay, policy, policy_routing, probe};
+use crate::{Config, UnreachableNode, dns, firewall, host, links, overlay, policy, policy_routing, probe};
 
 /// Delay after a failure.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -45,6 +45,8 @@ pub(crate) struct State {
     pub(crate) dns_port: AtomicU16,
     /// A pending request to the DNS supervisor, announced through `names_changed`.
     pub(crate) dns_replacement: Mutex<Option<dns::Replacement>>,
+    /// The verdict of failure detection.
+    pub(crate) unreachable: watch::Sender<Vec<UnreachableNode>>,
     pub(crate) firewall: firewall::Signals,
     pub(crate) policy: policy::Enforcer,
     pub(crate) problems: Problems,
@@ -65,6 +67,7 @@ impl State {
             names_changed,
             dns_port,
             dns_replacement: Mutex::default(),
+            unreachable: watch::Sender::default(),
             firewall: firewall::Signals::default(),
             policy: policy::Enforcer::default(),
             problems,

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use corten_api::api::core::v1::{Node, Service as ApiService, ServicePort as ApiPort};
 use corten_api::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use corten_api::well_known::{
-    ALL_PORTS_ANNOTATION, EXCLUDE_FROM_BALANCERS_LABEL, POOL_ADDRESS_CONDITION as POOL_ADDRESS,
+    ALL_PORTS_ANNOTATION, EXCLUDE_FROM_BALANCERS_LABEL, POOL_ADDRESS_CONDITION as POOL_ADDRESS, TO_BE_DELETED_TAINT,
 };
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,10 @@ pub(crate) struct ServiceCache {
     balancer_nodes: BTreeMap<String, bool>,
     /// The internal address and the name of each node.
     node_addresses: BTreeSet<(Ipv4Addr, String)>,
+    /// The addresses and pod CIDRs of the nodes that do not respond.
+    unreachable: Vec<Range>,
+    /// Whether this node is about to be removed from the cluster.
+    is_leaving: bool,
 }
 
 /// A Service with its EndpointSlices, as sent to the DNS server's cache.
@@ -147,6 +151,8 @@ pub(crate) struct Endpoint {
     pub(crate) ready: bool,
     /// Terminating but still serving. Used only if no endpoint is ready.
     pub(crate) last_resort: bool,
+    /// Its node does not respond. Used only if no other endpoint is usable.
+    pub(crate) is_unreachable: bool,
     /// Topology hints: the nodes and zones that should prefer this endpoint.
     pub(crate) for_nodes: Vec<String>,
     pub(crate) for_zones: Vec<String>,
@@ -226,8 +232,28 @@ impl ServiceCache {
             && let Some((key, name)) = owner(after)
             && after.address_type == "IPv4"
         {
-            self.slices.entry(key).or_default().insert(name, Slice::from_api(after));
+            let mut slice = Slice::from_api(after);
+            slice.mark_unreachable(&self.unreachable);
+            self.slices.entry(key).or_default().insert(name, slice);
         }
+    }
+
+    /// Replaces the addresses and pod CIDRs of the nodes that do not respond.
+    pub(crate) fn set_unreachable(&mut self, ranges: Vec<Range>) {
+        for (key, slices) in &mut self.slices {
+            for slice in slices.values_mut() {
+                if slice.mark_unreachable(&ranges) {
+                    self.changed.insert(key.clone());
+                    self.unplanned.insert(key.clone());
+                }
+            }
+        }
+        self.unreachable = ranges;
+    }
+
+    /// The addresses and pod CIDRs of the nodes that do not respond.
+    pub(crate) fn unreachable(&self) -> &[Range] {
+        &self.unreachable
     }
 
     /// Applies a Node add, update or delete. Returns whether Services have to be planned again.
@@ -240,6 +266,10 @@ impl ServiceCache {
             self.balancer_nodes.extend(readiness.map(|is_ready| (name.clone(), is_ready)));
             self.unplanned.extend(self.pooled.iter().cloned());
             is_affected |= !self.pooled.is_empty();
+        }
+        if name == this_node {
+            let is_leaving = after.is_none_or(is_leaving);
+            is_affected |= std::mem::replace(&mut self.is_leaving, is_leaving) != is_leaving;
         }
         if let Some(node) = after.filter(|_| name == this_node) {
             let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).map_or("", String::as_str);
@@ -279,6 +309,11 @@ impl ServiceCache {
     /// The nodes that may announce pool addresses, and whether each is Ready.
     pub(crate) fn balancer_nodes(&self) -> &BTreeMap<String, bool> {
         &self.balancer_nodes
+    }
+
+    /// Whether this node is about to be removed from the cluster.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving
     }
 
     /// The zone of this node; empty if it has none.
@@ -332,6 +367,11 @@ fn owner(slice: &EndpointSlice) -> Option<(Key, String)> {
 fn node_address(node: &Node) -> Option<Ipv4Addr> {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     addresses.filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())
+}
+
+fn is_leaving(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    node.metadata.deletion_timestamp.is_some() || taints.any(|taint| taint.key == TO_BE_DELETED_TAINT)
 }
 
 /// Whether a node is Ready; `None` if it is excluded from load balancers.
@@ -442,6 +482,16 @@ impl Port {
 }
 
 impl Slice {
+    /// Returns whether an endpoint changed.
+    fn mark_unreachable(&mut self, ranges: &[Range]) -> bool {
+        let mut is_changed = false;
+        for endpoint in &mut self.endpoints {
+            let is_unreachable = ranges.iter().any(|range| in_range(*range, endpoint.address));
+            is_changed |= std::mem::replace(&mut endpoint.is_unreachable, is_unreachable) != is_unreachable;
+        }
+        is_changed
+    }
+
     fn from_api(slice: &EndpointSlice) -> Self {
         let ports = slice.ports.iter().flatten().filter_map(|port| {
             Some(Port {
@@ -473,6 +523,7 @@ impl Endpoint {
             node: endpoint.node_name.clone(),
             ready,
             last_resort: is(|c| c.serving).unwrap_or(ready) && is(|c| c.terminating).unwrap_or(false),
+            is_unreachable: false,
             for_nodes: for_nodes.map(|node| node.name.clone()).collect(),
             for_zones: for_zones.map(|zone| zone.name.clone()).collect(),
         })

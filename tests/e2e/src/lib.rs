@@ -4,7 +4,7 @@
 //! prints a timeline; the tests run each chapter in a separate sandbox. `bench` holds the benchmarks. `storm` is a
 //! chaos test that kills processes at random and checks recovery; `chaos` checks the consistency of three
 //! servers under faults. `differential` compares the API with kube-apiserver's. `application` is a cluster with
-//! data, for tests of failures and recovery.
+//! data, for tests of failures and recovery, and `failover` one under the load of an outside client.
 
 pub mod application;
 pub mod bench;
@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod differential;
 pub mod disk;
 pub mod docker;
+pub mod failover;
 pub mod golden;
 pub mod manual;
 pub mod memory_limit;

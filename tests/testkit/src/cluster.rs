@@ -55,6 +55,11 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Tells the controllers which nodes do not respond to probes, from now on.
+    pub fn set_silent_nodes(&self, names: &[&str]) {
+        self.plane.set_silent_nodes(names);
+    }
+
     /// Returns a new set of shared informers.
     #[must_use]
     pub fn informers(&self) -> Informers {

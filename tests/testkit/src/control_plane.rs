@@ -11,10 +11,11 @@ use corten_api::api::core::v1::Node;
 use corten_apiserver::{Config, Identity, NodeDialer, NodeStream, Server, Service};
 use corten_base::{Clock, Random};
 use corten_client::{Client, Informers};
-use corten_controllers::{CertificateOrder, Signer};
+use corten_controllers::{CertificateOrder, Signer, SilentNodes};
 use corten_pki::{Pki, PkiOptions, SigningParams};
 use corten_store::{Location, Options, Store};
 use parking_lot::RwLock;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -34,6 +35,7 @@ pub struct ControlPlane {
     clock: Clock,
     random: Random,
     server: RwLock<Arc<Server>>,
+    silent_nodes: watch::Sender<SilentNodes>,
 }
 
 impl ControlPlane {
@@ -52,7 +54,7 @@ impl ControlPlane {
         let pki = Arc::new(Pki::ephemeral(&names, clock.now())?);
         let store = Store::open(options).await?;
         let server = RwLock::new(Server::new(config(&store, &pki, &clock, &random)).await?);
-        Ok(Self { store, pki, clock, random, server })
+        Ok(Self { store, pki, clock, random, server, silent_nodes: watch::Sender::default() })
     }
 
     /// Returns the API server's store.
@@ -93,6 +95,12 @@ impl ControlPlane {
         Client::new(self.service(user), "default")
     }
 
+    /// Tells the controllers which nodes do not respond to probes, from now on.
+    pub fn set_silent_nodes(&self, names: &[&str]) {
+        self.silent_nodes
+            .send_replace(names.iter().map(|name| ((*name).to_owned(), tokio::time::Instant::now())).collect());
+    }
+
     /// Runs all controllers until `cancel` fires.
     pub fn start_controllers(&self, client: Client, informers: Informers, cancel: CancellationToken) -> JoinHandle<()> {
         let pki = Arc::clone(&self.pki);
@@ -110,6 +118,8 @@ impl ControlPlane {
             service_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 43, 0, 0), 16),
             overlay_port: 4789,
             peer_port: 6444,
+            silent_nodes: self.silent_nodes.subscribe(),
+            replace_pods_after: None,
             disabled: Vec::new(),
         };
         tokio::spawn(corten_controllers::run(client, informers, config, cancel))

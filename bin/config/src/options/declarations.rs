@@ -107,6 +107,10 @@ options! {
         /// Controllers to disable, such as service (the built-in load balancer)
         #[arg(value_name = "NAMES", value_delimiter = ',', value_parser = corten_controllers::parse_controller_name)]
         disable_controllers: Vec<String> = CLUSTER.for_one_start().inherited();
+        /// Time after which the stateless pods of a node that does not respond are replaced, such as 10s [default: as their
+        /// tolerations say, usually 350s]
+        #[arg(value_name = "DURATION", value_parser = settings::parse_duration)]
+        replace_pods_after: Option<Duration> = CLUSTER;
         /// Admission plugins to enable in addition to the default ones: DenyServiceExternalIPs
         #[arg(value_name = "NAMES", value_delimiter = ',')]
         enable_admission_plugins: Vec<corten_apiserver::OptionalPlugin> = CLUSTER.live().inherited();
@@ -137,6 +141,9 @@ options! {
         /// addresses]
         #[arg(value_name = "RANGES", value_delimiter = ',', value_parser = parse_address_range)]
         load_balancer_pool: Vec<RangeInclusive<Ipv4Addr>> = CLUSTER.inherited();
+        /// Port on which external load balancers check this node, as they check kube-proxy; 0 closes it
+        #[arg(value_name = "PORT", default_value_t = 10256)]
+        proxy_health_port: u16 = NODE;
         /// Do not add rules for pod traffic to the host's firewall
         #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
         #[arg(hide_default_value = true, hide_possible_values = true)]

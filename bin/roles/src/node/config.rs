@@ -129,6 +129,7 @@ fn network(config: &Configuration) -> corten_network::Config {
             vec![node.port, node.api_port, options.peer_port]
         },
         servers: servers(config),
+        health_port: Some(options.proxy_health_port).filter(|port| *port != 0),
         ingress_user: corten_ingress::USER_ID,
         manage_firewall: !options.disable_firewall_rules,
     }

@@ -17,10 +17,11 @@ use anyhow::Context;
 use corten_agent::Agent;
 use corten_base::{Tasks, chain};
 use corten_cri::{CriSandboxDeps, CriSandboxes, StreamTokens};
-use corten_network::Network;
+use corten_network::{Network, UnreachableNode};
 use corten_runtime::Engine;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::sockets;
@@ -98,7 +99,7 @@ impl OpeningNode {
                 recreate_node,
                 shutdown: config.shutdown(),
             });
-            ingress::start(config, &agent, client, &informers, tasks);
+            ingress::start(config, &agent, &network, client, &informers, tasks);
             let store = containers.builtin_images.as_ref().map(|images| images.store.clone());
             let docker = store.and_then(|store| docker::serve(config, store, cluster, Arc::clone(&network), tasks));
             let mut node = Node { agent, network, engine: containers.engine.clone(), cri_sandboxes: None, docker };
@@ -223,6 +224,24 @@ impl Node {
         tasks.spawn("cri-streams", async move { agent.serve_redeemed(streams, redeem, cancel).await });
         Ok(())
     }
+}
+
+/// Passes each verdict of the network's failure detection on to a component, in that component's terms.
+pub(crate) fn forward_unreachable<T: Send + Sync + 'static>(
+    network: &Network,
+    to: watch::Sender<T>,
+    name: &'static str,
+    tasks: &Tasks,
+    convert: fn(&[UnreachableNode]) -> T,
+) {
+    let mut nodes = network.unreachable_nodes();
+    nodes.mark_changed();
+    let cancel = tasks.cancelled();
+    tasks.spawn(name, async move {
+        while let Some(Ok(())) = cancel.run_until_cancelled(nodes.changed()).await {
+            to.send_replace(convert(&nodes.borrow_and_update()));
+        }
+    });
 }
 
 async fn join<T>(task: JoinHandle<anyhow::Result<T>>) -> anyhow::Result<T> {

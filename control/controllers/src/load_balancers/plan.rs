@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, Pod, PortStatus, Service, ServicePort, ServiceSpec};
+use corten_api::well_known::TO_BE_DELETED_TAINT;
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, ingress_ports};
 use corten_client::Key;
 use ipnet::Ipv4Net;
@@ -14,8 +15,6 @@ use kube::ResourceExt;
 use crate::nodes::is_ready;
 use crate::pods::is_terminal;
 
-/// Taint of a node that the cluster autoscaler is about to remove.
-const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Always reserved: nodes do not publish their SSH port, and taking it over would lock administrators out.
 const SSH: Port<'static> = ("TCP", 22);
 

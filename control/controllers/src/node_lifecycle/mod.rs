@@ -1,11 +1,14 @@
 //! Node lifecycle controller: marks and taints unhealthy nodes, so that they get no new pods or traffic and their pods
 //! are evicted.
 //!
-//! Behaviour: pkg/controller/nodelifecycle of Kubernetes v1.36. `taint_eviction` deletes the pods. Invariant: if no
-//! node in any zone is ready, the fault is assumed to be in the network or this process, and nothing is evicted.
+//! Behaviour: pkg/controller/nodelifecycle of Kubernetes v1.36. `taint_eviction` deletes the pods, unless
+//! `replacement` has done so earlier. Invariant: if no node in any zone is ready, the fault is assumed to be in the
+//! network or this process, and nothing is evicted.
 
 mod heartbeats;
 mod plan;
+mod replacement;
+mod stateless;
 mod zones;
 
 use std::sync::Arc;
@@ -25,6 +28,7 @@ use crate::context::{Context, Error, ignore_not_found};
 use crate::pods::is_ready;
 use heartbeats::Heartbeats;
 use plan::{Plan, UnknownStatus, plan};
+use replacement::Replacer;
 use zones::Zones;
 
 pub(crate) async fn run(cx: Context) {
@@ -40,8 +44,12 @@ pub(crate) async fn run(cx: Context) {
     });
     tokio::join!(nodes.synced(), pods.synced(), leases.synced());
     let heartbeats = Heartbeats::watch(&nodes, &leases);
-    let caches = Caches { nodes, pods, zones, heartbeats };
-    cx.run_workers(2, move |cx, key| sync(cx, caches.clone(), key)).await;
+    let replacer = Replacer::watch(&cx, &nodes, &pods);
+    let caches = Caches { nodes, pods, zones, heartbeats, replacer: replacer.clone() };
+    tokio::select! {
+        () = cx.clone().run_workers(2, move |cx, key| sync(cx, caches.clone(), key)) => {}
+        never = replacer.follow_silent_nodes(&cx) => match never {},
+    }
 }
 
 #[derive(Clone)]
@@ -50,20 +58,27 @@ struct Caches {
     pods: Informer<Pod>,
     zones: Arc<Mutex<Zones>>,
     heartbeats: Heartbeats,
+    replacer: Replacer,
 }
 
 async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     let now = cx.config.clock.now();
     let Some(node) = caches.nodes.by_key(&key) else { return Ok(Next::Wait) };
+    let silent_for = cx.config.silent_nodes.borrow().get(&key.name).map(Instant::elapsed);
     let plan = {
         let mut zones = caches.zones.lock();
-        plan(&node, caches.heartbeats.age(&key.name), now, || zones.try_evict(&node, Instant::now()))
+        plan(&node, caches.heartbeats.age(&key.name), silent_for, now, || zones.try_evict(&node, Instant::now()))
     };
     let mut writes = Writes::default();
     let result = execute(&cx, &caches, &node, &plan, &mut writes).await;
     writes.wait_for_caches().await;
     result?;
-    Ok(plan.requeue_after.map_or(Next::Wait, |delay| Next::RequeueAfter(delay + Duration::from_millis(100))))
+    let mut requeue_after = plan.requeue_after;
+    // Only after the taint is in the cache that the scheduler shares, or it would put the replacements there again.
+    if let Some(down_for) = plan.down_for.filter(|_| plan.taints.is_none() && plan.mark_unknown.is_none()) {
+        requeue_after = requeue_after.into_iter().chain(caches.replacer.sync(&cx, &node, down_for).await?).min();
+    }
+    Ok(requeue_after.map_or(Next::Wait, |delay| Next::RequeueAfter(delay + Duration::from_millis(100))))
 }
 
 async fn execute(cx: &Context, caches: &Caches, node: &Node, plan: &Plan, writes: &mut Writes) -> Result<(), Error> {

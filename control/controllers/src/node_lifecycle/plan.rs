@@ -11,10 +11,14 @@ use super::zones::EvictionPermit;
 
 /// A node without a heartbeat for this long is unreachable.
 const MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
+/// A node that does not respond to probes is down once its heartbeat, which is due every ten seconds, is this old.
+const MISSED_HEARTBEAT: Duration = Duration::from_secs(15);
+/// Interval of the checks of a node that is down, but still within its grace period.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time a new node has to post its first status.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub(super) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Node conditions and their `NoSchedule` taints.
 const CONDITION_TAINTS: [(&str, &str); 4] = [
@@ -33,6 +37,8 @@ pub(super) struct Plan {
     pub(super) mark_unknown: Option<UnknownStatus>,
     /// Whether its last heartbeat is older than the grace period.
     pub(super) heartbeat_expired: bool,
+    /// For how long it has not responded, if it is down.
+    pub(super) down_for: Option<Duration>,
     /// Its taints, if they change.
     pub(super) taints: Option<Vec<Taint>>,
     /// Time until its grace period ends or its pods may be evicted.
@@ -61,19 +67,29 @@ fn taints(node: &Node) -> &[Taint] {
     node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
 }
 
-/// Plans for a node given the age of its last heartbeat. `may_evict` is called only if its pods should be evicted.
+/// Plans for a node given the age of its last heartbeat, and the time for which it has not responded to probes.
+/// `may_evict` is called only if its pods should be evicted.
 pub(super) fn plan(
     node: &Node,
     heartbeat_age: Duration,
+    silent_for: Option<Duration>,
     now: Timestamp,
     may_evict: impl FnOnce() -> EvictionPermit,
 ) -> Plan {
     let ready = condition(node, "Ready");
     let grace = if ready.is_none() { STARTUP_GRACE_PERIOD } else { MONITOR_GRACE_PERIOD };
     let expired = heartbeat_age >= grace;
+    // Neither sign is enough: probes also fail if the overlay is blocked, and heartbeats while corten restarts.
+    let down_for = silent_for.filter(|_| heartbeat_age >= MISSED_HEARTBEAT).or(expired.then_some(heartbeat_age));
+    let next_check = match (silent_for, down_for) {
+        (None, _) => grace,
+        (Some(_), None) => MISSED_HEARTBEAT,
+        (Some(_), Some(_)) => grace.min(heartbeat_age + RECHECK_INTERVAL),
+    };
     let mut plan = Plan {
         heartbeat_expired: expired,
-        requeue_after: (!expired).then(|| grace - heartbeat_age),
+        down_for,
+        requeue_after: (!expired).then(|| next_check - heartbeat_age),
         ..Plan::default()
     };
     if expired && ready != Some("Unknown") {
@@ -89,6 +105,9 @@ pub(super) fn plan(
         if condition(node, kind) == Some("True") {
             desired.push((key, "NoSchedule"));
         }
+    }
+    if down_for.is_some() {
+        desired.push((UNREACHABLE, "NoSchedule"));
     }
     let unhealthy_taint = match ready {
         Some("True") => None,
@@ -179,7 +198,7 @@ mod tests {
 
     fn show(node: &Node, seconds_silent: u64, permit: EvictionPermit) -> String {
         let now = "2026-01-01T01:00:00Z".parse().expect("a time");
-        let plan = plan(node, Duration::from_secs(seconds_silent), now, || permit);
+        let plan = plan(node, Duration::from_secs(seconds_silent), None, now, || permit);
         let mut parts = Vec::new();
         if let Some(loss) = &plan.mark_unknown {
             let conditions: Vec<_> = loss

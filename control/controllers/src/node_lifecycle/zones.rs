@@ -86,8 +86,18 @@ fn zone_of(node: &Node) -> String {
 impl Zones {
     /// Records a node change. Returns the unready nodes if the eviction rates changed.
     pub(super) fn update(&mut self, old: Option<&Node>, new: Option<&Node>) -> Vec<String> {
+        self.update_unless_silent(old, new, |_| false)
+    }
+
+    /// Like [`Self::update`], but a node that does not respond to probes counts as unready.
+    pub(super) fn update_unless_silent(
+        &mut self,
+        old: Option<&Node>,
+        new: Option<&Node>,
+        is_silent: impl Fn(&str) -> bool,
+    ) -> Vec<String> {
         let Some(name) = new.or(old).map(ResourceExt::name_any) else { return Vec::new() };
-        let current = new.map(|node| (zone_of(node), condition(node, "Ready") == Some("True")));
+        let current = new.map(|node| (zone_of(node), condition(node, "Ready") == Some("True") && !is_silent(&name)));
         if self.nodes.get(&name) == current.as_ref() {
             return Vec::new();
         }

@@ -9,6 +9,8 @@ use corten_api::api::core::v1::{
 };
 use corten_api::label;
 use corten_api::meta::ObjectMeta;
+use corten_api::placement::ReplaceAfter;
+use corten_api::well_known::REPLACE_AFTER_ANNOTATION;
 
 use super::{app_armor, overlaps};
 use crate::common_warnings;
@@ -54,6 +56,9 @@ pub(crate) fn spec(spec: &PodSpec, metadata: Option<&ObjectMeta>, root: &str) ->
             .map(|text| format!("{root}{text}"))
     };
     warnings.extend(DEPRECATED_ANNOTATIONS.iter().filter_map(|(key, why)| annotated(key, why)));
+    if metadata.is_some_and(|metadata| ReplaceAfter::of(metadata) == ReplaceAfter::Invalid) {
+        warnings.extend(annotated(REPLACE_AFTER_ANNOTATION, "ignored; use a duration such as \"10s\", or \"never\""));
+    }
     for (index, volume) in spec.volumes.iter().flatten().enumerate() {
         self::volume(volume, &format!("{path}.volumes[{index}]"), &mut warnings);
     }

@@ -121,8 +121,16 @@ impl Proxy {
     pub fn update(&mut self, update: Update) {
         self.table.apply(update);
         let router = Arc::new(Router::new(&self.table, &self.workers[0].1.router(), &self.shared.metrics));
-        self.workers.iter().for_each(|(_, worker)| *worker.router.lock() = Arc::clone(&router));
+        for (_, worker) in self.workers.iter() {
+            *worker.router.lock() = Arc::clone(&router);
+            worker.pool.endpoints_changed();
+        }
         self.shared.metrics.forget_unused();
+    }
+
+    /// Replaces the addresses of the nodes that do not respond. Their endpoints are used only if there are no others.
+    pub fn set_unreachable(&self, ranges: &[ipnet::IpNet]) {
+        self.workers.iter().for_each(|(_, worker)| worker.pool.set_unreachable_nodes(ranges));
     }
 
     /// Replaces the listening sockets. Open connections continue.

@@ -14,13 +14,16 @@ use corten_routes::Protocol;
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::body::RequestBody;
 use super::connection::BUFFER_BYTES;
+use super::headers::contains;
 use super::socket::Stream;
 
 /// An idle connection is closed by the second sweep. That is before the 5 s of Node.js and Apache, so that a request
@@ -34,6 +37,7 @@ pub(super) type Request = http::Request<RequestBody>;
 
 pub(super) struct Pool {
     state: Mutex<State>,
+    nodes_changed: Notify,
     /// For HTTP/1.1 and HTTP/2.
     tls: [TlsConnector; 2],
 }
@@ -43,6 +47,8 @@ struct State {
     idle: BTreeMap<SocketAddr, Vec<Upstream>>,
     idle_count: usize,
     unreachable: BTreeMap<SocketAddr, Instant>,
+    /// The addresses and pod CIDRs of the nodes that do not respond.
+    unreachable_nodes: Vec<IpNet>,
     is_sweeping: bool,
 }
 
@@ -63,11 +69,33 @@ enum Sender {
 impl Pool {
     pub(super) fn new() -> Arc<Self> {
         let tls = |protocol: &[u8]| Arc::new(corten_http::Trust::Insecure.tls_config(&[protocol])).into();
-        Arc::new(Self { state: Mutex::default(), tls: [tls(b"http/1.1"), tls(b"h2")] })
+        Arc::new(Self { state: Mutex::default(), nodes_changed: Notify::new(), tls: [tls(b"http/1.1"), tls(b"h2")] })
     }
 
     pub(super) fn is_reachable(&self, address: SocketAddr) -> bool {
-        !self.state.lock().unreachable.contains_key(&address)
+        let state = self.state.lock();
+        !state.unreachable.contains_key(&address) && !contains(&state.unreachable_nodes, address.ip())
+    }
+
+    pub(super) fn is_on_unreachable_node(&self, address: SocketAddr) -> bool {
+        contains(&self.state.lock().unreachable_nodes, address.ip())
+    }
+
+    pub(super) fn set_unreachable_nodes(&self, ranges: &[IpNet]) {
+        ranges.clone_into(&mut self.state.lock().unreachable_nodes);
+        self.nodes_changed.notify_waiters();
+    }
+
+    /// Returns after the next call of [`Self::set_unreachable_nodes`] or [`Self::endpoints_changed`].
+    pub(super) fn changed(&self) -> impl Future<Output = ()> {
+        self.nodes_changed.notified()
+    }
+
+    /// A request that waits for a node that does not respond may have an alternative now.
+    pub(super) fn endpoints_changed(&self) {
+        if !self.state.lock().unreachable_nodes.is_empty() {
+            self.nodes_changed.notify_waiters();
+        }
     }
 
     /// Returns the idle connection that was used last.

@@ -122,11 +122,17 @@ impl Router {
         usable.min_by_key(|it| it.check_name(name).is_none()).map(|it| Arc::clone(&it.config))
     }
 
-    /// Returns the next endpoint of a Service, preferring those that `is_healthy` accepts.
-    pub(super) fn endpoint(&self, service: &str, is_healthy: impl Fn(SocketAddr) -> bool) -> Option<SocketAddr> {
+    /// Returns the next endpoint of a Service, among those that the first possible of the `preferences` accepts.
+    pub(super) fn endpoint(&self, service: &str, preferences: [&dyn Fn(SocketAddr) -> bool; 2]) -> Option<SocketAddr> {
         let (all, turn) = self.endpoints.get(service)?;
         let start = if all.len() > 1 { turn.fetch_add(1, Ordering::Relaxed) % all.len() } else { 0 };
-        all[start..].iter().chain(&all[..start]).find(|address| is_healthy(**address)).or(all.get(start)).copied()
+        let rotated = || all[start..].iter().chain(&all[..start]).copied();
+        preferences.iter().find_map(|accepts| rotated().find(|address| accepts(*address))).or_else(|| rotated().next())
+    }
+
+    /// All endpoints of a Service.
+    pub(super) fn endpoints(&self, service: &str) -> &[SocketAddr] {
+        self.endpoints.get(service).map_or(&[], |(all, _)| all)
     }
 
     pub(super) fn provider(&self, key: &str) -> Result<&Provider, Failure> {

@@ -1,6 +1,8 @@
 //! Forwards a request to a backend, and tries another endpoint where that is safe.
 
 use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +21,12 @@ use super::exchange::Exchange;
 use super::pool::{Request, Upstream};
 use super::response::{Failure, Response};
 use super::router::{Backend, Rule};
-use super::{headers, rewrite};
+use super::{Worker, headers, rewrite};
 
 const MAX_ATTEMPTS: usize = 3;
 /// HTTP/2 backends have no default limit, because a gRPC stream is one body.
 const DEFAULT_BODY_BYTES: u64 = 100 << 20;
+const NODE_LOST: &str = "the endpoint's node does not respond";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn forward(
@@ -104,30 +107,53 @@ async fn send(
     let (worker, mut failed, mut cause) = (Arc::clone(&exchange.connection.worker), Vec::new(), String::new());
     while failed.len() < MAX_ATTEMPTS {
         let is_healthy = |address| !failed.contains(&address) && worker.pool.is_reachable(address);
-        let address = backend.service.as_ref().and_then(|service| worker.router().endpoint(service, is_healthy));
+        let is_alive = |address| !worker.pool.is_on_unreachable_node(address);
+        let address = backend.service.as_ref().and_then(|it| worker.router().endpoint(it, [&is_healthy, &is_alive]));
         let address = address.ok_or(Failure::new(503, "the Service has no ready endpoint"))?;
         exchange.endpoint = Some(address);
         // The other idle connections may be as dead as the one that failed.
         let connected = match failed.is_empty().then(|| worker.pool.take(address, backend.protocol)).flatten() {
             Some(upstream) => Ok(upstream),
-            None => Box::pin(worker.pool.connect(address, backend.protocol, connect_timeout)).await,
+            None => tokio::select! {
+                biased;
+                connected = Box::pin(worker.pool.connect(address, backend.protocol, connect_timeout)) => connected,
+                () = node_lost(&worker, backend, address) => Err(io::Error::other(NODE_LOST)),
+            },
         };
         match connected {
             Err(error) => cause = format!("cannot connect: {error}"),
             Ok(mut upstream) => {
                 let copy = repeatable(&request);
-                let mut error = match upstream.send(request).await {
-                    Ok(response) => return Ok((response, upstream)),
-                    Err(error) => error,
+                let sent = tokio::select! {
+                    biased;
+                    sent = upstream.send(request) => sent.map_err(|mut it| (chain(it.error()), it.take_message())),
+                    () = node_lost(&worker, backend, address) => Err((NODE_LOST.to_owned(), None)),
                 };
-                cause = chain(error.error());
-                let Some(again) = error.take_message().or(copy) else { break };
+                let unsent;
+                (cause, unsent) = match sent {
+                    Ok(response) => return Ok((response, upstream)),
+                    Err(failure) => failure,
+                };
+                let Some(again) = unsent.or(copy) else { break };
                 request = again;
             }
         }
         failed.push(address);
     }
     Err(Failure::new(502, "the backend is unreachable, or its response is invalid").because(cause))
+}
+
+/// Returns once an endpoint's node does not respond, and the Service has an endpoint on one that does.
+async fn node_lost(worker: &Worker, backend: &Backend, address: SocketAddr) {
+    let is_lost = |address: &SocketAddr| worker.pool.is_on_unreachable_node(*address);
+    let has_alternative = |service: &String| !worker.router().endpoints(service).iter().all(is_lost);
+    loop {
+        let changed = worker.pool.changed();
+        if is_lost(&address) && backend.service.as_ref().is_some_and(has_alternative) {
+            return;
+        }
+        changed.await;
+    }
 }
 
 fn repeatable(request: &Request) -> Option<Request> {

@@ -34,6 +34,8 @@ pub struct Config {
     pub node_name: String,
     /// The pod and Service CIDRs, which a URL of a route reaches only by naming a Service.
     pub internal_ranges: Vec<ipnet::IpNet>,
+    /// The addresses and pod CIDRs of the nodes that do not respond.
+    pub unreachable: watch::Receiver<Vec<ipnet::IpNet>>,
     /// This program, which calls [`crate::proxy_main`] when it is run as [`crate::PROXY_PROGRAM`].
     pub program: PathBuf,
     /// Directory for a copy of the program and for the access log. It is created when it is needed.
@@ -97,6 +99,7 @@ impl<'a> State<'a> {
         reports: &watch::Sender<Option<Report>>,
         mut scrapes: mpsc::Receiver<oneshot::Sender<String>>,
     ) {
+        let mut unreachable = self.config.unreachable.clone();
         loop {
             let (table, mut has_failed) = (tables.borrow_and_update().clone(), false);
             if let Some(table) = table {
@@ -107,6 +110,7 @@ impl<'a> State<'a> {
             let exited = OptionFuture::from(self.process.as_mut().map(ProxyProcess::exited));
             tokio::select! {
                 _ = tables.changed() => {}
+                Ok(()) = unreachable.changed() => {}
                 () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
                 Some(()) = exited => {
                     tracing::warn!("the ingress proxy has exited; restarting it");
@@ -156,6 +160,8 @@ impl<'a> State<'a> {
             Some(process) if process.is_current => process,
             other => ProxyProcess::replace(other, self.config, &table).await?,
         };
+        let unreachable = self.config.unreachable.borrow().clone();
+        process.set_unreachable(unreachable).await?;
         process.update(table).await?;
         if self.sockets.keys().ne(&process.ports) {
             process.call(&Request::Listen, &Vec::from_iter(self.sockets.values().map(AsFd::as_fd))).await?;

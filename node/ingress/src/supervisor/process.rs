@@ -40,13 +40,15 @@ pub(super) struct ProxyProcess {
     pub(super) is_current: bool,
     /// The table that it was last sent.
     table: Option<Table>,
+    /// The unreachable addresses that it was last sent.
+    unreachable: Option<Vec<ipnet::IpNet>>,
     /// The ports whose sockets it was last sent.
     pub(super) ports: Vec<u16>,
 }
 
 impl ProxyProcess {
     fn new(process: Process) -> Self {
-        Self { process, is_current: true, table: None, ports: Vec::new() }
+        Self { process, is_current: true, table: None, unreachable: None, ports: Vec::new() }
     }
 
     /// Connects to a running process, and returns its listening sockets too.
@@ -100,6 +102,14 @@ impl ProxyProcess {
             self.call(&Request::Update(Box::new(update)), &[]).await?;
         }
         self.table = Some(table);
+        Ok(())
+    }
+
+    pub(super) async fn set_unreachable(&mut self, ranges: Vec<ipnet::IpNet>) -> io::Result<()> {
+        if self.unreachable.as_ref() != Some(&ranges) {
+            self.call(&Request::Unreachable(ranges.clone()), &[]).await?;
+            self.unreachable = Some(ranges);
+        }
         Ok(())
     }
 

@@ -68,6 +68,31 @@ async fn only_safe_requests_are_repeated_at_another_endpoint() {
 }
 
 #[tokio::test]
+async fn a_request_leaves_an_unreachable_node_once_there_is_another_endpoint() {
+    let mut proxy = Fixture::start(&[open_rule()]).await;
+    let silent = TcpListener::bind("127.0.0.2:0").await.unwrap();
+    let set_endpoints = |proxy: &mut Fixture, endpoints| {
+        proxy.table.endpoints.insert("web".into(), Arc::new(endpoints));
+        proxy.serve("a.test", &[open_rule()]);
+    };
+    set_endpoints(&mut proxy, vec![silent.local_addr().unwrap()]);
+    proxy.proxy.set_unreachable(&["127.0.0.2/32".parse().unwrap()]);
+    let get = proxy.open("GET / HTTP/1.0\nHost: a.test\n\n").await;
+    let post = proxy.open("POST / HTTP/1.0\nHost: a.test\nContent-Length: 1\n\na").await;
+    let mut accepted = [silent.accept().await.unwrap().0, silent.accept().await.unwrap().0];
+    for stream in &mut accepted {
+        stream.read_u8().await.unwrap();
+    }
+    let both = vec![silent.local_addr().unwrap(), proxy.backend];
+    set_endpoints(&mut proxy, both);
+    assert_eq!(status(&read_all(get).await), "200");
+    assert_eq!(status(&read_all(post).await), "502");
+    for _ in 0..4 {
+        assert_eq!(status(&proxy.send("POST / HTTP/1.0\nHost: a.test\nContent-Length: 1\n\na").await), "200");
+    }
+}
+
+#[tokio::test]
 async fn certificates_are_reloaded_and_http2_carries_trailers() {
     let mut proxy = Fixture::start(&[]).await;
     let (address, connector) =

@@ -6,15 +6,15 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::table::Contents;
 use crate::netlink::Socket;
-use crate::services::{Tuple, delete_udp};
-use crate::{Range, in_range, routing};
+use crate::services::{Tuple, delete_entries};
+use crate::{Protocol, Range, in_range, routing};
 
 pub(super) fn delete_stale(socket: &Socket, contents: &Contents) -> io::Result<()> {
     let local: Vec<Ipv4Addr> = routing::addresses(&Socket::route()?)?.into_iter().map(|(_, it)| it).collect();
     let ports: HashMap<_, _> = contents.udp_ports().map(|forward| (forward.from, forward.to)).collect();
     let (subnets, masqueraded) = (Vec::from_iter(contents.subnets()), Vec::from_iter(contents.masqueraded()));
     let contains = |ranges: &[Range], address| ranges.iter().any(|range| in_range(*range, address));
-    delete_udp(socket, |original: &Tuple, reply: &Tuple| {
+    delete_entries(socket, Protocol::Udp, |original: &Tuple, reply: &Tuple| {
         let ((address, port), is_redirected) = (original.destination, original.destination != reply.source);
         if !address.is_loopback() && !local.contains(&address) {
             // Left the host without masquerading, while the table was missing.

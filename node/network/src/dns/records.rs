@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use corten_client::Key;
 
 use crate::Range;
-use crate::service_cache::{Endpoint, Port, Protocol, Service, ServiceCache};
+use crate::service_cache::{Endpoint, Port, Protocol, Service, ServiceCache, Slice};
 
 /// Query type. Types that the cluster never serves map to `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,15 +178,23 @@ impl ServiceRecords<'_> {
         format!("{}.{}.svc.{}", self.key.name, self.key.namespace, self.zone.domain)
     }
 
-    fn is_published(&self, endpoint: &Endpoint) -> bool {
-        endpoint.ready || self.service.publish_not_ready
+    /// Returns the published endpoints that pass `filter`, each with its slice. Those on nodes that do not respond are
+    /// left out if there are others, unless the Service asks for all.
+    fn published(&self, filter: impl Fn(&Endpoint) -> bool) -> Vec<(&Endpoint, &Slice)> {
+        let wants_all = self.service.publish_not_ready;
+        let all = self.cache.slices(self.key).flat_map(|slice| slice.endpoints.iter().map(move |it| (it, slice)));
+        let mut published: Vec<_> =
+            all.filter(|(endpoint, _)| (endpoint.ready || wants_all) && filter(endpoint)).collect();
+        if !wants_all && published.iter().any(|(endpoint, _)| !endpoint.is_unreachable) {
+            published.retain(|(endpoint, _)| !endpoint.is_unreachable);
+        }
+        published
     }
 
     /// Returns the A records of the published endpoints that pass `filter`; NXDOMAIN if there are none.
     fn endpoints(&self, filter: impl Fn(&Endpoint) -> bool, kind: Type) -> Answer {
-        let endpoints = self.cache.slices(self.key).flat_map(|slice| &slice.endpoints);
-        let chosen = endpoints.filter(|endpoint| self.is_published(endpoint) && filter(endpoint));
-        let mut addresses: Vec<Data> = chosen.map(|endpoint| Data::A(endpoint.address)).collect();
+        let chosen = self.published(filter).into_iter();
+        let mut addresses: Vec<Data> = chosen.map(|(endpoint, _)| Data::A(endpoint.address)).collect();
         addresses.sort();
         addresses.dedup();
         if addresses.is_empty() { Answer::nxdomain() } else { Answer::filtered(kind, addresses) }
@@ -225,11 +233,8 @@ impl ServiceRecords<'_> {
         if !self.service.is_headless() {
             return self.service.ports.iter().map(|port| (None, port)).collect();
         }
-        let slices = self.cache.slices(self.key);
-        slices
-            .flat_map(|slice| slice.endpoints.iter().flat_map(|e| slice.ports.iter().map(move |port| (Some(e), port))))
-            .filter(|(endpoint, _)| endpoint.is_some_and(|endpoint| self.is_published(endpoint)))
-            .collect()
+        let published = self.published(|_| true).into_iter();
+        published.flat_map(|(endpoint, slice)| slice.ports.iter().map(move |port| (Some(endpoint), port))).collect()
     }
 }
 

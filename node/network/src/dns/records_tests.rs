@@ -33,6 +33,21 @@ fn fixture() -> ServiceCache {
     ])
 }
 
+#[test]
+fn an_endpoint_of_an_unreachable_node_keeps_only_its_own_name() {
+    let dns_address = Ipv4Addr::new(10, 43, 0, 10);
+    let zone = Zone { domain: "cluster.local".to_owned(), dns_address, ranges: [(dns_address, 16); 2] };
+    let addresses = |unreachable: Range, name: &str| {
+        let mut cache = fixture();
+        cache.set_unreachable(vec![unreachable]);
+        format!("{:?}", zone.answer(&cache, &format!("{name}.demo.svc.cluster.local"), Type::A).records)
+    };
+    let (one, all) = ((Ipv4Addr::new(10, 42, 0, 5), 32), (Ipv4Addr::new(10, 42, 0, 0), 24));
+    assert_eq!(addresses(one, "db"), "[A(10.42.0.6)]");
+    assert_eq!(addresses(one, "db-0.db"), "[A(10.42.0.5)]");
+    assert_eq!(addresses(all, "db"), "[A(10.42.0.5), A(10.42.0.6)]");
+}
+
 fn check(questions: &[(&str, Type)], want: Expect) {
     let zone = Zone {
         domain: "cluster.local".to_owned(),

@@ -1,6 +1,7 @@
 //! Reachability checks: test packets to the gateway address of each Ready peer, along the path of pod traffic.
 //!
-//! A peer is checked when it appears, becomes Ready or changes, and again only while the check fails.
+//! A peer is checked when it appears, becomes Ready or changes, when failure detection loses or finds it, and again
+//! only while the check fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,6 +34,8 @@ pub(super) struct Target {
     pub(super) gateway: Ipv4Addr,
     /// The MTU of local pods.
     pub(super) mtu: u32,
+    /// The verdict of failure detection.
+    pub(super) is_unreachable: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,10 +129,14 @@ async fn attempt(target: &Target) -> Option<u32> {
         return Some(mtu);
     }
     // Some hosts ignore echo requests.
-    let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect((target.gateway, TCP_PORT))).await.ok()?;
-    if connected.is_err_and(|error| error.kind() != io::ErrorKind::ConnectionRefused) {
+    if !responds_to_tcp(target.gateway).await {
         return None;
     }
     // Others have only just set up their side.
     Some(measure().await.unwrap_or(target.mtu))
+}
+
+pub(super) async fn responds_to_tcp(gateway: Ipv4Addr) -> bool {
+    let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect((gateway, TCP_PORT))).await;
+    connected.is_ok_and(|result| result.err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused))
 }

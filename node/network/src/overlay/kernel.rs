@@ -36,14 +36,16 @@ pub(super) struct Kernel {
 /// The outcome of a reconcile.
 #[derive(Default)]
 pub(super) struct Applied {
-    /// The Ready peers that have a route.
+    /// This node and the peers that have a route.
+    pub(super) mesh: Option<Mesh>,
+    /// Those of the peers that are Ready.
     pub(super) targets: Vec<Target>,
     pub(super) problems: Vec<Problem>,
 }
 
 impl Applied {
     pub(super) fn failed(problem: Problem) -> Self {
-        Self { targets: Vec::new(), problems: vec![problem] }
+        Self { problems: vec![problem], ..Self::default() }
     }
 }
 
@@ -133,6 +135,7 @@ fn entries(mesh: &Mesh, tunnel: Option<u32>, host: &[Route], mtu: u32, mtus: &Pa
     let by_range: BTreeMap<Range, &Route> = host.iter().rev().map(|route| (route.to, route)).collect();
     let direct: Vec<Route> = host.iter().filter(|route| route.scope == libc::RT_SCOPE_LINK).cloned().collect();
     let (mut entries, mut targets, mut shadowed, mut off_link) = (BTreeSet::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut routed = Mesh { peers: Vec::new(), ..*mesh };
     for peer @ &Peer { address, range, .. } in &mesh.peers {
         let (existing, remote) = (by_range.get(&range), gateway(range));
         if existing.is_some_and(|route| route.protocol == libc::RTPROT_KERNEL) {
@@ -150,14 +153,15 @@ fn entries(mesh: &Mesh, tunnel: Option<u32>, host: &[Route], mtu: u32, mtus: &Pa
             off_link.push(peer);
             continue;
         };
-        let target = Target { name: peer.name.clone(), address, gateway: remote, mtu };
+        let target = Target { name: peer.name.clone(), address, gateway: remote, mtu, is_unreachable: false };
         // An earlier measurement, possibly by an earlier process, holds until the next one.
         let path_mtu = mtus.get(&target).copied().or_else(|| existing?.mtu).filter(|path_mtu| *path_mtu < mtu);
         entries.insert(Entry::Route { to: range, link, gateway, source: Some(source), mtu: path_mtu });
         targets.extend(peer.is_ready.then_some(target));
+        routed.peers.push(peer.clone());
     }
     let problems = problems::local_network(&shadowed).into_iter().chain(problems::not_on_link(&off_link)).collect();
-    (entries, Applied { targets, problems })
+    (entries, Applied { mesh: Some(routed), targets, problems })
 }
 
 /// Subscriptions to the kernel's changes.

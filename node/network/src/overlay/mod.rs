@@ -8,6 +8,7 @@
 mod check;
 mod kernel;
 mod link;
+mod liveness;
 pub(crate) mod nodes;
 mod ping;
 mod plan;
@@ -24,12 +25,13 @@ use corten_base::{Backoff, blocking};
 use corten_client::Informers;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use self::check::Checks;
 use self::kernel::{Applied, Kernel, Notifications};
+pub use self::liveness::UnreachableNode;
 use self::nodes::Nodes;
-use self::plan::{Desired, Plan};
+use self::plan::{Desired, Mesh, Plan};
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
 
@@ -62,6 +64,21 @@ impl Overlay {
 /// Reconciles after each change of the nodes or the kernel's state. Changes nothing until the nodes are known. Returns
 /// only if it cannot subscribe to changes. `services_port` identifies the nftables changes of the service rules.
 pub(crate) async fn run(state: &Arc<State>, informers: &Informers, services_port: u32) -> io::Result<()> {
+    let (meshes, latest) = watch::channel(None);
+    tokio::select! {
+        biased;
+        Err(error) = liveness::run(state, latest) => Err(error),
+        result = reconcile(state, informers, services_port, &meshes) => result,
+    }
+}
+
+async fn reconcile(
+    state: &Arc<State>,
+    informers: &Informers,
+    services_port: u32,
+    meshes: &watch::Sender<Option<Mesh>>,
+) -> io::Result<()> {
+    let mut unreachable = state.unreachable.subscribe();
     let (config, informer) = (&state.config, informers.get::<Node>());
     let shared = Arc::new((Mutex::new(Nodes::default()), Notify::new()));
     let (listener, name) = (Arc::clone(&shared), config.node_name.clone());
@@ -90,7 +107,14 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers, services_port
         (result, kernel) = blocking(move || (kernel.reconcile(&shared_config, &desired, &path_mtus), kernel)).await?;
         tracing::debug!(succeeded = result.is_ok(), "synced overlay");
         let retry = result.is_err().then(|| backoff.next_delay());
-        let applied = result.inspect(|_| backoff.reset()).unwrap_or_else(Applied::failed);
+        let mut applied = result.inspect(|_| backoff.reset()).unwrap_or_else(Applied::failed);
+        // After a failure the previous routes may well be in place.
+        if retry.is_none() {
+            meshes.send_replace(applied.mesh.take());
+        }
+        for node in unreachable.borrow_and_update().iter() {
+            applied.targets.iter_mut().for_each(|target| target.is_unreachable |= target.name == node.name);
+        }
         checks.set_targets(&applied.targets);
         problems.extend(applied.problems.iter().cloned());
         problems.extend(problems::unreachable(config, &checks.unreachable()));
@@ -106,6 +130,7 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers, services_port
             () = async { tokio::time::sleep(retry.unwrap_or_default()).await }, if retry.is_some() => {}
             () = nodes_changed.notified() => {}
             () = checks.changed() => {}
+            _ = unreachable.changed() => {}
         }
     }
 }

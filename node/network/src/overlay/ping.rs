@@ -22,8 +22,8 @@ const COPIES: usize = 3;
 const MIN_PATH_MTU: u32 = 576;
 const IP_HEADER: u32 = 20;
 const SMALL: u32 = IP_HEADER + 8;
-const ECHO_REPLY: u8 = 0;
-const ECHO_REQUEST: u8 = 8;
+pub(super) const ECHO_REPLY: u8 = 0;
+pub(super) const ECHO_REQUEST: u8 = 8;
 const IDENTIFIER: [u8; 2] = *b"co";
 
 /// Returns the size of the largest packet, up to `max`, that an address responds to. Fails if it responds to none.
@@ -50,8 +50,7 @@ struct Pinger {
 
 impl Pinger {
     fn open(to: Ipv4Addr) -> io::Result<Self> {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let socket = socket_with(AddressFamily::INET, SocketType::RAW, flags, Some(ipproto::ICMP))?;
+        let socket = raw_socket()?;
         // Forbids fragmentation, and ignores the result of an earlier measurement in the route.
         set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
         rustix::net::connect(&socket, &SocketAddrV4::new(to, 0))?;
@@ -64,7 +63,8 @@ impl Pinger {
         self.sequence += 2;
         let (large, small) = (self.sequence, self.sequence + 1);
         for (sequence, size) in std::iter::repeat_n((large, size), COPIES).chain([(small, SMALL)]) {
-            match send(&self.socket, &request(sequence, size), SendFlags::empty()) {
+            let packet = request(IDENTIFIER, sequence, &vec![0; (size - SMALL) as usize]);
+            match send(&self.socket, &packet, SendFlags::empty()) {
                 Ok(_) | Err(Errno::MSGSIZE | Errno::NOBUFS | Errno::AGAIN) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -98,12 +98,18 @@ impl Pinger {
     }
 }
 
-/// Encodes an echo request for an IP packet of `size` bytes.
-fn request(sequence: u16, size: u32) -> Vec<u8> {
-    let words = [u16::from_be_bytes([ECHO_REQUEST, 0]), u16::from_be_bytes(IDENTIFIER), sequence];
-    let sum: u32 = words.into_iter().map(u32::from).sum();
-    let checksum = !((sum & 0xffff) + (sum >> 16)) as u16;
-    let mut packet = [words[0], checksum, words[1], words[2]].map(u16::to_be_bytes).concat();
-    packet.resize((size - IP_HEADER) as usize, 0);
+/// Opens a non-blocking socket that receives all ICMP packets, with their IP header.
+pub(super) fn raw_socket() -> io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    Ok(socket_with(AddressFamily::INET, SocketType::RAW, flags, Some(ipproto::ICMP))?)
+}
+
+/// Encodes an echo request.
+pub(super) fn request(identifier: [u8; 2], sequence: u16, data: &[u8]) -> Vec<u8> {
+    let mut packet = [&[ECHO_REQUEST, 0, 0, 0], &identifier[..], &sequence.to_be_bytes(), data].concat();
+    let word = |bytes: &[u8]| u32::from(u16::from_be_bytes([bytes[0], bytes.get(1).copied().unwrap_or(0)]));
+    let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
+    let checksum = !fold(fold(packet.chunks(2).map(word).sum())) as u16;
+    packet[2..4].copy_from_slice(&checksum.to_be_bytes());
     packet
 }

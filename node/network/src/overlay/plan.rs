@@ -26,7 +26,7 @@ pub(super) enum Desired {
 }
 
 /// This node and the nodes that get a route.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Mesh {
     pub(super) address: Ipv4Addr,
     pub(super) range: Range,

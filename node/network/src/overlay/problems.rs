@@ -79,6 +79,7 @@ pub(super) fn unreachable(config: &Config, targets: &[&Target]) -> Option<Proble
             cidr(config.cluster_range)
         ),
     };
+    let remedy = format!("if those machines are running, {remedy}");
     let message = format!("test packets to the pod network of these Ready nodes get no response: {nodes}");
     Some(Problem { reason: "PeerUnreachable", message, remedy })
 }

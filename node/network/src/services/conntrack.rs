@@ -1,7 +1,9 @@
-//! Deletes stale UDP conntrack entries.
+//! Deletes stale conntrack entries.
 //!
 //! NAT is decided on a flow's first packet. A UDP client with a fixed source port refreshes its entry indefinitely, so
-//! it would keep an endpoint that is gone, or no endpoint at all if it started before the rule existed.
+//! it would keep an endpoint that is gone, or no endpoint at all if it started before the rule existed. A TCP
+//! client would wait for an endpoint on a dead node for minutes. Without the entry, its next SYN goes to another endpoint,
+//! and any other segment gets a reset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,9 +12,9 @@ use std::net::Ipv4Addr;
 use super::RuleConfig;
 use super::planner::{Planner, Update};
 use super::tables::{Element, Frontend, SetId, Tables, Target};
-use crate::in_range;
 use crate::netlink::{Batch, Socket, attribute, first_error};
 use crate::service_cache::Protocol;
+use crate::{Range, in_range};
 
 /// Deletions per request; their acknowledgements have to fit the socket's buffer.
 const BATCH_SIZE: usize = 128;
@@ -29,17 +31,19 @@ pub(crate) struct Tuple {
     protocol: u8,
 }
 
-/// The endpoints of each UDP frontend; none for an excluded address.
+/// The endpoints of each frontend of one protocol; none for an excluded address.
 struct Redirects(BTreeMap<Frontend, BTreeSet<Target>>);
 
 impl Redirects {
-    fn from_tables(tables: &Tables) -> Self {
+    fn from_tables(tables: &Tables, protocol: Protocol) -> Self {
         let mut all = Self(BTreeMap::new());
-        for (frontend, target) in tables.slots().filter(|(frontend, _)| frontend.protocol == Protocol::Udp) {
+        for (frontend, target) in tables.slots().filter(|(it, _)| it.protocol == protocol || it.is_all_ports()) {
             all.0.entry(frontend).or_default().insert(target);
         }
         for (element, _) in tables.0.get(&SetId::Excluded).into_iter().flatten() {
-            if let Element::Frontend(frontend @ Frontend { protocol: Protocol::Udp, .. }) = element {
+            if let Element::Frontend(frontend) = element
+                && frontend.protocol == protocol
+            {
                 all.0.entry(*frontend).or_default();
             }
         }
@@ -68,31 +72,51 @@ fn targets(
     of(frontend).or_else(all_ports).or_else(any).filter(|targets| !targets.is_empty())
 }
 
-/// Deletes the entries that the new rules would not have created. Unless the whole table `was_replaced`, it reads the
-/// entries only if the update can have made some stale.
+/// Deletes the UDP entries that the new rules would not have created, and such TCP entries if their endpoint is
+/// `unreachable`. Unless the whole table `was_replaced`, it reads the entries only if the update can have made some stale.
 pub(super) fn delete_stale(
     socket: &Socket,
     update: &Update,
     was_replaced: bool,
     new: &Planner,
     ranges: &RuleConfig,
+    unreachable: &[Range],
 ) -> io::Result<()> {
-    let old = Redirects::from_tables(&update.old);
-    if !was_replaced && old.stay_valid_with(&Redirects::from_tables(&update.new)) {
-        return Ok(());
+    for protocol in [Protocol::Udp].into_iter().chain((!unreachable.is_empty()).then_some(Protocol::Tcp)) {
+        let old = Redirects::from_tables(&update.old, protocol);
+        if !was_replaced && old.stay_valid_with(&Redirects::from_tables(&update.new, protocol)) {
+            continue;
+        }
+        let change = Change { protocol, old, new, local: super::local_addresses()?, ranges };
+        let is_unreachable = |address| unreachable.iter().any(|range| in_range(*range, address));
+        delete_entries(socket, protocol, |original, reply| {
+            let is_dead_endpoint = original.destination != reply.source && is_unreachable(reply.source.0);
+            (protocol == Protocol::Udp || is_dead_endpoint) && change.is_stale(original, reply)
+        })?;
     }
-    let local = super::local_addresses()?;
-    let change = Change { old, new, local, ranges };
-    delete_udp(socket, |original, reply| change.is_stale(original, reply))
+    Ok(())
 }
 
-/// Deletes the UDP entries for whose original and reply directions `is_stale` holds.
-pub(crate) fn delete_udp(socket: &Socket, is_stale: impl Fn(&Tuple, &Tuple) -> bool) -> io::Result<()> {
+/// Deletes the TCP entries of outside clients of load balancer addresses that return to this node. Their connections
+/// ended elsewhere, and a client that uses its port again would get an endpoint that may be long gone.
+pub(super) fn delete_outside_clients(addresses: &BTreeSet<Ipv4Addr>, cluster: Range) -> io::Result<()> {
+    let local = super::local_addresses()?;
+    delete_entries(&Socket::netfilter()?, Protocol::Tcp, |Tuple { source, destination, .. }, _| {
+        addresses.contains(&destination.0) && !in_range(cluster, source.0) && !local.contains(&source.0)
+    })
+}
+
+/// Deletes the entries of a protocol for whose original and reply directions `is_stale` holds.
+pub(crate) fn delete_entries(
+    socket: &Socket,
+    protocol: Protocol,
+    is_stale: impl Fn(&Tuple, &Tuple) -> bool,
+) -> io::Result<()> {
     let mut stale = Vec::new();
     socket.for_each(GET, &HEADER, |message| {
         let tuple = |kind| attribute(message.body.get(4..)?, kind);
         if let (Some(original), Some(reply)) = (tuple(ORIGINAL).and_then(read_tuple), tuple(REPLY).and_then(read_tuple))
-            && original.protocol == Protocol::Udp as u8
+            && original.protocol == protocol as u8
             && is_stale(&original, &reply)
         {
             stale.extend(tuple(ORIGINAL).map(<[u8]>::to_vec));
@@ -110,6 +134,7 @@ pub(crate) fn delete_udp(socket: &Socket, is_stale: impl Fn(&Tuple, &Tuple) -> b
 }
 
 struct Change<'a> {
+    protocol: Protocol,
     /// Only the changed frontends.
     old: Redirects,
     new: &'a Planner,
@@ -120,7 +145,7 @@ struct Change<'a> {
 impl Change<'_> {
     fn is_stale(&self, original: &Tuple, reply: &Tuple) -> bool {
         let (address, port) = original.destination;
-        let frontend = Frontend { address, protocol: Protocol::Udp, port };
+        let frontend = Frontend { address, protocol: self.protocol, port };
         let target = Target { address: reply.source.0, port: reply.source.1 };
         let is_local = address.is_loopback() || self.local.contains(&address);
         let is_pod = |address| in_range(self.ranges.cluster, address);

@@ -23,7 +23,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use corten_client::Key;
 
-pub(crate) use self::conntrack::{Tuple, delete_udp};
+pub(crate) use self::conntrack::{Tuple, delete_entries};
 pub(crate) use self::encode::RuleConfig;
 use self::encode::{STAND_IN, TABLE, Table};
 use self::host_ports::HostPorts;
@@ -46,6 +46,8 @@ pub(crate) struct ServiceProxy {
     host_ports: HostPorts,
     dns_port: Option<u16>,
     ranges: RuleConfig,
+    /// The addresses and pod CIDRs of the nodes that do not respond.
+    unreachable: Vec<Range>,
     /// Kept open: a transaction takes effect within microseconds, but closing the socket that sent it waits for the
     /// kernel to free what the transaction removed, which takes some 14 ms.
     socket: Socket,
@@ -68,6 +70,7 @@ impl ServiceProxy {
             host_ports: HostPorts::new(),
             dns_port: None,
             ranges: ranges(config),
+            unreachable: Vec::new(),
             socket: Socket::netfilter()?,
             is_programmed: false,
             has_set_loopback_targets: false,
@@ -81,6 +84,7 @@ impl ServiceProxy {
 
     /// Plans these Services again.
     fn set_services(&mut self, cache: &ServiceCache, changed: &BTreeSet<Key>) {
+        cache.unreachable().clone_into(&mut self.unreachable);
         for key in changed {
             self.planner.set_claims(Owner::Service(key.clone()), plan::claims(cache, key, &self.node));
         }
@@ -138,8 +142,9 @@ impl ServiceProxy {
             self.replace(&self.planner.tables())?;
         }
         self.is_programmed = true;
-        if let Err(error) = conntrack::delete_stale(&self.socket, &update, !is_updated, &self.planner, &self.ranges) {
-            tracing::warn!(%error, "cannot delete stale UDP conntrack entries");
+        let Self { socket, planner, ranges, unreachable, .. } = self;
+        if let Err(error) = conntrack::delete_stale(socket, &update, !is_updated, planner, ranges, unreachable) {
+            tracing::warn!(%error, "cannot delete stale conntrack entries");
         }
         Ok(())
     }

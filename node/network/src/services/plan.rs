@@ -117,6 +117,10 @@ impl Targets {
     }
 
     fn select(all: &[(&Endpoint, u16)], node: &Node, zone: &str) -> Self {
+        // A node that does not respond may still be running, so its endpoints stay if there are no others.
+        let mut reachable = all.to_vec();
+        reachable.retain(|(endpoint, _)| !endpoint.is_unreachable && (endpoint.ready || endpoint.last_resort));
+        let all = if reachable.is_empty() { all } else { &reachable };
         let is_local = |endpoint: &Endpoint| endpoint.node.as_deref() == Some(&node.name);
         let topology_filter = topology_filter(all, &node.name, zone);
         let matches_topology =

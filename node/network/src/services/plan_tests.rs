@@ -71,6 +71,21 @@ fn each_ready_endpoint_has_one_slot() {
 }
 
 #[test]
+fn endpoints_of_unreachable_nodes_are_the_last_choice() {
+    let targets = |endpoints: &[&str]| {
+        let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
+        let mut cache = cache_of(&[service, slice("web-1", endpoints)]);
+        cache.set_unreachable(vec![(Ipv4Addr::new(10, 42, 1, 0), 24), (Ipv4Addr::new(192, 0, 2, 1), 32)]);
+        let claims = claims(&cache, &Key::new("demo", "web"), &Node::for_tests(Ipv4Addr::new(198, 51, 100, 1)));
+        Vec::from_iter(claims[0].1.targets.iter().map(|target| target.address.to_string())).join(" ")
+    };
+    assert_eq!(targets(&["10.42.1.2 a ready", "192.0.2.1 a ready", "10.42.2.2 b ready"]), "10.42.2.2");
+    assert_eq!(targets(&["10.42.1.2 a ready", "10.42.2.2 b ending"]), "10.42.2.2");
+    assert_eq!(targets(&["10.42.1.2 a ready", "10.42.2.2 b starting"]), "10.42.1.2");
+    assert_eq!(targets(&["10.42.1.2 a ending"]), "10.42.1.2");
+}
+
+#[test]
 fn terminating_endpoints_are_the_fallback() {
     let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
     check(

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use super::announce::{self, Candidacies};
 use super::listeners::POLL_INTERVAL;
 use crate::dns;
-use crate::health::HealthCheckListeners;
+use crate::health::{HealthCheckListeners, NodeHealth};
 use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
@@ -64,7 +64,7 @@ async fn reconcile_service_rules(
     mut candidacies: Candidacies,
 ) -> io::Result<()> {
     let mut events = Events::nftables(table.port_id()?)?;
-    let mut health_checks = HealthCheckListeners::default();
+    let mut health_checks = HealthCheckListeners::new(state.config.health_port);
     // The Services whose rules have been planned, but not yet their health checks and announcements.
     let mut changed = BTreeSet::new();
     let mut next_poll = Instant::now() + POLL_INTERVAL;
@@ -87,6 +87,7 @@ async fn reconcile_service_rules(
         ((planned, result), table) = blocking(sync).await?;
         span.in_scope(|| log_sync(&planned, &result, started));
         changed.extend(planned);
+        health_checks.set_node(NodeHealth { is_current: result.is_ok(), is_leaving: cache.read().is_leaving() });
         if let Err(error) = result {
             state.problems.report(Source::Rules, [services::problem(&error)]);
             tokio::time::sleep(RETRY_DELAY).await;

@@ -1,6 +1,7 @@
 //! Benchmarks against the real binary. `cargo xtask bench first-light` builds the prerequisites.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use corten_e2e::bench::{
@@ -87,6 +88,12 @@ enum Benchmark {
         #[arg(long)]
         baseline: Option<std::path::PathBuf>,
     },
+    /// What an outside client sees when a machine is powered off, restarted or drained
+    Failover {
+        /// Duration of the last part, with busy CPUs and packet loss
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(..=60))]
+        stress_minutes: u64,
+    },
     /// Three members beside etcd: puts, failover and idle CPU; one server beside another build
     Store(StoreArgs),
     /// Custom resources, CRDs and unused admission, beside kube-apiserver
@@ -113,6 +120,7 @@ fn main() -> ExitCode {
         Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),
         Benchmark::Docker { runs } => bench::docker(runs),
         Benchmark::Ingress { runs, baseline } => bench::ingress(runs, baseline.as_deref()),
+        Benchmark::Failover { stress_minutes } => bench::failover(Duration::from_mins(stress_minutes)),
         Benchmark::Store(args) => bench::store(&args),
         Benchmark::Extensions(args) => bench::extensions(&args),
         Benchmark::Dashboard(args) => bench::dashboard(&args),

@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod availability;
 mod backup;
 mod chaos;
 mod encryption;

@@ -100,7 +100,13 @@ impl Lan {
         self.others(host).try_for_each(|other| self.drop_matching(other, host, &limit))
     }
 
-    /// Ends every [`Lan::block`], [`Lan::block_port`], [`Lan::isolate`] and [`Lan::throttle`].
+    /// Drops the packets between all machines that match an nftables expression. [`Lan::outside`] is not affected.
+    pub fn drop_everywhere(&self, condition: &str) -> Result<()> {
+        (0..self.hosts.len())
+            .try_for_each(|to| self.others(to).try_for_each(|it| self.drop_matching(it, to, condition)))
+    }
+
+    /// Ends every [`Lan::block`], [`Lan::block_port`], [`Lan::isolate`], [`Lan::throttle`] and [`Lan::drop_everywhere`].
     pub fn unblock_all(&self) -> Result<()> {
         self.hosts.iter().try_for_each(|host| nft(host, &format!("add table {FAULTS}\ndelete table {FAULTS}")))
     }

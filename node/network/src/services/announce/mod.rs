@@ -76,12 +76,14 @@ async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
         };
         let mut written = None;
         loop {
-            speaker.tick();
+            let (due, taken_over) = speaker.tick();
+            delete_old_connections(taken_over, &state.config).await;
             let announced = speaker.announced();
             if written.as_ref() != Some(&announced) {
                 written = Some(announced.clone());
                 try_blocking(move || kernel::reconcile(&Socket::route()?, &announced)).await?;
             }
+            speaker.send_signals(&due);
             state.problems.report(Source::LoadBalancer, speaker.problems());
             let deadline = speaker.elections.values().filter_map(|(election, _)| election.deadline()).min();
             tokio::select! {
@@ -91,6 +93,15 @@ async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
             }
         }
+    }
+}
+
+async fn delete_old_connections(addresses: BTreeSet<Ipv4Addr>, config: &Config) {
+    let cluster = config.cluster_range;
+    if !addresses.is_empty()
+        && let Err(error) = try_blocking(move || super::conntrack::delete_outside_clients(&addresses, cluster)).await
+    {
+        tracing::warn!(%error, "cannot delete the old conntrack entries of a load balancer address");
     }
 }
 
@@ -126,16 +137,26 @@ impl Speaker {
         }
     }
 
-    fn tick(&mut self) {
+    /// Returns the signals that are due, and the addresses that this node takes over.
+    fn tick(&mut self) -> (Vec<(Ipv4Addr, Signal)>, BTreeSet<Ipv4Addr>) {
         let now = Instant::now();
-        for (address, (election, uplink)) in &mut self.elections {
+        let (mut due, mut taken_over) = (Vec::new(), BTreeSet::new());
+        for (address, (election, _)) in &mut self.elections {
             let was_announcer = election.is_announcer();
-            if let Some(due) = election.tick(now) {
-                signal(&self.socket, due, *address, election, uplink);
-            }
+            let has_answered = election.answers();
+            due.extend(election.tick(now).map(|signal| (*address, signal)));
             if election.is_announcer() && !was_announcer {
                 tracing::info!(%address, "announcing a load balancer address");
+                taken_over.extend((!has_answered).then_some(*address));
             }
+        }
+        (due, taken_over)
+    }
+
+    fn send_signals(&self, due: &[(Ipv4Addr, Signal)]) {
+        for (address, due) in due {
+            let (election, uplink) = &self.elections[address];
+            signal(&self.socket, *due, *address, election, uplink);
         }
     }
 

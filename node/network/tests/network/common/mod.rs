@@ -121,6 +121,7 @@ pub(crate) fn config() -> Config {
         overlay_port: corten_network::VXLAN_PORT,
         reserved_ports: vec![6443],
         servers: Vec::new(),
+        health_port: Some(10256),
         ingress_user: 65_529,
         manage_firewall: true,
     }

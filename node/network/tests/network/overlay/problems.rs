@@ -22,7 +22,7 @@ fn a_blocked_port_is_reported_until_it_is_opened() {
     let a = lan.join(1);
     expect![[r#"
         test packets to the pod network of these Ready nodes get no response: n2 (192.168.77.2)
-          allow UDP port 4789 between the nodes in both directions, in host firewalls and security groups; the nodes must reach each other's addresses without NAT
+          if those machines are running, allow UDP port 4789 between the nodes in both directions, in host firewalls and security groups; the nodes must reach each other's addresses without NAT
     "#]].assert_eq(&a.wait_for_problems(&["PeerUnreachable"]));
     run(&lan.switch, "nft delete table bridge filter");
     a.wait_for_problems(&[]);
@@ -39,7 +39,7 @@ fn filtered_pod_addresses_are_reported_while_the_peer_is_ready() {
     let (a, b) = (lan.join(1), lan.join(2));
     expect![[r#"
         test packets to the pod network of these Ready nodes get no response: n2 (192.168.77.2)
-          allow packets from and to 10.42.0.0/16 between the nodes, in host firewalls and in the network's source address checks, or restart the server with --overlay vxlan
+          if those machines are running, allow packets from and to 10.42.0.0/16 between the nodes, in host firewalls and in the network's source address checks, or restart the server with --overlay vxlan
     "#]].assert_eq(&a.wait_for_problems(&["PeerUnreachable"]));
     lan.api.apply(not_ready(b.node()));
     a.wait_for_problems(&[]);

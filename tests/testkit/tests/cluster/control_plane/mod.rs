@@ -16,6 +16,7 @@ mod load_balancers;
 mod namespaces;
 mod nodes;
 mod permissions;
+mod replacement;
 mod rollouts;
 mod scheduling;
 mod sets;

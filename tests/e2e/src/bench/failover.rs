@@ -1,0 +1,115 @@
+//! What an outside client sees when a machine is powered off, restarted or drained, and when nothing is wrong but the
+//! load. A request stalls after a second.
+
+use std::hint::spin_loop;
+use std::sync::Arc;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use corten_testkit::Lan;
+
+use super::figures::{Figure, Figures};
+use crate::cluster::{TIMEOUT, kubectl};
+use crate::failover::{self, Load, SERVERS};
+
+const LAST_FAILURE: [Figure; 3] = [
+    Figure::at_most(0, "power-off, three replicas, Service: last failed or stalled request", "s", 5.0),
+    Figure::at_most(1, "power-off, three replicas, Ingress: last failed or stalled request", "s", 5.0),
+    Figure::at_most(2, "power-off, one replica of a built image: last failed or stalled request", "s", 30.0),
+];
+const POWER_ON: Figure = Figure::without_goal(3, "power-on: failed requests", "");
+const RESTART: Figure = Figure::at_most(4, "restart of corten: failed requests", "", 0.0);
+const DRAIN: Figure = Figure::at_most(5, "drain: failed requests", "", 0.0);
+const ROLLOUT: Figure = Figure::at_most(6, "rollout: failed requests", "", 0.0);
+const EVICTIONS: Figure = Figure::at_most(7, "busy CPUs and 1 % packet loss: evictions", "", 0.0);
+const SUSPICIONS: Figure = Figure::at_most(8, "busy CPUs and 1 % packet loss: nodes taken for dead", "", 0.0);
+
+const STALL: Duration = Duration::from_secs(1);
+/// The single replica's image is copied to a second node in the background.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns a Markdown table, with one run for each machine.
+pub fn failover(stress: Duration) -> Result<String> {
+    let lan = Lan::new(SERVERS).context("the benchmark cannot run here")?;
+    let mut figures = Figures::default();
+    Load::during(&lan.outside, failover::start(&lan, STALL)?, |loads| {
+        for host in 0..SERVERS {
+            power_cycle(&lan, host, loads, &mut figures)?;
+            maintain(&lan, host, &loads[..2], &mut figures)?;
+            eprintln!("{} is done", lan.hosts[host].node_name());
+        }
+        overload(&lan, stress, &mut figures)
+    })?;
+    Ok(figures.table())
+}
+
+fn power_cycle(lan: &Lan, host: usize, loads: &[Arc<Load>; 3], figures: &mut Figures) -> Result<()> {
+    failover::move_single_replica(lan, host)?;
+    sleep(SETTLE_TIME);
+    loads.iter().try_for_each(|load| load.recovery(Instant::now(), TIMEOUT).map(drop))?;
+    let start = Instant::now();
+    failover::power_off(lan, host)?;
+    // The single replica comes first, so that the others are watched throughout its replacement.
+    loads[2].recovery(Instant::now(), REPLACEMENT_TIMEOUT)?;
+    for (load, figure) in loads.iter().zip(LAST_FAILURE) {
+        figures.add(figure, load.recovery(start, TIMEOUT)?.as_secs_f64());
+    }
+    figures.add(POWER_ON, failures(lan, loads, || failover::power_on(lan, host))?);
+    Ok(())
+}
+
+fn maintain(lan: &Lan, host: usize, loads: &[Arc<Load>], figures: &mut Figures) -> Result<()> {
+    let (machine, server) = (&lan.hosts[host], lan.server());
+    let restart = || machine.terminate().and_then(|()| machine.resume()).map(drop);
+    let drain = || {
+        kubectl(server, &["drain", machine.node_name()])?;
+        kubectl(server, &["uncordon", machine.node_name()]).map(drop)
+    };
+    let roll_out = || {
+        kubectl(server, &["rollout", "restart", "deployment/web"])?;
+        kubectl(server, &["rollout", "status", "deployment/web"]).map(drop)
+    };
+    figures.add(RESTART, failures(lan, loads, restart)?);
+    figures.add(DRAIN, failures(lan, loads, drain)?);
+    figures.add(ROLLOUT, failures(lan, loads, roll_out)?);
+    Ok(())
+}
+
+/// Counts the requests that fail from the start of `work` until all pods are back.
+fn failures(lan: &Lan, loads: &[Arc<Load>], work: impl FnOnce() -> Result<()>) -> Result<f64> {
+    let start = Instant::now();
+    work()?;
+    failover::wait_for_pods(lan.server())?;
+    sleep(SETTLE_TIME);
+    let failed: Vec<_> = loads.iter().flat_map(|load| load.failures_since(start)).collect();
+    for request in failed.iter().take(5) {
+        eprintln!("after {:.1?}: {:?}", request.started - start, request.outcome);
+    }
+    Ok(failed.len() as f64)
+}
+
+fn overload(lan: &Lan, duration: Duration, figures: &mut Figures) -> Result<()> {
+    let pods = || kubectl(lan.server(), &["get", "pods", "-oname"]);
+    let suspicions =
+        || lan.hosts.iter().map(|host| host.log().matches("a node does not respond").count()).sum::<usize>();
+    let (pods_before, suspicions_before) = (pods()?, suspicions());
+    lan.drop_everywhere("numgen random mod 100 0")?;
+    let end = Instant::now() + duration;
+    let threads = 2 * thread::available_parallelism()?.get();
+    thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                while Instant::now() < end {
+                    spin_loop();
+                }
+            });
+        }
+    });
+    lan.unblock_all()?;
+    let evicted = pods()?.lines().filter(|pod| !pods_before.contains(pod)).count();
+    figures.add(EVICTIONS, evicted as f64);
+    figures.add(SUSPICIONS, (suspicions() - suspicions_before) as f64);
+    Ok(())
+}
