@@ -58,9 +58,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   soak [--minutes N]
                   churn pods, Services, custom resources and builds with corten limited to 256 MiB, and check that its
                   memory, descriptors and disk use stay flat
-  chaos [--seconds N] [--seed S] [--stale-reads]
-                  inject faults into three servers under load, and check that requests are linearizable and watches
-                  complete; with --stale-reads, bypass the read barrier and expect a violation
+  chaos [--seconds N] [--seed S] [--stale-reads | --only api|application]
+                  inject faults into three servers under load, and check that requests are linearizable, watches
+                  complete and an application available; with --stale-reads, bypass the read barrier and expect a
+                  violation
   storm [--kills N] [--seed S]
                   kill -9 corten, supervisors and containers at random, and check that nothing is lost or leaked
   fuzz [S] [NAME] run the fuzzers of fuzz/, or those named, for S seconds each (default: 60)
@@ -139,6 +140,9 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     }
     if let ("bench", Some(&"ingress")) = (program, words.first()) {
         command.envs(ingress::peers()?);
+    }
+    if program == "chaos" {
+        command.env("CORTEN_DOCKER", docker::client_tools()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
     }
     if program == "demo" {
         command.env(base_images::VARIABLE, base_images::build()?);

@@ -18,6 +18,9 @@ pub const INGRESS_CLASS: &str = "corten";
 pub const INGRESS_CONTROLLER: &str = "corten.dev/ingress";
 /// Annotation of a node: the TCP ports on which its ingress proxy listens, separated by commas.
 pub const INGRESS_PORTS_ANNOTATION: &str = "corten.dev/ingress-ports";
+/// Annotation of a node: the ports of its address that lead to a load balancer with the `Local` policy, such as
+/// `80/tcp,53/udp`.
+pub const BALANCER_PORTS_ANNOTATION: &str = "corten.dev/local-balancer-ports";
 /// Annotation of a node: why its ingress proxy does not listen on a port that a route needs.
 pub const INGRESS_ERROR_ANNOTATION: &str = "corten.dev/ingress-error";
 /// Label that keeps load balancers and the ingress proxy off a node.

@@ -216,6 +216,10 @@ pub trait Network: Send + Sync + 'static {
     async fn attach(&self, pod_uid: &str, netns: &std::path::Path) -> Result<Vec<IpAddr>, PortError>;
     /// Sets the host ports of an attached pod, replacing earlier ones. Detaching the pod closes them.
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError>;
+    /// Whether a program in the pod listens on one of these TCP ports; `None` if that cannot be determined.
+    async fn is_listening(&self, _pod_uid: &str, _ports: &[u16]) -> Option<bool> {
+        None
+    }
     /// Removes the pod's address, link and host ports. Idempotent.
     async fn detach(&self, pod_uid: &str) -> Result<(), PortError>;
     /// Removes the network state of all pods except these.

@@ -42,6 +42,10 @@ impl Namespace {
         Some(Self { path: path.to_owned(), inode: path.metadata().ok()?.ino() })
     }
 
+    pub(crate) fn open(&self) -> io::Result<File> {
+        File::open(&self.path)
+    }
+
     /// Recreates the pod's veth pair if it was deleted, or corrects its MTU, provided that the namespace still exists.
     /// Returns whether it did.
     pub(crate) fn repair(&self, socket: &Socket, pod: &str, address: Ipv4Addr, uplink: Uplink) -> io::Result<bool> {

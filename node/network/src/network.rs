@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::try_blocking;
-use corten_client::Informers;
+use corten_client::{Informers, NodeAnnotations};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
@@ -101,6 +101,12 @@ impl Network {
             self.state.changed.notify_one();
         }
         Ok(())
+    }
+
+    /// Whether a program in an attached pod listens on one of these TCP ports; `None` if that cannot be determined.
+    pub async fn is_listening(&self, pod_uid: &str, ports: &[u16]) -> Option<bool> {
+        let (pod, ports, state) = (pod_uid.to_owned(), ports.to_vec(), Arc::clone(&self.state));
+        corten_base::blocking(move || state.is_listening(&pod, &ports)).await.ok()?
     }
 
     /// Whether the address is one of this node's, excluding the cluster DNS address.
@@ -202,6 +208,12 @@ impl Network {
         *self.state.dns_replacement.lock() = Some(crate::dns::Replacement { program, done });
         self.state.names_changed.notify_one();
         replaced.await.map_err(|_| Error::cannot("replace the DNS server", "its successor did not start"))
+    }
+
+    /// The annotations that this node's Node must have.
+    #[must_use]
+    pub fn annotations(&self) -> watch::Receiver<NodeAnnotations> {
+        self.state.annotations.subscribe()
     }
 
     /// The nodes that do not respond to this one, as [`Self::run`] finds them.

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU16;
 use std::time::Duration;
 
 use corten_base::blocking;
-use corten_client::Informers;
+use corten_client::{Informers, NodeAnnotations};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
@@ -47,6 +47,8 @@ pub(crate) struct State {
     pub(crate) dns_replacement: Mutex<Option<dns::Replacement>>,
     /// The verdict of failure detection.
     pub(crate) unreachable: watch::Sender<Vec<UnreachableNode>>,
+    /// What the other nodes need to know about this one's rules.
+    pub(crate) annotations: watch::Sender<NodeAnnotations>,
     pub(crate) firewall: firewall::Signals,
     pub(crate) policy: policy::Enforcer,
     pub(crate) problems: Problems,
@@ -68,6 +70,7 @@ impl State {
             dns_port,
             dns_replacement: Mutex::default(),
             unreachable: watch::Sender::default(),
+            annotations: watch::Sender::default(),
             firewall: firewall::Signals::default(),
             policy: policy::Enforcer::default(),
             problems,
@@ -85,6 +88,12 @@ impl State {
         links::attach(&pod, address, netns, host::Uplink::find(&Socket::route()?, &self.config)?)?;
         self.attached.lock().extend(links::Namespace::at(netns).map(|namespace| (pod, (address, namespace))));
         Ok(())
+    }
+
+    /// Whether a program in a pod listens on one of these TCP ports; `None` if that cannot be determined. Blocks.
+    pub(crate) fn is_listening(&self, pod: &str, ports: &[u16]) -> Option<bool> {
+        let netns = self.attached.lock().get(pod)?.1.open().ok()?;
+        links::in_namespace(&netns, || services::listeners::has_tcp_listener(ports)).ok()
     }
 
     /// Stops restoring the link of a pod, before it is removed. Blocks.

@@ -11,6 +11,8 @@ use corten_api::well_known::{
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
 
+use crate::services::forwarded;
+use crate::services::listeners::Ports;
 use crate::{Range, in_range};
 
 /// Label that links an EndpointSlice to its Service.
@@ -41,10 +43,12 @@ pub(crate) struct ServiceCache {
     pooled: BTreeSet<Key>,
     /// The nodes that may announce pool addresses, and whether each is Ready.
     balancer_nodes: BTreeMap<String, bool>,
-    /// The internal address and the name of each node.
-    node_addresses: BTreeSet<(Ipv4Addr, String)>,
+    /// The ports that each node forwards to load balancers with the `Local` policy, by its internal address and name.
+    node_addresses: BTreeMap<(Ipv4Addr, String), Ports>,
     /// The addresses and pod CIDRs of the nodes that do not respond.
     unreachable: Vec<Range>,
+    /// Whether those are the majority of all nodes.
+    is_in_minority: bool,
     /// Whether this node is about to be removed from the cluster.
     is_leaving: bool,
 }
@@ -256,10 +260,21 @@ impl ServiceCache {
         &self.unreachable
     }
 
+    pub(crate) fn set_in_minority(&mut self, is_in_minority: bool) {
+        self.is_in_minority = is_in_minority;
+        self.unplanned.extend(self.pooled.iter().cloned());
+    }
+
+    /// Whether most nodes do not respond to this one.
+    pub(crate) fn is_in_minority(&self) -> bool {
+        self.is_in_minority
+    }
+
     /// Applies a Node add, update or delete. Returns whether Services have to be planned again.
     pub(crate) fn set_node(&mut self, before: Option<&Node>, after: Option<&Node>, this_node: &str) -> bool {
         let Some(name) = after.or(before).and_then(|node| node.metadata.name.as_ref()) else { return false };
-        let mut is_affected = self.move_node(name, before.and_then(node_address), after.and_then(node_address));
+        let ports = after.map(forwarded::of).unwrap_or_default();
+        let mut is_affected = self.move_node(name, before.and_then(node_address), after.and_then(node_address), ports);
         let readiness = after.and_then(balancer_readiness);
         if self.balancer_nodes.get(name) != readiness.as_ref() {
             self.balancer_nodes.remove(name);
@@ -282,15 +297,16 @@ impl ServiceCache {
         is_affected
     }
 
-    /// Records a node's address. Returns whether a Service has the old or the new one.
-    fn move_node(&mut self, name: &str, old: Option<Ipv4Addr>, new: Option<Ipv4Addr>) -> bool {
-        if old == new {
+    /// Records a node's address and forwarded ports. Returns whether a Service has the old or the new address.
+    fn move_node(&mut self, name: &str, old: Option<Ipv4Addr>, new: Option<Ipv4Addr>, ports: Ports) -> bool {
+        if old == new && new.is_none_or(|address| self.node_addresses.get(&(address, name.to_owned())) == Some(&ports))
+        {
             return false;
         }
         if let Some(address) = old {
             self.node_addresses.remove(&(address, name.to_owned()));
         }
-        self.node_addresses.extend(new.map(|address| (address, name.to_owned())));
+        self.node_addresses.extend(new.map(|address| ((address, name.to_owned()), ports)));
         let mut is_affected = false;
         for (key, service) in &self.services {
             if service.external_ips.iter().chain(&service.balancer_ips).any(|ip| [old, new].contains(&Some(*ip))) {
@@ -301,9 +317,10 @@ impl ServiceCache {
         is_affected
     }
 
-    /// Whether an address is the internal address of a node.
-    pub(crate) fn is_node_address(&self, address: Ipv4Addr) -> bool {
-        self.node_addresses.range((address, String::new())..).next().is_some_and(|(found, _)| *found == address)
+    /// The ports that a node forwards to load balancers with the `Local` policy; `None` if no node has the address.
+    pub(crate) fn forwarded_ports(&self, address: Ipv4Addr) -> Option<&Ports> {
+        let ((found, _), ports) = self.node_addresses.range((address, String::new())..).next()?;
+        (*found == address).then_some(ports)
     }
 
     /// The nodes that may announce pool addresses, and whether each is Ready.

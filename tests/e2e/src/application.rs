@@ -13,6 +13,8 @@ use crate::cluster::{NAMESPACE, kubectl};
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The server that builds the images, has the registry's content and runs the compose project.
 pub const BUILDER: usize = 1;
+/// The host name under which the databases are served.
+pub const DATABASE_HOST: &str = "rows.test";
 const PUSHED_IMAGE: &str = "localhost:6443/demo/web:1";
 
 /// The cluster, and the rows that its client has written.
@@ -20,6 +22,7 @@ pub struct Application {
     /// The first three machines are the servers. The others are not started.
     pub lan: Lan,
     tools: PathBuf,
+    postgres: PathBuf,
     tables: Vec<Table>,
 }
 
@@ -39,26 +42,38 @@ impl Application {
 
     /// Like [`Self::check`], with another build of corten on all machines.
     pub fn check_with(program: Option<&Path>, spare: usize, test: impl FnOnce(&mut Self) -> Result<()>) {
-        let images = Sandbox::tool("CORTEN_DOCKER").zip(Sandbox::tool("CORTEN_POSTGRES_IMAGE"));
-        let Some(((tools, postgres), mut lan)) = images.zip(Lan::new(3 + spare)) else { return };
+        let Some(mut application) = Self::new(spare) else { return };
         if let Some(program) = program {
-            lan.hosts.iter_mut().for_each(|host| drop(host.set_program(program)));
+            application.lan.hosts.iter_mut().for_each(|host| drop(host.set_program(program)));
         }
-        let mut application = Self { lan, tools, tables: Vec::new() };
-        if let Err(error) = application.start(&postgres).and_then(|()| test(&mut application)) {
-            let describe = |words: &str| application.server().ok()?.kubectl(words.split(' ')).run().ok();
-            let state = ["get nodes,pods -A -owide", "get events -A --field-selector=type=Warning"].map(describe);
-            panic!("{error:?}\n{}", state.map(Option::unwrap_or_default).concat());
+        let started = application.lan.start_servers(3, &[]).and_then(|()| application.deploy());
+        if let Err(error) = started.and_then(|()| test(&mut application)) {
+            panic!("{error:?}\n{}", application.describe());
         }
     }
 
-    fn start(&mut self, postgres: &Path) -> Result<()> {
+    /// Creates the machines, and starts none; `None` as in [`Sandbox::new`].
+    #[must_use]
+    pub fn new(spare: usize) -> Option<Self> {
+        let (tools, postgres) = Sandbox::tool("CORTEN_DOCKER").zip(Sandbox::tool("CORTEN_POSTGRES_IMAGE"))?;
+        Some(Self { lan: Lan::new(3 + spare)?, tools, postgres, tables: Vec::new() })
+    }
+
+    /// Lists the nodes, pods and warnings.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let describe = |words: &str| self.server().ok()?.kubectl(words.split(' ')).run().ok();
+        let state = ["get nodes,pods -A -owide", "get events -A --field-selector=type=Warning"].map(describe);
+        state.map(Option::unwrap_or_default).concat()
+    }
+
+    /// Starts the application on the running servers.
+    pub fn deploy(&mut self) -> Result<()> {
         let builder = &self.lan.hosts[BUILDER];
         let busybox = self.tools.join("busybox.tar");
         let sources = builder.dir().join("application");
         Program::new(["cp", "-r", concat!(env!("CARGO_MANIFEST_DIR"), "/application")]).args([&sources]).run()?;
-        self.lan.start_servers(3, &[])?;
-        for image in [postgres, &busybox] {
+        for image in [&self.postgres, &busybox] {
             builder.corten_image([Path::new("import"), image, Path::new("--data-dir"), &builder.data_dir()]).run()?;
         }
         builder.corten("build", ["-t", "localhost/api:1"]).args([sources.join("api")]).run()?;
@@ -76,7 +91,7 @@ impl Application {
         self.wait_for_pods()?;
         for name in ["db-0", "db-1", "db-2"] {
             let node = kubectl(builder, &["get", "pod", name, "-ojsonpath={.spec.nodeName}"])?;
-            self.tables.push(Table { host: "rows.test", name: name.to_owned(), node, rows: 0 });
+            self.tables.push(Table { host: DATABASE_HOST, name: name.to_owned(), node, rows: 0 });
         }
         for name in ["volume", "bind"] {
             let node = builder.node_name().to_owned();
@@ -95,7 +110,7 @@ impl Application {
                 let what =
                     format!("after {after}, {} on {} has its rows at {}", table.name, table.node, server.address());
                 eventually(&what, TIMEOUT, || {
-                    let rows = self.add_row(server, table)?;
+                    let rows = self.add_row(server.address(), table)?;
                     ensure!(rows.lines().eq(&expected), "expected {} rows: {rows}", table.rows);
                     Ok(())
                 })?;
@@ -105,6 +120,22 @@ impl Application {
             self.crane(&["validate", "--remote", PUSHED_IMAGE]).run()?;
         }
         eprintln!("all rows are readable after {after}");
+        Ok(())
+    }
+
+    /// Returns the database pods that are not on a node.
+    #[must_use]
+    pub fn databases_beside(&self, node: &str) -> Vec<String> {
+        let tables = self.tables.iter().filter(|table| table.host == DATABASE_HOST && table.node != node);
+        tables.map(|table| table.name.clone()).collect()
+    }
+
+    /// Adds a row to a database through an address of the ingress proxy, with a single request.
+    pub fn write(&mut self, address: &str, database: &str) -> Result<()> {
+        let index = self.tables.iter().position(|table| table.name == database).context("no such database")?;
+        self.tables[index].rows += 1;
+        let rows = self.add_row(address, &self.tables[index])?;
+        ensure!(rows.lines().eq((1..=self.tables[index].rows).map(|row| row.to_string())), "{database} has {rows}");
         Ok(())
     }
 
@@ -133,8 +164,8 @@ impl Application {
     }
 
     /// Adds the table's last row unless it exists, and returns all rows.
-    fn add_row(&self, server: &Sandbox, table: &Table) -> Result<String> {
-        let url = format!("http://{}/cgi-bin/rows/{}?{}", server.address(), table.name, table.rows);
+    fn add_row(&self, address: &str, table: &Table) -> Result<String> {
+        let url = format!("http://{address}/cgi-bin/rows/{}?{}", table.name, table.rows);
         let host = format!("Host: {}", table.host);
         self.lan.outside.inside(["curl", "-sS", "--noproxy", "*", "--max-time", "5", "-H", &host, &url]).run()
     }

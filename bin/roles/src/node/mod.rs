@@ -16,10 +16,11 @@ use std::sync::Arc;
 use anyhow::Context;
 use corten_agent::Agent;
 use corten_base::{Tasks, chain};
+use corten_client::{Informers, keep_node_annotations};
 use corten_cri::{CriSandboxDeps, CriSandboxes, StreamTokens};
 use corten_network::{Network, UnreachableNode};
 use corten_runtime::Engine;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -99,6 +100,7 @@ impl OpeningNode {
                 recreate_node,
                 shutdown: config.shutdown(),
             });
+            publish_network_state(config, &network, client.clone(), &informers, tasks);
             ingress::start(config, &agent, &network, client, &informers, tasks);
             let store = containers.builtin_images.as_ref().map(|images| images.store.clone());
             let docker = store.and_then(|store| docker::serve(config, store, cluster, Arc::clone(&network), tasks));
@@ -224,6 +226,18 @@ impl Node {
         tasks.spawn("cri-streams", async move { agent.serve_redeemed(streams, redeem, cancel).await });
         Ok(())
     }
+}
+
+fn publish_network_state(
+    config: &NodeConfig,
+    network: &Network,
+    client: kube::Client,
+    informers: &Informers,
+    tasks: &Tasks,
+) {
+    let (name, nodes, annotations) = (config.network.node_name.clone(), informers.get(), network.annotations());
+    let publish = async move { keep_node_annotations(&client, nodes, &name, annotations).await };
+    tasks.spawn("network-state", tasks.cancelled().run_until_cancelled_owned(publish).map(drop));
 }
 
 /// Passes each verdict of the network's failure detection on to a component, in that component's terms.

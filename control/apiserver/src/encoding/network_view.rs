@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use corten_api::well_known::{INGRESS_ERROR_ANNOTATION, INGRESS_PORTS_ANNOTATION};
+use corten_api::well_known::{BALANCER_PORTS_ANNOTATION, INGRESS_ERROR_ANNOTATION, INGRESS_PORTS_ANNOTATION};
 use serde_json::{Map, Value};
 
 /// The visible fields. A path passes through lists.
@@ -34,6 +34,7 @@ const FIELDS: &[&[&str]] = &[
     // Nodes.
     &["metadata", "annotations", INGRESS_PORTS_ANNOTATION],
     &["metadata", "annotations", INGRESS_ERROR_ANNOTATION],
+    &["metadata", "annotations", BALANCER_PORTS_ANNOTATION],
     &["spec", "podCIDR"],
     &["spec", "podCIDRs"],
     &["spec", "taints"],

@@ -114,7 +114,7 @@ pub(crate) struct ContainerSlot {
     pub(crate) post_start: PostStart,
     /// Its startup probe has succeeded, or it has none.
     pub(crate) started: bool,
-    /// Its readiness probe succeeds, or it has none.
+    /// Its readiness probe succeeds, or it has none and is not waiting for its program to listen.
     pub(crate) ready: bool,
     /// Termination reason and message of the newest attempt.
     pub(crate) termination: TerminationInfo,

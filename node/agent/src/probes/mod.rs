@@ -16,6 +16,7 @@ mod exec;
 mod grpc;
 pub(crate) mod hooks;
 mod http;
+pub(crate) mod listening;
 mod metrics;
 mod prober;
 mod resolver;
@@ -135,6 +136,23 @@ impl Probes {
     /// Creates a manager with no running probes.
     pub(crate) fn new(context: ProbeContext, updates: mpsc::UnboundedSender<ProbeUpdate>) -> Self {
         Self { context, updates, running: HashMap::new() }
+    }
+
+    /// Reports a container that [`Self::sync`] knows as ready once `wait` ends, unless it has a readiness probe.
+    pub(crate) fn ready_after<F>(&mut self, container: &RunningContainer, wait: impl FnOnce() -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let Some(probes) = self.running.get_mut(&container.id) else { return };
+        probes.tasks.entry(ProbeKind::Readiness).or_insert_with(|| {
+            let RunningContainer { name, id, .. } = container.clone();
+            let update = ProbeUpdate { container: name, id, kind: ProbeKind::Readiness, healthy: true };
+            let (wait, updates) = (wait(), self.updates.clone());
+            AbortOnDropHandle::new(tokio::spawn(async move {
+                wait.await;
+                let _ = updates.send(update);
+            }))
+        });
     }
 
     /// Starts and stops probe tasks to match `running`. Terminating containers keep only their readiness probe.

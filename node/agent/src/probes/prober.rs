@@ -173,7 +173,7 @@ pub(super) fn target(action: &HTTPGetAction, container: &Container, host: String
 }
 
 /// Resolves a port number or a named container port.
-fn resolve_port(port: &IntOrString, container: &Container) -> Result<u16, String> {
+pub(super) fn resolve_port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {

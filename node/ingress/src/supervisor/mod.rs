@@ -11,7 +11,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use corten_client::{Client, Informers};
+use corten_client::{Client, Informers, NodeAnnotations, keep_node_annotations};
 use corten_routes::Table;
 use corten_supervisor::MoveToCgroup;
 use futures::future::{BoxFuture, OptionFuture};
@@ -60,9 +60,9 @@ impl Supervisor {
     pub fn new(config: Config, client: Client, informers: &Informers) -> (Self, BoxFuture<'static, ()>) {
         let ((scrapes, requested), nodes) = (mpsc::channel(1), informers.get());
         let run = async move {
-            let (tables, reports) = (watch::Sender::new(None), watch::Sender::new(None));
+            let (tables, reports) = (watch::Sender::new(None), watch::Sender::default());
             let supervise = async { State::recover(&config).await.run(tables.subscribe(), &reports, requested).await };
-            let publish = report::publish(&client, nodes, &config.node_name, &reports);
+            let publish = keep_node_annotations(&client, nodes, &config.node_name, reports.subscribe());
             tokio::join!(feed::follow(&client, &tables), supervise, publish);
         };
         (Self { scrapes }, Box::pin(run))
@@ -96,7 +96,7 @@ impl<'a> State<'a> {
     async fn run(
         mut self,
         mut tables: watch::Receiver<Option<Table>>,
-        reports: &watch::Sender<Option<Report>>,
+        reports: &watch::Sender<NodeAnnotations>,
         mut scrapes: mpsc::Receiver<oneshot::Sender<String>>,
     ) {
         let mut unreachable = self.config.unreachable.clone();
@@ -105,7 +105,8 @@ impl<'a> State<'a> {
             if let Some(table) = table {
                 let report = self.reconcile(table).await;
                 has_failed = report.error.is_some();
-                reports.send_if_modified(|last| last.replace(report.clone()) != Some(report));
+                let annotations = report.into_annotations();
+                reports.send_if_modified(|last| std::mem::replace(last, annotations.clone()) != annotations);
             }
             let exited = OptionFuture::from(self.process.as_mut().map(ProxyProcess::exited));
             tokio::select! {

@@ -42,6 +42,8 @@ pub(crate) enum Meta {
     OutputName = 7,
     SocketUser = 10,
     Protocol = 16,
+    InputKind = 26,
+    OutputKind = 27,
 }
 
 /// Writes the expressions of one rule.

@@ -9,6 +9,8 @@ pub(super) enum Kind {
     Dns,
     ClusterIp,
     LoadBalancer,
+    /// A load balancer on the address of another node. It applies only to this node's pods.
+    OtherNode,
     NodePort,
     HostPort,
     ExternalIp,
@@ -43,6 +45,12 @@ impl Claim {
             // Without endpoints nothing is added: traffic to the service CIDR that is not redirected is rejected.
             let class = if frontend.is_all_ports() { TrafficClass::AllPorts } else { TrafficClass::Internal };
             return self.write_slots(class, frontend, &self.targets, tables);
+        }
+        if self.local.is_some() && !self.targets.is_empty() && self.kind != Kind::HostPort {
+            self.write_slots(TrafficClass::Pods, frontend, &self.targets, tables);
+        }
+        if self.kind == Kind::OtherNode {
+            return;
         }
         if self.kind == Kind::LoadBalancer && !frontend.address.is_unspecified() {
             tables.add(SetId::Balancers, Element::Frontend(frontend), None);

@@ -248,6 +248,7 @@ impl Transaction {
                 rule.in_set(&SetId::Dropped.to_string(), REGISTER + 1);
                 rule.verdict(Verdict::Drop);
             });
+            self.dispatch(chain, sets, TrafficClass::Pods, any_address);
             self.dispatch(chain, sets, TrafficClass::External, any_address);
         }
     }
@@ -282,6 +283,14 @@ impl Transaction {
                 rule.change_mark(MASQUERADE_MARK, true, REGISTER + 8);
             }
         };
+        let load_client = |rule: &mut Rule<'_, '_>| {
+            // The replies to another node's pod might not return through this node.
+            if selected == TrafficClass::Pods {
+                rule.is_pod_link(Meta::InputName);
+                masquerade::is_veth(rule, Meta::InputKind);
+            }
+            rule.source_address(REGISTER);
+        };
         // The looked-up tag is passed through the packet mark, which is restored immediately. `nft` 1.0.6, even `nft
         // list tables`, aborts on a rule that uses a map result in a key or writes it to a map, because it does not
         // know the result's length. No expression between the two steps can end the rule.
@@ -298,7 +307,7 @@ impl Transaction {
                 && front == selected
             {
                 self.rule(chain, |rule| {
-                    rule.source_address(REGISTER);
+                    load_client(rule);
                     load_frontend(rule, any_address);
                     tag(rule, AFFINITY_MAP, REGISTER);
                     rule.look_up(&id.to_string(), REGISTER + 1, REGISTER + 5);
@@ -313,7 +322,7 @@ impl Transaction {
                 && front == selected
             {
                 self.rule(chain, |rule| {
-                    rule.source_address(REGISTER);
+                    load_client(rule);
                     load_frontend(rule, any_address);
                     rule.random(REGISTER + 4, count);
                     if let Some(affinity) = affinity {

@@ -1,4 +1,4 @@
-//! The ports on which the host's own programs listen, from sock_diag(7).
+//! The ports on which the programs of a network namespace listen, from sock_diag(7).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -33,6 +33,12 @@ pub(super) fn listening_on(ports: &Ports) -> BTreeSet<Frontend> {
         }
     }
     found
+}
+
+/// Whether a socket accepts IPv4 connections on one of these TCP ports.
+pub(crate) fn has_tcp_listener(ports: &[u16]) -> io::Result<bool> {
+    let v6 = list(libc::AF_INET6, Protocol::Tcp, LISTENING).unwrap_or_default();
+    Ok(list(libc::AF_INET, Protocol::Tcp, LISTENING)?.iter().chain(&v6).any(|socket| ports.contains(&socket.port)))
 }
 
 fn list(family: i32, protocol: Protocol, states: u32) -> io::Result<Vec<Frontend>> {

@@ -37,7 +37,7 @@ pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
     // IP. That endpoint would reply to the client directly: outside the overlay, or without passing this node.
     transaction.rule(CHAIN, |rule| {
         rule.is_pod_link(Meta::OutputName);
-        output_is_veth(rule);
+        is_veth(rule, Meta::OutputKind);
         rule.verdict(Verdict::Return);
     });
     transaction.rule(CHAIN, |rule| {
@@ -61,13 +61,9 @@ pub(crate) fn interface_name(name: &str) -> [u8; libc::IFNAMSIZ] {
     std::array::from_fn(|index| name.as_bytes().get(index).copied().unwrap_or(0))
 }
 
-/// Ends the rule unless the output interface is a veth, unlike the overlay's.
-fn output_is_veth(rule: &mut Rule<'_, '_>) {
-    const OUTPUT_KIND: u32 = 27; // NFT_META_OIFKIND
-    rule.expression("meta", |a| {
-        a.number_be(1, REGISTER);
-        a.number_be(2, OUTPUT_KIND);
-    });
+/// Ends the rule unless the input (or output) interface is a veth, unlike the overlay's.
+pub(super) fn is_veth(rule: &mut Rule<'_, '_>, kind: Meta) {
+    rule.meta(kind, REGISTER);
     rule.compare(REGISTER, true, &interface_name("veth"));
 }
 

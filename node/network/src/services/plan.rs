@@ -24,14 +24,23 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Whether this node has rules for an address.
-    fn serves(&self, cache: &ServiceCache, address: Ipv4Addr, kind: Kind) -> bool {
-        // Only the node that has an address knows which of its ports are free, so traffic goes there unchanged.
-        let is_other_node = Some(address) != self.address && cache.is_node_address(address);
-        match kind {
-            Kind::ExternalIp => !is_other_node && !self.internal_ranges.iter().any(|range| in_range(*range, address)),
-            Kind::LoadBalancer => !is_other_node,
-            _ => true,
+    /// Returns the part of a claim for which this node has rules.
+    fn share(
+        &self,
+        cache: &ServiceCache,
+        Frontend { address, protocol, port }: Frontend,
+        claim: Claim,
+    ) -> Option<Claim> {
+        // Only the node that has an address knows which of its ports are free, so other traffic goes there unchanged.
+        let other_node = cache.forwarded_ports(address).filter(|_| Some(address) != self.address);
+        let is_internal = self.internal_ranges.iter().any(|range| in_range(*range, address));
+        match (claim.kind, other_node) {
+            (Kind::LoadBalancer, Some(ports)) => {
+                let is_open = claim.local.is_some() && claim.clients.is_none() && ports.contains(&(protocol, port));
+                is_open.then_some(Claim { kind: Kind::OtherNode, ..claim })
+            }
+            (Kind::ExternalIp, _) if is_internal || other_node.is_some() => None,
+            _ => Some(claim),
         }
     }
 
@@ -61,7 +70,7 @@ pub(super) fn claims(cache: &ServiceCache, key: &Key, node: &Node) -> Vec<(Front
         let claim = Claim::new(Kind::ClusterIp, if service.internal_local { local } else { cluster });
         (Frontend::all_ports(address), Claim { created: service.created, ..claim })
     });
-    listed.filter(|(frontend, claim)| node.serves(cache, frontend.address, claim.kind)).chain(others).collect()
+    listed.filter_map(|(frontend, claim)| Some((frontend, node.share(cache, frontend, claim)?))).chain(others).collect()
 }
 
 /// Returns the claims that send DNS queries to the port on which the server listens.

@@ -157,6 +157,15 @@ impl Planner {
         (entry.is_excluded || !targets.is_empty()).then_some(targets)
     }
 
+    /// The ports of the primary address that lead to a load balancer with the `Local` policy.
+    pub(super) fn local_balancer_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
+        self.ports.iter().copied().filter(|&(protocol, port)| {
+            let entry = self.address.and_then(|address| self.entries.get(&Frontend { address, protocol, port }));
+            let claim = entry.and_then(|entry| entry.claim.as_ref());
+            claim.is_some_and(|claim| claim.kind == Kind::LoadBalancer && claim.local.is_some())
+        })
+    }
+
     /// Whether the table depends on the host's listeners.
     pub(super) fn needs_listeners(&self) -> bool {
         !self.ports.is_empty()

@@ -7,12 +7,14 @@ use std::sync::atomic::Ordering;
 
 use corten_api::api::core::v1::{Node as ApiNode, Service};
 use corten_api::api::discovery::v1::EndpointSlice;
+use corten_api::well_known::BALANCER_PORTS_ANNOTATION;
 use corten_base::blocking;
 use corten_client::{Informers, Key};
 use parking_lot::RwLock;
 use tokio::time::{Instant, sleep_until};
 
 use super::announce::{self, Candidacies};
+use super::forwarded;
 use super::listeners::POLL_INTERVAL;
 use crate::dns;
 use crate::health::{HealthCheckListeners, NodeHealth};
@@ -132,6 +134,8 @@ fn sync_rules(
     // After the table, which has the rules that make `route_localnet` safe.
     if result.is_ok() {
         update_loopback_targets(state, table);
+        let annotations = vec![(BALANCER_PORTS_ANNOTATION, forwarded::encode(table.planner.local_balancer_ports()))];
+        state.annotations.send_if_modified(|last| std::mem::replace(last, annotations.clone()) != annotations);
     }
     (changed, result)
 }

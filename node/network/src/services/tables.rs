@@ -53,6 +53,9 @@ pub(crate) enum TrafficClass {
     /// Traffic from outside the cluster with `externalTrafficPolicy: Local`. It goes to local endpoints and keeps its
     /// source address.
     ExternalLocal,
+    /// Traffic from this node's pods with `externalTrafficPolicy: Local`. It goes to any endpoint and keeps its source
+    /// address.
+    Pods,
     /// Traffic from a loopback address to a port that also has endpoints on other nodes. It goes to local endpoints.
     Loopback,
     /// Traffic to a cluster IP on a port that its Service does not list. It keeps its port.
@@ -220,6 +223,7 @@ impl fmt::Display for TrafficClass {
             Self::Internal => "internal",
             Self::External => "external",
             Self::ExternalLocal => "external-local",
+            Self::Pods => "pods",
             Self::Loopback => "loopback",
             Self::AllPorts => "all-ports",
         })

@@ -1,7 +1,10 @@
 //! Tests of the announcement of load balancer addresses from a pool.
 
-use std::net::Ipv4Addr;
+use std::io::Read;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use std::time::Duration;
 
+use rustix::net::{AddressFamily, SocketType, sockopt};
 use serde_json::{Value, json};
 
 use crate::common::api::service;
@@ -122,6 +125,38 @@ fn the_address_follows_endpoints_and_node_readiness() {
     lan.api.delete(&pooled(ADDRESS, "Cluster"));
     wait("nothing is left", || announcers(&lan).is_empty() && !has_arp_socket(&lan, 0) && !has_arp_socket(&lan, 1));
     lan.nodes.iter().for_each(|node| assert_eq!(node.sh("ip neighbour show proxy"), ""));
+}
+
+#[test]
+fn an_address_that_returns_forgets_its_old_connections() {
+    let Some(lan) = Lan::new(2, Transport::Vxlan) else { return };
+    let connect_from_fixed_port = || {
+        lan.client.run(|| {
+            let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
+            sockopt::set_socket_linger(&socket, Some(Duration::ZERO)).expect("a reset on close");
+            sockopt::set_socket_timeout(&socket, sockopt::Timeout::Send, Some(Duration::from_secs(20)))
+                .expect("a timeout");
+            rustix::net::bind(&socket, &SocketAddrV4::new(CLIENT, 20_000)).expect("bind");
+            rustix::net::connect(&socket, &SocketAddrV4::new(ADDRESS, 80)).expect("connect");
+            let mut stream = TcpStream::from(socket);
+            let mut server = [0; 2];
+            stream.read_exact(&mut server).expect("a response");
+            (server, stream)
+        })
+    };
+    let move_to = |endpoint: &str, node| {
+        lan.set_endpoints("web", "TCP", &[endpoint]);
+        assert_eq!(wait_for_announcer(&lan, endpoint), node);
+    };
+    lan.api.apply(pooled(ADDRESS, "Local"));
+    move_to("a0", 0);
+    let (server, stream) = connect_from_fixed_port();
+    assert_eq!(&server, b"a0");
+    // The first node does not see the end of the connection.
+    move_to("a1", 1);
+    drop(stream);
+    move_to("b0", 0);
+    assert_eq!(&connect_from_fixed_port().0, b"b0");
 }
 
 #[test]

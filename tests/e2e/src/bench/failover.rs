@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 use corten_testkit::Lan;
 
 use super::figures::{Figure, Figures};
+use super::machine;
 use crate::cluster::{TIMEOUT, kubectl};
 use crate::failover::{self, Load, SERVERS};
 
@@ -24,7 +25,10 @@ const DRAIN: Figure = Figure::at_most(5, "drain: failed requests", "", 0.0);
 const ROLLOUT: Figure = Figure::at_most(6, "rollout: failed requests", "", 0.0);
 const EVICTIONS: Figure = Figure::at_most(7, "busy CPUs and 1 % packet loss: evictions", "", 0.0);
 const SUSPICIONS: Figure = Figure::at_most(8, "busy CPUs and 1 % packet loss: nodes taken for dead", "", 0.0);
+/// The goal is 0.2 % of a core for failure detection alone.
+const IDLE_CPU: Figure = Figure::at_most(9, "idle worker, failure detection included: CPU in 60 s", "ms", 120.0);
 
+const IDLE_TIME: Duration = Duration::from_secs(60);
 const STALL: Duration = Duration::from_secs(1);
 /// The single replica's image is copied to a second node in the background.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -32,7 +36,7 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns a Markdown table, with one run for each machine.
 pub fn failover(stress: Duration) -> Result<String> {
-    let lan = Lan::new(SERVERS).context("the benchmark cannot run here")?;
+    let lan = Lan::new(SERVERS + 1).context("the benchmark cannot run here")?;
     let mut figures = Figures::default();
     Load::during(&lan.outside, failover::start(&lan, STALL)?, |loads| {
         for host in 0..SERVERS {
@@ -42,7 +46,19 @@ pub fn failover(stress: Duration) -> Result<String> {
         }
         overload(&lan, stress, &mut figures)
     })?;
+    figures.add(IDLE_CPU, idle_worker(&lan)?.as_secs_f64() * 1000.0);
     Ok(figures.table())
+}
+
+/// Joins a worker, which then monitors as many peers as any node of a larger cluster, and returns its CPU time.
+fn idle_worker(lan: &Lan) -> Result<Duration> {
+    let worker = &lan.hosts[SERVERS];
+    lan.join(worker)?;
+    sleep(2 * SETTLE_TIME);
+    let pid = u32::try_from(worker.pid()?)?;
+    let before = machine::cpu(pid)?;
+    sleep(IDLE_TIME);
+    Ok(machine::cpu(pid)?.saturating_sub(before))
 }
 
 fn power_cycle(lan: &Lan, host: usize, loads: &[Arc<Load>; 3], figures: &mut Figures) -> Result<()> {

@@ -108,7 +108,7 @@ fn end(lan: &Lan, fault: Fault, victim: usize) -> Result<()> {
 }
 
 /// Fills the victim's disk, and writes through another server until the victim's log needs more space.
-fn exhaust_disk(lan: &Lan, victim: usize, random: &Random) -> Result<()> {
+pub(super) fn exhaust_disk(lan: &Lan, victim: usize, random: &Random) -> Result<()> {
     const PATH: &str = "/api/v1/namespaces/default/configmaps";
     block_on(&lan.outside, async || {
         let api = Api::new(&lan.hosts[(victim + 1) % SERVERS], TIMEOUT).await?;

@@ -3,7 +3,10 @@
 //! Clients record every request to a few ConfigMaps (`load`) and every watch event (`watch`), while one server at a
 //! time suffers a fault (`faults`). Afterwards `events` checks the watches and `linearizability` the requests. A seed
 //! determines the faults and the requests, as far as a real machine allows.
+//!
+//! `application` is a second run, which judges what the clients of an application see.
 
+mod application;
 mod events;
 mod faults;
 mod history;
@@ -25,6 +28,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::TIMEOUT;
 use crate::servers::{Api, block_on, leader};
+pub use application::run_application_chaos;
 use history::{History, Outcome, Record, Request};
 use load::Client;
 

@@ -66,6 +66,10 @@ impl ports::Network for Network {
         self.network.expose(&self.name(pod_uid), &ports).map_err(port_error)
     }
 
+    async fn is_listening(&self, pod_uid: &str, ports: &[u16]) -> Option<bool> {
+        self.network.is_listening(&self.name(pod_uid), ports).await
+    }
+
     async fn detach(&self, pod_uid: &str) -> Result<(), PortError> {
         self.network.detach(&self.name(pod_uid)).await.map_err(port_error)
     }

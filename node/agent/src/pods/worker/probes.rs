@@ -1,10 +1,14 @@
 //! Keeps the probes of running containers going, and acts on their results.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::api::core::v1::{Container, Pod};
+
 use super::Worker;
+use crate::Config;
 use crate::api_pod::{containers, grace_of};
-use crate::probes::{ProbeKind, ProbeUpdate, RunningContainer};
+use crate::probes::{ProbeKind, ProbeUpdate, RunningContainer, listening};
 
 impl Worker {
     pub(super) fn sync_probes(&mut self) {
@@ -26,6 +30,19 @@ impl Worker {
             })
             .collect();
         self.probes.sync(&self.pod, &running);
+        for container in running.iter().filter(|container| !self.observed.slots[&container.name].ready) {
+            self.probes.ready_after(container, || {
+                let ports = awaited_ports(&self.shared.config, &self.pod);
+                let (network, uid) = (Arc::clone(&self.shared.config.network), self.uid.clone());
+                async move { listening::wait_for_listener(&*network, &uid, &ports).await }
+            });
+        }
+    }
+
+    /// Whether a container is ready as soon as it runs.
+    pub(super) fn starts_ready(&self, container: &Container) -> bool {
+        let is_regular = self.pod.spec.iter().flat_map(|spec| &spec.containers).any(|it| it.name == container.name);
+        container.readiness_probe.is_none() && (!is_regular || awaited_ports(&self.shared.config, &self.pod).is_empty())
     }
 
     pub(super) fn on_probe_result(&mut self, verdict: ProbeUpdate) {
@@ -63,4 +80,8 @@ impl Worker {
             self.stop_container(&container, self.now() + grace, &why);
         }
     }
+}
+
+fn awaited_ports(config: &Config, pod: &Pod) -> Vec<u16> {
+    listening::awaited_ports(pod, &config.services.selecting(&pod.metadata))
 }

@@ -292,6 +292,7 @@ impl Worker {
     /// Records a new attempt and removes the one before the previous.
     async fn record_start(&mut self, container: &Container, state: ContainerState) {
         let attempt = state.attempt;
+        let starts_ready = self.starts_ready(container);
         let slot = self.observed.slots.entry(container.name.clone()).or_default();
         let oldest = slot.previous.take();
         slot.previous = slot.newest.replace(state);
@@ -305,7 +306,7 @@ impl Worker {
         // The next attempt checks the image again.
         slot.image = ImageState::Unknown;
         slot.started = container.startup_probe.is_none();
-        slot.ready = container.readiness_probe.is_none();
+        slot.ready = starts_ready;
         if let Some(oldest) = oldest {
             let _ = self.shared.config.runtime.remove_container(&self.uid, &oldest.id).await;
         }

@@ -131,6 +131,10 @@ impl Detector {
         self.probed.iter().filter_map(node).collect()
     }
 
+    pub(super) fn peer_count(&self) -> usize {
+        self.peers.len()
+    }
+
     pub(super) fn reachable(&self) -> impl Iterator<Item = Ipv4Addr> {
         self.peers.keys().copied().filter(|gateway| !self.is_unreachable(*gateway))
     }

@@ -47,7 +47,7 @@ impl UnreachableNode {
 /// Probes the peers of the latest mesh. Without one, it has no socket or timer. Returns only if it cannot open its socket.
 pub(super) async fn run(state: &State, mut meshes: watch::Receiver<Option<Mesh>>) -> io::Result<Infallible> {
     loop {
-        publish(state, Vec::new());
+        publish(state, Vec::new(), 0);
         let _ = meshes.wait_for(Option::is_some).await; // the caller has the sender
         meshes.mark_changed();
         monitor(state, &ProbeSocket::open()?, &mut meshes).await;
@@ -79,12 +79,17 @@ async fn monitor(state: &State, socket: &ProbeSocket, meshes: &mut watch::Receiv
         if !round.alert.is_empty() {
             socket.alert(detector.reachable(), &round.alert);
         }
-        publish(state, detector.unreachable());
+        publish(state, detector.unreachable(), detector.peer_count());
         sleep(detector.interval()).await;
     }
 }
 
-fn publish(state: &State, nodes: Vec<UnreachableNode>) {
+fn publish(state: &State, nodes: Vec<UnreachableNode>, peers: usize) {
+    let is_in_minority = 2 * nodes.len() > peers + 1;
+    if state.services.read().is_in_minority() != is_in_minority {
+        state.services.write().set_in_minority(is_in_minority);
+        state.services_changed();
+    }
     state.unreachable.send_if_modified(|known| {
         if *known == nodes {
             return false;

@@ -8,10 +8,13 @@ use tokio::sync::watch;
 
 use crate::service_cache::{Endpoint, ServiceCache};
 
+/// The priority of a node that most others do not respond to. It keeps an address only until another node takes it.
+pub(super) const CUT_OFF: u32 = 0;
+
 /// This node's place among the candidates for an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::services) struct Candidacy {
-    /// Depends only on the node's name and the address, so nodes agree on it even if their caches differ.
+    /// Depends only on the node's name and the address, so nodes agree on it even if their caches differ. Or [`CUT_OFF`].
     pub(super) priority: u32,
     /// The number of candidates with a higher priority.
     pub(super) position: u32,
@@ -67,7 +70,8 @@ fn plan(cache: &ServiceCache, key: &Key, node: &str) -> Option<(Ipv4Addr, Candid
     candidates.iter().find(|name| **name == node)?;
     let own = priority(node, address);
     let position = candidates.iter().filter(|name| priority(name, address) > own).count() as u32;
-    Some((address, Candidacy { priority: own, position, is_alone: candidates.len() == 1 }))
+    let priority = if cache.is_in_minority() { CUT_OFF } else { own.max(CUT_OFF + 1) };
+    Some((address, Candidacy { priority, position, is_alone: candidates.len() == 1 }))
 }
 
 /// A rendezvous hash, which spreads the addresses over the nodes: FNV-1a, with a final mix.

@@ -1,13 +1,13 @@
 //! Elects the node that answers for one address. Pure.
 //!
 //! The election uses only the link, so it works without the API server. It does not preempt: moving an address resets
-//! its connections, so the announcer keeps it for as long as it is a candidate.
+//! its connections, so the announcer keeps it for as long as it is a candidate, and is not cut off from the others.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::candidates::Candidacy;
+use super::candidates::{CUT_OFF, Candidacy};
 use crate::routing::Mac;
 
 /// Interval of the announcements that show standbys that the announcer is alive.
@@ -132,14 +132,12 @@ impl Election {
             (Role::Announcer(_), Event::Node(Signal::Announce, other)) if other < own => self.announce_soon(now),
             // After a release, clients may still have the sender's MAC address.
             (Role::Announcer(_), Event::Node(Signal::Probe | Signal::Release, _)) => self.announce_soon(now),
+            (Role::Standby(_), Event::Node(Signal::Announce, (CUT_OFF, _))) if own.0 != CUT_OFF => self.take_over(now),
             (_, Event::Node(Signal::Announce, (_, mac))) => {
                 (self.peer, self.foreign) = (Some((mac, now)), None);
                 self.stand_by(now);
             }
-            (Role::Standby(_), Event::Node(Signal::Release, _)) => {
-                self.role = Role::Standby(PROBES);
-                self.deadline = Some(now + stagger(self.candidacy));
-            }
+            (Role::Standby(_), Event::Node(Signal::Release, _)) => self.take_over(now),
             // The standbys hear no other announcer either, and would take over.
             (Role::Standby(_), Event::Node(Signal::Probe, _)) if self.is_resuming => {
                 (self.role, self.deadline) = (Role::Standby(PROBES), Some(now));
@@ -155,6 +153,12 @@ impl Election {
                 self.stand_by(now);
             }
         }
+    }
+
+    /// Announces the address without probing, unless a better candidate does so first.
+    fn take_over(&mut self, now: Instant) {
+        self.role = Role::Standby(PROBES);
+        self.deadline = Some(now + stagger(self.candidacy));
     }
 
     fn stand_by(&mut self, now: Instant) {
@@ -259,6 +263,21 @@ mod tests {
         link.nodes.remove(0);
         assert_eq!(link.run(310), [0]);
         assert_eq!(link.run(10_000), [0]);
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_keeps_the_address_only_while_all_are() {
+        let mut link = Link::new(3);
+        link.run(2000);
+        let candidacies: Vec<Candidacy> = link.nodes.iter().map(Election::candidacy).collect();
+        for node in &mut link.nodes {
+            node.set_candidacy(Candidacy { priority: CUT_OFF, ..node.candidacy }, link.now);
+        }
+        assert_eq!(link.run(10_000), [0]);
+        link.nodes[2].set_candidacy(candidacies[2], link.now);
+        assert_eq!(link.run(1700), [2]);
+        link.nodes[0].set_candidacy(candidacies[0], link.now);
+        assert_eq!(link.run(10_000), [2]);
     }
 
     #[test]

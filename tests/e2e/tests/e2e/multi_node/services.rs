@@ -84,6 +84,64 @@ fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes() {
     });
 }
 
+#[test]
+fn pods_keep_their_address_at_a_load_balancer_with_the_local_policy() {
+    check(2, |lan| {
+        start(lan, &[])?;
+        let server = lan.server();
+        let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{"nodePort": 30080}]});
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "web", "namespace": "demo"},
+            "spec": {
+                "podSelector": {"matchLabels": {"app": "web"}},
+                "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "client"}}}]}],
+            },
+        });
+        apply(server, &[service("web", "web", spec), policy])?;
+        let pods = [pod("web", "node-1", "web"), pod("near", "node-1", "client"), pod("far", "node-2", "client")];
+        let [_, near, far] = run_pods(server, pods)?;
+        for (pod, address, own_node) in [("near", near, "172.30.0.1:30080"), ("far", far, "172.30.0.2:30080")] {
+            for destination in ["172.30.0.1", own_node] {
+                eventually(&format!("{pod} keeps its address at {destination}"), TIMEOUT, || {
+                    let seen = exec(server, pod, &["get", &format!("http://{destination}/client")])?;
+                    ensure!(client_address(&seen) == address, "{seen}");
+                    Ok(())
+                })?;
+            }
+        }
+
+        // A program that takes the port on the first node also gets the connections of the second node's pods.
+        let listener = server.enter(|| Ok(std::net::TcpListener::bind("172.30.0.1:80")?))?;
+        listener.set_nonblocking(true)?;
+        eventually("the host's program gets a connection", TIMEOUT, || {
+            let _ = exec(server, "far", &["tcp", "172.30.0.1:80", "a"]);
+            Ok(listener.accept().map(drop)?)
+        })
+    });
+}
+
+#[test]
+fn a_pod_without_probes_is_ready_once_it_listens() {
+    check(1, |lan| {
+        start(lan, &[])?;
+        let server = lan.server();
+        apply(server, &[service("web", "web", json!({"ports": [{}]}))])?;
+        let without_probes = |name, args| {
+            let mut pod = pod(name, "node-1", "web");
+            pod["spec"]["containers"][0]["readinessProbe"].take();
+            pod["spec"]["containers"][0]["args"] = args;
+            pod
+        };
+        run_pods(server, [without_probes("listens", json!(["serve"])), without_probes("silent", json!(["sleep"]))])?;
+        let status = &get(server, &["pod", "silent"])?["status"];
+        let conditions = status["conditions"].as_array().context("no conditions")?;
+        let ready = conditions.iter().find(|condition| condition["type"] == "Ready").context("no condition")?;
+        let started = &status["containerStatuses"][0]["state"]["running"]["startedAt"];
+        ensure!(ready["lastTransitionTime"].as_str() > started.as_str(), "{status}");
+        Ok(())
+    });
+}
+
 fn external_ips_of_nodes_get_only_free_ports(lan: &Lan) -> Result<()> {
     let server = lan.server();
     let mut rival = service("rival", "client", json!({"ports": [{}]}));
