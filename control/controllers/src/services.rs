@@ -6,6 +6,7 @@ use std::sync::Arc;
 use corten_api::IntOrString;
 use corten_api::api::core::v1::{ObjectReference, Pod, Service, ServicePort, ServiceSpec};
 use corten_api::meta::ObjectMeta;
+use corten_api::well_known::NOT_READY_FALLBACK_ANNOTATION;
 use corten_base::Timestamp;
 use corten_client::{Informer, Key, Queue, Selecting};
 use kube::ResourceExt;
@@ -78,6 +79,10 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<
         if let Some(backend) = backend(spec, service, pod) {
             groups.entry(ports(spec, pod)).or_default().push(backend);
         }
+    }
+    let has_fallback = service.annotations().get(NOT_READY_FALLBACK_ANNOTATION).is_some_and(|value| value == "true");
+    if has_fallback && !groups.values().flatten().any(|backend| backend.serving) {
+        groups.values_mut().flatten().for_each(|backend| backend.ready |= !backend.terminating);
     }
     groups.values_mut().for_each(|group| group.sort_by(|left, right| left.ip.cmp(&right.ip)));
     Some(groups)

@@ -10,6 +10,8 @@ pub const ALL_PORTS_ANNOTATION: &str = "corten.dev/all-ports";
 pub const REPLACE_AFTER_ANNOTATION: &str = "corten.dev/replace-after";
 /// Taint of a node that the cluster autoscaler is about to remove.
 pub const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
+/// Annotation of a Service. If `true`, its pods count as ready while none of them is.
+pub const NOT_READY_FALLBACK_ANNOTATION: &str = "corten.dev/not-ready-fallback";
 /// Annotation of a pod: names, separated by commas, that its `/etc/hosts` maps to its own address.
 pub const OWN_NAMES_ANNOTATION: &str = "corten.dev/own-names";
 /// Name of the built-in proxy's IngressClass and GatewayClass.

@@ -1,5 +1,6 @@
 //! Translates a project into Kubernetes objects. Pure, except that it reads user names from local images.
 
+pub(crate) mod availability;
 mod container;
 mod health;
 mod ingress;

@@ -44,6 +44,26 @@ fn the_kind_and_strategy_follow_from_the_service() {
 }
 
 #[test]
+fn only_stateless_services_are_replaced_quickly() {
+    let cases = [
+        ("ports: ['80:80'], tmpfs: /tmp", Some("10s")),
+        ("annotations: {corten.dev/replace-after: 1m}", Some("1m")),
+        ("restart: 'no'", None),
+        ("volumes: [/data], deploy: {update_config: {order: start-first}}", None),
+        ("volumes: [{type: volume, target: /data, read_only: true}]", None),
+        ("volumes: ['/srv:/data:ro']", None),
+        ("ports: ['127.0.0.1:80:80']", None),
+        ("deploy: {update_config: {order: stop-first}}", None),
+        ("network_mode: host", None),
+    ];
+    for (keys, expected) in cases {
+        let object = &convert(&format!("services: {{a: {{image: i, {keys}}}}}")).unwrap().workloads[0].object;
+        let annotations = &object["spec"]["template"]["metadata"]["annotations"];
+        assert_eq!(annotations["corten.dev/replace-after"].as_str(), expected, "{keys}");
+    }
+}
+
+#[test]
 fn the_revision_changes_only_with_the_pod() {
     let revision = |keys: &str, content: &str| {
         let file =

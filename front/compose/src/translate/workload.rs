@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use corten_api::well_known::NOT_READY_FALLBACK_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::health::Health;
 use super::mounts::Fill;
 use super::placement::{self, Placement, VolumeGroup};
-use super::{Service, Translator, names};
-use crate::cluster::Kind;
+use super::{Service, Translator, availability, names};
+use crate::cluster::{Kind, pods};
 use crate::json::clean;
 
 /// How long a pod keeps serving after it is told to stop, while the nodes remove it from their rules and from DNS.
@@ -31,6 +32,8 @@ pub(crate) struct Workload {
     pub(crate) replicas: u64,
     /// Why the old pods must stop before the new ones start.
     pub(crate) stops_first: Option<&'static str>,
+    /// It keeps no data, and may run twice.
+    pub(crate) is_stateless: bool,
     /// The file says that the service ends, so `up --wait` waits for that however long it takes.
     pub(crate) must_complete: bool,
     /// The file asks for restarts, so one exit is not a failure.
@@ -109,8 +112,16 @@ impl Translator<'_> {
         }
         let mut network = self.name_services(service, &ports, &mut metadata)?;
         network.extend(ports.services.iter().cloned().chain(self.service_policies(service, &ports)).chain(ingress));
-        let template = clean(json!({"metadata": metadata, "spec": spec}));
+        for object in network.iter_mut().filter(|object| self.target.has_extensions && object["kind"] == "Service") {
+            // As under Compose, a name can be used before its container is healthy.
+            object["metadata"]["annotations"][NOT_READY_FALLBACK_ANNOTATION] = json!("true");
+        }
+        let mut template = clean(json!({"metadata": metadata, "spec": spec}));
         let revision = names::hash(template.to_string().as_bytes());
+        let is_stateless = !is_job && stops_first.is_none() && !mounts.has_data && pods::claims(&template).count() == 0;
+        if !is_job {
+            availability::add(service, is_stateless, &mut template);
+        }
 
         let (kind, spec) = if is_job {
             let retries =
@@ -146,6 +157,7 @@ impl Translator<'_> {
             revision,
             replicas,
             stops_first,
+            is_stateless,
             must_complete,
             restarts: matches!(restart, Restart::Always | Restart::OnFailure(_)),
             health_timeout: health.as_ref().map(Health::deadline),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use corten_base::Timestamp;
 use serde_json::Value;
 
 use crate::cluster::pods;
@@ -16,6 +17,10 @@ const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an update without a health check may take to open its first port. Then it has failed.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time past its grace period after which a pod counts as left behind on a node that is down.
+const OVERDUE_AFTER: Duration = Duration::from_secs(5);
+/// How long past its grace period a pod may hold up an update that stops it first.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Restarts that a service with a restart policy gets before it counts as failed.
 const MAX_RESTARTS: u64 = 3;
 
@@ -46,11 +51,14 @@ pub(super) struct View<'a> {
     pub(super) slices: Vec<&'a Value>,
     /// An earlier version was serving.
     pub(super) is_update: bool,
+    pub(super) now: Timestamp,
 }
 
 pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
     let is_current = |pod: &Value| annotation(pod, names::REVISION) == workload.revision && !is_terminating(pod);
     let current: Vec<(&Value, Duration)> = view.pods.iter().copied().filter(|(pod, _)| is_current(pod)).collect();
+    let present: Vec<(&Value, Duration)> =
+        view.pods.iter().copied().filter(|(pod, _)| !is_overdue(pod, view.now)).collect();
     let status = &view.object["status"];
     let is_done = if workload.is_job() {
         condition(view.object, "Complete").is_some()
@@ -59,7 +67,7 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
         ["replicas", "updatedReplicas", "availableReplicas"]
             .iter()
             .all(|field| number(&status[field]) == workload.replicas)
-            && !view.pods.iter().any(|(pod, _)| is_old(pod))
+            && !present.iter().any(|(pod, _)| is_old(pod))
             && current
                 .iter()
                 .filter(|(pod, _)| pods::is_ready(pod) && is_published(workload, pod, &view.slices))
@@ -70,10 +78,10 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
     let is_silent =
         |(pod, age): &(&Value, Duration)| is_current(pod) && pods::is_running(pod) && *age > FIRST_LISTEN_TIMEOUT;
     let may_be_silent = !view.is_update && !workload.must_complete && workload.health_timeout.is_none();
-    if may_be_silent && view.pods.len() as u64 == workload.replicas && view.pods.iter().all(is_silent) {
+    if may_be_silent && present.len() as u64 == workload.replicas && present.iter().all(is_silent) {
         return Progress::Done;
     }
-    if is_done || (workload.replicas == 0 && view.pods.is_empty()) {
+    if is_done || (workload.replicas == 0 && present.is_empty()) {
         return Progress::Done;
     }
     // An evicted pod stays, but has a replacement.
@@ -88,12 +96,36 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
     {
         return Progress::Failed(Failure { reason: text(&failed["message"]).to_owned(), pod: None });
     }
+    if current.is_empty()
+        && view.object["spec"]["strategy"]["type"] == "Recreate"
+        && let Some(reason) = view.pods.iter().find_map(|(pod, age)| stop_failure(pod, *age))
+    {
+        return Progress::Failed(Failure { reason, pod: None });
+    }
     let pending = current.iter().find(|(pod, _)| !pods::is_ready(pod));
     let reason = pending.map_or_else(|| "the pods are being replaced".to_owned(), |(pod, _)| waiting_reason(pod));
     let has_started = |pod: &Value| {
         (pods::is_running(pod) && is_published(workload, pod, &view.slices)) || pods::termination(pod).is_some()
     };
     if current.iter().any(|(pod, _)| has_started(pod)) { Progress::Started(reason) } else { Progress::Starting(reason) }
+}
+
+/// Returns whether a pod should have stopped by now. Its deletion time is the end of its grace period.
+fn is_overdue(pod: &Value, now: Timestamp) -> bool {
+    text(&pod["metadata"]["deletionTimestamp"]).parse().is_ok_and(|end: Timestamp| end + OVERDUE_AFTER < now)
+}
+
+/// Reports a pod that does not stop. A wrong clock must not fail an update, so this uses only the observed time.
+fn stop_failure(pod: &Value, age: Duration) -> Option<String> {
+    let grace = Duration::from_secs(number(&pod["metadata"]["deletionGracePeriodSeconds"]));
+    let node = text(&pod["spec"]["nodeName"]);
+    (is_terminating(pod) && age.saturating_sub(grace) > STOP_TIMEOUT).then(|| {
+        format!(
+            "must stop first, but {node} has not stopped the pod {}; start that node or, if it is off for good, run \
+             `kubectl delete node {node}`",
+            name(pod)
+        )
+    })
 }
 
 /// Returns whether all Services of a workload send traffic to a pod.
@@ -180,14 +212,34 @@ mod tests {
             "endpoints": [{"targetRef": {"name": "a-1"}, "conditions": {"ready": true}}],
         });
         let object = json!({"status": {"replicas": 1, "updatedReplicas": 1, "availableReplicas": u8::from(status["ready"] == true)}});
-        let view =
-            View { object: &object, pods: vec![(&pod, Duration::from_secs(seconds))], slices: vec![&slice], is_update };
+        let view = View {
+            object: &object,
+            pods: vec![(&pod, Duration::from_secs(seconds))],
+            slices: vec![&slice],
+            is_update,
+            now: Timestamp::UNIX_EPOCH,
+        };
         match progress(workload, &view) {
             Progress::Starting(_) => "starting".to_owned(),
             Progress::Started(_) => "started".to_owned(),
             Progress::Done => "done".to_owned(),
             Progress::Failed(failure) => failure.reason,
         }
+    }
+
+    #[test]
+    fn a_pod_that_does_not_stop_fails_an_update_that_needs_it_gone() {
+        let manifests = crate::translate::tests::convert("services: {a: {image: i, volumes: [/data]}}").expect("valid");
+        let workload = &manifests.workloads[0];
+        let metadata =
+            json!({"name": "a-1", "deletionTimestamp": "1970-01-01T00:00:10Z", "deletionGracePeriodSeconds": 10});
+        let pod = json!({"metadata": metadata, "spec": {"nodeName": "node-3"}});
+        let after = |seconds| {
+            let (pods, now) = (vec![(&pod, Duration::from_secs(seconds))], Timestamp::MAX);
+            progress(workload, &View { object: &workload.object, pods, slices: Vec::new(), is_update: true, now })
+        };
+        assert!(matches!(after(70), Progress::Starting(_)));
+        assert!(matches!(after(71), Progress::Failed(failure) if failure.reason.contains("delete node node-3")));
     }
 
     #[test]

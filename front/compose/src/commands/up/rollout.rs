@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use corten_base::Clock;
 use kube::api::{ListParams, LogParams};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -13,7 +14,7 @@ use super::preflight::{PENDING, needs_recreation};
 use super::progress::{self, Failure, Progress, View};
 use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{annotation, clean, condition, is_terminating, label, name, number, text};
-use crate::translate::{Condition, Manifests, Target, Workload, names};
+use crate::translate::{Condition, Manifests, Target, Workload, availability, names};
 
 /// How long a new pod must be ready before an old one stops, so that one that crashes at once replaces nothing.
 const MIN_READY_SECONDS: u64 = 2;
@@ -136,7 +137,7 @@ impl<'a> Rollout<'a> {
         if let Some(old) = live.take_if(|live| must_replace(workload, live)) {
             cluster.delete(&old).await?;
         }
-        if live.as_ref().is_none_or(|live| live["spec"]["replicas"] == 0) {
+        if !workload.is_stateless && live.as_ref().is_none_or(|live| live["spec"]["replicas"] == 0) {
             // The pods of a deleted or stopped workload may still use the volumes.
             cluster.wait_until_gone(Kind::Pod, |pod| pods::belongs_to(pod, &workload.id)).await?;
         }
@@ -150,12 +151,7 @@ impl<'a> Rollout<'a> {
             previous.extend(live.iter().cloned().chain(network));
         }
         for object in &workload.network {
-            let mut object = object.clone();
-            if Kind::of(&object) == Kind::Service {
-                // As under Compose, a name can be used before its container is healthy, unless an old pod is serving.
-                object["spec"]["publishNotReadyAddresses"] = json!(!is_serving || workload.stops_first.is_some());
-            }
-            self.replace(&object).await?;
+            self.replace(object).await?;
         }
         let mut object = updated_object(workload, live.as_ref(), is_serving);
         crate::commands::warn(&binds::prepare(&mut object, live.as_ref()));
@@ -190,8 +186,11 @@ impl<'a> Rollout<'a> {
     fn track_pods(&mut self) {
         let mut since = BTreeMap::new();
         for pod in self.watcher.objects(Kind::Pod) {
-            let state =
-                format!("{} {} {}", pods::status(pod)["restartCount"], pods::is_running(pod), pods::is_ready(pod));
+            let state = format!(
+                "{} {:?}",
+                pods::status(pod)["restartCount"],
+                [pods::is_running(pod), pods::is_ready(pod), is_terminating(pod)]
+            );
             let known = self.since.remove(name(pod)).filter(|(known, _)| *known == state);
             since.insert(name(pod).to_owned(), known.unwrap_or((state, Instant::now())));
         }
@@ -218,6 +217,7 @@ impl<'a> Rollout<'a> {
         };
         let pods = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id) && is_owned(pod));
         let view = View {
+            now: Clock::system().now(),
             is_update: !applied.previous.is_empty(),
             object,
             pods: pods.map(|pod| (pod, age(pod))).collect(),
@@ -299,15 +299,9 @@ impl<'a> Rollout<'a> {
                 let metadata =
                     clean(json!({"name": metadata["name"], "labels": metadata["labels"], "annotations": annotations}));
                 let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.name(), "metadata": metadata, "spec": old["spec"]});
-                match kind {
-                    // The failed version may have the volumes that the old one lacks.
-                    Kind::Deployment if applied.object["spec"]["strategy"]["type"] == "Recreate" => {
-                        object["spec"]["strategy"] = json!({"type": "Recreate"});
-                    }
-                    Kind::Service if applied.object["spec"]["strategy"]["type"] != "Recreate" => {
-                        object["spec"]["publishNotReadyAddresses"] = json!(false);
-                    }
-                    _ => {}
+                // The failed version may have the volumes that the old one lacks.
+                if kind == Kind::Deployment && applied.object["spec"]["strategy"]["type"] == "Recreate" {
+                    object["spec"]["strategy"] = json!({"type": "Recreate"});
                 }
                 self.replace(&object).await?;
             }
@@ -349,9 +343,14 @@ fn updated_object(workload: &Workload, live: Option<&Value>, is_serving: bool) -
     spec["template"]["metadata"]["annotations"][names::REVISION] = json!(workload.revision);
     let Some(live) = live.filter(|_| !workload.is_job()) else { return object };
     let is_changed = revision(live) != workload.revision;
-    if is_changed && !is_serving {
-        // A rolling update would keep the broken pods until the new ones are ready.
-        spec["strategy"] = json!({"type": "Recreate"});
+    if !is_changed {
+        availability::keep(&live["spec"]["template"], &mut spec["template"]);
+    } else if !is_serving {
+        // The broken pods need not stay until the new ones are ready. Recreate also waits for those of a dead node.
+        spec["strategy"] = match workload.is_stateless {
+            true => json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": "100%"}}),
+            false => json!({"type": "Recreate"}),
+        };
     }
     let is_rolling = is_serving && workload.stops_first.is_none();
     if spec["minReadySeconds"].is_null() && is_rolling {
@@ -369,4 +368,30 @@ fn updated_object(workload: &Workload, live: Option<&Value>, is_serving: bool) -
         };
     }
     clean(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::translate::tests::convert;
+
+    #[test]
+    fn a_service_of_an_earlier_release_gets_new_settings_only_with_a_change() {
+        let manifests = convert("services: {a: {image: i, ports: ['80:80']}}").expect("valid");
+        let workload = &manifests.workloads[0];
+        let current = updated_object(workload, None, false);
+        let mut earlier = current.clone();
+        availability::keep(&Value::Null, &mut earlier["spec"]["template"]);
+        let mut earlier = clean(earlier);
+        assert_ne!(earlier, current);
+        // The revision does not cover the settings.
+        let mut unlabelled = earlier["spec"]["template"].clone();
+        unlabelled["metadata"]["annotations"][names::REVISION].take();
+        assert_eq!(names::hash(clean(unlabelled).to_string().as_bytes()), workload.revision);
+        for live in [&earlier, &current] {
+            assert_eq!(updated_object(workload, Some(live), true), *live);
+        }
+        earlier["spec"]["template"]["metadata"]["annotations"][names::REVISION] = json!("other");
+        assert_eq!(updated_object(workload, Some(&earlier), true)["spec"]["template"], current["spec"]["template"]);
+    }
 }

@@ -205,6 +205,15 @@ spec:
                 compose.corten.dev/service: db
                 compose.corten.dev/exclusive: "true"
             topologyKey: kubernetes.io/hostname
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            compose.corten.dev/service: db
+        matchLabelKeys:
+        - pod-template-hash
+        topologyKey: kubernetes.io/hostname
+        maxSkew: 1
+        whenUnsatisfiable: ScheduleAnyway
 ---
 apiVersion: v1
 kind: Service

@@ -1,6 +1,7 @@
 //! Clusters with several servers.
 
 mod bad_input;
+mod compose;
 mod custom_resources;
 mod epochs;
 mod failover;
@@ -79,6 +80,11 @@ fn write_without_quorum(server: &Sandbox) -> Result<String> {
 
 fn read(server: &Sandbox, name: &str) -> Result<()> {
     get(server, &["configmap", name]).map(drop)
+}
+
+/// Sends an HTTP request from a machine. Any status but success is an error.
+fn curl(from: &Sandbox, url: &str) -> Result<String> {
+    from.inside(["curl", "-fsS", "--noproxy", "*", "--max-time", "3", url]).run()
 }
 
 fn member_names(server: &Sandbox) -> Result<Vec<String>> {
