@@ -41,6 +41,21 @@ enum Role {
     Worker(Arc<Worker>),
 }
 
+impl Role {
+    fn server_listener(&self) -> known_servers::Listener {
+        match self {
+            Self::Server(plane) => {
+                let fallback = Arc::clone(plane.fallback());
+                Box::new(move |servers| fallback.set_servers(servers.to_vec()))
+            }
+            Self::Worker(worker) => {
+                let worker = Arc::clone(worker);
+                Box::new(move |servers| worker.set_servers(servers.to_vec()))
+            }
+        }
+    }
+}
+
 impl Cluster {
     /// Starts the components. A server's API is serving on return; the node may become Ready later.
     pub(crate) async fn start(config: Arc<Configuration>, listeners: Listeners) -> anyhow::Result<Self> {
@@ -65,7 +80,7 @@ impl Cluster {
             Role::Server(plane) => (Some(plane.role()), None),
             Role::Worker(worker) => (None, Some(Arc::clone(worker))),
         };
-        let follow = known_servers::follow(worker.clone(), &informers.get(), &settings.paths.data_dir);
+        let follow = known_servers::follow(role.server_listener(), &informers.get(), &settings.paths.data_dir);
         tasks.spawn("servers", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
         let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
         let node = node.start(connection, listener, &tasks).await?;
@@ -182,7 +197,7 @@ fn start_server(settings: &Settings, control_plane: ControlPlane) -> (Role, Node
     tracing::info!("the API is served at {}", settings.node.url());
     let connection = NodeConnection {
         url: settings.node.url(),
-        client: control_plane.client(Identity::node(&settings.node.name)),
+        client: control_plane.node_client(&settings.node.name),
         informers: control_plane.informers().clone(),
         pki: control_plane.pki().node(),
         recreate_node: true,

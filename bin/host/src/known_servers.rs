@@ -1,13 +1,12 @@
 //! The saved addresses of the cluster's servers. With them, a worker starts while its own server is down, and a server
-//! finds the others when its store is unreadable.
+//! finds the others when it cannot use its store.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_client::Informer;
 use corten_config::files;
-use corten_join::{ServerUrl, Worker};
+use corten_join::ServerUrl;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -27,15 +26,16 @@ pub(crate) fn load(data_dir: &Path) -> Vec<ServerUrl> {
     saved.filter(|saved| saved.version <= VERSION).map(|saved| saved.servers).unwrap_or_default()
 }
 
-/// Gives a worker the saved servers, and returns a task that follows the endpoints of the `kubernetes` Service.
+/// Receives the list of servers.
+pub(crate) type Listener = Box<dyn Fn(&[ServerUrl]) + Send + Sync>;
+
+/// Passes on the saved servers, and returns a task that follows the endpoints of the `kubernetes` Service.
 pub(crate) fn follow(
-    worker: Option<Arc<Worker>>,
+    set_servers: Listener,
     slices: &Informer<EndpointSlice>,
     data_dir: &Path,
 ) -> impl Future<Output = ()> + use<> {
     let path: PathBuf = data_dir.join(FILE);
-    let set_servers =
-        move |servers: &[ServerUrl]| worker.iter().for_each(|worker| worker.set_servers(servers.to_vec()));
     let mut known = load(data_dir);
     set_servers(&known);
     let (sender, mut alive) = watch::channel(Vec::new());

@@ -17,7 +17,7 @@ use corten_config::paths::Paths;
 use corten_config::{Options, identity};
 use corten_controllers::{CertificateOrder, Signer, SilentNodes};
 use corten_etcd::LocalMember;
-use corten_join::ClusterInfo;
+use corten_join::{ClusterInfo, Fallback};
 use corten_pki::{Pki, PkiOptions, SigningParams};
 use corten_store::{Role, Store};
 use futures::future::{BoxFuture, FutureExt};
@@ -30,7 +30,7 @@ use crate::dialer::Dialer;
 use crate::election::Election;
 use crate::fence::Fence;
 use crate::members::Members;
-use crate::{backup, dashboard, datastore, registry, scheduling};
+use crate::{backup, dashboard, datastore, fallback, registry, scheduling};
 
 /// Short, because a corrected clock can invalidate certificates at any moment.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -95,6 +95,7 @@ pub struct ControlPlane {
     pki: Arc<Pki>,
     server: Arc<Server>,
     informers: Informers,
+    fallback: Arc<Fallback>,
     fence: Box<Fence>,
     silent_nodes: watch::Sender<SilentNodes>,
 }
@@ -134,12 +135,13 @@ impl ControlPlane {
             backup::start(&server, &store, &config, tasks);
             dashboard::serve(&server, config.random.clone());
             registry::start(&server, &store, &config, pki.apiserver_hosts(), tasks)?;
-            let informers = Informers::new(client(&server, Identity::controller_manager()), tasks.cancelled());
+            let fallback = fallback::start(&server, &store, &pki, &config, tasks)?;
+            let informers = Informers::new(fallback::informer_client(&server, &fallback), tasks.cancelled());
             crate::config::start(&config.live, &server, &store, &informers, pki.service_account_key(), tasks);
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));
-            let control_plane = Self { store, pki, server, informers, fence, silent_nodes: watch::Sender::default() };
+            let control_plane = Self { store, pki, server, informers, fallback, fence, silent_nodes: watch::Sender::default() };
             control_plane.start_controllers(&config, tasks)?;
             control_plane.start_scheduler(&config, tasks)?;
             config.options().etcd_listen.map_or(Ok(()), |address| control_plane.serve_etcd(&config, address, tasks))?;
@@ -169,6 +171,18 @@ impl ControlPlane {
     #[must_use]
     pub fn client(&self, user: Identity) -> kube::Client {
         client(&self.server, user)
+    }
+
+    /// Returns the client of this machine's node. It uses the other servers while this one cannot use the store.
+    #[must_use]
+    pub fn node_client(&self, name: &str) -> kube::Client {
+        fallback::node_client(&self.server, &self.fallback, name)
+    }
+
+    /// Returns the choice between this server and the others.
+    #[must_use]
+    pub fn fallback(&self) -> &Arc<Fallback> {
+        &self.fallback
     }
 
     /// Subscribes to this server's role in the store.

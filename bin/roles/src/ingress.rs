@@ -37,9 +37,10 @@ pub(crate) fn start(
         (Arc::downgrade(&controller), config.node().name.clone(), plane.role(), tasks.cancelled());
     let serve = move |request: RouteRequest| {
         let (node, mut role) = (requesting_node(&request)?, role.clone());
-        let feed = weak.upgrade().ok_or_else(Status::no_such_path)?.feed(node.to_owned(), node == own_node);
+        let is_own = node == own_node;
+        let feed = weak.upgrade().ok_or_else(Status::no_such_path)?.feed(node.to_owned(), is_own);
         // A worker then asks a server whose copy of the store is current.
-        let disconnected = async move { drop(role.wait_for(|role| *role == Role::Disconnected).await) };
+        let disconnected = async move { drop(role.wait_for(|role| !is_own && *role == Role::Disconnected).await) };
         let feed = feed.take_until(stop.clone().run_until_cancelled_owned(disconnected));
         Ok(http::Response::<Body>::new(StreamBody::new(feed.map(http_body::Frame::data).map(Ok)).boxed_unsync()))
     };

@@ -11,6 +11,7 @@ mod datastore;
 mod dialer;
 mod disk_reserve;
 mod election;
+mod fallback;
 mod fence;
 mod history;
 pub mod image_users;

@@ -282,6 +282,11 @@ impl Pki {
         tls::client(self.authority.certificate(), Some(self.kubelet_client.live()), tls::HTTP1)
     }
 
+    /// Returns the TLS configuration for the administrator's connections to API servers. Follows [`Pki::renew`].
+    pub fn admin_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
+        tls::client(self.authority.certificate(), Some(self.admin.live()), tls::HTTP2)
+    }
+
     /// Returns a verifier that checks client certificates against the CA. It accepts a node's certificate before its
     /// start, so that a node can renew one that was issued while the clock was ahead.
     pub fn client_verifier(&self) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, PkiError> {

@@ -64,9 +64,17 @@ pub(crate) struct Connection {
     authorization: Option<HeaderValue>,
     clock: Clock,
     pool: Mutex<Pool>,
-    /// If it is set, servers of an older epoch get no requests.
-    pub(crate) epoch: OnceLock<KnownEpoch>,
+    /// If it is set, servers of other epochs get no requests.
+    pub(crate) epoch: OnceLock<EpochRule>,
     pub(crate) health: watch::Sender<Health>,
+}
+
+/// The epochs that a connection accepts.
+pub(crate) enum EpochRule {
+    /// A worker follows the cluster into a newer epoch.
+    AtLeast(KnownEpoch),
+    /// A server that a newer epoch has left behind must not act in it.
+    Exactly(u64),
 }
 
 #[derive(Default)]
@@ -128,7 +136,7 @@ impl Connection {
         self.pool.lock().await.open.clear();
     }
 
-    async fn send(
+    pub(crate) async fn send(
         &self,
         target: &str,
         mut request: Request<Body>,
@@ -223,7 +231,7 @@ impl Connection {
 
     /// A server's epoch is constant while it runs, so one check for each connection is enough.
     async fn check_epoch(&self, url: &ServerUrl, mut requests: SendRequest<Body>) -> Result<SendRequest<Body>, Error> {
-        let Some(known) = self.epoch.get() else { return Ok(requests) };
+        let Some(rule) = self.epoch.get() else { return Ok(requests) };
         let download = async {
             let request = Request::get(format!("{url}{CLUSTER_INFO}")).body(Body::empty())?;
             Ok::<_, tower::BoxError>(read_document(requests.send_request(request).await?).await)
@@ -234,11 +242,17 @@ impl Connection {
             Ok(ClusterInfo { epoch, .. }) => epoch,
             // Every request will fail, and report why.
             Err(StatusCode::UNAUTHORIZED) => return Ok(requests),
-            Err(StatusCode::FORBIDDEN) if known.get() == 0 => 0,
+            Err(StatusCode::FORBIDDEN) if matches!(rule, EpochRule::AtLeast(known) if known.get() == 0) => 0,
             Err(status) => return Err(unreachable(url, &format!("{CLUSTER_INFO} has HTTP status {status}"))),
         };
-        compatibility::check_epoch(known.get(), epoch, url)?;
-        known.observe(epoch);
+        match rule {
+            EpochRule::AtLeast(known) => {
+                compatibility::check_epoch(known.get(), epoch, url)?;
+                known.observe(epoch);
+            }
+            EpochRule::Exactly(own) if *own == epoch => {}
+            EpochRule::Exactly(own) => return Err(unreachable(url, &format!("it has epoch {epoch}, not {own}"))),
+        }
         Ok(requests)
     }
 

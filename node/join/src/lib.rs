@@ -1,4 +1,5 @@
-//! Joins a machine to a cluster, and maintains a worker's connection and certificates.
+//! Joins a machine to a cluster, and maintains a worker's connection and certificates. A server whose store fails
+//! uses the same connection.
 //!
 //! Architecture invariant: a token is sent only to a server whose CA matches the fingerprint in that token, and a worker's
 //! private keys never leave the machine.
@@ -8,6 +9,7 @@ mod compatibility;
 mod connection;
 mod csr;
 mod epoch;
+mod fallback;
 mod probe;
 mod token;
 mod url;
@@ -18,6 +20,7 @@ use serde::{Deserialize, Serialize};
 pub use bootstrap::Bootstrap;
 pub use connection::MAX_STREAMS;
 pub use epoch::KnownEpoch;
+pub use fallback::{Caller, Fallback};
 pub use probe::probe;
 pub use token::JoinToken;
 pub use url::ServerUrl;

@@ -17,7 +17,7 @@ use kube::api::PostParams;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, EpochRule};
 use crate::{ClusterInfo, Error, KnownEpoch, ServerUrl, compatibility, csr};
 
 /// Longest wait before the certificates are checked again, because the clock may be corrected.
@@ -56,7 +56,7 @@ impl Worker {
     /// Refuses servers of an older epoch than this, and remembers newer ones.
     #[must_use]
     pub fn with_epoch(self, epoch: KnownEpoch) -> Self {
-        self.connection.epoch.get_or_init(|| epoch);
+        self.connection.epoch.get_or_init(|| EpochRule::AtLeast(epoch));
         self
     }
 

@@ -68,7 +68,7 @@ impl Monitor {
         let _ = self.published.subscribe().wait_for(|is_published| *is_published).await;
     }
 
-    /// Checks whenever the network, the connection or the node object changes; the latter includes the periodic status
+    /// Checks whenever the network, the connection, the role or the node object changes; the latter includes the periodic status
     /// update.
     pub(crate) async fn run(self: Arc<Self>, client: kube::Client, mut addresses: AddressWatch) {
         let monitor = Arc::downgrade(&self);
@@ -81,7 +81,7 @@ impl Monitor {
             }
         });
         let (api, mut network, mut logged) = (Api::<Node>::all(client), self.network.problems(), Vec::new());
-        let mut options = self.config.problems();
+        let (mut options, mut role) = (self.config.problems(), self.store.clone());
         // Without the API server the network is never reconciled, and the reason must still be logged.
         let mut is_reconciled = false;
         loop {
@@ -108,6 +108,7 @@ impl Monitor {
                 Ok(()) = options.changed() => {}
                 () = addresses.changed() => {}
                 Some(()) = connection_changed => {}
+                Some(Ok(())) = OptionFuture::from(role.as_mut().map(watch::Receiver::changed)) => {}
             }
         }
     }

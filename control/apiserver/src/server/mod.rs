@@ -88,6 +88,8 @@ pub struct Server {
     extensions: RwLock<Vec<(&'static str, Arc<dyn Extension>)>>,
     /// Ends long-running requests and background tasks when the server stops.
     stopping: CancellationToken,
+    /// See [`Server::has_store`].
+    has_store: tokio::sync::watch::Sender<bool>,
 }
 
 /// Why a server cannot start.
@@ -188,7 +190,7 @@ impl Server {
             log_searches: crate::handlers::log_search::SearchLimiter::default(),
             address: SocketAddr::new(config.node_address, config.port),
         };
-        Ok(Self { handlers, extensions: RwLock::default(), stopping })
+        Ok(Self { handlers, extensions: RwLock::default(), stopping, has_store: tokio::sync::watch::Sender::new(true) })
     }
 
     /// Returns the API in process, as `user`: a `tower` service that `kube::Client` accepts.

@@ -5,8 +5,10 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use corten_api::status::Status;
-use corten_store::{Role, Store};
+use corten_store::{Role, Store, StoreError};
+use futures::FutureExt;
 use http::Method;
+use tokio::sync::watch;
 
 use super::Server;
 use crate::bootstrap::endpoints;
@@ -41,6 +43,12 @@ impl Server {
     #[must_use]
     pub fn servers(&self) -> Vec<IpAddr> {
         endpoints::registered(&self.store().snapshot())
+    }
+
+    /// Subscribes to whether this server can use the store. That is false from a failure until it has caught up.
+    #[must_use]
+    pub fn has_store(&self) -> watch::Receiver<bool> {
+        self.has_store.subscribe()
     }
 
     /// Removes this server, which must have stopped, from the endpoints of the `kubernetes` Service.
@@ -86,14 +94,32 @@ pub(super) async fn run(server: Weak<Server>, store: Store, address: IpAddr) {
     }
 }
 
+/// Renews the registration while this server both reaches the leader and hears from it. One that only reaches it could
+/// renew its lease, but serve no request.
 async fn stay_registered(server: &Weak<Server>, store: &Store, address: IpAddr) {
-    let mut lease = None;
-    while server.strong_count() > 0 {
-        let result = endpoints::register(store, address, &mut lease).await;
+    let (mut lease, mut role, mut has_store) = (None, store.role(), true);
+    loop {
+        let renew = async {
+            if !has_store {
+                store.read_barrier().await?;
+            }
+            endpoints::register(store, address, &mut lease).await
+        };
+        let result = tokio::select! {
+            biased;
+            () = role.wait_for(|role| *role == Role::Disconnected).map(drop) => Err(StoreError::NoQuorum),
+            result = renew => result,
+        };
         if let Err(error) = &result {
             tracing::debug!(%error, "cannot register this server");
         }
-        tokio::time::sleep(if result.is_ok() { endpoints::RENEW_INTERVAL } else { RETRY_DELAY }).await;
+        has_store = result.is_ok();
+        match server.upgrade() {
+            Some(server) => server.has_store.send_if_modified(|old| std::mem::replace(old, has_store) != has_store),
+            None => return,
+        };
+        let delay = if has_store { endpoints::RENEW_INTERVAL } else { RETRY_DELAY };
+        let _ = tokio::time::timeout(delay, role.changed()).await;
     }
 }
 

@@ -108,15 +108,15 @@ impl NodeStatusManager {
         Api::all(self.config.client.clone())
     }
 
-    /// Creates the Node, or updates the labels and annotations of an existing one.
+    /// Updates the labels and annotations of the Node, or creates it.
     async fn register(&self) {
         let object = object::object(&self.config, &self.machine);
+        let (labels, annotations) = (object::labels(&self.config), object::annotations(&self.config));
+        let change = json!({"metadata": {"labels": labels, "annotations": annotations}});
         retry("register the node", || async {
-            match self.api().create(&PostParams::default(), &object).await {
-                Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {
-                    let (labels, annotations) = (object::labels(&self.config), object::annotations(&self.config));
-                    let change = json!({"metadata": {"labels": labels, "annotations": annotations}});
-                    self.api().patch(&self.config.node_name, &PatchParams::default(), &Patch::Merge(&change)).await
+            match self.api().patch(&self.config.node_name, &PatchParams::default(), &Patch::Merge(&change)).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => {
+                    self.api().create(&PostParams::default(), &object).await
                 }
                 result => result,
             }

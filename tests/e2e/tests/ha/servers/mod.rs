@@ -8,6 +8,7 @@ mod failover;
 mod growth;
 mod membership;
 mod options;
+mod sick;
 mod smoke;
 mod upgrade;
 
