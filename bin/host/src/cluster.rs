@@ -111,8 +111,8 @@ impl Cluster {
         Ok(Self { role, config: live, node, monitor, tasks })
     }
 
-    /// Waits until the node is Ready, and returns the host's problems. A worker does not wait for a server that it
-    /// cannot reach, nor a server for a quorum.
+    /// Waits until the node is Ready, and returns the host's problems. It does not wait for a server that
+    /// cannot be reached, nor for a quorum.
     pub(crate) async fn ready(&self) -> Vec<Problem> {
         let ready = async {
             self.node.ready().await;
@@ -139,6 +139,21 @@ impl Cluster {
             problems = ready => problems,
             () = disconnected => self.monitor.recheck(),
         }
+    }
+
+    /// Says what [`Self::ready`] still waits for, and lists the host's problems.
+    pub(crate) fn describe_wait(&self) -> String {
+        let stage = if self.store_role(|role| *role == StoreRole::Learner).now_or_never().flatten().is_some() {
+            "this server's copy of the store to catch up"
+        } else if self.node.ready().now_or_never().is_none() {
+            "the API server to accept the node as Ready (see `kubectl describe node`)"
+        } else if self.config.reconciled().now_or_never().is_none() {
+            "the cluster options"
+        } else {
+            "the first check of the node's network"
+        };
+        let problems = self.monitor.recheck();
+        problems.iter().fold(format!("waiting for {stage}"), |text, problem| format!("{text}\n{problem}"))
     }
 
     /// Waits until the store has stopped for good or was abandoned, and returns why. Never returns on a worker.

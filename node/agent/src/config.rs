@@ -23,8 +23,9 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Directory of container logs, such as `/var/log/pods`; `None` keeps them in the data directory.
     pub pod_logs_dir: Option<PathBuf>,
-    /// Directory for state that does not survive a reboot.
-    pub run_dir: PathBuf,
+    /// Directory for state that does not survive a reboot. Without it, a new agent restarts containers only once it
+    /// reaches the API server.
+    pub run_dir: Option<PathBuf>,
     /// API client, authenticated as `system:node:<node_name>`.
     pub client: kube::Client,
     /// Service informer, shared by all nodes in the process.
@@ -70,6 +71,9 @@ pub struct Config {
     /// Pod grace periods for graceful node shutdown; see [`Agent::shut_down`](crate::Agent::shut_down).
     pub shutdown: Vec<ShutdownGracePeriod>,
 }
+
+/// How long a new agent waits for the API server before it works from what the previous one saved.
+pub(crate) const OFFLINE_AFTER: Duration = Duration::from_secs(3);
 
 /// Shutdown grace period for the pods from this priority up to that of the next entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

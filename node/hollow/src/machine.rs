@@ -131,7 +131,7 @@ impl Machine {
             node_name: options.name.clone(),
             data_dir: options.dir.join("data"),
             pod_logs_dir: None,
-            run_dir: options.dir.join("run"),
+            run_dir: None,
             client: options.client,
             services,
             machine: corten_agent::Machine {

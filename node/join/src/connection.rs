@@ -11,7 +11,7 @@ use corten_base::{Clock, Timestamp, chain};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::header::{AUTHORIZATION, DATE};
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Limited};
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -47,6 +47,10 @@ const MAX_DOCUMENT_BYTES: usize = 64 << 10;
 pub(crate) struct Health {
     pub(crate) unreachable: Option<Error>,
     pub(crate) unauthorized: bool,
+    /// When a read first failed with 503, unless a request has succeeded since.
+    unavailable_since: Option<Instant>,
+    /// So did a later read, which the failover had sent to the next server that responds.
+    pub(crate) lacks_quorum: bool,
     pub(crate) clock_skew: Option<Error>,
 }
 
@@ -141,6 +145,7 @@ impl Connection {
         target: &str,
         mut request: Request<Body>,
     ) -> Result<Response<BoxBody<Bytes, hyper::Error>>, Error> {
+        let (started, is_read) = (Instant::now(), request.method() == Method::GET);
         let Sender { url, mut requests, streams } = self.sender().await?;
         let uri = format!("{url}{target}").parse();
         *request.uri_mut() = uri.map_err(|error| unreachable(&url, &format!("invalid request path: {error}")))?;
@@ -152,6 +157,17 @@ impl Connection {
             pool.unavailable = Some(url);
         }
         self.observe(&response);
+        // Corten's own routes work without a quorum, and a write also fails on a full disk.
+        match response.status() {
+            _ if !target.starts_with("/api") => {}
+            StatusCode::SERVICE_UNAVAILABLE if is_read => self.update(|health| Health {
+                unavailable_since: health.unavailable_since.or(Some(Instant::now())),
+                lacks_quorum: health.lacks_quorum || health.unavailable_since.is_some_and(|since| since <= started),
+                ..health
+            }),
+            StatusCode::SERVICE_UNAVAILABLE => {}
+            _ => self.update(|health| Health { unavailable_since: None, lacks_quorum: false, ..health }),
+        }
         Ok(response.map(|body| {
             body.map_frame(move |frame| {
                 let _open = &streams;
@@ -166,7 +182,7 @@ impl Connection {
         let date = date.and_then(|date| Timestamp::try_from(date).ok());
         let clock_skew = date.and_then(|date| compatibility::check_clock(self.clock.now(), date).err());
         let unauthorized = response.status() == StatusCode::UNAUTHORIZED;
-        self.update(|_| Health { unreachable: None, unauthorized, clock_skew });
+        self.update(|health| Health { unreachable: None, unauthorized, clock_skew, ..health });
     }
 
     fn update(&self, change: impl FnOnce(Health) -> Health) {

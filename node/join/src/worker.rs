@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_admin_api::problem::NO_QUORUM;
 use corten_admin_api::routes::{CLUSTER_CONFIG, CLUSTER_INFO};
 use corten_api::api::core::v1::{Node, NodeAddress, NodeStatus};
 use corten_api::meta::ObjectMeta;
@@ -159,7 +160,11 @@ impl Worker {
     #[must_use]
     pub fn disconnected(&self) -> Option<Error> {
         let health = self.connection.health.borrow();
-        health.unreachable.clone().or_else(|| health.unauthorized.then(|| self.rejected()))
+        health
+            .unreachable
+            .clone()
+            .or_else(|| health.unauthorized.then(|| self.rejected()))
+            .or_else(|| health.lacks_quorum.then(no_quorum))
     }
 
     /// Returns the current faults.
@@ -193,6 +198,11 @@ impl Worker {
         );
         Error::new("CertificateRejected", format!("the server rejects the node's certificate{validity}"), remedy)
     }
+}
+
+fn no_quorum() -> Error {
+    let message = "the servers that respond have no quorum, or cannot reach their etcd; this node keeps trying";
+    Error::new(NO_QUORUM, message, "run `corten status` on a server, and start the others")
 }
 
 /// Returns the time left until a certificate with this validity is due for renewal.

@@ -2,12 +2,14 @@
 
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{AppArmor, Mount, Resources, Seccomp, User};
 
 const SIGTERM: i32 = 15;
 
-/// A container to start.
-#[derive(Clone, Debug)]
+/// A container to start. The agent saves it across upgrades, so a new field needs a default.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ContainerSpec {
     /// 64 hex digits, unique.
     pub id: String,
@@ -104,7 +106,7 @@ impl Default for ContainerSpec {
 }
 
 /// A host device exposed to a container.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
     /// Device node on the host.
     pub source: PathBuf,

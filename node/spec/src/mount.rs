@@ -37,7 +37,7 @@ impl<Image> Mount<Image> {
 }
 
 /// The source of an image volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageFiles {
     /// Image ID.
     pub id: String,

@@ -32,7 +32,7 @@ pub struct Identity {
 }
 
 /// The seccomp profile of a container.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {
     /// No filter.
     Unconfined,
@@ -43,7 +43,7 @@ pub enum Seccomp {
 }
 
 /// The AppArmor confinement of a container.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppArmor {
     /// No profile.
     Unconfined,

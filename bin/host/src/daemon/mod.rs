@@ -203,9 +203,14 @@ async fn report_ready(settings: &Settings, cluster: &Cluster, mode: Mode) -> any
     } else {
         if mode.background && mode.resume.is_none() {
             let log = logging::file(&settings.paths.run_dir);
-            bail!("the node did not become Ready within {} s: see {}", READY_TIMEOUT.as_secs(), log.display());
+            bail!(
+                "the node did not become Ready within {} s: {}\nsee {}",
+                READY_TIMEOUT.as_secs(),
+                cluster.describe_wait(),
+                log.display()
+            );
         }
-        tracing::warn!("the node is still not Ready after {} s", READY_TIMEOUT.as_secs());
+        tracing::warn!("the node is still not Ready after {} s: {}", READY_TIMEOUT.as_secs(), cluster.describe_wait());
         ready.await
     };
     if mode.background {

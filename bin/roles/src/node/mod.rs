@@ -75,7 +75,7 @@ impl OpeningNode {
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),
                 data_dir: config.paths().agent_dir(),
-                run_dir: config.paths().agent_run_dir(),
+                run_dir: Some(config.paths().agent_run_dir()),
                 pod_logs_dir: Some(config.options().pod_logs_dir.clone()),
                 client: client.clone(),
                 services: informers.get(),

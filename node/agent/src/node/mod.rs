@@ -17,7 +17,8 @@ use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio::sync::{Notify, watch};
 
-use crate::config::Config;
+use crate::checkpoint::Checkpoint;
+use crate::config::{Config, OFFLINE_AFTER};
 use crate::devices::DeviceCounts;
 use crate::eviction::Pressure;
 use crate::machine::Machine;
@@ -100,8 +101,32 @@ impl NodeStatusManager {
 
     /// Runs until it is dropped. `ready` becomes true once the API server has accepted the node as Ready.
     pub(crate) async fn run(&self, ready: &watch::Sender<bool>) {
-        self.register().await;
-        tokio::join!(self.lease_loop(), self.status_loop(ready));
+        let report = async {
+            self.register().await;
+            tokio::join!(self.lease_loop(), self.status_loop(ready));
+        };
+        tokio::join!(report, self.restore_pod_range());
+    }
+
+    /// The last known pod CIDR. Only static pods can start before the API server tells the current one.
+    fn saved_pod_range(&self) -> Option<Checkpoint> {
+        self.config.manifests.as_ref().map(|_| Checkpoint::new(&self.config.data_dir, "pod-cidr.json"))
+    }
+
+    async fn restore_pod_range(&self) {
+        if tokio::time::timeout(OFFLINE_AFTER, self.nodes.synced()).await.is_err()
+            && let Some(range) = self.saved_pod_range().and_then(|file| file.load())
+            && let Err(error) = self.config.network.set_pod_range(range).await
+        {
+            tracing::warn!(%error, "cannot use the saved pod CIDR");
+        }
+    }
+
+    async fn set_pod_range(&self, range: (std::net::Ipv4Addr, u8)) -> Option<String> {
+        if let Some(file) = self.saved_pod_range().filter(|file| file.load::<Option<_>>() != Some(range)) {
+            file.save(&range);
+        }
+        self.config.network.set_pod_range(range).await.err().map(|error| error.message)
     }
 
     fn api(&self) -> Api<Node> {
@@ -187,7 +212,7 @@ impl NodeStatusManager {
             devices.mark_unchanged();
             shutdown.mark_unchanged();
             let problem = match view.pod_cidr.clone() {
-                Ok(Some(range)) => self.config.network.set_pod_range(range).await.err().map(|error| error.message),
+                Ok(Some(range)) => self.set_pod_range(range).await,
                 Ok(None) => Some("container runtime network not ready: the node has no pod CIDR yet".to_owned()),
                 Err(why) => Some(why),
             };

@@ -19,6 +19,7 @@ pub(crate) mod pull_records;
 mod puller;
 mod resize;
 mod resize_allocations;
+mod saved;
 mod status;
 mod termination;
 #[cfg(test)]
@@ -44,7 +45,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use crate::api_pod::{is_static, is_static_pod, is_terminal};
-use crate::config::Config;
+use crate::config::{Config, OFFLINE_AFTER};
 use crate::cpus::CpuManager;
 use crate::devices::DeviceManager;
 use crate::eviction::Pressure;
@@ -62,6 +63,7 @@ use admission::{NodeState, Rejection};
 pub(crate) use pull_records::PullRecords;
 pub(crate) use puller::ImagePuller;
 pub(crate) use resize_allocations::ResizeAllocations;
+use saved::SavedPods;
 use worker::{Message, Worker};
 
 /// State shared by all pod workers.
@@ -158,6 +160,9 @@ pub(crate) struct PodManager {
     /// Static pods that have a worker, by UID. A new version of a static pod waits until the previous one has
     /// terminated.
     statics: HashMap<String, Key>,
+    /// The pods whose workers run from saved specs until the API server responds, by UID, and their tasks.
+    offline: HashMap<String, Key>,
+    offline_tasks: JoinSet<()>,
 }
 
 impl PodManager {
@@ -172,16 +177,20 @@ impl PodManager {
             tasks: JoinSet::new(),
             rejected: HashSet::new(),
             statics: HashMap::new(),
+            offline: HashMap::new(),
+            offline_tasks: JoinSet::new(),
         };
         // Static pods do not wait for the API server.
         pods.remove_outdated_static_pods().await;
         pods.sync_static_pods();
         let mut synced = std::pin::pin!(shared.pods.synced());
+        let mut is_offline = std::pin::pin!(tokio::time::sleep(OFFLINE_AFTER).fuse());
         let mut changes = None;
         loop {
             tokio::select! {
                 biased;
                 () = &mut synced, if changes.is_none() => changes = Some(pods.take_over().await),
+                () = &mut is_offline, if changes.is_none() => pods.start_offline_workers().await,
                 Some((before, after)) = next(&mut changes) => pods.on_pod_change(before, after),
                 Ok(()) = statics.changed() => pods.sync_static_pods(),
                 Ok(()) = shutdown.changed() => {
@@ -205,8 +214,41 @@ impl PodManager {
         }
     }
 
+    /// Keeps the pods of an earlier agent running while the API server does not respond.
+    async fn start_offline_workers(&mut self) {
+        let Some(files) = SavedPods::of(&self.shared.config) else { return };
+        for (uid, found) in list_runtime_pods(&self.shared).await.into_iter().filter(|(_, found)| !found.broken) {
+            let Some((pod, saved)) = files.load(&uid).and_then(|saved| Some((saved.pod()?, saved))) else { continue };
+            let key = Key::from_object(&pod);
+            let span = tracing::debug_span!(parent: None, "pod", name = %key, %uid);
+            let (sender, inbox) = mpsc::unbounded_channel();
+            let worker =
+                Worker::new(Arc::clone(&self.shared), Arc::new(pod), (Some(found), None), (sender.downgrade(), inbox));
+            self.offline_tasks.spawn(Box::pin(worker.offline(saved).run().instrument(span)));
+            self.workers.insert(uid.clone(), sender);
+            self.offline.insert(uid, key);
+        }
+        if !self.offline.is_empty() {
+            tracing::info!(
+                pods = self.offline.len(),
+                "the API server does not respond; running pods from their saved specs"
+            );
+        }
+    }
+
+    /// Lets those workers finish their current step, so that the runtime lists every container that they started.
+    async fn stop_offline_workers(&mut self) {
+        self.workers.retain(|uid, _| !self.offline.contains_key(uid));
+        while self.offline_tasks.join_next().await.is_some() {}
+        for (uid, key) in self.offline.drain() {
+            self.shared.lookup.forget(&key.namespace, &key.name, &uid);
+            self.shared.allocations.forget(&uid);
+        }
+    }
+
     /// Takes over the pods bound to this node, once the informer has synced.
     async fn take_over(&mut self) -> mpsc::UnboundedReceiver<Change> {
+        self.stop_offline_workers().await;
         // List again: exit events so far had no worker to receive them.
         self.unadopted = list_runtime_pods(&self.shared).await;
         self.unadopted.retain(|uid, _| !self.workers.contains_key(uid));
@@ -260,6 +302,7 @@ impl PodManager {
             desired.iter().filter_map(|pod| pod.uid()).chain(self.workers.keys().cloned()).collect();
         let orphans: Vec<String> = self.unadopted.keys().filter(|uid| !uids.contains(uid)).cloned().collect();
         let config = &self.shared.config;
+        SavedPods::of(config).inspect(|files| files.retain(&uids));
         if let Err(error) = config.network.retain(&uids).await {
             tracing::warn!(%error, "cannot remove network links of orphaned pods");
         }

@@ -8,13 +8,14 @@ mod allocation;
 mod exits;
 mod hooks;
 mod logs;
+mod offline;
 mod probes;
 mod pulls;
 mod resize;
 mod steps;
 mod updates;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ use super::writer::StatusWriter;
 use crate::api_pod::is_static_pod;
 use crate::container::ContainerImages;
 use crate::pod_logs::PodLogs;
-use crate::ports::{Exit, PodState};
+use crate::ports::{ContainerSpec, Exit, PodState};
 use crate::probes::{ProbeContext, ProbeUpdate, Probes};
 use crate::sources::{Changes, PodSources};
 use crate::volumes::PodVolumes;
@@ -119,6 +120,10 @@ pub(crate) struct Worker {
     resources_freed: watch::Receiver<()>,
     /// The last attempt for which a BackOff event was recorded, by container name.
     backoff_reported: HashMap<String, u32>,
+    /// The saved specs of the containers, if the worker runs without the API server.
+    offline: Option<BTreeMap<String, ContainerSpec>>,
+    /// The pod may have a saved spec.
+    is_saved: bool,
 }
 
 impl Worker {
@@ -142,6 +147,7 @@ impl Worker {
         };
         let probes = Probes::new(tools, sender);
         let writer = (!is_static_pod(&pod)).then(|| StatusWriter::new(shared.config.client.clone(), &pod));
+        let is_saved = found.is_some();
         let reattach_network = found.as_ref().is_some_and(|found| found.broken);
         let (desired, pod) = (Arc::clone(&pod), with_status_resources(&pod));
         let mut observed = adopt(&pod, found, now);
@@ -176,6 +182,8 @@ impl Worker {
             resizing: false,
             resources_freed,
             backoff_reported: HashMap::new(),
+            offline: None,
+            is_saved,
         };
         let ended: Vec<String> = worker.observed.slots.keys().cloned().collect();
         ended.iter().for_each(|name| worker.read_termination_message(name));
@@ -281,6 +289,7 @@ impl Worker {
                 self.events.normal(None, "DeadlineExceeded", message);
             }
             self.check_address();
+            self.forget_if_ending();
             let Plan { actions, wake } = plan(&self.pod, &self.observed, now);
             self.sync_probes();
             self.record_backoff_events();
@@ -291,6 +300,8 @@ impl Worker {
             for action in actions {
                 tracing::debug!(?action, "executing action");
                 match action {
+                    Action::CreateSandbox if self.offline.is_some() => self.postpone_sandbox(),
+                    Action::FetchImage(container) if self.offline.is_some() => self.reuse_image(&container),
                     Action::CreateSandbox => self.create_sandbox().await,
                     Action::FetchImage(container) => self.fetch(&container),
                     Action::LookForImage(container) => self.recheck_image(&container).await,
@@ -298,7 +309,10 @@ impl Worker {
                     Action::Stop { container, until, why } => self.stop_container(&container, until, &why),
                     Action::Signal(container) => self.signal(&container).await,
                     Action::Kill(container) => self.kill(&container).await,
-                    Action::Resize => self.resize().await,
+                    Action::Resize => {
+                        self.resize().await;
+                        self.save(None);
+                    }
                     Action::StartOver => self.restart_all(),
                     Action::RemoveSandbox => self.remove_sandbox().await,
                     Action::Finish => return (true, None),

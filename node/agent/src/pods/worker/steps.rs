@@ -222,31 +222,36 @@ impl Worker {
 
     async fn try_start(&mut self, container: &Container, id: String) -> Result<(), PortError> {
         let slot = self.observed.slots.get(&container.name).cloned().unwrap_or_default();
-        let (ImageState::Present(images), Some(volumes)) = (&slot.image, &self.volumes) else { return Ok(()) };
-        let Some((sources, _)) = &self.sources else { return Ok(()) };
-        let target = self.target_of(&container.name)?;
-        let config = &self.shared.config;
+        let ImageState::Present(images) = &slot.image else { return Ok(()) };
         let attempt = slot.next_attempt();
-        self.reconcile_logs().await;
-        let log_dir = self.logs().0;
-        let pod = &self.pod;
-        let device_options = self.shared.devices.run_options(&self.uid, &container.name).await;
-        let start = container::StartParams {
-            pod,
-            container,
-            images,
-            sources,
-            volumes,
-            log_dir: &log_dir,
-            id,
-            attempt,
-            target,
-            device_options: device_options.map_err(|why| config_error(format!("cannot prepare its devices: {why}")))?,
+        let mut spec = match (&self.volumes, &self.sources) {
+            _ if self.offline.is_some() => self.saved_spec(container, id, attempt)?,
+            (Some(volumes), Some((sources, _))) => {
+                let target = self.target_of(&container.name)?;
+                self.reconcile_logs().await;
+                let log_dir = self.logs().0;
+                let device_options = self.shared.devices.run_options(&self.uid, &container.name).await;
+                let start = container::StartParams {
+                    pod: &self.pod,
+                    container,
+                    images,
+                    sources,
+                    volumes,
+                    log_dir: &log_dir,
+                    id,
+                    attempt,
+                    target,
+                    device_options: device_options
+                        .map_err(|why| config_error(format!("cannot prepare its devices: {why}")))?,
+                };
+                container_spec(start).await?
+            }
+            _ => return Ok(()),
         };
-        let mut spec = container_spec(start).await?;
         let name = Some(container.name.as_str());
         self.shared.cpus.apply_to(&mut spec.resources, &self.uid, name);
-        let state = config.runtime.start_container(spec).await?;
+        let state = self.shared.config.runtime.start_container(spec.clone()).await?;
+        self.save(Some(spec));
         tracing::debug!(container = container.name, id = state.id, attempt, "started container");
         self.events.normal(name, "Created", "Container created");
         self.events.normal(name, "Started", "Container started");

@@ -7,6 +7,7 @@ mod epochs;
 mod failover;
 mod growth;
 mod membership;
+mod no_quorum;
 mod options;
 mod sick;
 mod smoke;
