@@ -12,7 +12,7 @@ use corten_apiserver::Identity;
 use corten_base::{Clock, Random, Tasks};
 use corten_client::Informers;
 use corten_config::{Configuration, Settings};
-use corten_join::{KnownEpoch, ServerUrl, Worker};
+use corten_join::{Caller, KnownEpoch, ServerUrl, Worker};
 use corten_pki::NodePki;
 use corten_roles::{ControlPlane, ControlPlaneConfig, FilesFor, LiveConfig, Node, NodeConfig, NodeConnection, sockets};
 use corten_store::Role as StoreRole;
@@ -42,11 +42,19 @@ enum Role {
 }
 
 impl Role {
-    fn server_listener(&self) -> known_servers::Listener {
+    fn server_listener(&self, config: &Arc<Configuration>) -> known_servers::Listener {
         match self {
             Self::Server(plane) => {
-                let fallback = Arc::clone(plane.fallback());
-                Box::new(move |servers| fallback.set_servers(servers.to_vec()))
+                let (fallback, pki, config) =
+                    (Arc::clone(plane.fallback()), Arc::clone(plane.pki()), Arc::clone(config));
+                Box::new(move |servers| {
+                    fallback.set_servers(servers.to_vec());
+                    let saved = kubeconfig::check(&config.paths().kubeconfig)
+                        .and_then(|()| kubeconfig::save(&config.settings, &pki, servers));
+                    if let Err(error) = saved {
+                        tracing::warn!(error = format!("{error:#}"), "cannot list the servers in the kubeconfig");
+                    }
+                })
             }
             Self::Worker(worker) => {
                 let worker = Arc::clone(worker);
@@ -71,6 +79,7 @@ impl Cluster {
                 let config = control_plane_config(&live, clock, random);
                 let control_plane = ControlPlane::start(config, listener, &tasks).await?;
                 let service = control_plane.server().service(Identity::admin());
+                let service = control_plane.fallback().service(service, Caller::Admin, control::concerns_cluster);
                 tasks.spawn("control", control::serve(socket()?, service, tasks.cancelled()));
                 start_server(settings, control_plane)
             }
@@ -80,7 +89,7 @@ impl Cluster {
             Role::Server(plane) => (Some(plane.role()), None),
             Role::Worker(worker) => (None, Some(Arc::clone(worker))),
         };
-        let follow = known_servers::follow(role.server_listener(), &informers.get(), &settings.paths.data_dir);
+        let follow = known_servers::follow(role.server_listener(&config), &informers.get(), &settings.paths.data_dir);
         tasks.spawn("servers", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
         let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
         let node = node.start(connection, listener, &tasks).await?;
@@ -182,7 +191,7 @@ impl Cluster {
 
 fn control_plane_config(live: &LiveConfig, clock: Clock, random: Random) -> ControlPlaneConfig {
     let config = Arc::clone(live.started());
-    let (path, url) = (config.paths().kubeconfig.clone(), config.node().url());
+    let started = Arc::clone(&config);
     ControlPlaneConfig {
         live: live.clone(),
         read_files: Arc::new(move |receiver| match receiver {
@@ -191,7 +200,9 @@ fn control_plane_config(live: &LiveConfig, clock: Clock, random: Random) -> Cont
             }
             FilesFor::Server => cluster_files::collect_for_server(&config),
         }),
-        save_credentials: Arc::new(move |pki| kubeconfig::write(&path, &pki.admin_kubeconfig(&url))),
+        save_credentials: Arc::new(move |pki| {
+            kubeconfig::save(&started.settings, pki, &known_servers::load(&started.paths().data_dir))
+        }),
         clock,
         random,
     }

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corten_admin_api::Route;
+use corten_admin_api::{Route, routes};
 use corten_base::LingeringBody;
 use http::StatusCode;
 use hyper::body::Incoming;
@@ -46,6 +46,16 @@ where
     .await;
 }
 
+/// Whether any server can respond to a request. The others report on this server, or upgrade the connection.
+pub(crate) fn concerns_cluster<B>(request: &http::Request<B>) -> bool {
+    let path = request.uri().path();
+    match path.strip_prefix(routes::PREFIX).and_then(|rest| Route::named(rest.split('/').next()?)) {
+        Some(routes::HISTORY | routes::LOGS | routes::METRICS | routes::SCHEDULING | routes::WHY) => true,
+        Some(routes::CONFIG | routes::MEMBERS) => request.method() != http::Method::GET,
+        _ => path.starts_with("/api") && !request.headers().contains_key(http::header::UPGRADE),
+    }
+}
+
 /// Serves the routes for which `local` has a document itself, and forwards other reads to the API server.
 pub(crate) async fn serve_worker(
     listener: UnixListener,
@@ -67,7 +77,7 @@ pub(crate) async fn serve_worker(
     let local = Arc::new(local);
     let service = tower::service_fn(move |request: http::Request<LingeringBody<Incoming>>| {
         let (client, local) = (client.clone(), Arc::clone(&local));
-        let route = request.uri().path().strip_prefix(corten_admin_api::routes::PREFIX).and_then(Route::named);
+        let route = request.uri().path().strip_prefix(routes::PREFIX).and_then(Route::named);
         async move {
             Ok(if request.method() != http::Method::GET {
                 failure(StatusCode::METHOD_NOT_ALLOWED, "the control socket of a worker is read-only".to_owned())

@@ -4,6 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use corten_config::Settings;
+use corten_join::ServerUrl;
+use corten_pki::Pki;
 
 /// Fails if the file exists and was not written by corten.
 pub(crate) fn check(path: &Path) -> anyhow::Result<()> {
@@ -23,8 +26,15 @@ fn is_managed(path: &Path) -> bool {
     })
 }
 
+/// Writes the kubeconfig of this server. Corten's commands try the other `servers` if it fails.
+pub(crate) fn save(settings: &Settings, pki: &Pki, servers: &[ServerUrl]) -> anyhow::Result<()> {
+    let mut servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
+    servers.sort();
+    write(&settings.paths.kubeconfig, &pki.admin_kubeconfig(&settings.node.url(), &servers))
+}
+
 /// Writes the kubeconfig atomically, with mode 0600.
-pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     if fs::read_to_string(path).is_ok_and(|existing| existing == text) {
         return Ok(());
     }

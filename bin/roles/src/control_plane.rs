@@ -157,7 +157,7 @@ impl ControlPlane {
 
     /// Returns the cluster's keys and certificates.
     #[must_use]
-    pub fn pki(&self) -> &Pki {
+    pub fn pki(&self) -> &Arc<Pki> {
         &self.pki
     }
 
@@ -221,6 +221,7 @@ impl ControlPlane {
             cluster_cidr: config.ranges().cluster_cidr,
             node_cidr_mask_size: config.options().node_cidr_mask_size,
             load_balancer_pool: config.options().load_balancer_pool.clone(),
+            api_address: config.options().api_address,
             service_cidr: config.ranges().service_cidr,
             overlay_port: config.options().overlay_port,
             peer_port: config.options().peer_port,
@@ -318,7 +319,7 @@ async fn open_pki(config: &ControlPlaneConfig) -> anyhow::Result<Arc<Pki>> {
         node_name: config.node().name.clone(),
         addresses: vec![IpAddr::V4(config.node().ip)],
         service_address: IpAddr::V4(config.ranges().api_address()),
-        names: config.options().tls_san.clone(),
+        names: config.options().certificate_names(),
     };
     let (dir, now) = (config.paths().pki_dir(), config.clock.now());
     let opened = blocking(move || Pki::open(&dir, &options, now)).await.context("the task panicked")?;

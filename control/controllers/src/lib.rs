@@ -3,6 +3,7 @@
 //! A controller is a pure `plan` function over its informer caches, plus a thin layer that executes the plan.
 //! `CONTROLLERS` lists them all.
 
+mod api_address;
 mod apiserver_lease_gc;
 mod attach_detach;
 mod bootstrap_tokens;
@@ -85,6 +86,8 @@ pub struct Config {
     pub node_cidr_mask_size: u8,
     /// Addresses for LoadBalancer Services. If empty, they are published at the nodes' addresses.
     pub load_balancer_pool: Vec<std::ops::RangeInclusive<std::net::Ipv4Addr>>,
+    /// The address from that pool at which the API is served.
+    pub api_address: Option<std::net::Ipv4Addr>,
     /// CIDR of cluster IPs.
     pub service_cidr: ipnet::Ipv4Net,
     /// UDP port of the overlay, which no Service gets on a node's address.
@@ -130,6 +133,7 @@ const CONTROLLERS: &[(&str, Controller)] = &[
     ("endpointslicemirroring", |cx| endpoint_slice_mirroring::run(cx).boxed()),
     ("endpoints", |cx| endpoints::run(cx).boxed()),
     ("service", |cx| load_balancers::run(cx).boxed()),
+    ("api-address", |cx| api_address::run(cx).boxed()),
     ("service-cidr", |cx| service_cidr::run(cx).boxed()),
     ("ipallocator-repair", |cx| ip_address_repair::run(cx).boxed()),
     ("flow-schema", |cx| flow_schemas::run(cx).boxed()),

@@ -17,7 +17,7 @@ use crate::record::{Header, Record};
 
 const MAGIC: &[u8; 4] = b"CJB1";
 const PREFIX_BYTES: usize = 16;
-const COMPRESSION_LEVEL: i32 = 1;
+pub(crate) const COMPRESSION_LEVEL: i32 = 1;
 
 /// The records of a block, with the lengths of their old and new objects.
 pub(crate) type Index<'a> = Vec<(Header<&'a str>, usize, usize)>;

@@ -7,18 +7,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corten_base::Timestamp;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::query::{Page, Scan};
 use crate::queue::Queue;
 use crate::record::{Header, Record};
-use crate::writer::Writer;
+use crate::writer::{NEW, Writer};
+use crate::{block, ring, transfer};
 
 /// How long a record waits for others to share its block.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// The files are synced after this time without a record.
 const SYNC_DELAY: Duration = Duration::from_secs(2);
+
+/// A position of [`Journal::export`] is the number of a segment, plus this in the main ring.
+const MAIN_POSITION: u64 = 1 << 48;
 
 /// Configuration of a [`Journal`].
 #[derive(Clone, Debug)]
@@ -76,6 +81,59 @@ impl Journal {
         let extent = scan.extent()?;
         drop(writer);
         scan.run(extent, filter).map(read)
+    }
+
+    /// Passes the records that are appended from now on to `subscriber`, as frames for [`Self::import`]. It must not block.
+    pub fn subscribe(&self, subscriber: impl Fn(Bytes) + Send + 'static) {
+        self.shared.writer.lock().subscriber = Some(Box::new(subscriber));
+    }
+
+    /// Adds the records of other servers. Queries list a change once, however often it was imported.
+    pub fn import(&self, mut frames: &[u8]) -> io::Result<()> {
+        while !frames.is_empty() {
+            let frame = transfer::decode(&mut frames)?;
+            self.shared.queue.note_write();
+            self.shared.writer.lock().import(&frame)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the first segment after a position as frames, with its own position; `None` at the end. The start is 0.
+    pub fn export(&self, after: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
+        let _rotation = self.rotation.read();
+        let writer = self.shared.flush();
+        let frequent = ring::segments(&self.dir, ring::FREQUENT)?.into_iter();
+        let main =
+            ring::segments(&self.dir, ring::MAIN)?.into_iter().map(|(number, path)| (MAIN_POSITION + number, path));
+        let Some((position, path)) = frequent.chain(main).find(|(position, _)| *position > after) else {
+            return Ok(None);
+        };
+        let (mut bytes, keys) = (std::fs::read(path)?, Arc::clone(&writer.keys));
+        drop(writer);
+        let mut frames = Vec::new();
+        for block in block::find_all(&bytes) {
+            let (before, data) = bytes[..block.data.end].split_at_mut(block.data.start);
+            let records = block::open_index(&mut before[block.index], &keys).and_then(|index| {
+                let objects = block::open_data(data, index.iter().map(|(_, old, new)| old + new).sum(), &keys)?;
+                transfer::records(index, objects.into())
+            });
+            // Queries report a damaged block.
+            if let Some(records) = records {
+                frames.extend(transfer::encode(position < MAIN_POSITION, &records)?);
+            }
+        }
+        Ok(Some((position, frames)))
+    }
+
+    /// Whether the journal still lacks what the other servers recorded before it was created.
+    pub fn is_new(&self) -> bool {
+        self.dir.join(NEW).exists()
+    }
+
+    /// Records that it has that, or that there is nothing.
+    pub fn mark_complete(&self) -> io::Result<()> {
+        self.sync();
+        std::fs::remove_file(self.dir.join(NEW))
     }
 
     /// Encrypts the journal with a new key, and that with the key that the store's key file now has.

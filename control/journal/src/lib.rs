@@ -1,7 +1,7 @@
 //! The journal of object changes, and field diffs and reverts of the objects in it.
 //!
 //! A record passes through `queue` and `writer`, which puts it in a `block` of one of two `ring`s of files. `query`
-//! scans those. `diff`, `revert` and `restore` are pure.
+//! scans those, and `transfer` encodes them for the other servers. `diff`, `revert` and `restore` are pure.
 
 mod allowance;
 mod block;
@@ -16,6 +16,7 @@ mod restore;
 mod revert;
 mod ring;
 mod shape;
+mod transfer;
 mod writer;
 
 pub use data_loss::may_delete_volume_data;

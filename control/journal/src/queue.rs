@@ -71,6 +71,12 @@ impl Queue {
         }
     }
 
+    /// Wakes the writer as a record would, so that it syncs later.
+    pub(crate) fn note_write(&self) {
+        self.state.lock().has_arrival = true;
+        self.changed.notify_one();
+    }
+
     pub(crate) fn take(&self) -> Batch {
         let mut state = self.state.lock();
         state.bytes = 0;

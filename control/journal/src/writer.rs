@@ -14,15 +14,21 @@ use crate::journal::Config;
 use crate::queue::{Batch, Loss};
 use crate::record::{Header, Operation, Record};
 use crate::ring::{self, Ring};
-use crate::{block, keys};
+use crate::transfer::Frame;
+use crate::{block, keys, transfer};
 
 /// Exists while records may be lost in a crash.
 const UNSYNCED: &str = "unsynced";
+/// Exists from the creation of a journal until it has the earlier records of the other servers.
+pub(crate) const NEW: &str = "new";
 /// Reading one object decompresses its whole block.
 const BLOCK_BYTES: u64 = 256 << 10;
 /// The parts of the journal's size for the ring of frequent changes, and for one object in one hour.
 const FREQUENT_DIVISOR: u64 = 4;
 const ALLOWANCE_DIVISOR: u64 = 256;
+
+/// Receives a frame.
+pub(crate) type Subscriber = Box<dyn Fn(Bytes) + Send>;
 
 pub(crate) struct Writer {
     dir: PathBuf,
@@ -36,6 +42,7 @@ pub(crate) struct Writer {
     failed: (Loss, String),
     /// The Namespace of the previous record, and its UID.
     namespace: (Bytes, String),
+    pub(crate) subscriber: Option<Subscriber>,
 }
 
 impl Writer {
@@ -50,6 +57,7 @@ impl Writer {
                     gap = Some("earlier changes were discarded: their encryption key is lost");
                     fs::remove_file(path)?;
                 }
+                File::create(dir.join(NEW))?;
                 let keys = Keyring::generate()?;
                 keys::save(&dir, &key_file, &keys).map(|()| keys)?
             }
@@ -63,7 +71,10 @@ impl Writer {
         }
         let (keys, allowance) = (Arc::new(keys), Allowance::new(max_bytes / ALLOWANCE_DIVISOR));
         let (failed, namespace) = Default::default();
-        Ok((Self { dir, key_file, keys, main, frequent, allowance, is_unsynced, failed, namespace }, gap))
+        Ok((
+            Self { dir, key_file, keys, main, frequent, allowance, is_unsynced, failed, namespace, subscriber: None },
+            gap,
+        ))
     }
 
     pub(crate) fn write(&mut self, batch: Batch) {
@@ -91,8 +102,14 @@ impl Writer {
             self.failed.1 = "changes arrived faster than the journal could write them".to_owned();
             self.write_gap();
         }
-        for (ring, records) in [(&mut self.main, main), (&mut self.frequent, frequent)] {
+        for (ring, is_frequent, records) in [(&mut self.main, false, main), (&mut self.frequent, true, frequent)] {
             for records in split(&records, ring.segment_bytes().min(BLOCK_BYTES)) {
+                if let Some(subscriber) = &self.subscriber {
+                    match transfer::encode(is_frequent, records) {
+                        Ok(frame) => subscriber(frame.into()),
+                        Err(error) => tracing::warn!(%error, "cannot encode history records for the other servers"),
+                    }
+                }
                 if let Err(error) = block::encode(records, &self.keys).and_then(|block| ring.append(&block)) {
                     if self.failed.0.count == 0 {
                         tracing::warn!(%error, "cannot write the history journal");
@@ -103,6 +120,13 @@ impl Writer {
                 }
             }
         }
+    }
+
+    /// Writes the records of another server, which has charged their allowance.
+    pub(crate) fn import(&mut self, frame: &Frame) -> io::Result<()> {
+        self.mark_unsynced();
+        let ring = if frame.is_frequent { &mut self.frequent } else { &mut self.main };
+        ring.append(&block::encode(&frame.records, &self.keys)?)
     }
 
     /// Returns the record of a loss that is not on disk yet.

@@ -28,6 +28,7 @@ use corten_base::Timestamp;
 use authority::Authority;
 pub use authority::valid_from;
 pub use csr::SigningParams;
+pub use kubeconfig::SERVERS_EXTENSION;
 use leaf::{CertSpec, Leaf};
 pub use node::{NodePki, NodeUsage, SigningRequest};
 pub use trust::ClusterCa;
@@ -126,6 +127,9 @@ pub struct Credentials {
     pub key: String,
 }
 
+/// The user as which an API server calls nodes and other servers.
+pub const API_SERVER_USER: &str = "kube-apiserver-kubelet-client";
+
 /// The keys and certificates of a server.
 pub struct Pki {
     authority: Authority,
@@ -171,10 +175,7 @@ impl Pki {
             service_account_key: authority::signing_key(dir)?,
             apiserver: leaf("apiserver", apiserver_spec(options))?,
             admin: leaf("admin", CertSpec::client("kubernetes-admin", Some(ADMINISTRATORS)))?,
-            kubelet_client: leaf(
-                "apiserver-kubelet-client",
-                CertSpec::client("kube-apiserver-kubelet-client", Some(ADMINISTRATORS)),
-            )?,
+            kubelet_client: leaf("apiserver-kubelet-client", CertSpec::client(API_SERVER_USER, Some(ADMINISTRATORS)))?,
             kubelet: leaf("kubelet", kubelet_spec(options))?,
             node_client: Leaf::load(None, "", node_client_spec(options), &authority, now)?,
             front_proxy_client: Leaf::load(None, "", front_proxy_spec, &front_proxy_authority, now)?,
@@ -236,10 +237,10 @@ impl Pki {
         self.admin.credentials()
     }
 
-    /// A kubeconfig with the administrator's credentials for the API server at `url`.
+    /// A kubeconfig with the administrator's credentials for the API server at `url`, which is one of `servers`.
     #[must_use]
-    pub fn admin_kubeconfig(&self, url: &str) -> String {
-        kubeconfig::render(url, "kubernetes-admin", self.ca_pem(), &self.admin.credentials())
+    pub fn admin_kubeconfig(&self, url: &str, servers: &[String]) -> String {
+        kubeconfig::render(url, servers, "kubernetes-admin", self.ca_pem(), &self.admin.credentials())
     }
 
     /// Returns the API server's TLS configuration: HTTP/2 and HTTP/1.1, client certificates optional. Certificates are

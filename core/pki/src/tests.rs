@@ -85,7 +85,7 @@ fn missing_certificate_is_reissued() {
 #[test]
 fn the_kubeconfig_names_server_and_user() {
     let pki = Pki::ephemeral(&options("n1"), now()).expect("created");
-    let text = pki.admin_kubeconfig("https://192.0.2.7:6443");
+    let text = pki.admin_kubeconfig("https://192.0.2.7:6443", &[]);
     assert!(text.contains("server: https://192.0.2.7:6443\n") && text.contains("user: kubernetes-admin\n"), "{text}");
 }
 

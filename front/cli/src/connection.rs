@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::{ClusterDirs, DataDir, Machine, control, printable};
+use crate::{ClusterDirs, DataDir, Machine, control, failover, printable};
 
 /// The time for a response to begin, and again for a JSON document to arrive.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -191,13 +191,15 @@ pub(crate) type Query<'a> = [(&'a str, Option<&'a str>)];
 
 impl Connection {
     async fn remote(kubeconfig: Kubeconfig, context: Option<String>) -> anyhow::Result<Self> {
+        let servers = failover::listed_servers(&kubeconfig, context.as_deref()).context("cannot use the kubeconfig")?;
         let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
         let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await;
         let mut config = config.context("cannot use the kubeconfig")?;
         // A log that is followed may be silent for any time.
         config.read_timeout = None;
-        let server = Some(config.cluster_url.clone());
-        Ok(Self { client: kube::Client::try_from(config).context("cannot use the kubeconfig")?, server })
+        let (client, server) =
+            Box::pin(failover::connect(config, servers)).await.context("cannot use the kubeconfig")?;
+        Ok(Self { client, server: Some(server) })
     }
 
     /// Returns the server's URL; `None` for the control socket.

@@ -23,6 +23,7 @@ pub mod credentials;
 mod dashboard;
 mod docker;
 mod explain_scheduling;
+mod failover;
 mod history;
 mod machine;
 pub mod member;

@@ -71,7 +71,7 @@ impl Upstream {
 
         let pki = test_pki()?;
         let serving = pki.issue_server("kube-apiserver", &[], &[sandbox.address().parse()?], Clock::system().now())?;
-        fs::write(sandbox.kubeconfig(), pki.admin_kubeconfig(&sandbox.url()))?;
+        fs::write(sandbox.kubeconfig(), pki.admin_kubeconfig(&sandbox.url(), &[]))?;
         let mut command = sandbox.inside([program]).env("NO_PROXY", "*").args(options).args([
             "--etcd-servers=http://127.0.0.1:2379",
             &format!("--advertise-address={}", sandbox.address()),

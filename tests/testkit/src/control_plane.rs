@@ -115,6 +115,7 @@ impl ControlPlane {
             cluster_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16),
             node_cidr_mask_size: 24,
             load_balancer_pool: Vec::new(),
+            api_address: None,
             service_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 43, 0, 0), 16),
             overlay_port: 4789,
             peer_port: 6444,

@@ -144,6 +144,9 @@ options! {
         /// Port on which external load balancers check this node, as they check kube-proxy; 0 closes it
         #[arg(value_name = "PORT", default_value_t = 10256)]
         proxy_health_port: u16 = NODE;
+        /// Address from the load balancer pool at which the API is served by any server that works
+        #[arg(value_name = "ADDRESS")]
+        api_address: Option<Ipv4Addr> = CLUSTER.inherited();
         /// Do not add rules for pod traffic to the host's firewall
         #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
         #[arg(hide_default_value = true, hide_possible_values = true)]

@@ -153,12 +153,24 @@ impl Options {
             self.image_service_endpoint.is_none() || self.container_runtime_endpoint.is_some(),
             "--image-service-endpoint requires --container-runtime-endpoint"
         );
+        if let Some(address) = self.api_address {
+            ensure!(
+                self.load_balancer_pool.iter().any(|range| range.contains(&address)),
+                "--api-address {address} is not in --load-balancer-pool: add it to the pool, or choose one of its addresses"
+            );
+        }
         self.check_datastore()?;
         self.audit()?;
         self.oidc()?;
         self.acme()?;
         self.scheduler_profiles()?;
         self.node_settings().map(drop)
+    }
+
+    /// Returns the names and addresses that the options add to the API server's certificate.
+    #[must_use]
+    pub fn certificate_names(&self) -> Vec<String> {
+        self.tls_san.iter().cloned().chain(self.api_address.map(|address| address.to_string())).collect()
     }
 
     /// Returns the scheduler's profiles.

@@ -157,3 +157,35 @@ fn after_a_rotation_the_old_keys_read_nothing() {
     files.replace_store_key();
     assert!(page(&files.open(), "a", 10).gaps[0].user.contains("key is lost"));
 }
+
+#[test]
+fn records_pass_between_journals_once_and_damaged_frames_are_refused() {
+    let (source_files, copy_files) = (Files::new(16 << 20), Files::new(16 << 20));
+    source_files.with_three_blocks();
+    let (source, copy) = (source_files.open(), copy_files.open());
+    let (sender, frames) = std::sync::mpsc::channel();
+    source.subscribe(move |frame| sender.send(frame).unwrap());
+    source.append(record(4, "b", 100));
+    source.sync();
+    let frame = frames.try_recv().unwrap();
+    copy.import(&frame).unwrap();
+    assert!((1..frame.len()).all(|length| copy.import(&frame[..length]).is_err()));
+
+    let mut position = 0;
+    while let Some((next, frames)) = source.export(position).unwrap() {
+        copy.import(&frames).unwrap();
+        position = next;
+    }
+    let content = |journal: &Journal| {
+        let read =
+            |page: Page| page.found.iter().map(|it| (it.header.clone(), it.objects().unwrap())).collect::<Vec<_>>();
+        journal.query(10, &mut |_| true, read).unwrap()
+    };
+    assert_eq!(content(&copy).len(), 4);
+    assert_eq!(content(&copy), content(&source));
+
+    assert!(copy.is_new());
+    copy.mark_complete().unwrap();
+    drop(copy);
+    assert!(!copy_files.open().is_new());
+}

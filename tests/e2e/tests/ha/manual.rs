@@ -51,5 +51,7 @@ fn the_commands_of_the_high_availability_page_work() -> Result<()> {
     // The tests in `recovery` run these.
     page.skip("--server --token TOKEN")?;
     page.skip("198.51.100.1")?;
+    // The tests in `servers::access` run this.
+    page.skip("corten config set api-address")?;
     page.finish()
 }

@@ -133,7 +133,7 @@ fn open_pki(Configuration { settings, options, .. }: &Configuration) -> anyhow::
         node_name: settings.node.name.clone(),
         addresses: vec![IpAddr::V4(settings.node.ip)],
         service_address: IpAddr::V4(settings.network.ranges.api_address()),
-        names: options.tls_san.clone(),
+        names: options.certificate_names(),
     };
     Ok(Pki::open(&settings.paths.pki_dir(), &options, Clock::system().now())?)
 }

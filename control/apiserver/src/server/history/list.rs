@@ -1,6 +1,7 @@
 //! Lists changes: each server's page, and their merge.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corten_api::names::Scope;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::access::{self, Access};
 use super::peers::{Action, Call};
-use super::{History, Server, describe, parse_query, parse_revision, reference};
+use super::{History, Server, copies, describe, parse_query, parse_revision, reference};
 use crate::authz;
 use crate::http::route::Target;
 use crate::identity::Identity;
@@ -104,6 +105,7 @@ impl History {
         let (servers, call) = (self.servers(server).await, Call { user: user.clone(), action: Action::List(filter) });
         let pages = join_all(servers.iter().map(|peer| self.call(server, peer, &call))).await;
         let (mut items, mut gaps, mut errors, mut complete_from) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let has_copies = self.journal.is_ok() && copies::is_enabled(server.handlers.pipeline.storage().store());
         for (peer, page) in servers.iter().zip(pages) {
             match page.and_then(|page| serde_json::from_value::<LocalPage>(page).map_err(Status::internal)) {
                 Ok(page) => {
@@ -111,17 +113,26 @@ impl History {
                     gaps.extend(page.gaps.into_iter().map(|(revision, message)| (revision, &peer.name, message)));
                     complete_from = complete_from.max(page.complete_from);
                 }
+                Err(status) if has_copies && peer.address.is_some() => {
+                    let message = format!("{}; changes that it had not yet copied are missing", status.message);
+                    errors.push(json!({"node": peer.name, "message": message, "gap": true}));
+                }
                 Err(status) => errors.push(json!({"node": peer.name, "message": status.message})),
             }
         }
         items.retain(|(revision, _)| *revision >= complete_from);
-        items.sort_by_key(|(revision, _)| Reverse(*revision));
+        // The time separates revisions that an external etcd issued twice.
+        items.sort_by_cached_key(|(revision, item)| Reverse((*revision, item["time"].to_string())));
+        items.dedup_by(|a, b| a.0 == b.0 && a.1["time"] == b.1["time"]);
         let more = complete_from > 0 || items.len() > limit;
         items.truncate(limit);
         // Only the gaps within the span of this page concern it.
         let oldest = items.last().filter(|(_, item)| more || (is_one_object && item["operation"] == "create"));
         let span = oldest.map_or(0, |(revision, _)| *revision)..before.unwrap_or(u64::MAX);
         let gaps = gaps.into_iter().filter(|(revision, ..)| *revision == u64::MAX || span.contains(revision));
+        let mut reported = BTreeSet::new();
+        let gaps = gaps
+            .filter(|(revision, _, message)| *revision == u64::MAX || reported.insert((*revision, message.clone())));
         errors.extend(gaps.map(|(_, node, message)| json!({"node": node, "message": message, "gap": true})));
         let items: Vec<Value> = items.into_iter().map(|(_, item)| item).collect();
         Ok(json!({"items": items, "more": more, "errors": errors}))

@@ -1,9 +1,10 @@
 //! `/corten/v1/history`: the changes in all servers' journals, and undoing one.
 //!
-//! A request becomes a [`Call`], which the server that has the records executes as the caller. Objects never leave that
-//! server, only their masked diffs.
+//! A request becomes a [`Call`], which the server that has the records executes as the caller. Users get only masked
+//! diffs; whole objects pass only between the journals.
 
 mod access;
+mod copies;
 mod list;
 mod peers;
 mod undo;
@@ -73,9 +74,14 @@ impl Server {
         let scans = Arc::new(Semaphore::new(MAX_SCANS));
         let history = Arc::new(History { journal, node_name: config.node_name, transport: config.transport, scans });
         let server = Arc::downgrade(self);
+        let copy = Arc::clone(&history).copy(server.clone(), storage.store().clone()).boxed();
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(copy));
         self.add_route(corten_admin_api::routes::HISTORY, move |request| {
             let (history, server) = (Arc::clone(&history), server.upgrade());
             async move {
+                if request.path.first().is_some_and(|name| name == copies::COPIES) {
+                    return history.serve_copies(&request).await;
+                }
                 let document = history.serve(&server.ok_or_else(Status::no_such_path)?, &request).await?;
                 Ok(request.respond(&document))
             }

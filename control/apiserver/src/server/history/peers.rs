@@ -24,7 +24,7 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(40);
 /// Sends requests to other API servers, as a member of `system:masters`.
 #[async_trait]
 pub trait PeerTransport: Send + Sync {
-    /// Posts JSON, and returns the code and the body of the response.
+    /// Posts a body, and returns the code and the body of the response.
     async fn post(&self, server: IpAddr, path: &str, body: Bytes) -> Result<(u16, Bytes), String>;
 }
 
@@ -46,7 +46,7 @@ pub(super) enum Action {
 pub(super) struct Peer {
     pub(super) name: String,
     /// `None` for this one.
-    address: Option<IpAddr>,
+    pub(super) address: Option<IpAddr>,
 }
 
 impl History {

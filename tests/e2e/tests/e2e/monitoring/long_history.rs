@@ -26,9 +26,10 @@ fn every_server_shows_and_undoes_the_changes_of_all_and_names_a_lost_one() -> Re
     let revision = newest(first, "cm/map-2")?;
     last.kill()?;
     eventually("the others have a leader", TIMEOUT, || get(first, &["cm/map-2"]))?;
-    for command in ["history".to_owned(), format!("undo {revision} --yes")] {
-        let error = corten(first, &command).fail()?;
-        assert!(error.contains(&format!("{}: the server is unreachable", last.node_name())), "{error}");
-    }
+    let output = corten(first, "history").output()?;
+    let warning = format!("warning: {}: the server is unreachable", last.node_name());
+    assert!(output.code == 0 && output.stderr.contains(&warning), "{}", output.all());
+    corten(first, &format!("undo {revision} --yes")).run()?;
+    assert!(get(first, &["cm/map-2"]).is_err());
     Ok(())
 }

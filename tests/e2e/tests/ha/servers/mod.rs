@@ -1,5 +1,6 @@
 //! Clusters with several servers.
 
+mod access;
 mod bad_input;
 mod compose;
 mod custom_resources;
