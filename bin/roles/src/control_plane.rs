@@ -134,9 +134,11 @@ impl ControlPlane {
             crate::why::serve(&server, &config.clock);
             backup::start(&server, &store, &config, tasks);
             dashboard::serve(&server, config.random.clone());
-            registry::start(&server, &store, &config, pki.apiserver_hosts(), tasks)?;
+            let registry = registry::start(&server, &store, &config, &pki, tasks)?;
             let fallback = fallback::start(&server, &store, &pki, &config, tasks)?;
             let informers = Informers::new(fallback::informer_client(&server, &fallback), tasks.cancelled());
+            let copies = config.options().image_copies.into();
+            crate::image_copies::start(&server, &store, &informers, registry, copies, tasks);
             crate::config::start(&config.live, &server, &store, &informers, pki.service_account_key(), tasks);
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);

@@ -1,42 +1,66 @@
-//! `/corten/v1/image-users?key=…`: which objects name these images. A node asks before it removes one.
+//! `/corten/v1/image-users?key=…`: which objects name these images. A node asks before it removes one. Also the client
+//! of `/corten/v1/image-holders`, which takes the same keys.
 //!
 //! The caller lists the images, so the response is small whatever the cluster contains.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use corten_admin_api::routes::IMAGE_USERS;
+use corten_admin_api::Route;
+use corten_admin_api::images::Holders;
+use corten_admin_api::routes::{IMAGE_HOLDERS, IMAGE_USERS};
 use corten_api::status::Status;
 use corten_apiserver::Server;
 use corten_image::{ImageKeys, ImageUsers, image_keys_in};
 use corten_store::{Snapshot, Store};
 use futures::FutureExt;
+use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use url::form_urlencoded;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps a request within the limit on headers.
 const MAX_QUERY_BYTES: usize = 8 << 10;
-const PREFIX: &str = "/registry/";
+pub(crate) const PREFIX: &str = "/registry/";
 /// Resources that run nothing, and take much of the store.
-const SKIPPED: [&str; 4] = ["apiextensions.k8s.io/", "configmaps/", "events/", "secrets/"];
+const SKIPPED: [&str; 6] = ["apiextensions.k8s.io/", "configmaps/", "corten-images/", "events/", "leases/", "secrets/"];
 
 /// Asks the API server for the objects that name these images.
 pub async fn find(client: &kube::Client, images: &[ImageKeys]) -> io::Result<ImageUsers> {
-    let mut keys: Vec<&String> = images.iter().flat_map(|image| &image.keys).collect();
-    let mut users = ImageUsers::new();
+    query(client, IMAGE_USERS, images.iter().flat_map(|image| &image.keys).collect()).await
+}
+
+/// Asks the API server for the machines that have these images. The result lacks those that the cluster does not track.
+pub async fn holders(client: &kube::Client, keys: &[String]) -> io::Result<BTreeMap<String, Holders>> {
+    let is_unknown_route = |error: &io::Error| {
+        let source = error.get_ref().and_then(|source| source.downcast_ref());
+        matches!(source, Some(kube::Error::Api(status)) if matches!(status.code, 403 | 404))
+    };
+    match query(client, IMAGE_HOLDERS, keys.iter().collect()).await {
+        // The server is of an earlier release.
+        Err(error) if is_unknown_route(&error) => Ok(BTreeMap::new()),
+        result => result,
+    }
+}
+
+async fn query<T: DeserializeOwned>(
+    client: &kube::Client,
+    route: Route,
+    mut keys: Vec<&String>,
+) -> io::Result<BTreeMap<String, T>> {
+    let mut found = BTreeMap::new();
     while !keys.is_empty() {
         let mut query = String::new();
         while let Some(key) = keys.pop_if(|_| query.len() < MAX_QUERY_BYTES) {
             form_urlencoded::Serializer::new(&mut query).append_pair("key", key);
         }
-        let request = http::Request::get(format!("{IMAGE_USERS}?{query}")).body(Vec::new());
+        let request = http::Request::get(format!("{route}?{query}")).body(Vec::new());
         let response = Box::pin(client.request_text(request.map_err(io::Error::other)?));
         let text = tokio::time::timeout(TIMEOUT, response).await?.map_err(io::Error::other)?;
-        users.append(&mut serde_json::from_str(&text)?);
+        found.append(&mut serde_json::from_str(&text)?);
     }
-    Ok(users)
+    Ok(found)
 }
 
 pub(crate) fn serve(server: &Server, store: Store) {
@@ -70,12 +94,16 @@ impl corten_registry::Workloads for StoredWorkloads {
 fn scan(snapshot: &Snapshot, keys: &BTreeSet<String>) -> ImageUsers {
     let mut users = ImageUsers::new();
     for (path, entry) in snapshot.prefix(PREFIX.as_bytes()) {
-        let object = String::from_utf8_lossy(&path[PREFIX.len()..]);
-        if !SKIPPED.iter().any(|resource| object.starts_with(resource)) {
-            for key in image_keys_in(&entry.value).filter(|key| keys.contains(key)) {
-                users.entry(key).or_insert_with(|| object.to_string());
-            }
+        for key in keys_of(path, &entry.value).filter(|key| keys.contains(key)) {
+            users.entry(key).or_insert_with(|| String::from_utf8_lossy(&path[PREFIX.len()..]).into_owned());
         }
     }
     users
+}
+
+/// Returns the keys of the images that the object at this path of the store names.
+pub(crate) fn keys_of(path: &[u8], object: &[u8]) -> impl Iterator<Item = String> {
+    let resource = path.strip_prefix(PREFIX.as_bytes());
+    let may_run = resource.is_some_and(|resource| !SKIPPED.iter().any(|name| resource.starts_with(name.as_bytes())));
+    image_keys_in(if may_run { object } else { &[] })
 }

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Workloads;
+use crate::cluster::Ledger;
 use crate::error::Result;
 use crate::graph::{Digests, Graph, without_parts};
 use crate::manifest::Manifest;
@@ -25,6 +26,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The candidates of all repositories. Those of a repository are changed only under its lock.
 pub(crate) struct Collector {
     pub(crate) workloads: Arc<dyn Workloads>,
+    ledger: Option<Arc<Ledger>>,
     repositories: Mutex<HashMap<Name, Candidates>>,
     changed: Notify,
 }
@@ -53,8 +55,8 @@ impl Candidates {
 }
 
 impl Collector {
-    pub(crate) fn new(workloads: Arc<dyn Workloads>) -> Arc<Self> {
-        Arc::new(Self { workloads, repositories: Mutex::default(), changed: Notify::new() })
+    pub(crate) fn new(workloads: Arc<dyn Workloads>, ledger: Option<Arc<Ledger>>) -> Arc<Self> {
+        Arc::new(Self { workloads, ledger, repositories: Mutex::default(), changed: Notify::new() })
     }
 
     /// Keeps a blob for at least `grace`.
@@ -147,7 +149,7 @@ impl Collector {
             Some(_) => repository.blobs()?.into_iter().collect(),
             None => due.blobs.into_keys().collect(),
         };
-        self.garbage(repository, &graph, orphans, blobs)?.remove(repository)
+        self.remove(repository, &self.garbage(repository, &graph, orphans, blobs)?)
     }
 
     /// Adds the parts of `manifests` to `blobs`, and leaves out those that another manifest or a push needs.
@@ -163,18 +165,18 @@ impl Collector {
         self.update(&repository.name, |waiting| blobs.retain(|blob| !waiting.blobs.contains_key(blob)));
         Ok(Garbage { blobs: without_parts(repository, blobs, &(&graph.manifests - &manifests))?, manifests })
     }
+
+    /// Removes garbage from this server, and its manifests from all others.
+    pub(crate) fn remove(&self, repository: &Repository, garbage: &Garbage) -> Result<()> {
+        self.ledger.as_ref().map_or(Ok(()), |ledger| ledger.record_removal(repository, &garbage.manifests))?;
+        garbage.manifests.iter().try_for_each(|digest| repository.remove_manifest(digest))?;
+        repository.unlink(&garbage.blobs)?;
+        repository.remove_if_empty()
+    }
 }
 
 /// Content that nothing needs.
 pub(crate) struct Garbage {
     pub(crate) manifests: Digests,
     pub(crate) blobs: Digests,
-}
-
-impl Garbage {
-    pub(crate) fn remove(&self, repository: &Repository) -> Result<()> {
-        self.manifests.iter().try_for_each(|digest| repository.remove_manifest(digest))?;
-        repository.unlink(&self.blobs)?;
-        repository.remove_if_empty()
-    }
 }

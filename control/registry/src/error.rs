@@ -37,6 +37,7 @@ pub(crate) enum Code {
     SizeInvalid,
     TooManyRequests,
     Unauthorized,
+    Unavailable,
     Unknown,
     Unsupported,
 }
@@ -62,6 +63,7 @@ impl Code {
             Self::SizeInvalid => ("SIZE_INVALID", Status::BAD_REQUEST, "invalid content length"),
             Self::TooManyRequests => ("TOOMANYREQUESTS", Status::TOO_MANY_REQUESTS, "too many requests"),
             Self::Unauthorized => ("UNAUTHORIZED", Status::UNAUTHORIZED, "authentication required"),
+            Self::Unavailable => ("UNAVAILABLE", Status::SERVICE_UNAVAILABLE, "service unavailable"),
             Self::Unknown => ("UNKNOWN", Status::INTERNAL_SERVER_ERROR, "storage error"),
             Self::Unsupported => ("UNSUPPORTED", Status::METHOD_NOT_ALLOWED, "the operation is unsupported"),
         }
@@ -72,7 +74,7 @@ impl Code {
         let (_, status, phrase) = self.describe();
         let headers = match self {
             Self::Unauthorized => vec![(WWW_AUTHENTICATE, r#"Basic realm="corten""#.to_owned())],
-            Self::TooManyRequests => vec![(RETRY_AFTER, "5".to_owned())],
+            Self::TooManyRequests | Self::Unavailable => vec![(RETRY_AFTER, "5".to_owned())],
             _ => Vec::new(),
         };
         Error { status, code: self, message: format!("{phrase}: {detail}"), headers }

@@ -8,6 +8,7 @@
 //!
 //! Spec: <https://github.com/opencontainers/distribution-spec/blob/v1.1.1/spec.md>
 
+mod cluster;
 mod collector;
 mod error;
 mod graph;
@@ -32,8 +33,10 @@ use bytes::Bytes;
 use corten_image::DiskReserve;
 use http_body_util::combinators::UnsyncBoxBody;
 
+pub use cluster::{Cluster, Members, Servers, holders, only_on};
 pub use prune::Prune;
 pub use server::Registry;
+pub use storage::has_tag;
 pub use usage::stored_bytes;
 
 /// A request body.
@@ -49,6 +52,8 @@ pub trait User: Send + Sync {
     fn tenant(&self) -> &str;
     /// Authorizes an action on a repository. The error is the message for the client.
     fn authorize(&self, verb: Verb, repository: &str) -> Result<(), String>;
+    /// Whether it has the rights of another server of the cluster, which include acting for any user.
+    fn is_server(&self) -> bool;
 }
 
 /// The objects that run images, or may run them again.

@@ -142,6 +142,13 @@ impl Reference {
         }
         Ok(Tag::parse(text).map(Self::Tag))
     }
+
+    pub(crate) fn as_str(&self) -> &str {
+        match self {
+            Self::Tag(tag) => tag.as_str(),
+            Self::Digest(digest) => digest.as_str(),
+        }
+    }
 }
 
 impl fmt::Display for Name {

@@ -89,12 +89,15 @@ async fn prune(handlers: &Handlers, name: &Name, policy: Policy, dry_run: bool) 
         let bytes = repository.size_of(&garbage.blobs)?;
         let manifests: Vec<_> = garbage.manifests.iter().map(Digest::to_string).collect();
         if !dry_run && !manifests.is_empty() {
-            garbage.remove(repository)?;
+            collector.remove(repository, &garbage)?;
             tracing::info!(repository = %repository.name, manifests = manifests.len(), bytes, "pruned untagged manifests");
         }
         Ok(Pruned { in_use: expired.len() - manifests.len(), manifests, bytes, ..Pruned::default() })
     };
-    let result = handlers.storage.with_manifests(name, work).await;
+    let result = match handlers.catch_up(name).await {
+        Ok(()) => handlers.storage.with_manifests(name, work).await,
+        Err(error) => Err(error),
+    };
     let pruned = result.unwrap_or_else(|error| Pruned { error: Some(error.message), ..Pruned::default() });
     Pruned { repository: name.to_string(), ..pruned }
 }

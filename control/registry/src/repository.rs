@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <images>/registry/<name, + for />/manifests/<digest>   the media type of a manifest
-//! <images>/registry/<name, + for />/tags/<tag>           the digest of a manifest
+//! <images>/registry/<name, + for />/tags/<tag>           the digest of a manifest; modified at the tag's logical time
 //! <images>/registry/<name, + for />/untagged/<digest>    empty; modified when the manifest last lost a tag
 //! <images>/registry/<name, + for />/blobs/<digest>       content whose digest is not SHA-256; a mount is a hard link
 //! ```
@@ -15,9 +15,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corten_base::sync_dir;
 use corten_image::{BlobWriter, ImageStore, Lease};
@@ -51,6 +51,11 @@ pub(crate) struct Stored {
 /// Returns the sorted names of the repositories in `parent`.
 pub(crate) fn names(parent: &Path) -> Result<Vec<Name>> {
     entries(parent, |entry| Name::parse(&entry.replace('+', "/")).ok())
+}
+
+/// Whether the repository in `parent` has a tag.
+pub(crate) fn has_tag(parent: &Path, name: &Name, tag: &Tag) -> bool {
+    parent.join(directory_name(name)).join(TAGS).join(tag.as_str()).exists()
 }
 
 impl Repository {
@@ -150,6 +155,22 @@ impl Repository {
         Manifest::parse(&stored.media_type, &content).map(Some).map_err(damaged)
     }
 
+    /// Whether a manifest is intact, and has all the blobs that it requires.
+    pub(crate) fn is_complete(&self, digest: &Digest) -> bool {
+        let has_blob = |blob| self.blob(blob).is_ok_and(|file| file.is_some());
+        self.manifest(digest)
+            .ok()
+            .flatten()
+            .as_ref()
+            .is_some_and(|manifest| manifest.required_blobs.iter().all(has_blob))
+    }
+
+    /// Records that a stored manifest was pushed again, to another server.
+    pub(crate) fn mark_pushed(&self, digest: &Digest) -> Result<()> {
+        File::open(self.manifest_path(digest))?.set_modified(corten_base::Clock::system().now().into())?;
+        remove(&self.untagged_path(digest)).map(drop)
+    }
+
     /// Returns when a manifest was last pushed.
     pub(crate) fn pushed_at(&self, digest: &Digest) -> Result<SystemTime> {
         Ok(self.manifest_path(digest).metadata()?.modified()?)
@@ -181,6 +202,40 @@ impl Repository {
     pub(crate) fn remove_manifest(&self, digest: &Digest) -> Result<()> {
         remove(&self.untagged_path(digest))?;
         remove(&self.manifest_path(digest)).map(drop)
+    }
+
+    /// Removes a manifest and its tags, and returns it unless it was damaged. Its content stays linked.
+    pub(crate) fn delete_manifest(&self, digest: &Digest) -> Result<Option<Manifest>> {
+        let manifest = self.manifest(digest).ok().flatten();
+        for tag in self.tags_by_manifest()?.remove(digest).unwrap_or_default() {
+            self.remove_tag(&tag)?;
+        }
+        self.remove_manifest(digest).map(|()| manifest)
+    }
+
+    /// Points a tag at a manifest, with a time in microseconds since 1970.
+    pub(crate) fn set_tag(&self, tag: &Tag, digest: &Digest, time: u64) -> Result<()> {
+        self.create()?;
+        self.record_untagging(tag)?;
+        let temporary = self.dir.join(TEMPORARY);
+        let mut file = File::create(&temporary)?;
+        file.write_all(digest.as_str().as_bytes())?;
+        file.set_modified(UNIX_EPOCH + Duration::from_micros(time))?;
+        file.sync_all()?;
+        fs::rename(temporary, self.tag_path(tag))?;
+        sync_dir(&self.dir.join(TAGS))?;
+        remove(&self.untagged_path(digest)).map(drop)
+    }
+
+    /// Returns each tag's manifest, and its time in microseconds since 1970.
+    pub(crate) fn dated_tags(&self) -> Result<BTreeMap<Tag, (Digest, u64)>> {
+        let mut tags = BTreeMap::new();
+        for tag in self.tags()? {
+            let time = self.tag_path(&tag).metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let time = u64::try_from(time.as_micros()).unwrap_or(0);
+            tags.extend(self.resolve(&tag)?.map(|digest| (tag, (digest, time))));
+        }
+        Ok(tags)
     }
 
     /// Returns the sorted tags.

@@ -32,6 +32,8 @@ pub(crate) enum Operation {
     ListReferrers(Digest),
     /// An extension: the spec has no way to find a manifest whose tag has moved.
     ListManifests,
+    /// Another server's request to keep a copy of a manifest's blobs.
+    CopyManifest(Digest),
 }
 
 impl Operation {
@@ -45,8 +47,17 @@ impl Operation {
             | Self::PatchUpload(_)
             | Self::FinishUpload(_)
             | Self::CancelUpload(_)
-            | Self::PutManifest(_) => Verb::Push,
+            | Self::PutManifest(_)
+            | Self::CopyManifest(_) => Verb::Push,
             Self::DeleteBlob(_) | Self::DeleteManifest(_) => Verb::Delete,
+        }
+    }
+
+    /// Returns the ID of the upload that it continues.
+    pub(crate) fn upload(&self) -> Option<&str> {
+        match self {
+            Self::GetUpload(id) | Self::PatchUpload(id) | Self::FinishUpload(id) | Self::CancelUpload(id) => Some(id),
+            _ => None,
         }
     }
 }
@@ -66,6 +77,9 @@ pub(crate) fn route(method: &Method, path: &str) -> Result<Route> {
         [] | [""] => return allowed("GET, HEAD").map(|()| Route::Version),
         ["_catalog"] => return allowed("GET, HEAD").map(|()| Route::Catalog),
         [name @ .., "_corten", "manifests", "list"] => (name, allowed("GET, HEAD").map(|()| Operation::ListManifests)),
+        [name @ .., "_corten", "copies", digest] => {
+            (name, allowed("POST").and_then(|()| Digest::parse(digest)).map(Operation::CopyManifest))
+        }
         [name @ .., "tags", "list"] => (name, allowed("GET, HEAD").map(|()| Operation::ListTags)),
         [name @ .., "blobs", "uploads"] | [name @ .., "blobs", "uploads", ""] => {
             (name, allowed("POST").map(|()| Operation::StartUpload))

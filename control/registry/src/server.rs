@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::cluster::{FORWARDED_FOR, Ledger, Replica};
 use crate::collector::Collector;
 use crate::error::{Code, Result};
 use crate::handlers::{Handlers, Request};
@@ -25,7 +26,7 @@ use crate::response::{self, Response};
 use crate::route::{Route, route};
 use crate::storage::Storage;
 use crate::uploads::Uploads;
-use crate::{Body, Incoming, Limits, User, Verb, Workloads};
+use crate::{Body, Cluster, Incoming, Limits, User, Verb, Workloads};
 
 /// A registry, without its transport.
 pub struct Registry {
@@ -36,22 +37,29 @@ pub struct Registry {
 
 impl Registry {
     /// Creates the registry of the image store in `images_dir`, and collects its garbage until `cancel` fires. Only
-    /// one registry may use a store at a time.
+    /// one registry may use a store at a time. Without a `cluster`, it is never replicated.
     #[must_use]
     pub fn start(
         images_dir: PathBuf,
         limits: Limits,
         workloads: Arc<dyn Workloads>,
+        cluster: Option<Cluster>,
         random: Random,
         cancel: CancellationToken,
     ) -> Self {
         let storage = Storage::new(images_dir, limits.reserve.clone());
-        let collector = Collector::new(workloads);
+        let ledger = cluster.map(|cluster| Arc::new(Ledger::new(cluster)));
+        let collector = Collector::new(workloads, ledger.clone());
+        let replica = ledger
+            .map(|ledger| Arc::new(Replica::new(ledger, Arc::clone(&storage), Arc::clone(&collector), limits.clone())));
+        if let Some(replica) = &replica {
+            tokio::spawn(cancel.clone().run_until_cancelled_owned(Arc::clone(replica).run().boxed()));
+        }
         let collect = Arc::clone(&collector).run(Arc::clone(&storage), limits.push_grace);
         tokio::spawn(cancel.clone().run_until_cancelled_owned(collect));
         let uploads = Uploads::new(limits.clone(), random);
         let list_bytes = Arc::new(Semaphore::new(limits.list_bytes));
-        let handlers = Arc::new(Handlers { storage, collector, uploads, list_bytes, limits });
+        let handlers = Arc::new(Handlers { storage, collector, replica, uploads, list_bytes, limits });
         if let Some(retention) = handlers.limits.retention {
             tokio::spawn(cancel.run_until_cancelled_owned(enforce_retention(Arc::clone(&handlers), retention)));
         }
@@ -80,8 +88,17 @@ impl Registry {
         .boxed()
     }
 
+    /// Returns once the registry has content, or is about to receive some.
+    pub async fn used(&self) {
+        let storage = &self.handlers.storage;
+        if !storage.exists() || storage.repositories(|_| Ok(true)).await.is_ok_and(|names| names.is_empty()) {
+            let _ = storage.is_written.subscribe().wait_for(|is_written| *is_written).await;
+        }
+    }
+
     /// Returns the repositories in which a user may do something.
     pub(crate) async fn repositories(&self, user: &dyn User, verb: Verb) -> Result<Vec<Name>> {
+        self.handlers.catch_up_all().await?;
         let mut names = self.handlers.storage.repositories(|_| Ok(true)).await?;
         names.retain(|name| user.authorize(verb, name.as_str()).is_ok());
         Ok(names)
@@ -95,12 +112,15 @@ impl Registry {
         if let Route::Repository(name, operation) = &route {
             user.authorize(operation.verb(), name.as_str()).map_err(|why| Code::Denied.error(why))?;
         }
-        let slot = self.acquire_slot(user.tenant()).await?;
-        let request = Request { user, head, body };
+        let forwarded_for = head.headers.get(FORWARDED_FOR).filter(|_| user.is_server());
+        let forwarded_for = forwarded_for.and_then(|name| String::from_utf8(hex::decode(name).ok()?).ok());
+        // The server that the client talks to has applied the limit, and servers must not wait for each other's slots.
+        let slot = if forwarded_for.is_some() { None } else { Some(self.acquire_slot(user.tenant()).await?) };
+        let request = Request { user, forwarded_for, head, body };
         let response = match route {
             Route::Version => response::json("application/json", Vec::new(), &serde_json::json!({})),
             Route::Catalog => self.handlers.catalog(request).await?,
-            Route::Repository(name, operation) => self.handlers.repository(&name, operation, request).await?,
+            Route::Repository(name, operation) => Box::pin(self.handlers.repository(&name, operation, request)).await?,
         };
         if response.body().is_end_stream() {
             return Ok(response);

@@ -2,16 +2,16 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use corten_base::{KeyedMutex, try_blocking};
 use corten_image::{BlobWriter, DiskReserve, DiskSpace, ImageStore};
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, Semaphore, watch};
 
 use crate::error::{Code, Result};
-use crate::names::Name;
+use crate::names::{Name, Tag};
 use crate::repository::{self, Repository};
 
 /// The directory of repositories, inside that of the image store.
@@ -22,6 +22,8 @@ const MAX_PARSERS: usize = 4;
 pub(crate) struct Storage {
     images_dir: PathBuf,
     store: OnceCell<ImageStore>,
+    /// Whether a repository has been locked for writing since the start.
+    pub(crate) is_written: watch::Sender<bool>,
     /// One lock per repository.
     writers: KeyedMutex,
     /// One lock per namespace, so that none takes all `parsers`.
@@ -32,11 +34,19 @@ pub(crate) struct Storage {
     pending_bytes: AtomicU64,
 }
 
+/// Whether the registry in an image store has a tag. It need not be running.
+#[must_use]
+pub fn has_tag(images_dir: &Path, repository: &str, tag: &str) -> bool {
+    let parsed = Name::parse(repository).ok().zip(Tag::parse(tag));
+    parsed.is_some_and(|(name, tag)| repository::has_tag(&images_dir.join(DIRECTORY), &name, &tag))
+}
+
 impl Storage {
     pub(crate) fn new(images_dir: PathBuf, reserve: DiskReserve) -> Arc<Self> {
         Arc::new(Self {
             images_dir,
             store: OnceCell::new(),
+            is_written: watch::Sender::new(false),
             writers: KeyedMutex::default(),
             namespaces: KeyedMutex::default(),
             parsers: Arc::new(Semaphore::new(MAX_PARSERS)),
@@ -78,6 +88,7 @@ impl Storage {
         work: impl FnOnce(&Repository) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let guard = self.writers.lock(name.as_str()).await;
+        self.is_written.send_if_modified(|is_written| !std::mem::replace(is_written, true));
         self.read(name, move |repository| {
             let _guard = guard;
             work(repository)

@@ -56,14 +56,17 @@ impl Uploads {
         Arc::new(Self { sessions: Mutex::default(), limits, random })
     }
 
-    /// Starts an upload that only this user can continue.
+    /// Starts an upload that only this user can continue. Its ID names the `server`, so that the others can forward
+    /// requests to it.
     pub(crate) async fn start(
         self: &Arc<Self>,
         user: &dyn User,
         repository: &Name,
+        server: Option<&str>,
         writer: BlobWriter,
     ) -> Result<UploadGuard> {
-        let id = hex::encode(self.random.bytes16());
+        let mut id = hex::encode(self.random.bytes16());
+        id.extend(server.map(|server| format!(".{server}")));
         let upload =
             Arc::new(AsyncMutex::new(Upload { id: id.clone(), writer: Some(writer), last_active: Instant::now() }));
         let guard = Arc::clone(&upload).lock_owned().await;
@@ -113,6 +116,11 @@ impl Uploads {
         // Deleting a large file takes a while.
         let _ = corten_base::blocking(move || drop(writer)).await;
     }
+}
+
+/// Returns the server that has an upload, if its ID names one.
+pub(crate) fn server_of_upload(id: &str) -> Option<&str> {
+    id.split_once('.').map(|(_, server)| server)
 }
 
 /// Discards an upload once it has been idle for too long.

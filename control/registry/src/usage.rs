@@ -18,7 +18,8 @@ impl Registry {
         let storage = Arc::clone(&self.handlers.storage);
         let mut repositories = Vec::new();
         for name in self.repositories(user, Verb::List).await? {
-            repositories.push(storage.read(&name, measure).await?);
+            let copies = self.handlers.replica().and_then(|replica| replica.fewest_copies(&name));
+            repositories.push(RepositoryUsage { copies, ..storage.read(&name, measure).await? });
         }
         let (free, reserved) = try_blocking(move || storage.space()).await?;
         Ok(Usage { repositories, free_bytes: free.bytes, reserved_bytes: reserved.bytes })
@@ -40,5 +41,6 @@ fn measure(repository: &Repository) -> Result<RepositoryUsage> {
         tags: repository.tags()?.len(),
         manifests: repository.manifest_digests()?.len(),
         bytes: repository.size_of(&repository.blobs()?)?,
+        copies: None,
     })
 }

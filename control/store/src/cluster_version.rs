@@ -11,15 +11,18 @@ use crate::snapshot::Snapshot;
 pub const FIRST: u32 = 1;
 /// The cluster's options are in the store.
 pub const CLUSTER_OPTIONS: u32 = 2;
+/// The store records the holders of images and the registry's tags, and servers copy the registry's content.
+pub const IMAGE_COPIES: u32 = 3;
 /// The highest version that this release supports.
-pub const SUPPORTED: u32 = CLUSTER_OPTIONS;
+pub const SUPPORTED: u32 = IMAGE_COPIES;
 
-const KEY: &[u8] = b"/registry/corten/version";
+/// The key that holds the version.
+pub const KEY: &str = "/registry/corten/version";
 
 /// Returns the cluster version.
 #[must_use]
 pub fn of(snapshot: &Snapshot) -> u32 {
-    snapshot.get(KEY).and_then(|entry| str::from_utf8(&entry.value).ok()?.parse().ok()).unwrap_or(FIRST)
+    snapshot.get(KEY.as_bytes()).and_then(|entry| str::from_utf8(&entry.value).ok()?.parse().ok()).unwrap_or(FIRST)
 }
 
 /// Fails if the cluster may use formats that this release does not know.
@@ -33,6 +36,7 @@ pub fn check(snapshot: &Snapshot) -> Result<(), OpenError> {
 /// Returns the condition and the write that raise the cluster to `version`, unless it is higher already.
 #[must_use]
 pub fn raise(snapshot: &Snapshot, version: u32) -> (Compare, Op) {
-    let unchanged = Compare::ModRevision(KEY.into(), snapshot.get(KEY).map_or(0, |entry| entry.mod_revision));
+    let unchanged =
+        Compare::ModRevision(KEY.into(), snapshot.get(KEY.as_bytes()).map_or(0, |entry| entry.mod_revision));
     (unchanged, Op::Put { key: KEY.into(), value: version.max(of(snapshot)).to_string().into(), stamp: None, lease: 0 })
 }

@@ -147,6 +147,7 @@ pub enum Cause {
     ContainerConfigInvalid,
     StartFailed,
 
+    ImageLost,
     ImageNotFound,
     ImagePullDenied,
     RegistryUnreachable,

@@ -136,6 +136,8 @@ async fn pull_errors_are_classified() {
         ("failed to resolve reference \"r/web:1\": r/web:1: not found", "ImageNotFound"),
         ("https://r/v2/web/manifests/1: 401 unauthorized: the repository does not exist", "ImagePullDenied"),
         ("https://mirror/v2: 404 not found; https://r/v2: cannot connect to r: timed out", "RegistryUnreachable"),
+        ("no machine of the cluster has this image any more: x; https://r/v2: cannot connect to r", "ImageLost"),
+        ("the only machines that have this image are down (a): x; https://r/v2: 404 not found", "ImageLost"),
         ("dial tcp: lookup r: no such host", "RegistryUnreachable"),
         ("https://r/v2: 429 too many requests", "ImagePullFailed"),
     ] {

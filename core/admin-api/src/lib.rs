@@ -4,6 +4,7 @@
 
 pub mod config;
 pub mod files;
+pub mod images;
 pub mod members;
 pub mod problem;
 pub mod repositories;

@@ -23,8 +23,11 @@ pub struct RepositoryUsage {
     pub tags: usize,
     /// Number of manifests and indexes.
     pub manifests: usize,
-    /// Size of its blobs, including those that it shares.
+    /// Size of its blobs on this server, including those that it shares.
     pub bytes: u64,
+    /// The lowest number of live servers that have one of its images; `None` if the registry is not replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<usize>,
 }
 
 /// The result for one repository.

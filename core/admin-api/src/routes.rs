@@ -27,6 +27,10 @@ routes! {
     DASHBOARD = "dashboard";
     /// The changes in the servers' journals, and undoing one.
     HISTORY = "history";
+    /// A stream of the images that a node must copy. POST records the node's inventory.
+    IMAGE_COPIES = "image-copies";
+    /// The nodes that have an image.
+    IMAGE_HOLDERS = "image-holders";
     /// The objects that name an image.
     IMAGE_USERS = "image-users";
     /// A stream of a node's routing table.

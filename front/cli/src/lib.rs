@@ -25,6 +25,7 @@ mod docker;
 mod explain_scheduling;
 mod failover;
 mod history;
+pub mod last_copies;
 mod machine;
 pub mod member;
 mod output;

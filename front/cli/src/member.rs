@@ -8,7 +8,7 @@ use corten_admin_api::routes::MEMBERS;
 use http::Method;
 
 use crate::connection::{ServerOptions, is_object_name};
-use crate::{Machine, Output};
+use crate::{Machine, Output, last_copies};
 
 /// Covers an election, the check of all members and the change itself.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,10 +64,15 @@ fn list(server: &ServerOptions, machine: &dyn Machine, output: Output) -> anyhow
 fn remove(server: &ServerOptions, machine: &dyn Machine, name: &str) -> anyhow::Result<()> {
     ensure!(is_object_name(name), "{name:?} is not a server's name: see `corten member list`");
     let path = format!("{MEMBERS}/{name}");
-    server.run(machine, REMOVE_TIMEOUT, async |connection, _| {
-        connection.json(Method::DELETE, &path, &[]).await.with_context(|| format!("cannot remove {name}"))
+    let warning = server.run(machine, REMOVE_TIMEOUT, async |connection, _| {
+        let warning = last_copies::warning(&connection.client, name).await;
+        connection.json(Method::DELETE, &path, &[]).await.with_context(|| format!("cannot remove {name}"))?;
+        Ok(warning)
     })?;
     say!("removed {name}");
+    if let Some(warning) = warning {
+        eprintln!("{warning}. Join it again, or build, import or push them again.");
+    }
     eprintln!(
         "That machine still has its volumes and the cluster's keys. There, `corten join --server` adds it again, and \
          `corten reset` deletes both."

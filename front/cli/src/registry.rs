@@ -80,9 +80,12 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
 
 fn print_usage(usage: &Usage, server: &str) {
     let width = usage.repositories.iter().map(|repository| repository.name.len()).fold("REPOSITORY".len(), usize::max);
-    say!("{:width$}  {:>5}  {:>9}  {:>10}", "REPOSITORY", "TAGS", "MANIFESTS", "SIZE");
-    for RepositoryUsage { name, tags, manifests, bytes } in &usage.repositories {
-        say!("{:width$}  {tags:>5}  {manifests:>9}  {:>10}", printable(name), format_size(*bytes));
+    let is_replicated = usage.repositories.iter().any(|repository| repository.copies.is_some());
+    let column = |text: &str| if is_replicated { format!("  {text:>6}") } else { String::new() };
+    say!("{:width$}  {:>5}  {:>9}  {:>10}{}", "REPOSITORY", "TAGS", "MANIFESTS", "SIZE", column("COPIES"));
+    for RepositoryUsage { name, tags, manifests, bytes, copies } in &usage.repositories {
+        let copies = column(&copies.map_or_else(|| "-".to_owned(), |copies| copies.to_string()));
+        say!("{:width$}  {tags:>5}  {manifests:>9}  {:>10}{copies}", printable(name), format_size(*bytes));
     }
     say!(
         "\nServer {server} has {} free, and refuses pushes below {}.",

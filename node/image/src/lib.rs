@@ -84,7 +84,9 @@ mod save;
 mod share;
 
 pub use blobs::Blob;
-pub use catalog::{Catalog, Image, ImageDetails, ImageKeys, ImageUsers, NamedImage, image_keys_in};
+pub use catalog::{
+    Catalog, Image, ImageDetails, ImageKeys, ImageUsers, NamedImage, SharedName, image_key, image_keys_in,
+};
 pub use compression::decompress;
 pub use diff::{Change, ChangeKind, DiffOptions, list_changes, write_diff};
 pub use error::{Error, Result};
@@ -92,13 +94,13 @@ pub use extract::{extract_tar, is_tar};
 pub use layers::{Layer, LayerStore};
 pub use lease::{BlobWriter, Lease, Leases};
 pub use limits::{MAX_MANIFEST_VALUES, count_values};
-pub use platform::Platform;
+pub use platform::{Platform, architecture};
 pub use progress::Progress;
 pub use pull::PullOptions;
 pub use push::{LayerState, PushOptions};
 pub use reference::ImageRef;
 pub use references::Origin;
-pub use registry::{ClusterRegistry, Login, Refusal, Registries};
+pub use registry::{ClusterRegistry, Login, Refusal, Registries, is_named};
 pub use remote::RemoteManifest;
 pub use remove::{Removal, Removed, Remover};
 pub use reserve::{DiskReserve, DiskSpace};

@@ -63,6 +63,14 @@ impl Platform {
         self.architecture.is_empty() || self.rank(&Self::native()).is_some()
     }
 
+    /// Returns the architecture of the nodes that run an image for this platform: this machine's, if it does.
+    pub(crate) fn node_architecture(&self) -> String {
+        if self.runs_here() {
+            return architecture().to_owned();
+        }
+        self.normalized().split('/').next().unwrap_or_default().to_owned()
+    }
+
     /// Preference on the machine `host`, 0 being the best; `None` if it does not run there.
     pub(crate) fn rank(&self, host: &Self) -> Option<usize> {
         if !self.os.is_empty() && !self.os.eq_ignore_ascii_case(&host.os) {
@@ -128,7 +136,8 @@ impl fmt::Display for Platform {
 }
 
 /// This machine's architecture, as OCI names it.
-pub(crate) fn architecture() -> &'static str {
+#[must_use]
+pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "x86" => "386",

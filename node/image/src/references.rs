@@ -52,12 +52,16 @@ pub(crate) struct Target {
 /// The import that a name comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Import {
-    /// Microseconds since 1970. A copy has the time of its original.
+    /// A hybrid logical time in microseconds since 1970: the node's clock, raised above the name's earlier imports. A
+    /// copy has the time of its original.
     pub(crate) time: u64,
     /// The imported manifest. A later pull of the same image may point the name at the registry's.
     pub(crate) manifest: String,
     /// Whether the image was received from another node.
     pub(crate) is_copy: bool,
+    /// Whether the cluster has yet to raise the time above the imports on other nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_pending: bool,
 }
 
 /// One node's image for a name. The greatest wins; the digest makes all nodes agree if the times are equal.
@@ -85,6 +89,11 @@ impl Target {
         self.remote.is_none() && self.import().is_some_and(|import| !import.is_copy)
     }
 
+    /// Whether the name has an import that the cluster has not ordered yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.import.as_ref().is_some_and(|import| import.is_pending)
+    }
+
     /// Returns the name under which a registry has the image.
     pub(crate) fn remote_name(&self) -> Option<ImageRef> {
         self.name.parse::<ImageRef>().ok()?.with_digest(self.remote.as_ref()?).parse().ok()
@@ -93,13 +102,13 @@ impl Target {
     /// Returns the index that names an imported image. It is stored, so that other nodes can verify the name.
     pub(crate) fn index(&self) -> Option<&str> {
         let (_, digest) = self.name.split_once('@')?;
-        (self.origin == Origin::Imported && digest != self.manifest).then_some(digest)
+        (self.import().is_some() && digest != self.manifest).then_some(digest)
     }
 
     /// Returns the name's import; `None` if the name must not be shared.
     pub(crate) fn import(&self) -> Option<Import> {
-        let undated = || Import { time: 0, manifest: self.manifest.clone(), is_copy: false };
-        (self.origin == Origin::Imported).then(|| self.import.clone().unwrap_or_else(undated))
+        let undated = || Import { time: 0, manifest: self.manifest.clone(), is_copy: false, is_pending: false };
+        self.import.clone().or_else(|| (self.origin == Origin::Imported).then(undated))
     }
 }
 
@@ -115,14 +124,14 @@ impl References {
     pub(crate) fn write(&self, target: &Target) -> Result<()> {
         let existing = self.get(&target.name);
         let mut target = target.clone();
-        if let Some(old) = existing.as_ref().filter(|old| old.config == target.config).and_then(Target::import) {
-            target.import = Some(match target.import() {
-                Some(new) => Import { is_copy: new.is_copy && old.is_copy, ..new },
-                None => old,
-            });
-            target.origin = Origin::Imported;
-        }
         if let Some(old) = existing.as_ref().filter(|old| old.config == target.config) {
+            if let Some(import) = old.import() {
+                target.import = Some(match target.import() {
+                    Some(new) => Import { is_copy: new.is_copy && import.is_copy, ..new },
+                    None => import,
+                });
+                target.origin = target.origin.max(old.origin);
+            }
             target.remote = target.remote.or_else(|| old.remote.clone());
             target.tag_time = target.tag_time.or(old.tag_time);
         }

@@ -44,7 +44,7 @@ impl Source {
                 (now.max(previous.map_or(0, |previous| previous.time.saturating_add(1))), false)
             }
         };
-        Some(Import { time, manifest: manifest.to_owned(), is_copy })
+        Some(Import { time, manifest: manifest.to_owned(), is_copy, is_pending: !is_copy })
     }
 }
 
@@ -129,6 +129,16 @@ impl Tagger {
         self.collector.discard(parts)
     }
 
+    /// Gives the pending import of a name the time that the cluster assigned, unless the name was imported again.
+    pub fn confirm_import(&self, name: &str, reported_time: u64, time: u64) -> Result<()> {
+        let _lock = self.locks.names()?;
+        let Some(mut target) = self.references.get(name) else { return Ok(()) };
+        let Some(import) = target.import.take_if(|import| import.is_pending && import.time == reported_time) else {
+            return Ok(());
+        };
+        self.references.replace(&Target { import: Some(Import { time, is_pending: false, ..import }), ..target })
+    }
+
     /// Records the digest that a name has in its registry, unless the name has moved to another manifest.
     pub(crate) fn set_remote(&self, name: &ImageRef, manifest: &str, remote: &str) -> Result<()> {
         let _lock = self.locks.names()?;
@@ -199,9 +209,9 @@ impl Tagger {
             return self.references.replace(&Target { superseded_by, ..before.clone() }).map(|()| None);
         }
         if let Some(mut before) = before.filter(|before| before.manifest != target.manifest) {
-            // The importing node keeps every version, so a replaced copy may be collected.
+            // The importing node keeps every version, so a replaced copy may be collected. It is served until then.
             if before.config != target.config && imports.is_some_and(|(previous, _)| previous.is_copy) {
-                (before.origin, before.import) = (Origin::Pulled, None);
+                before.origin = Origin::Pulled;
             }
             self.references.write(&Target { name: name.with_digest(&before.manifest), ..before })?;
         }

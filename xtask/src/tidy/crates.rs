@@ -78,7 +78,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-cri", &["corten-agent", "corten-api", "corten-grpc"]),
     ("corten-hollow", &["corten-agent", "corten-api", "corten-client"]),
     ("corten-build", &["corten-http", "corten-image", "corten-runtime"]),
-    ("corten-registry", &["corten-admin-api", "corten-image"]),
+    ("corten-registry", &["corten-admin-api", "corten-image", "corten-store"]),
     ("corten-docker", &["corten-build", "corten-image", "corten-network", "corten-runtime", "corten-streams"]),
     (
         "corten-cli",
@@ -94,7 +94,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("corten-dashboard", &[]),
     ("corten-compose", &["corten-api", "corten-client"]),
-    ("corten-why", &["corten-api", "corten-client"]),
+    ("corten-why", &["corten-admin-api", "corten-api", "corten-client"]),
     ("testbox", &[]),
     ("xtask", &[]),
 ];

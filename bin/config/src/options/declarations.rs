@@ -160,6 +160,9 @@ options! {
         /// keeps all
         #[arg(value_name = "DURATION", default_value = "0", value_parser = settings::parse_duration)]
         registry_retention: Duration = CLUSTER;
+        /// Number of machines that keep each pushed image, and each built or imported one that a workload names
+        #[arg(value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=9))]
+        image_copies: u8 = CLUSTER;
         /// Do not exchange imported images with other nodes
         #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
         #[arg(hide_default_value = true, hide_possible_values = true)]

@@ -1,5 +1,6 @@
 //! `corten image`: pull, push, import, save, tag, list and remove images. Works with or without a running cluster.
 
+mod copies;
 mod export;
 mod progress;
 
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::machine;
+use copies::Copies;
 use progress::Reporter;
 
 #[derive(clap::Subcommand)]
@@ -83,7 +85,7 @@ pub(super) enum Image {
         #[command(flatten)]
         store: DataDir,
     },
-    /// List the images on this machine
+    /// List the images on this machine, and how many nodes have the built and imported ones
     Ls {
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
@@ -125,7 +127,8 @@ pub(super) fn run(command: Image) -> anyhow::Result<ExitCode> {
         Image::Import { file, name, .. } => import(data_dir, &file, name.as_ref()).map(|()| ExitCode::SUCCESS),
         Image::Ls { output, .. } => {
             let store = open_existing(data_dir)?;
-            list(&store.as_ref().map(|store| store.catalog().list()).transpose()?.unwrap_or_default(), output)?;
+            let images = store.as_ref().map(|store| store.catalog().list()).transpose()?.unwrap_or_default();
+            list(&images, &store.as_ref().map(|store| Copies::find(data_dir, store)).unwrap_or_default(), output)?;
             let store = store.as_ref().filter(|_| output == Output::Text);
             if let Some(bytes @ 1..) = store.map(corten_registry::stored_bytes).transpose()? {
                 eprintln!(
@@ -207,6 +210,8 @@ fn remove(data_dir: &Path, images: &[String], force: bool) -> anyhow::Result<Exi
     let store = open_existing(data_dir)?;
     let users = store.as_ref().filter(|_| !force).map(|store| workloads(data_dir, store)).transpose();
     let users = users.inspect_err(|error| eprintln!("warning: cannot check which images workloads need: {error:#}"));
+    let copies =
+        store.as_ref().filter(|_| users.is_ok()).map(|store| Copies::find(data_dir, store)).unwrap_or_default();
     let users = users.ok().flatten().unwrap_or_default();
     Ok(for_each(images, |name| {
         let store = store.as_ref().with_context(|| format!("cannot remove {name}: no such image"))?;
@@ -215,7 +220,12 @@ fn remove(data_dir: &Path, images: &[String], force: bool) -> anyhow::Result<Exi
             .remove_named(name, &users, || used_images(data_dir).map_err(|error| format!("{error:#}")))?
         {
             Removed::Tag(tag) => say!("Untagged {tag}"),
-            Removed::Image(id) => say!("Removed {id}"),
+            Removed::Image(id) => {
+                say!("Removed {id}");
+                if copies.is_last(&id) {
+                    eprintln!("warning: that was the last copy of {name} on a Ready node");
+                }
+            }
         }
         Ok(())
     }))
@@ -269,22 +279,28 @@ fn open_existing(data_dir: &Path) -> anyhow::Result<Option<ImageStore>> {
     exists.then(|| open(data_dir)).transpose()
 }
 
-fn list(images: &[corten_image::Image], output: Output) -> anyhow::Result<()> {
+fn list(images: &[corten_image::Image], copies: &Copies, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
-        let list: Vec<_> = images
-            .iter()
-            .map(|image| json!({"id": image.id, "tags": image.tags, "digests": image.digests, "size": image.size}))
-            .collect();
+        let entry = |image: &corten_image::Image| {
+            let mut entry = json!({"id": image.id, "tags": image.tags, "digests": image.digests, "size": image.size});
+            if let Some(nodes) = copies.nodes(&image.id) {
+                entry["nodes"] = json!(nodes);
+            }
+            entry
+        };
+        let list: Vec<_> = images.iter().map(entry).collect();
         say!("{}", serde_json::to_string_pretty(&list)?);
         return Ok(());
     }
     let rows = images.iter().flat_map(|image| names(image).into_iter().map(move |name| (name, image)));
     let rows: Vec<_> = rows.collect();
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0).max(5);
-    say!("{:width$}  {:19}  {:>10}", "IMAGE", "ID", "SIZE");
+    let column = |text: &str| if copies.is_empty() { String::new() } else { format!("  {text:>6}") };
+    say!("{:width$}  {:19}  {:>10}{}", "IMAGE", "ID", "SIZE", column("COPIES"));
     for (name, image) in rows {
         let id: String = image.id.chars().take(19).collect();
-        say!("{name:width$}  {id:19}  {:>10}", format_size(image.size));
+        let count = column(&copies.nodes(&image.id).map_or_else(|| "-".to_owned(), |nodes| nodes.len().to_string()));
+        say!("{name:width$}  {id:19}  {:>10}{count}", format_size(image.size));
     }
     Ok(())
 }

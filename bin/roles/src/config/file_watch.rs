@@ -1,7 +1,7 @@
 //! Waits for edits of files.
 
 use std::collections::BTreeSet;
-use std::ffi::{CStr, OsString};
+use std::ffi::{CStr, OsStr, OsString};
 use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,10 @@ use tokio::time::Instant;
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 
 /// Watches the directories of files, because an edit often replaces a file.
-pub(super) struct FileWatch {
+pub(crate) struct FileWatch {
     inotify: Option<Receiver>,
-    names: BTreeSet<OsString>,
+    /// `None` for all files.
+    names: Option<BTreeSet<OsString>>,
     /// When the last edit will have settled.
     due: Option<Instant>,
 }
@@ -28,27 +29,24 @@ impl FileWatch {
         // A symbolic link and its target can both change.
         let files: Vec<PathBuf> =
             files.flat_map(|path| path.canonicalize().into_iter().chain([path.to_owned()])).collect();
-        let open = || {
-            let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-            let events = WatchFlags::CLOSE_WRITE | WatchFlags::MOVE | WatchFlags::DELETE;
-            for directory in files.iter().filter_map(|path| path.parent()).filter(|directory| directory.is_dir()) {
-                inotify::add_watch(&inotify, directory, events)?;
-            }
-            // Only its readiness is used, which works for any descriptor.
-            Receiver::from_owned_fd_unchecked(inotify)
-        };
-        let inotify = open().inspect_err(|error| {
+        let directories = files.iter().filter_map(|path| path.parent()).filter(|directory| directory.is_dir());
+        let inotify = watch(directories).inspect_err(|error| {
             tracing::warn!(%error, "cannot watch the files of options; the cluster takes their edits at the next start");
         });
         Self {
             inotify: inotify.ok(),
-            names: files.iter().filter_map(|path| Some(path.file_name()?.to_owned())).collect(),
+            names: Some(files.iter().filter_map(|path| Some(path.file_name()?.to_owned())).collect()),
             due: None,
         }
     }
 
+    /// Watches all files of a directory.
+    pub(crate) fn directory(path: &Path) -> std::io::Result<Self> {
+        Ok(Self { inotify: Some(watch([path])?), names: None, due: None })
+    }
+
     /// Waits until a file may have changed. Cancelling loses no edit.
-    pub(super) async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         let Some(inotify) = &self.inotify else { return std::future::pending().await };
         loop {
             tokio::select! {
@@ -58,7 +56,9 @@ impl FileWatch {
             }
             let mut buffer = [MaybeUninit::uninit(); 1024];
             let mut events = inotify::Reader::new(inotify, &mut buffer);
-            let is_known = |name: &CStr| self.names.iter().any(|known| known.as_bytes() == name.to_bytes());
+            let is_known = |name: &CStr| {
+                self.names.as_ref().is_none_or(|names| names.contains(OsStr::from_bytes(name.to_bytes())))
+            };
             // An event without a name tells that others were lost.
             while let Ok(is_edit) = inotify.try_io(|| Ok(events.next()?.file_name().is_none_or(is_known))) {
                 if is_edit {
@@ -68,4 +68,13 @@ impl FileWatch {
         }
         self.due = None;
     }
+}
+
+fn watch<'a>(directories: impl IntoIterator<Item = &'a Path>) -> std::io::Result<Receiver> {
+    let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+    for directory in directories {
+        inotify::add_watch(&inotify, directory, WatchFlags::CLOSE_WRITE | WatchFlags::MOVE | WatchFlags::DELETE)?;
+    }
+    // Only its readiness is used, which works for any descriptor.
+    Receiver::from_owned_fd_unchecked(inotify)
 }

@@ -1,6 +1,6 @@
 //! Keeps a running node in line with the cluster options.
 
-mod file_watch;
+pub(crate) mod file_watch;
 mod guard;
 mod live;
 mod reconcile;
@@ -18,6 +18,7 @@ use corten_store::Store;
 use futures::FutureExt;
 
 pub use live::LiveConfig;
+pub(crate) use servers::RECORDS as SERVER_RECORDS;
 use servers::Servers;
 
 /// Adds the routes and the admission check to a server, and starts to reconcile. `secret` is known to all servers, and

@@ -22,7 +22,7 @@ use super::LiveConfig;
 use super::records::{self, Member, Record};
 
 /// Followed by the name of a server, the key of its [`Record`].
-pub(super) const RECORDS: &str = "/registry/corten/servers/";
+pub(crate) const RECORDS: &str = "/registry/corten/servers/";
 /// Holds the name of the server that is restarting for new options.
 pub(super) const RESTARTING: &str = "/registry/corten/restarting";
 /// Replaced files that are kept, so that `corten undo` can return to them.

@@ -2,8 +2,9 @@
 
 mod config;
 mod docker;
+mod image_holder;
 mod ingress;
-mod peers;
+pub(crate) mod peers;
 mod ports;
 pub(crate) mod resolver;
 pub(crate) mod servers;
@@ -71,6 +72,9 @@ impl OpeningNode {
             if let Some(images) = containers.builtin_images.as_ref().filter(|_| !config.options().disable_image_sharing)
             {
                 images.share_with(Peers::new(config.network.node_name.clone(), informers.get(), pki.peer_tls()?));
+            }
+            if let Some(images) = &containers.builtin_images {
+                image_holder::start(Arc::clone(images), client.clone(), tasks);
             }
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),

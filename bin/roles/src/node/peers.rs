@@ -17,7 +17,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster's nodes, and the client for their images.
 pub(crate) struct Peers {
-    pub(crate) own_name: String,
+    own_name: String,
     pub(crate) client: PeerClient,
     nodes: Informer<Node>,
 }
@@ -46,18 +46,25 @@ impl Peers {
     }
 }
 
-/// Whether a node is another real machine with the built-in runtime.
 fn is_peer(node: &Node, own_name: &str) -> bool {
+    node.metadata.name.as_deref() != Some(own_name) && has_image_store(node)
+}
+
+/// Whether a node is a real machine with the built-in runtime.
+pub(crate) fn has_image_store(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-    node.metadata.name.as_deref() != Some(own_name)
-        && !node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_NODE_LABEL))
+    !node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_NODE_LABEL))
         && info.is_some_and(|info| info.container_runtime_version.starts_with(BUILTIN_RUNTIME))
 }
 
+/// Whether a condition of a node is true.
+pub(crate) fn has_condition(node: &Node, name: &str) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == name && condition.status == "True")
+}
+
 fn ready_peer(node: &Node) -> Option<Peer> {
-    let status = node.status.as_ref()?;
-    status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
-    let address = SocketAddr::from(crate::dialer::endpoint(node)?);
+    let address = SocketAddr::from(crate::dialer::endpoint(node).filter(|_| has_condition(node, "Ready"))?);
     Some(Peer { name: node.metadata.name.clone()?, url: format!("https://{address}{SHARED_IMAGES_PATH}") })
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt;
 use http::header::{ACCEPT_RANGES, CONTENT_RANGE, CONTENT_TYPE, IF_RANGE, RANGE};
 use http::{Method, StatusCode};
 
@@ -25,8 +26,13 @@ impl Handlers {
             }
             Ok((file.metadata()?.len(), file))
         };
-        let (size, file) =
-            if is_push { self.storage.write(name, open).await? } else { self.storage.read(name, open).await? };
+        let opened = if is_push { self.storage.write(name, open).await } else { self.storage.read(name, open).await };
+        let (size, file) = match (opened, self.replica_for(&request)) {
+            (Err(error), Some(replica)) if error.code == Code::BlobUnknown => {
+                return replica.ask_all(request.user.name(), request.head).next().await.ok_or(error);
+            }
+            (opened, _) => opened?,
+        };
         let mut headers = content_headers(&digest);
         if request.has_cached(&digest) {
             return Ok(response::empty(StatusCode::NOT_MODIFIED, headers));
@@ -46,7 +52,7 @@ impl Handlers {
         }
     }
 
-    pub(super) async fn delete_blob(&self, name: &Name, digest: Digest) -> Result<Response> {
+    pub(super) async fn delete_blob(&self, name: &Name, digest: Digest, request: Request<'_>) -> Result<Response> {
         let collector = Arc::clone(&self.collector);
         let delete = move |repository: &Repository| {
             if repository.has_manifest(&digest)? {
@@ -56,7 +62,23 @@ impl Handlers {
             collector.blob_deleted(&repository.name, &digest);
             repository.unlink([&digest])
         };
-        self.storage.write(name, delete).await?;
+        let responses = self.replica_for(&request).map(|replica| replica.ask_all(request.user.name(), request.head));
+        let elsewhere = async {
+            let Some(mut responses) = responses else { return false };
+            let mut is_deleted = false;
+            while let Some(response) = responses.next().await {
+                is_deleted |= response.status() == StatusCode::ACCEPTED;
+            }
+            is_deleted
+        };
+        match futures::join!(self.storage.write(name, delete), elsewhere) {
+            (Err(error), true) if error.code == Code::BlobUnknown => {}
+            (deleted, _) => deleted?,
+        }
+        // This server may no longer hold the manifests that refer to it.
+        if let Some(replica) = self.replica() {
+            replica.invalidate(name).await;
+        }
         Ok(response::empty(StatusCode::ACCEPTED, Vec::new()))
     }
 }

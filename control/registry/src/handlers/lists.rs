@@ -29,6 +29,7 @@ impl Handlers {
     /// Lists the repositories that have a manifest and that the user may list.
     pub(crate) async fn catalog(&self, request: Request<'_>) -> Result<Response> {
         let page = Page::parse(&request)?;
+        self.catch_up_all().await?;
         let mut names = self.storage.repositories(|repository| Ok(!repository.manifest_digests()?.is_empty())).await?;
         names.retain(|name| request.user.authorize(Verb::List, name.as_str()).is_ok());
         let (entries, headers) =

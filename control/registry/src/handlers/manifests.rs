@@ -5,9 +5,10 @@ use std::sync::Arc;
 use corten_base::try_blocking;
 use corten_image::BlobWriter;
 use http::StatusCode;
-use http::header::{CONTENT_TYPE, HeaderName, LOCATION};
+use http::header::{CONTENT_TYPE, HeaderName, LOCATION, WARNING};
 
 use super::{Handlers, Request, content_headers};
+use crate::cluster::Replica;
 use crate::error::{Code, Error, Result};
 use crate::manifest::Manifest;
 use crate::names::{Digest, Name, Reference, Tag};
@@ -25,8 +26,15 @@ impl Handlers {
         reference: Reference,
         request: Request<'_>,
     ) -> Result<Response> {
+        let is_held = match self.replica_for(&request) {
+            Some(replica) => replica.catch_up(name).await? && replica.check_holders(name, &reference)?,
+            None => false,
+        };
         let read = move |repository: &Repository| {
-            let stored = repository.stored(&reference)?.ok_or_else(|| unknown(repository, &reference))?;
+            let stored = repository.stored(&reference)?.ok_or_else(|| match is_held {
+                true => Code::Unavailable.error("this server cannot get the manifest from the others; try again"),
+                false => unknown(&repository.name, &reference),
+            })?;
             Ok((stored.file.metadata()?.len(), stored))
         };
         let (size, Stored { digest, media_type, file }) = self.storage.read(name, read).await?;
@@ -46,8 +54,17 @@ impl Handlers {
     ) -> Result<Response> {
         let mut tags = tag_parameters(&request)?;
         let mut headers: Vec<_> = tags.iter().map(|tag| (TAG, tag.as_str().to_owned())).collect();
+        if let Reference::Tag(tag) = &reference {
+            tags.push(tag.clone());
+        }
         let writer = self.receive_manifest(&mut request).await?;
         let content_type = request.header(CONTENT_TYPE).unwrap_or_default().to_owned();
+        let replica = self.replica();
+        if let Some(replica) = replica {
+            self.gather_blobs(replica, name, &content_type, &writer).await?;
+        }
+        // The store orders the tags of a replicated registry.
+        let local_tags = if replica.is_some() { Vec::new() } else { tags.clone() };
         let collector = Arc::clone(&self.collector);
         let grace = self.limits.delete_grace;
         let put = move |repository: &Repository| -> Result<_> {
@@ -55,21 +72,34 @@ impl Handlers {
             let content = std::fs::read(writer.path())?;
             Manifest::check_complexity(&content)?;
             let digest = match reference {
-                Reference::Tag(tag) => {
-                    tags.push(tag);
-                    Digest::of(&content)
-                }
+                Reference::Tag(_) => Digest::of(&content),
                 Reference::Digest(digest) => digest.verify_content(content.as_slice()).map(|()| digest)?,
             };
             let manifest = Manifest::parse(&content_type, &content)?;
             check_references(repository, &manifest)?;
             // In case the content is stored, but not its record.
             collector.keep(name, &digest, grace);
-            repository.put_manifest(&digest, manifest.media_type, writer, &tags)?;
+            repository.put_manifest(&digest, manifest.media_type, writer, &local_tags)?;
             collector.manifest_pushed(name, &digest, &manifest);
             Ok((digest, manifest.subject))
         };
-        let (digest, subject) = self.storage.with_manifests(name, put).await?;
+        let store = self.storage.with_manifests(name, put);
+        let (digest, subject) = match replica {
+            Some(replica) => replica.lock(name).await?.push(&tags, store).await?,
+            None => store.await?,
+        };
+        match (replica, self.replica()) {
+            (Some(replica), _) => {
+                if let Err(error) = replica.replicate(name, &digest).await {
+                    tracing::warn!(repository = %name, error = error.message, "a pushed image has too few copies");
+                    let text = format!("the image has too few copies for now: {}", error.message);
+                    headers.push((WARNING, format!("299 - \"{}\"", text.escape_default())));
+                }
+            }
+            // A second server has joined meanwhile.
+            (None, Some(replica)) => replica.invalidate(name).await,
+            (None, None) => {}
+        }
         headers.extend([(LOCATION, format!("/v2/{name}/manifests/{digest}")), (CONTENT_DIGEST, digest.to_string())]);
         headers.extend(subject.map(|subject| (SUBJECT, subject.to_string())));
         Ok(response::empty(StatusCode::CREATED, headers))
@@ -78,21 +108,56 @@ impl Handlers {
     /// Deletes a tag, or a manifest with all its tags.
     pub(super) async fn delete_manifest(&self, name: &Name, reference: Reference) -> Result<Response> {
         let (collector, grace) = (Arc::clone(&self.collector), self.limits.delete_grace);
+        let mut mirror = None;
+        let mut was_recorded = false;
+        if let Some(replica) = self.replica() {
+            was_recorded = mirror.insert(replica.lock(name).await?).delete(&reference).await?;
+        }
         let delete = move |repository: &Repository| match &reference {
             Reference::Tag(tag) if repository.remove_tag(tag)? => Ok(()),
             Reference::Digest(digest) if repository.has_manifest(digest)? => {
-                let manifest = repository.manifest(digest).ok().flatten();
-                for tag in repository.tags_by_manifest()?.remove(digest).unwrap_or_default() {
-                    repository.remove_tag(&tag)?;
-                }
-                repository.remove_manifest(digest)?;
+                let manifest = repository.delete_manifest(digest)?;
                 collector.manifest_deleted(&repository.name, digest, manifest, grace);
                 Ok(())
             }
-            _ => Err(unknown(repository, &reference)),
+            _ if was_recorded => Ok(()),
+            _ => Err(unknown(&repository.name, &reference)),
         };
         self.storage.with_manifests(name, delete).await?;
         Ok(response::empty(StatusCode::ACCEPTED, Vec::new()))
+    }
+
+    pub(super) async fn copy_manifest(&self, name: &Name, digest: &Digest, request: Request<'_>) -> Result<Response> {
+        if request.forwarded_for.is_none() {
+            return Err(Code::Denied.error("only the cluster's servers request copies"));
+        }
+        let replica = self.replica().ok_or_else(|| Code::Unavailable.error("this server is still catching up"))?;
+        replica.copy(name, digest).await?;
+        Ok(response::empty(StatusCode::CREATED, Vec::new()))
+    }
+
+    /// Fetches the blobs of a new manifest that were uploaded to other servers. The push reports what is wrong with it.
+    async fn gather_blobs(
+        &self,
+        replica: &Replica,
+        name: &Name,
+        content_type: &str,
+        writer: &BlobWriter,
+    ) -> Result<()> {
+        let path = writer.path().to_owned();
+        let content_type = content_type.to_owned();
+        let parse = move |_: &Repository| {
+            let content = std::fs::read(path)?;
+            Manifest::check_complexity(&content)?;
+            Ok(Manifest::parse(&content_type, &content).map(|manifest| manifest.required_blobs).unwrap_or_default())
+        };
+        let peers = replica.peers();
+        for blob in self.storage.with_manifests(name, parse).await? {
+            if !replica.fetch_blob(&peers, name, &blob).await? {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Writes the body to a temporary file, so that slow and waiting requests hold no memory.
@@ -137,7 +202,7 @@ fn check_references(repository: &Repository, manifest: &Manifest) -> Result<()> 
     Ok(())
 }
 
-fn unknown(Repository { name, .. }: &Repository, reference: &Reference) -> Error {
+fn unknown(name: &Name, reference: &Reference) -> Error {
     Code::ManifestUnknown.error(match reference {
         Reference::Tag(tag) => format!("{name}:{}", tag.as_str()),
         Reference::Digest(digest) => format!("{name}@{digest}"),

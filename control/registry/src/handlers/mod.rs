@@ -15,19 +15,22 @@ use http::request::Parts;
 use http_body_util::BodyExt;
 use tokio::sync::Semaphore;
 
+use crate::cluster::Replica;
 use crate::collector::Collector;
 use crate::error::{Code, Result};
 use crate::names::{Digest, Name};
 use crate::response::{CONTENT_DIGEST, Response};
 use crate::route::Operation;
 use crate::storage::Storage;
-use crate::uploads::Uploads;
+use crate::uploads::{Uploads, server_of_upload};
 use crate::{Incoming, Limits, User};
 
 /// The state that handlers share.
 pub(crate) struct Handlers {
     pub(crate) storage: Arc<Storage>,
     pub(crate) collector: Arc<Collector>,
+    /// Use it through [`Self::replica`].
+    pub(crate) replica: Option<Arc<Replica>>,
     pub(crate) uploads: Arc<Uploads>,
     /// One permit for each byte of the large lists that are being sent.
     pub(crate) list_bytes: Arc<Semaphore>,
@@ -36,15 +39,26 @@ pub(crate) struct Handlers {
 
 pub(crate) struct Request<'a> {
     pub(crate) user: &'a dyn User,
+    /// Set if another server sent it: the user for whom that server acts, or empty.
+    pub(crate) forwarded_for: Option<String>,
     pub(crate) head: &'a Parts,
     pub(crate) body: &'a mut Incoming,
 }
 
 impl Handlers {
     pub(crate) async fn repository(&self, name: &Name, operation: Operation, request: Request<'_>) -> Result<Response> {
+        if let Some(replica) = self.replica_for(&request) {
+            let server = operation.upload().and_then(server_of_upload);
+            if let Some(server) = server.filter(|server| replica.peers().iter().any(|peer| peer == server)) {
+                return replica.forward(server, request.user.name(), request.head, std::mem::take(request.body)).await;
+            }
+            if matches!(operation, Operation::ListTags | Operation::ListReferrers(_) | Operation::ListManifests) {
+                replica.catch_up(name).await?;
+            }
+        }
         match operation {
             Operation::GetBlob(digest) => self.get_blob(name, digest, request).await,
-            Operation::DeleteBlob(digest) => self.delete_blob(name, digest).await,
+            Operation::DeleteBlob(digest) => self.delete_blob(name, digest, request).await,
             Operation::StartUpload => self.start_upload(name, request).await,
             Operation::GetUpload(id) => self.get_upload(name, &id, request).await,
             Operation::PatchUpload(id) => self.patch_upload(name, &id, request).await,
@@ -56,11 +70,39 @@ impl Handlers {
             Operation::ListTags => self.list_tags(name, request).await,
             Operation::ListReferrers(subject) => self.list_referrers(name, subject, request).await,
             Operation::ListManifests => self.list_manifests(name, request).await,
+            Operation::CopyManifest(digest) => self.copy_manifest(name, &digest, request).await,
         }
+    }
+
+    /// Returns this server's part of the registry, if that is replicated.
+    pub(crate) fn replica(&self) -> Option<&Replica> {
+        self.replica.as_deref().filter(|replica| replica.ledger.is_active())
+    }
+
+    /// Like [`Self::replica`], but `None` for a request of another server, which concerns only this server's disk.
+    fn replica_for(&self, request: &Request<'_>) -> Option<&Replica> {
+        self.replica().filter(|_| request.forwarded_for.is_none())
+    }
+
+    /// Brings a repository on this server up to date with the others.
+    pub(crate) async fn catch_up(&self, name: &Name) -> Result<()> {
+        let Some(replica) = self.replica() else { return Ok(()) };
+        replica.catch_up(name).await.map(drop)
+    }
+
+    /// Brings all repositories on this server up to date with the others.
+    pub(crate) async fn catch_up_all(&self) -> Result<()> {
+        let Some(replica) = self.replica() else { return Ok(()) };
+        replica.catch_up_all().await
     }
 }
 
 impl Request<'_> {
+    /// Returns the user whose uploads it may continue.
+    fn owner(&self) -> &str {
+        self.forwarded_for.as_deref().unwrap_or(self.user.name())
+    }
+
     fn header(&self, name: HeaderName) -> Option<&str> {
         self.head.headers.get(name).and_then(|value| value.to_str().ok())
     }

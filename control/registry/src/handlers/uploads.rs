@@ -28,14 +28,15 @@ impl Handlers {
         }
         request.parameter("digest-algorithm").as_deref().map_or(Ok(()), Digest::check_algorithm)?;
         let digest = digest_parameter(&request)?;
-        let upload = self.uploads.start(request.user, name, self.storage.blob_writer().await?).await?;
+        let server = self.replica().map(|replica| replica.ledger.server());
+        let upload = self.uploads.start(request.user, name, server, self.storage.blob_writer().await?).await?;
         let Some(digest) = digest else { return Ok(response::empty(StatusCode::ACCEPTED, progress(name, &upload))) };
         // The client does not know the ID of this upload, so it cannot continue it after a failure.
         let id = upload.id.clone();
         match self.append(name, upload, &mut request).await {
             Ok(complete) => self.commit(name, complete, digest).await,
             Err(error) => {
-                if let Ok(mut failed) = self.uploads.lock(&id, request.user.name(), name).await {
+                if let Ok(mut failed) = self.uploads.lock(&id, request.owner(), name).await {
                     self.uploads.discard(&mut failed).await;
                 }
                 Err(error)
@@ -44,18 +45,18 @@ impl Handlers {
     }
 
     pub(super) async fn get_upload(&self, name: &Name, id: &str, request: Request<'_>) -> Result<Response> {
-        let upload = self.uploads.lock(id, request.user.name(), name).await?;
+        let upload = self.uploads.lock(id, request.owner(), name).await?;
         Ok(response::empty(StatusCode::NO_CONTENT, progress(name, &upload)))
     }
 
     pub(super) async fn patch_upload(&self, name: &Name, id: &str, mut request: Request<'_>) -> Result<Response> {
-        let upload = self.uploads.lock(id, request.user.name(), name).await?;
+        let upload = self.uploads.lock(id, request.owner(), name).await?;
         let upload = self.append(name, upload, &mut request).await?;
         Ok(response::empty(StatusCode::ACCEPTED, progress(name, &upload)))
     }
 
     pub(super) async fn finish_upload(&self, name: &Name, id: &str, mut request: Request<'_>) -> Result<Response> {
-        let upload = self.uploads.lock(id, request.user.name(), name).await?;
+        let upload = self.uploads.lock(id, request.owner(), name).await?;
         let digest = digest_parameter(&request)?;
         let digest = digest.ok_or_else(|| Code::DigestInvalid.error("the parameter `digest` is missing"))?;
         let upload = self.append(name, upload, &mut request).await?;
@@ -63,7 +64,7 @@ impl Handlers {
     }
 
     pub(super) async fn cancel_upload(&self, name: &Name, id: &str, request: Request<'_>) -> Result<Response> {
-        let mut upload = self.uploads.lock(id, request.user.name(), name).await?;
+        let mut upload = self.uploads.lock(id, request.owner(), name).await?;
         self.uploads.discard(&mut upload).await;
         Ok(response::empty(StatusCode::NO_CONTENT, Vec::new()))
     }

@@ -39,6 +39,10 @@ impl User for TestUser {
         let is_viewer = self.0.strip_suffix("-viewer") == namespace && matches!(verb, Verb::Pull | Verb::List);
         (self.0 == "admin" || Some(self.0) == namespace || is_viewer).then_some(()).ok_or(format!("no {verb:?}"))
     }
+
+    fn is_server(&self) -> bool {
+        self.0 == "admin"
+    }
 }
 
 /// The digests that workloads name; `None` while the cluster is unavailable.
@@ -65,7 +69,8 @@ impl Fixture {
     fn in_dir(dir: tempfile::TempDir, limits: Limits) -> Self {
         let stop = CancellationToken::new();
         let named = Arc::new(Named(Mutex::new(Some(BTreeSet::new()))));
-        let registry = Registry::start(dir.path().to_owned(), limits, named.clone(), Random::system(), stop.clone());
+        let registry =
+            Registry::start(dir.path().to_owned(), limits, named.clone(), None, Random::system(), stop.clone());
         Self { named, registry, _stop: stop.drop_guard(), dir }
     }
 

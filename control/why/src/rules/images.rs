@@ -1,5 +1,7 @@
 //! Images that cannot be pulled. The messages are those of Corten, containerd and CRI-O.
 
+use corten_admin_api::images::{LOST, UNAVAILABLE};
+
 use super::containers::Container;
 use super::text::{self, kubectl, word};
 use crate::json::Json;
@@ -40,6 +42,14 @@ pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str
         "ErrImageNeverPull" => finding(Cause::ImageNeverPull, "is not on the node, and imagePullPolicy is Never")
             .next(format!("Build it there with `corten build -t {} .`, or use `corten image import`.", word(image)))
             .next(text::edit(pod, "Or allow pulling with IfNotPresent")),
+        _ if message.contains(LOST) => {
+            finding(Cause::ImageLost, "was built, imported or pushed in this cluster, and no machine has it any more")
+                .next("Build, import or push it again under the same name.")
+                .next(set_image("Or use another image"))
+        }
+        _ if message.contains(UNAVAILABLE) => finding(Cause::ImageLost, "is only on machines that are down")
+            .next("Start one of them, or build, import or push it again under the same name.")
+            .next(set_image("Or use another image")),
         _ if has(&DENIED) => {
             let secrets = text::list(pod.spec["imagePullSecrets"].items().iter().map(|secret| secret["name"].text()));
             let create = "create secret docker-registry NAME --docker-server=HOST --docker-username=USER --docker-password=PASSWORD";

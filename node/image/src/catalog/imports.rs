@@ -1,13 +1,51 @@
 //! The imported images, which are shared with other nodes.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use super::{Catalog, Image};
 use crate::error::Result;
+use crate::manifest;
+use crate::platform::Platform;
 use crate::reference::ImageRef;
 use crate::references::{Import, Offer, Origin, Target};
 
+/// A name that this node serves to others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedName {
+    /// The full name, with a tag or a digest.
+    pub name: String,
+    /// Image ID: the digest of its config.
+    pub id: String,
+    /// Digest of its manifest.
+    pub manifest: String,
+    /// The architecture of the nodes that can run it.
+    pub architecture: String,
+    /// The logical time of the import. The highest one wins the name.
+    pub time: u64,
+    /// Whether the time awaits [`crate::Tagger::confirm_import`].
+    pub is_pending: bool,
+}
+
 impl Catalog {
+    /// Returns the imported names whose blobs are all stored, sorted.
+    pub fn shared_names(&self) -> Result<Vec<SharedName>> {
+        let shared = |target: Target| {
+            let Import { time, manifest, is_pending, .. } =
+                target.import().filter(|import| self.is_complete(&import.manifest))?;
+            let platform: Platform = manifest::parse("image config", &self.blobs.read(&target.config).ok()?).ok()?;
+            let architecture = platform.node_architecture();
+            Some(SharedName { name: target.name, id: target.config, manifest, architecture, time, is_pending })
+        };
+        Ok(self.references.all()?.into_iter().filter_map(shared).collect())
+    }
+
+    /// Returns the directory whose entries change with every name.
+    #[must_use]
+    pub fn names_dir(&self) -> PathBuf {
+        self.references.root.join("refs")
+    }
+
     /// Finds the image for a name that was imported or built on this node, or received from another. Names without an
     /// import record, such as those of release 0.1.0, are not found.
     pub fn find_import(&self, reference: &ImageRef) -> Result<Option<Image>> {
@@ -29,10 +67,11 @@ impl Catalog {
         Ok(self.references.all()?.into_iter().find_map(|target| {
             let Import { time, manifest, .. } = target.import()?;
             let digest = match reference.digest() {
-                None => (target.name == name).then_some(manifest)?,
+                None => (target.name == name).then(|| manifest.clone())?,
                 Some(digest) => (digest == manifest || target.index() == Some(digest)).then(|| digest.to_owned())?,
             };
-            let is_intact = self.blobs.contains(&digest) && self.describe(&target).is_ok();
+            let is_intact =
+                self.blobs.contains(&digest) && self.is_complete(&manifest) && self.describe(&target).is_ok();
             is_intact.then_some((Offer { time, digest }, target))
         }))
     }
@@ -46,5 +85,9 @@ impl Catalog {
             blobs.extend(manifest.blobs().map(|blob| blob.digest.clone()));
         }
         Ok(blobs)
+    }
+
+    fn is_complete(&self, manifest: &str) -> bool {
+        self.blobs.manifest(manifest).is_ok_and(|found| found.blobs().all(|blob| self.blobs.contains(&blob.digest)))
     }
 }

@@ -17,9 +17,10 @@ use crate::manifest;
 use crate::platform::Platform;
 use crate::reference::ImageRef;
 use crate::references::{Origin, References, Target};
+pub use imports::SharedName;
 pub use names::NamedImage;
 pub(crate) use names::by_id_prefix;
-pub use workloads::{ImageKeys, ImageUsers, image_keys_in};
+pub use workloads::{ImageKeys, ImageUsers, image_key, image_keys_in};
 
 /// An image and its run configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

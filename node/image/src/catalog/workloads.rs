@@ -42,8 +42,8 @@ impl Catalog {
         for target in self.references.all()? {
             let image = images.entry(target.config.clone()).or_default();
             image.pulled_as.extend(target.remote_name());
-            image.is_local |= target.origin != Origin::Pulled;
-            image.keys.extend(key(&target.name).into_iter().chain(target.import().map(|import| import.manifest)));
+            image.is_local |= target.origin != Origin::Pulled || target.import.is_some();
+            image.keys.extend(image_key(&target.name).into_iter().chain(target.import().map(|import| import.manifest)));
             image.keys.extend([target.config, target.manifest].into_iter().chain(target.remote));
         }
         // Such as a copy from another node whose name has moved to a newer import.
@@ -58,10 +58,12 @@ pub fn image_keys_in(object: &[u8]) -> impl Iterator<Item = String> {
     static FIELD: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#"(?-u)"(?:image|imageID|imageName|reference)":"([^"]+)""#).expect("a valid expression")
     });
-    FIELD.captures_iter(object).filter_map(|field| key(str::from_utf8(&field[1]).ok()?))
+    FIELD.captures_iter(object).filter_map(|field| image_key(str::from_utf8(&field[1]).ok()?))
 }
 
-fn key(name: &str) -> Option<String> {
+/// Returns the key of an image name or digest; `None` if it is neither.
+#[must_use]
+pub fn image_key(name: &str) -> Option<String> {
     let last = name.rsplit('@').next()?;
     if digest_hex(last).is_ok() { Some(last.to_owned()) } else { Some(name.parse::<ImageRef>().ok()?.to_string()) }
 }

@@ -54,8 +54,14 @@ impl ClusterRegistry {
 
     /// Whether the registry has a manifest for the name.
     pub async fn contains(&self, reference: &ImageRef) -> Result<bool> {
-        // A pull reports other errors.
-        Ok(self.status(reference).await? != StatusCode::NOT_FOUND)
+        match self.status(reference).await? {
+            status if status.is_server_error() => {
+                let why = format!("{}:{}: {}", self.host, self.port, status.to_string().to_ascii_lowercase());
+                Err(Error::Pull { reference: reference.to_string(), why })
+            }
+            // A pull reports other errors.
+            status => Ok(status != StatusCode::NOT_FOUND),
+        }
     }
 
     /// Like [`Self::contains`], but false after any error.
@@ -86,7 +92,8 @@ impl ClusterRegistry {
 }
 
 /// Whether the registry of an image is `name`, which has a port.
-fn is_named(registry: &str, name: &str) -> bool {
+#[must_use]
+pub fn is_named(registry: &str, name: &str) -> bool {
     // `localhost/app` is the conventional name of an image that is in no registry.
     name.eq_ignore_ascii_case(registry)
         || (registry != "localhost" && name.eq_ignore_ascii_case(&format!("{registry}:{HTTPS_PORT}")))

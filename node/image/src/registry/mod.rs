@@ -14,7 +14,7 @@ mod upload;
 
 use crate::error::Error;
 pub(crate) use client::{Client, Resolved, Transport};
-pub use cluster::ClusterRegistry;
+pub use cluster::{ClusterRegistry, is_named};
 pub use config::{Login, Registries};
 pub(crate) use failover::Failover;
 pub use failure::Refusal;

@@ -12,7 +12,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use url::Url;
 
-use super::{DIGEST_HEADER, PLATFORM_HEADER, TIME_HEADER};
+use super::order::raise_pending;
+use super::{DIGEST_HEADER, PENDING_HEADER, PLATFORM_HEADER, TIME_HEADER};
 use crate::blobs::digest_hex;
 use crate::catalog::Image;
 use crate::error::{Error, Result};
@@ -83,6 +84,8 @@ struct Lookup {
     client: Client,
     has_failed_recently: bool,
     reply: Reply,
+    /// Whether its offer is pending, if the node says so.
+    is_pending: Option<bool>,
 }
 
 impl PeerClient {
@@ -101,15 +104,17 @@ impl PeerClient {
         let (handle, wanted) = (store.clone(), reference.clone());
         let find = move || -> Result<_> {
             let Some((offer, target)) = handle.catalog.offer(&wanted)? else { return Ok(None) };
-            Ok(handle.catalog.find(&target.config)?.map(|image| (offer, image)))
+            Ok(handle.catalog.find(&target.config)?.map(|image| (offer, image, target.is_pending())))
         };
-        let local = corten_base::blocking(find).await.map_err(|error| failed(error.to_string()))??;
+        let mut local = corten_base::blocking(find).await.map_err(|error| failed(error.to_string()))??;
         // A digest has only one version.
         let peers = if local.is_some() && reference.digest().is_some() { Vec::new() } else { peers };
-        let lookups = self.look_up(reference, peers, local.is_some()).await.map_err(failed)?;
+        let mut lookups = self.look_up(reference, peers, local.is_some()).await.map_err(failed)?;
+        let own = local.as_mut().map(|(offer, _, is_pending)| (offer, Some(*is_pending)));
+        raise_pending(lookups.iter_mut().filter_map(Lookup::offer_mut).chain(own).collect());
         let newest = lookups.iter().filter_map(Lookup::offer).max().cloned();
         match (local, newest) {
-            (Some((offer, image)), newest) if newest.as_ref().is_none_or(|newest| *newest <= offer) => {
+            (Some((offer, image, _)), newest) if newest.as_ref().is_none_or(|newest| *newest <= offer) => {
                 Ok(PeerPull::Local(image))
             }
             (_, Some(newest)) => {
@@ -142,7 +147,7 @@ impl PeerClient {
             let root = Url::parse(&format!("{url}/v2")).map_err(|error| format!("node {name} at {url}: {error}"))?;
             let client = Client::peer(root, reference, transport.clone());
             let has_failed_recently = self.failures().contains_key(&name);
-            lookups.push(Lookup { node: name, client, has_failed_recently, reply: Reply::TimedOut });
+            lookups.push(Lookup { node: name, client, has_failed_recently, reply: Reply::TimedOut, is_pending: None });
         }
         lookups.sort_by_key(|lookup| lookup.has_failed_recently);
         let mut lookups = ask_all(lookups, reference, TIMEOUT).await;
@@ -187,7 +192,10 @@ impl Lookup {
         if now < end {
             let deadline = end.min(now + if self.has_failed_recently { SHORT_TIMEOUT } else { timeout });
             self.reply = match timeout_at(deadline, self.client.head_manifest(reference.version())).await {
-                Ok(Ok(response)) => Reply::parse(reference, response.status(), response.headers()),
+                Ok(Ok(response)) => {
+                    self.is_pending = response.headers().get(PENDING_HEADER).map(|value| value == "true");
+                    Reply::parse(reference, response.status(), response.headers())
+                }
                 Ok(Err(failure)) => Reply::Problem(failure.message),
                 Err(_) => Reply::TimedOut,
             };
@@ -197,6 +205,10 @@ impl Lookup {
 
     fn offer(&self) -> Option<&Offer> {
         if let Reply::Offer(offer) = &self.reply { Some(offer) } else { None }
+    }
+
+    fn offer_mut(&mut self) -> Option<(&mut Offer, Option<bool>)> {
+        if let Reply::Offer(offer) = &mut self.reply { Some((offer, self.is_pending)) } else { None }
     }
 }
 

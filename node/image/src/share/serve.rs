@@ -5,7 +5,7 @@ use std::io::{Seek, SeekFrom};
 
 use serde_json::Value;
 
-use super::{DIGEST_HEADER, PLATFORM_HEADER, TIME_HEADER};
+use super::{DIGEST_HEADER, PENDING_HEADER, PLATFORM_HEADER, TIME_HEADER};
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::manifest;
@@ -57,6 +57,7 @@ fn manifest_response(catalog: &Catalog, reference: &ImageRef) -> Result<Option<P
     response.headers.extend([
         ("content-type", media_type.escape_default().to_string()),
         (TIME_HEADER, offer.time.to_string()),
+        (PENDING_HEADER, target.is_pending().to_string()),
         (PLATFORM_HEADER, platform.to_string()),
     ]);
     Ok(Some(response))

@@ -131,6 +131,48 @@ async fn the_most_recent_import_wins_and_copies_keep_its_time() {
     assert!(a.store.catalog.list().unwrap().iter().all(|image| image.origin == Origin::Imported));
 }
 
+#[tokio::test]
+async fn a_replaced_copy_is_still_served_by_digest() {
+    let [a, b, c] = ["a", "b", "c"].map(Node::new);
+    let one = a.add(&config("one"), Source::Import);
+    let by_digest = reference().with_digest(&a.store.catalog.shared_names().unwrap()[0].manifest);
+    b.outcome(&[&a]).await;
+    a.add(&config("two"), Source::Import);
+    b.outcome(&[&a]).await;
+    assert!(b.store.catalog.shared_names().unwrap().iter().any(|shared| shared.name == by_digest));
+    assert!(matches!(c.pull(&by_digest, &[&b]).await.unwrap(), PeerPull::Copied(image, _) if image.id == one));
+}
+
+#[tokio::test]
+async fn a_new_import_outranks_one_from_a_fast_clock_before_and_after_it_is_confirmed() {
+    let [a, b, c] = ["a", "b", "c"].map(Node::new);
+    let future = u64::MAX / 2;
+    a.add(&config("old"), Source::Peer(future));
+    let new = b.add(&config("new"), Source::Import);
+    assert_eq!(c.outcome(&[&a, &b]).await, (new.clone(), "b".to_owned()));
+    let shared = || b.store.catalog.shared_names().unwrap().remove(0);
+    let reported = shared().time;
+    b.store.tagger.confirm_import(NAME, reported - 1, 5).unwrap();
+    assert!(shared().is_pending, "that was an earlier import");
+    b.store.tagger.confirm_import(NAME, reported, future + 1).unwrap();
+    assert_eq!((shared().time, shared().is_pending), (future + 1, false));
+    assert_eq!(a.outcome(&[&b]).await, (new, "b".to_owned()));
+}
+
+#[test]
+fn an_image_with_a_missing_layer_is_neither_offered_nor_listed() {
+    let node = Node::new("a");
+    node.add(&config("app"), Source::Import);
+    let mut target = node.store.references.all().unwrap().remove(0);
+    let missing = json!({"digest": digest_of(b"missing"), "size": 7});
+    let manifest = node.blob(&json!({"config": node.blob(&config("app")), "layers": [missing]}));
+    target.manifest = manifest["digest"].as_str().unwrap().to_owned();
+    target.import = None;
+    node.store.references.replace(&target).unwrap();
+    assert_eq!(node.get("manifests/1", None).0, 404);
+    assert_eq!(node.store.catalog.shared_names().unwrap(), []);
+}
+
 #[test]
 fn pulled_images_and_those_of_the_first_release_are_not_imports() {
     let node = Node::new("a");

@@ -17,9 +17,12 @@ const V1: &str = "localhost/testbox:v1";
 const V1_PATH: &str = "testbox/manifests/v1?ns=localhost";
 const LATEST: &str = "localhost/app:latest";
 
+/// Runs a test in which images move only when a pod needs them.
 fn check(test: impl FnOnce(&Lan, [&Sandbox; 3]) -> Result<()>) {
     let Some(lan) = Lan::new(3) else { return };
-    if let Err(error) = lan.start(&[]).and_then(|()| test(&lan, [0, 1, 2].map(|index| &lan.hosts[index]))) {
+    if let Err(error) =
+        lan.start(&["--image-copies=1"]).and_then(|()| test(&lan, [0, 1, 2].map(|index| &lan.hosts[index])))
+    {
         panic!("{error:?}");
     }
 }
@@ -98,7 +101,10 @@ fn an_image_imported_on_a_worker_runs_on_every_node() {
         run(lan, "on-server", server, V1, "v1")?;
         expect_events(lan, "on-server", &["Source: imported image on node node-2."])?;
         let listed = |host| image(host, &["ls", "-o", "json"]).run();
-        ensure!(listed(server)? == listed(source)?);
+        eventually("both nodes list the image and its holders", TIMEOUT, || {
+            ensure!(listed(server)? == listed(source)?);
+            contains(&listed(source)?, &["node-1", "node-2"])
+        })?;
         let images: Value = serde_json::from_str(&listed(source)?)?;
         run(lan, "by-digest", worker, images[0]["digests"][0].as_str().context("no digest")?, "v1")?;
         run(lan, "on-worker", worker, V1, "v1")?;

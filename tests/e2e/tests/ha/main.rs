@@ -9,6 +9,7 @@ mod encryption;
 mod etcd_api;
 mod external_etcd;
 mod full_disk;
+mod images;
 mod manual;
 mod objects;
 mod recovery;

@@ -6,7 +6,7 @@ use std::io::{BufRead, Write};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use corten_cli::ClusterDirs;
+use corten_cli::{ClusterDirs, control, last_copies};
 use corten_config::Settings;
 
 use crate::{machine, remove};
@@ -24,6 +24,10 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (data_dir, run_dir) = machine::directories(&arguments.dirs)?;
     if let Some(settings) = Settings::load(&data_dir)? {
         volumes::print(&settings);
+        let query = async |client: &kube::Client| Ok(last_copies::warning(client, &settings.node.name).await);
+        if let Ok(Some(warning)) = control::query(&settings.paths.run_dir, query) {
+            eprintln!("{warning}");
+        }
     }
     if !arguments.yes
         && !confirm(&format!(

@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use async_trait::async_trait;
+use corten_admin_api::images::{Holders, LOST, UNAVAILABLE};
 use corten_agent::ports::{self, Image, PortError, SharedPull, SharedResponse};
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_client::Informer;
-use corten_image::{ClusterRegistry, ImageKeys, ImageRef, ImageStore, ImageUsers, Origin, PullOptions, Registries};
+use corten_image::{
+    ClusterRegistry, ImageKeys, ImageRef, ImageStore, ImageUsers, Origin, PullOptions, Registries, image_key,
+};
 use corten_pki::NodePki;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -83,7 +86,8 @@ impl ClusterImages {
         is_named.then(|| self.registries(name).swap_remove(0))
     }
 
-    /// Returns at least one registry. Each server has its own content; the one that `name` addresses comes first.
+    /// Returns at least one registry; the one that `name` addresses comes first. The servers differ in their content only
+    /// until all are upgraded.
     fn registries(&self, name: &str) -> Vec<ClusterRegistry> {
         let slice = self.slices.get("default", "kubernetes");
         let mut servers = slice.and_then(|slice| api_servers(&slice)).unwrap_or_default();
@@ -99,18 +103,19 @@ impl ClusterImages {
         if is_single { default.chain(others).collect() } else { others.chain(default).collect() }
     }
 
-    /// Returns the first registry that has the image. An error is returned only if none responds.
-    async fn find_registry(&self, reference: &ImageRef) -> corten_image::Result<Option<ClusterRegistry>> {
+    /// Returns the first registry that has the image and true, or else one that responded and false. An error is
+    /// returned only if none responds.
+    async fn find_registry(&self, reference: &ImageRef) -> corten_image::Result<(ClusterRegistry, bool)> {
         let mut result = None;
         for registry in self.registries(reference.registry()) {
             match tokio::time::timeout(FIND_TIMEOUT, Box::pin(registry.contains(reference))).await {
-                Ok(Ok(true)) => return Ok(Some(registry)),
-                Ok(Ok(false)) => result = Some(Ok(None)),
+                Ok(Ok(true)) => return Ok((registry, true)),
+                Ok(Ok(false)) => result = result.filter(Result::is_ok).or(Some(Ok((registry, false)))),
                 Ok(Err(error)) => result = result.or(Some(Err(error))),
                 Err(_) => {}
             }
         }
-        result.unwrap_or_else(|| Ok(Some(self.registry.clone())))
+        result.unwrap_or_else(|| Ok((self.registry.clone(), true)))
     }
 
     /// Whether a server confirms that it has the image.
@@ -168,17 +173,33 @@ impl ClusterImages {
         let text = tokio::time::timeout(NAMES_TIMEOUT, Box::pin(self.client.request_text(request))).await??;
         Ok(serde_json::from_str(&text)?)
     }
-}
 
-#[async_trait]
-impl ports::Images for ClusterImages {
-    async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
+    /// Says so if the cluster had the image, and no machine that is up has it now.
+    async fn describe_loss(&self, reference: &str) -> Option<String> {
+        let name = reference.parse::<ImageRef>().ok().filter(|_| self.store.is_some())?;
+        // A pushed image is found by its repository, and an imported one by its digest alone.
+        let keys = Vec::from_iter(image_key(reference).into_iter().chain([name.to_string()]));
+        let found = tokio::time::timeout(NAMES_TIMEOUT, image_users::holders(&self.client, &keys)).await.ok()?.ok()?;
+        let holders: Holders = found.values().flatten().map(|(node, is_up)| (node.clone(), *is_up)).collect();
+        if found.is_empty() || holders.values().any(|is_up| *is_up) {
+            return None;
+        }
+        let nodes = Vec::from_iter(holders.into_keys()).join(", ");
+        let problem = if nodes.is_empty() { LOST.to_owned() } else { format!("{UNAVAILABLE} ({nodes})") };
+        Some(format!("{problem}: build, import or push it again"))
+    }
+
+    async fn pull_from_registry(
+        &self,
+        reference: &str,
+        credential: Option<&(String, String)>,
+    ) -> Result<Image, PortError> {
         match (self.in_registry(reference).await, &self.store) {
             (None, _) => self.local.pull(reference, credential).await,
             (Some(parsed), Some(store)) => {
                 // If no server has the image, the pull reports why.
-                let found = self.find_registry(&parsed).await.ok().flatten();
-                let registry = found.unwrap_or_else(|| self.registries(parsed.registry()).swap_remove(0));
+                let found = self.find_registry(&parsed).await.map(|(registry, _)| registry);
+                let registry = found.unwrap_or_else(|_| self.registries(parsed.registry()).swap_remove(0));
                 let registries = Registries::default().with_cluster(parsed.registry(), registry);
                 // A pod may start between `docker build` and `docker push`.
                 let options = PullOptions { registries, keeps_unpushed: true, ..PullOptions::default() };
@@ -191,12 +212,28 @@ impl ports::Images for ClusterImages {
             }
         }
     }
+}
+
+#[async_trait]
+impl ports::Images for ClusterImages {
+    async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
+        let error = match Box::pin(self.pull_from_registry(reference, credential)).await {
+            Ok(image) => return Ok(image),
+            Err(error) => error,
+        };
+        Err(match self.describe_loss(reference).await {
+            Some(loss) => {
+                PortError { message: format!("{loss}; its registry was asked too: {}", error.message), ..error }
+            }
+            None => error,
+        })
+    }
 
     async fn pull_shared(&self, reference: &str) -> Result<SharedPull, PortError> {
         // A push outranks an import, or an image that was built under this name would hide all later pushes.
         if self.store.is_some()
             && let Some(parsed) = self.in_registry(reference).await
-            && self.find_registry(&parsed).await.map_err(port_error).map_err(pull_failed)?.is_some()
+            && let (_, true) = self.find_registry(&parsed).await.map_err(port_error).map_err(pull_failed)?
         {
             return Ok(SharedPull::Disabled);
         }

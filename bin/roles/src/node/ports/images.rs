@@ -26,7 +26,7 @@ pub(crate) struct Images {
 
 impl Images {
     /// Returns the store for the pulls of pods.
-    pub(super) fn pull_store(&self) -> ImageStore {
+    pub(crate) fn pull_store(&self) -> ImageStore {
         self.store.clone().with_reserve(self.reserve.clone())
     }
 

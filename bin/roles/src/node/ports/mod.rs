@@ -15,11 +15,11 @@ use corten_image::ImageStore;
 use corten_runtime::{Engine, Resources};
 
 use super::NodeConfig;
-use images::Images;
 use machine::Machine;
 use runtime::Runtime;
 
 pub(crate) use cluster_images::ClusterImages;
+pub(crate) use images::Images;
 pub(crate) use network::Network;
 
 /// The node's container runtime and image service.

@@ -283,6 +283,7 @@ export const zh = {
   StartFailed: "启动失败",
   ImageNotFound: "镜像不存在",
   ImagePullDenied: "镜像拉取被拒绝",
+  ImageLost: "镜像已丢失",
   RegistryUnreachable: "镜像仓库无法访问",
   ImageNeverPull: "镜像缺失且禁止拉取",
   InvalidImageName: "镜像名称无效",

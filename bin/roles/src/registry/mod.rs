@@ -1,17 +1,24 @@
 //! Serves the image registry on the API server's port, with the cluster's users and RBAC.
 
+mod names;
+mod servers;
+
 use std::sync::Arc;
 
 use corten_admin_api::routes;
 use corten_apiserver::{Body, Caller, Extension, Incoming, Server};
 use corten_base::Tasks;
-use corten_registry::{Limits, Registry, User, Verb};
+use corten_pki::Pki;
+use corten_registry::{Cluster, Limits, Registry, User, Verb};
 use corten_store::Store;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
+use crate::dialer::Dialer;
 use crate::image_users::{self, StoredWorkloads};
 use crate::{ControlPlaneConfig, disk_reserve, repositories};
+pub(crate) use names::Names;
+use servers::OtherServers;
 
 /// The resource that RBAC rules name. The API does not serve it.
 const GROUP: &str = "registry.corten.dev";
@@ -24,39 +31,45 @@ pub(crate) struct RegistryNames {
     pub(crate) names: Vec<String>,
 }
 
-/// Adds the registry to a server. `hosts` are the names and addresses in the server's certificate.
+/// Adds the registry to a server, and returns its names.
 pub(crate) fn start(
     server: &Arc<Server>,
     store: &Store,
     config: &ControlPlaneConfig,
-    hosts: Vec<String>,
+    pki: &Pki,
     tasks: &Tasks,
-) -> anyhow::Result<()> {
-    let (port, weak) = (config.node().api_port, Arc::downgrade(server));
-    let with_port = move |host: String| match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
-    };
+) -> anyhow::Result<Arc<Names>> {
+    let name = config.node().name.clone();
+    let names = Arc::new(Names {
+        store: store.clone(),
+        hosts: pki.apiserver_hosts(),
+        port: config.node().api_port,
+        images_dir: config.paths().images_dir(),
+    });
+    let shared = Arc::clone(&names);
     server.add_document(routes::REGISTRY, move |path| {
-        let others = weak.upgrade()?.servers().into_iter().map(|address| address.to_string());
-        let names = hosts.iter().cloned().chain(others.filter(|other| !hosts.contains(other))).map(with_port);
-        path.is_empty().then(|| serde_json::json!(RegistryNames { names: names.collect() }))
+        path.is_empty().then(|| serde_json::json!(RegistryNames { names: shared.all() }))
     });
     let reserve = disk_reserve::for_pushes(config.options().node_settings()?.eviction);
     let retention = Some(config.options().registry_retention).filter(|time| !time.is_zero());
     let limits = Limits { reserve, retention, ..Limits::default() };
     let workloads = Arc::new(StoredWorkloads(store.clone()));
+    let servers = Arc::new(OtherServers { store: store.clone(), dialer: Dialer::new(pki.kubelet_client_tls()?) });
+    let copies = config.options().image_copies.into();
     let registry = Arc::new(Registry::start(
         config.paths().images_dir(),
         limits,
         workloads,
+        Some(Cluster { name: name.clone(), store: store.clone(), servers, copies }),
         config.random.clone(),
         tasks.cancelled(),
     ));
+    let record = Arc::clone(&names).record_once_used(Arc::clone(&registry));
+    tokio::spawn(tasks.cancelled().run_until_cancelled_owned(Box::pin(record)));
     image_users::serve(server, store.clone());
-    repositories::serve(server, Arc::clone(&registry), config.node().name.clone());
+    repositories::serve(server, Arc::clone(&registry), name);
     server.add_extension("/v2", Arc::new(RegistryExtension(registry)));
-    Ok(())
+    Ok(names)
 }
 
 struct RegistryExtension(Arc<Registry>);
@@ -91,5 +104,9 @@ impl User for ClusterUser {
             Verb::Delete => "delete",
         };
         self.0.authorize(verb, GROUP, RESOURCE, namespace, name)
+    }
+
+    fn is_server(&self) -> bool {
+        self.0.authorize("impersonate", "", "users", "", "").is_ok()
     }
 }

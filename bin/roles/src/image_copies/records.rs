@@ -1,0 +1,49 @@
+//! The records of built and imported images in the store.
+//!
+//! ```text
+//! /registry/corten-images/imports/nodes/<node>   the node's inventory
+//! /registry/corten-images/imports/names/<key>    the highest time of a tag or digest that a workload names
+//! ```
+//!
+//! An inventory is a claim, which its node repeats whenever the record changes. A name outlives its holders, so that
+//! the next import outranks a lost one, and a failed pull can say that the image was lost.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use corten_admin_api::images::Inventory;
+use corten_store::{Entry, Snapshot};
+
+use crate::records::below;
+
+pub(super) const IMPORTS: &str = "/registry/corten-images/imports/";
+pub(super) const NODES: &str = "/registry/corten-images/imports/nodes/";
+pub(super) const NAMES: &str = "/registry/corten-images/imports/names/";
+
+pub(super) fn node_key(node: &str) -> Bytes {
+    format!("{NODES}{node}").into()
+}
+
+pub(super) fn name_key(key: &str) -> Bytes {
+    format!("{NAMES}{key}").into()
+}
+
+/// Whether the cluster has a Node with this name.
+pub(super) fn node_exists(snapshot: &Snapshot, node: &str) -> bool {
+    snapshot.get(format!("/registry/minions/{node}").as_bytes()).is_some()
+}
+
+/// A damaged record claims nothing.
+pub(super) fn inventory(entry: &Entry) -> Inventory {
+    serde_json::from_slice(&entry.value).unwrap_or_default()
+}
+
+/// Returns the inventories of the nodes that exist.
+pub(super) fn inventories(snapshot: &Snapshot) -> BTreeMap<String, Inventory> {
+    let existing = below(snapshot, NODES).filter(|(node, _)| node_exists(snapshot, node));
+    existing.map(|(node, entry)| (node.to_owned(), inventory(entry))).collect()
+}
+
+pub(super) fn time(entry: &Entry) -> u64 {
+    serde_json::from_slice(&entry.value).unwrap_or(0)
+}

@@ -1,0 +1,112 @@
+//! The names of the registry: those of all servers, and those that servers had while it had content.
+//!
+//! Workloads keep naming an image by the address that it was pushed to, long after that server has gone.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_admin_api::images::Holders;
+use corten_base::Backoff;
+use corten_image::ImageRef;
+use corten_registry::Registry;
+use corten_store::cluster_version::IMAGE_COPIES;
+use corten_store::{Compare, Op, Outcome, Snapshot, Store, StoreError, Txn};
+
+use super::servers;
+use crate::records::wait_for_version;
+
+/// A JSON list of `HOST:PORT` pairs, oldest first.
+const KEY: &[u8] = b"/registry/corten-images/hosts";
+const MAX_NAMES: usize = 1024;
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), 2, Duration::from_secs(10));
+
+pub(crate) struct Names {
+    pub(super) store: Store,
+    /// The names and addresses in this server's certificate.
+    pub(super) hosts: Vec<String>,
+    pub(super) port: u16,
+    pub(super) images_dir: PathBuf,
+}
+
+impl Names {
+    /// Returns all `HOST:PORT` pairs.
+    pub(super) fn all(&self) -> Vec<String> {
+        let snapshot = self.store.snapshot();
+        let others = servers::alive(&snapshot).map(|address| self.with_port(address));
+        let mut seen = BTreeSet::new();
+        self.own().chain(others).chain(recorded(&snapshot)).filter(|name| seen.insert(name.clone())).collect()
+    }
+
+    /// Whether the registry has a tag with this full name.
+    pub(crate) fn has_tag(&self, name: &str) -> bool {
+        self.parse(name)
+            .is_some_and(|name| corten_registry::has_tag(&self.images_dir, name.repository(), name.version()))
+    }
+
+    /// Returns the servers that hold the image with this full name, if the registry's records have it.
+    pub(crate) fn holders(&self, snapshot: &Snapshot, name: &str) -> Option<Holders> {
+        let name = self.parse(name)?;
+        corten_registry::holders(snapshot, &servers::members(snapshot), name.repository(), name.version())
+    }
+
+    /// Returns the repositories that have an image on this server only.
+    pub(crate) fn only_on(&self, snapshot: &Snapshot, server: &str) -> BTreeSet<String> {
+        corten_registry::only_on(snapshot, &servers::members(snapshot), server)
+    }
+
+    /// Adds this server's names to the record, once the registry has content.
+    pub(super) async fn record_once_used(self: Arc<Self>, registry: Arc<Registry>) {
+        registry.used().await;
+        wait_for_version(&self.store, IMAGE_COPIES).await;
+        let mut backoff = RETRY;
+        loop {
+            match self.record().await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => tracing::debug!(%error, "cannot record the registry's names"),
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Returns false if another server has changed the record meanwhile.
+    async fn record(&self) -> Result<bool, StoreError> {
+        let snapshot = self.store.read().await?;
+        let mut names = recorded(&snapshot);
+        let revision = snapshot.get(KEY).map_or(0, |entry| entry.mod_revision);
+        drop(snapshot);
+        let missing: Vec<String> = self.own().filter(|name| !names.contains(name)).collect();
+        if missing.is_empty() {
+            return Ok(true);
+        }
+        names.extend(missing);
+        let value = serde_json::json!(names[names.len().saturating_sub(MAX_NAMES)..]).to_string().into();
+        let put = Op::Put { key: KEY.into(), value, stamp: None, lease: 0 };
+        let txn = Txn { compare: vec![Compare::ModRevision(KEY.into(), revision)], then: vec![put] };
+        Ok(matches!(self.store.transact(txn).await?, Outcome::Committed { .. }))
+    }
+
+    /// Parses an image name if it is in the registry.
+    fn parse(&self, name: &str) -> Option<ImageRef> {
+        // Most names are ruled out without a look at the store.
+        if self.port != 443 && !name.split_once('/')?.0.contains(':') {
+            return None;
+        }
+        let name: ImageRef = name.parse().ok()?;
+        self.all().iter().any(|known| corten_image::is_named(name.registry(), known)).then_some(name)
+    }
+
+    fn own(&self) -> impl Iterator<Item = String> {
+        self.hosts.iter().map(|host| self.with_port(host))
+    }
+
+    fn with_port(&self, host: &str) -> String {
+        if host.contains(':') { format!("[{host}]:{}", self.port) } else { format!("{host}:{}", self.port) }
+    }
+}
+
+fn recorded(snapshot: &Snapshot) -> Vec<String> {
+    snapshot.get(KEY).and_then(|entry| serde_json::from_slice(&entry.value).ok()).unwrap_or_default()
+}

@@ -1,0 +1,174 @@
+//! The registry's records in the store.
+//!
+//! ```text
+//! /registry/corten-images/registry/repositories/<name>         empty; written with every change of the repository
+//! /registry/corten-images/registry/manifests/<name>@<digest>   a manifest's holders, or its tombstone
+//! /registry/corten-images/registry/tags/<name>:<tag>           a tag's manifest, or its tombstone
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use corten_store::{Compare, Entry, Op, Snapshot, Txn};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::Members;
+use crate::names::{Digest, Name, Reference, Tag};
+
+pub(super) const REPOSITORIES: &str = "/registry/corten-images/registry/repositories/";
+const MANIFESTS: &str = "/registry/corten-images/registry/manifests/";
+const TAGS: &str = "/registry/corten-images/registry/tags/";
+
+/// The names of servers.
+pub(super) type Names = BTreeSet<String>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum ManifestRecord {
+    /// `holders` have all its blobs. `pushed` is the revision of the store just before its last push.
+    Present { holders: Names, pushed: u64 },
+    /// The record goes once the `awaited` servers have seen it.
+    Deleted { awaited: Names },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TagRecord {
+    /// A hybrid logical time in microseconds, which rises with every change. Tag files have it as their modification
+    /// time.
+    pub(super) time: u64,
+    /// `None` in a tombstone.
+    pub(super) digest: Option<String>,
+    /// The servers that have yet to see the tombstone.
+    #[serde(default, skip_serializing_if = "Names::is_empty")]
+    pub(super) awaited: Names,
+}
+
+/// A new record, or its removal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Manifest(Digest, Option<ManifestRecord>),
+    Tag(Tag, Option<TagRecord>),
+}
+
+/// The records of a repository at one revision.
+#[derive(Default)]
+pub(super) struct Records {
+    /// The revision of the store.
+    pub(super) revision: u64,
+    /// The revision of the repository's last change; 0 if it has no records.
+    pub(super) head: u64,
+    /// The revision of the last change of a tag.
+    pub(super) tagged: u64,
+    pub(super) manifests: BTreeMap<Digest, ManifestRecord>,
+    pub(super) tags: BTreeMap<Tag, TagRecord>,
+    pub(super) members: Members,
+}
+
+impl Records {
+    pub(super) fn read(snapshot: &Snapshot, name: &Name, members: Members) -> Self {
+        let mut records =
+            Self { revision: snapshot.revision(), head: head(snapshot, name), members, ..Self::default() };
+        for (digest, entry) in below(snapshot, &format!("{MANIFESTS}{name}@")) {
+            records.manifests.extend(Digest::parse(digest).ok().zip(parse(entry)));
+        }
+        for (tag, entry) in below(snapshot, &format!("{TAGS}{name}:")) {
+            records.tags.extend(Tag::parse(tag).zip(parse(entry)));
+            records.tagged = records.tagged.max(entry.mod_revision);
+        }
+        records
+    }
+
+    /// Returns the manifests that have not been deleted, with the servers that claim to hold them.
+    pub(super) fn present(&self) -> impl Iterator<Item = (&Digest, &Names)> {
+        self.manifests.iter().filter_map(|(digest, record)| Some((digest, record.holders()?)))
+    }
+
+    /// Returns those of these servers that are alive.
+    pub(super) fn alive<'a>(&'a self, servers: &'a Names) -> impl Iterator<Item = &'a String> {
+        servers.iter().filter(|server| self.members.get(*server) == Some(&true))
+    }
+
+    /// Returns the transaction that makes these changes, unless the repository has changed meanwhile.
+    pub(super) fn transaction(&self, name: &Name, changes: &[Change]) -> Txn {
+        let write = |key: String, value: Option<serde_json::Value>| match value {
+            Some(value) => Op::Put { key: key.into(), value: value.to_string().into(), stamp: None, lease: 0 },
+            None => Op::Delete { key: key.into() },
+        };
+        let op = |change: &Change| match change {
+            Change::Manifest(digest, record) => {
+                write(manifest_key(name, digest.as_str()), record.as_ref().map(|record| json!(record)))
+            }
+            Change::Tag(tag, record) => write(tag_key(name, tag), record.as_ref().map(|record| json!(record))),
+        };
+        let mut then: Vec<Op> = changes.iter().map(op).collect();
+        let removes_all = then.iter().all(|op| matches!(op, Op::Delete { .. }))
+            && then.len() == self.manifests.len() + self.tags.len();
+        let key = Bytes::from(format!("{REPOSITORIES}{name}"));
+        let compare = vec![Compare::ModRevision(key.clone(), self.head)];
+        then.push(if removes_all {
+            Op::Delete { key }
+        } else {
+            Op::Put { key, value: Bytes::new(), stamp: None, lease: 0 }
+        });
+        Txn { compare, then }
+    }
+}
+
+impl ManifestRecord {
+    pub(super) fn holders(&self) -> Option<&Names> {
+        if let Self::Present { holders, .. } = self { Some(holders) } else { None }
+    }
+}
+
+/// Returns the revision of a repository's last change; 0 if it has no records.
+pub(super) fn head(snapshot: &Snapshot, name: &Name) -> u64 {
+    snapshot.get(format!("{REPOSITORIES}{name}").as_bytes()).map_or(0, |entry| entry.mod_revision)
+}
+
+/// Returns the repositories that have records.
+pub(super) fn repositories(snapshot: &Snapshot) -> impl Iterator<Item = Name> {
+    below(snapshot, REPOSITORIES).filter_map(|(name, _)| Name::parse(name).ok())
+}
+
+/// Returns the members that hold the manifest of a tag or digest; `None` if the store has no such manifest.
+#[must_use]
+pub fn holders(snapshot: &Snapshot, members: &Members, repository: &str, version: &str) -> Option<Members> {
+    let name = Name::parse(repository).ok()?;
+    let digest = match Reference::parse(version).ok()?? {
+        Reference::Digest(digest) => digest.to_string(),
+        Reference::Tag(tag) => parse::<TagRecord>(snapshot.get(tag_key(&name, &tag).as_bytes())?)?.digest?,
+    };
+    let record: ManifestRecord = parse(snapshot.get(manifest_key(&name, &digest).as_bytes())?)?;
+    let holders = record.holders()?;
+    Some(members.clone().into_iter().filter(|(server, _)| holders.contains(server)).collect())
+}
+
+/// Returns the repositories with a manifest that no other member than `server` holds.
+#[must_use]
+pub fn only_on(snapshot: &Snapshot, members: &Members, server: &str) -> BTreeSet<String> {
+    let is_only_on = |holders: &Names| holders.iter().filter(|holder| members.contains_key(*holder)).eq([server]);
+    let manifests = below(snapshot, MANIFESTS).filter(|(_, entry)| {
+        parse::<ManifestRecord>(entry).is_some_and(|record| record.holders().is_some_and(is_only_on))
+    });
+    manifests.filter_map(|(key, _)| Some(key.split_once('@')?.0.to_owned())).collect()
+}
+
+fn manifest_key(name: &Name, digest: &str) -> String {
+    format!("{MANIFESTS}{name}@{digest}")
+}
+
+fn tag_key(name: &Name, tag: &Tag) -> String {
+    format!("{TAGS}{name}:{}", tag.as_str())
+}
+
+fn below<'a>(snapshot: &'a Snapshot, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Entry)> {
+    let entries = snapshot.prefix(prefix.as_bytes());
+    entries.filter_map(|(key, entry)| Some((str::from_utf8(&key[prefix.len()..]).ok()?, entry)))
+}
+
+/// A damaged record counts as missing, so a server that has the content writes it again.
+fn parse<T: DeserializeOwned>(entry: &Entry) -> Option<T> {
+    serde_json::from_slice(&entry.value).ok()
+}
