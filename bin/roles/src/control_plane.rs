@@ -143,7 +143,8 @@ impl ControlPlane {
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));
-            let control_plane = Self { store, pki, server, informers, fallback, fence, silent_nodes: watch::Sender::default() };
+            let control_plane =
+                Self { store, pki, server, informers, fallback, fence, silent_nodes: watch::Sender::default() };
             control_plane.start_controllers(&config, tasks)?;
             control_plane.start_scheduler(&config, tasks)?;
             config.options().etcd_listen.map_or(Ok(()), |address| control_plane.serve_etcd(&config, address, tasks))?;

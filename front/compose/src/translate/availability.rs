@@ -2,10 +2,11 @@
 //!
 //! They are not part of a workload's revision, so a service that lacks them is not restarted to get them.
 
+use corten_api::well_known::REPLACE_AFTER_ANNOTATION;
 use serde_json::{Value, json};
 
+use super::Service;
 use super::placement::{HOSTNAME, Placement};
-use super::{Service, names};
 
 /// Time after which a stateless pod on a node that has stopped responding is replaced.
 const REPLACE_AFTER: &str = "10s";
@@ -32,8 +33,8 @@ pub(super) fn add(service: &Service<'_>, is_stateless: bool, template: &mut Valu
     replicas["maxSkew"] = json!(1);
     replicas["whenUnsatisfiable"] = json!("ScheduleAnyway");
     spec["topologySpreadConstraints"] = json!([replicas]);
-    if is_stateless && template["metadata"]["annotations"][names::REPLACE_AFTER].is_null() {
-        template["metadata"]["annotations"][names::REPLACE_AFTER] = json!(REPLACE_AFTER);
+    if is_stateless && template["metadata"]["annotations"][REPLACE_AFTER_ANNOTATION].is_null() {
+        template["metadata"]["annotations"][REPLACE_AFTER_ANNOTATION] = json!(REPLACE_AFTER);
     }
 }
 
@@ -42,7 +43,7 @@ pub(crate) fn keep(live: &Value, template: &mut Value) {
     let paths: [&[&str]; 3] = [
         &["spec", "affinity", "podAntiAffinity", "preferredDuringSchedulingIgnoredDuringExecution"],
         &["spec", "topologySpreadConstraints"],
-        &["metadata", "annotations", names::REPLACE_AFTER],
+        &["metadata", "annotations", REPLACE_AFTER_ANNOTATION],
     ];
     for path in paths {
         let value = path.iter().fold(live, |value, key| &value[key]);

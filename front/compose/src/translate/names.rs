@@ -23,8 +23,6 @@ pub(crate) const IMAGE: &str = "compose.corten.dev/image";
 pub(super) const IMAGE_ID: &str = "compose.corten.dev/image-id";
 /// Pod annotation that changes with the dependencies that have `restart: true`.
 pub(super) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
-/// Pod annotation with the time after which the pod is replaced if its node stops responding.
-pub(super) const REPLACE_AFTER: &str = "corten.dev/replace-after";
 /// Pod annotation with the hash of the translated template.
 pub(crate) const REVISION: &str = "compose.corten.dev/revision";
 

@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether all servers merge pages that have the same changes. Those of cluster version 1 would list them twice.
 pub(super) fn is_enabled(store: &Store) -> bool {
-    cluster_version::of(&store.snapshot()) >= cluster_version::CLUSTER_OPTIONS
+    cluster_version::of(&store.snapshot()) >= cluster_version::HISTORY_COPIES
 }
 
 fn backoff() -> Backoff {
