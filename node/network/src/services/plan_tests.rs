@@ -189,6 +189,9 @@ fn local_traffic_policies_use_local_endpoints() {
               node tcp 30080 #1 -> 10.42.1.9:8080
             external-local-1
               node tcp 30080 #0 -> 10.42.0.7:8080
+            pods-2
+              node tcp 30080 #0 -> 10.42.0.7:8080
+              node tcp 30080 #1 -> 10.42.1.9:8080
             loopback-1
               node tcp 30080 #0 -> 10.42.0.7:8080
             hairpin
@@ -200,6 +203,8 @@ fn local_traffic_policies_use_local_endpoints() {
         &[service(spec), slice("web-1", &["10.42.1.9 there ready"])],
         expect![[r#"
             external-1
+              node tcp 30080 #0 -> 10.42.1.9:8080
+            pods-1
               node tcp 30080 #0 -> 10.42.1.9:8080
             hairpin
               10.42.1.9
@@ -260,6 +265,8 @@ fn external_local_policy_ignores_topology_hints() {
               node tcp 30080 #0 -> 10.42.1.9:8080
             external-local-1
               node tcp 30080 #0 -> 10.42.0.7:8080
+            pods-1
+              node tcp 30080 #0 -> 10.42.1.9:8080
             loopback-1
               node tcp 30080 #0 -> 10.42.0.7:8080
             hairpin
