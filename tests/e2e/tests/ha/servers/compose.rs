@@ -70,6 +70,7 @@ fn replicas_spread_leave_the_endpoints_and_update_while_a_node_is_down() {
         lan.hosts[2].power_off()?;
         wait_for_endpoints("the dead replica leaves", NODE_TIMEOUT, &|found| !found.contains(&dead))?;
         eventually("only live replicas get requests", TIMEOUT, || answers("/version"))?;
+        wait_for_endpoints("it is replaced early", NODE_TIMEOUT, &|found| found.len() == 3 && !found.contains(&dead))?;
 
         up(server, "2").args(["--wait", "--wait-timeout", "60"]).run()?;
         assert_eq!(pods(server, ".spec.nodeName")?, ["node-1", "node-2"].map(String::from).into());
