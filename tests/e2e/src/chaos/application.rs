@@ -20,7 +20,7 @@ use crate::failover::{self, Load, Target};
 /// Leaves room for the images, and for the space that the registry keeps free.
 const DISK_MIB: u32 = 3072;
 const CLUSTER_OPTIONS: [&str; 2] = ["--load-balancer-pool=172.30.0.240-172.30.0.242", "--replace-pods-after=10s"];
-/// So that pods return soon after the disk has space again.
+/// So that pods return soon after the disk has space again. It lasts for one start.
 const NODE_OPTION: &str = "--eviction-pressure-transition-period=5s";
 /// Long enough for the stateless pods to be replaced.
 const HOLD: Duration = Duration::from_secs(30);
@@ -103,7 +103,10 @@ fn run_fault(
     })?;
     databases.iter().try_for_each(|database| app.write(&address.to_string(), database))?;
     match fault {
-        Fault::PowerOff => failover::power_on(&app.lan, victim)?,
+        Fault::PowerOff => {
+            app.lan.heal(victim)?;
+            app.lan.hosts[victim].corten("up", ["--detach", NODE_OPTION]).run()?;
+        }
         Fault::Partition => app.lan.heal(victim)?,
         Fault::Isolation => app.lan.unblock_all()?,
         Fault::FullDisk => app.lan.hosts[victim].free_disk()?,
