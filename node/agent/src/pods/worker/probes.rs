@@ -6,8 +6,8 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Container, Pod};
 
 use super::Worker;
-use crate::Config;
 use crate::api_pod::{containers, grace_of};
+use crate::config::Config;
 use crate::probes::{ProbeKind, ProbeUpdate, RunningContainer, listening};
 
 impl Worker {
