@@ -47,7 +47,7 @@ pub(crate) struct State {
     pub(crate) dns_replacement: Mutex<Option<dns::Replacement>>,
     /// The verdict of failure detection.
     pub(crate) unreachable: watch::Sender<Vec<UnreachableNode>>,
-    /// What the other nodes need to know about this one's rules.
+    /// The Node annotations that describe this node's rules to the others.
     pub(crate) annotations: watch::Sender<NodeAnnotations>,
     pub(crate) firewall: firewall::Signals,
     pub(crate) policy: policy::Enforcer,

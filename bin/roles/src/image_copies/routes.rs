@@ -101,7 +101,7 @@ async fn record(store: &Store, node: &str, body: &[u8]) -> Result<Receipt, Statu
     let is_pending = |image: &corten_admin_api::images::HeldImage| image.pending_time.is_some();
     if inventory.images.iter().any(is_pending) {
         let known = records::inventories(&snapshot);
-        let own = known.get(node).map_or(&[][..], |own| &own.images);
+        let own = known.get(node).map_or(&[][..], |record| &record.images);
         for image in inventory.images.iter_mut().filter(|image| is_pending(image)) {
             let floor = snapshot.get(&records::name_key(&image.name)).map_or(0, records::time);
             image.time = plan::assign_time(image, own, known.values().flat_map(|other| &other.images), floor);

@@ -12,7 +12,7 @@ use super::plan::UNREACHABLE;
 use crate::owners::{controller, is_controlled_by};
 use crate::taint_eviction::{Tolerated, toleration_time};
 
-/// What admission gives a pod that has no toleration of its own.
+/// The toleration that admission adds by default.
 const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 

@@ -1,4 +1,4 @@
-//! What a later agent needs to restart a pod's containers without the API server: one file for each running pod.
+//! Saved pod specs, from which a later agent restarts containers without the API server: one file for each running pod.
 //!
 //! The files are in the run directory, because the environments hold the values of Secrets, and because a reboot also
 //! removes the sandboxes and mounts that they refer to.

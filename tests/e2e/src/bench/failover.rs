@@ -1,5 +1,6 @@
-//! What an outside client sees when a machine is powered off, restarted or drained, and when nothing is wrong but the
-//! load. A request stalls after a second.
+//! Availability at an outside client during power-offs, restarts, drains and overload.
+//!
+//! A request stalls after a second.
 
 use std::hint::spin_loop;
 use std::sync::Arc;

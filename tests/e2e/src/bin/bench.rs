@@ -88,7 +88,7 @@ enum Benchmark {
         #[arg(long)]
         baseline: Option<std::path::PathBuf>,
     },
-    /// What an outside client sees when a machine is powered off, restarted or drained
+    /// Availability at an outside client during power-offs, restarts and drains
     Failover {
         /// Duration of the last part, with busy CPUs and packet loss
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(..=60))]

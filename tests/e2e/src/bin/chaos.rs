@@ -32,7 +32,7 @@ struct Arguments {
 enum Part {
     /// Requests and watches
     Api,
-    /// What the clients of an application with databases see
+    /// Availability and data of an application with databases
     Application,
 }
 

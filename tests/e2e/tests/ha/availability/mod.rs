@@ -1,4 +1,4 @@
-//! What an outside client sees when a machine fails, and when one only seems to.
+//! Availability at an outside client during machine failures, and during faults that resemble them.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
