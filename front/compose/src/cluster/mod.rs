@@ -4,15 +4,23 @@ mod kind;
 pub(crate) mod pods;
 mod watch;
 
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, anyhow};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::core::Request;
 use serde_json::Value;
 
-use crate::json::{items, name, text};
+use crate::json::{is_terminating, items, name, text};
 use crate::translate::names;
 pub(crate) use kind::Kind;
 pub(crate) use watch::Watcher;
+
+/// Interval at which time limits are checked while nothing changes.
+pub(crate) const RECHECK: Duration = Duration::from_secs(1);
+/// How long past its grace period a pod may hold up the removal of its service.
+const LEAVE_AFTER: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
 pub(crate) struct Cluster {
@@ -135,13 +143,43 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes Deployments and Jobs, and waits until their pods are gone.
-    pub(crate) async fn delete_workloads(&self, workloads: &[&Value]) -> anyhow::Result<()> {
+    /// Waits until the project's pods that match are gone, except those that are still terminating `patience` after
+    /// their grace period, which it returns. This uses only the observed time, because the clock may be wrong.
+    pub(crate) async fn wait_until_stopped(
+        &self,
+        matches: impl Fn(&Value) -> bool,
+        patience: Duration,
+    ) -> anyhow::Result<Vec<Value>> {
+        let mut watcher = Watcher::start(self, &[Kind::Pod]).await?;
+        let mut terminating_since: BTreeMap<String, Instant> = BTreeMap::new();
+        loop {
+            let remaining: Vec<Value> = watcher.objects(Kind::Pod).filter(|pod| matches(pod)).cloned().collect();
+            for pod in remaining.iter().filter(|pod| is_terminating(pod)) {
+                terminating_since.entry(name(pod).to_owned()).or_insert_with(Instant::now);
+            }
+            let is_stuck = |pod: &Value| {
+                terminating_since.get(name(pod)).is_some_and(|since| pods::is_stuck(pod, since.elapsed(), patience))
+            };
+            if remaining.iter().all(is_stuck) {
+                return Ok(remaining);
+            }
+            tokio::time::timeout(RECHECK, watcher.changed()).await.unwrap_or(Ok(()))?;
+        }
+    }
+
+    /// Like [`Self::wait_until_stopped`], with a warning for each pod that is left behind on a node that is down.
+    pub(crate) async fn wait_or_leave(&self, matches: impl Fn(&Value) -> bool) -> anyhow::Result<Vec<Value>> {
+        let left = self.wait_until_stopped(matches, LEAVE_AFTER).await?;
+        left.iter().for_each(|pod| eprintln!("warning: {}", pods::describe_stuck(pod)));
+        Ok(left)
+    }
+
+    /// Deletes Deployments and Jobs, and waits for their pods. Returns those that are left behind.
+    pub(crate) async fn delete_workloads(&self, workloads: &[&Value]) -> anyhow::Result<Vec<Value>> {
         for workload in workloads {
             self.delete(workload).await?;
         }
-        self.wait_until_gone(Kind::Pod, |pod| workloads.iter().any(|workload| pods::belongs_to(pod, name(workload))))
-            .await
+        self.wait_or_leave(|pod| workloads.iter().any(|workload| pods::belongs_to(pod, name(workload)))).await
     }
 }
 

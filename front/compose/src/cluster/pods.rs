@@ -1,8 +1,10 @@
 //! Reads the state of a project's pods. Each has one container.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
-use crate::json::{annotation, is_terminating, label};
+use crate::json::{annotation, is_terminating, label, name, number, text};
 use crate::translate::names;
 
 /// Returns whether a pod is one of the workload `id`.
@@ -32,6 +34,21 @@ pub(crate) fn is_running(pod: &Value) -> bool {
 
 pub(crate) fn is_ready(pod: &Value) -> bool {
     status(pod)["ready"] == true && !is_terminating(pod)
+}
+
+/// Returns whether a pod that has been terminating for `age` is more than `patience` past its grace period.
+pub(crate) fn is_stuck(pod: &Value, age: Duration, patience: Duration) -> bool {
+    let grace = Duration::from_secs(number(&pod["metadata"]["deletionGracePeriodSeconds"]));
+    is_terminating(pod) && age.saturating_sub(grace) > patience
+}
+
+/// Says what to do about a pod that does not stop.
+pub(crate) fn describe_stuck(pod: &Value) -> String {
+    let node = text(&pod["spec"]["nodeName"]);
+    format!(
+        "{node} has not stopped the pod {}; start that node or, if it is off for good, run `kubectl delete node {node}`",
+        name(pod)
+    )
 }
 
 /// Returns the container's termination, if it has exited and is not running again.

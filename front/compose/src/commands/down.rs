@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::{Invocation, bind_record};
-use crate::cluster::{Cluster, Kind};
+use crate::cluster::{Cluster, Kind, pods};
 use crate::json::{items, label, name, text};
 use crate::load;
 use crate::translate::{claim_name, names};
@@ -38,14 +38,21 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     }
     // Services with data stop last, because the others may use them while they shut down.
     let (with_data, others): (Vec<&Value>, Vec<&Value>) = workloads.iter().partition(|workload| has_data(workload));
+    let mut left = Vec::new();
     for group in [others, with_data] {
-        cluster.delete_workloads(&group).await?;
+        left.extend(cluster.delete_workloads(&group).await?);
         group.iter().for_each(|workload| eprintln!("{}: removed", name(workload)));
     }
     for object in cluster.list(&[Kind::Pod, Kind::Ingress, Kind::Service, Kind::Secret, Kind::ConfigMap]).await? {
         cluster.delete(&object).await?;
     }
-    cluster.wait_until_gone(Kind::Pod, |_| true).await?;
+    left.extend(cluster.wait_or_leave(|pod| left.iter().all(|known| name(known) != name(pod))).await?);
+    if let Some(pod) = left.first() {
+        // The pod may still run, and a terminating namespace or volume would block the next `up`.
+        anyhow::ensure!(claims.is_empty(), "the volumes are kept, because {}", pods::describe_stuck(pod));
+        eprintln!("namespace {}: kept for Pod {}", cluster.namespace, name(pod));
+        return Ok(());
+    }
     for policy in cluster.list(&[Kind::Policy]).await? {
         cluster.delete(&policy).await?;
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::preflight::SELECTED_NODE;
 use super::progress;
-use crate::cluster::{Cluster, Kind, Watcher, pods};
+use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
 use crate::json::{annotation, clean, name, number, text};
 use crate::translate::{Manifests, Placement, Target, Workload, names};
 
@@ -137,6 +137,6 @@ async fn wait(cluster: &Cluster, pod: &str) -> anyhow::Result<Value> {
         if let Some(reason) = progress::start_failure(live, start.elapsed()) {
             bail!(reason);
         }
-        tokio::time::timeout(progress::RECHECK, watcher.changed()).await.unwrap_or(Ok(()))?;
+        tokio::time::timeout(RECHECK, watcher.changed()).await.unwrap_or(Ok(()))?;
     }
 }

@@ -211,7 +211,7 @@ async fn stop(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
             }
             stopping.extend((Kind::of(object) != Kind::Service).then(|| name(object)));
         }
-        let gone = cluster.wait_until_gone(Kind::Pod, |pod| stopping.iter().any(|id| pods::belongs_to(pod, id)));
+        let gone = cluster.wait_or_leave(|pod| stopping.iter().any(|id| pods::belongs_to(pod, id)));
         gone.await.context("cannot wait for the services to stop")?;
         stopping.iter().for_each(|id| eprintln!("{id}: stopped"));
     }

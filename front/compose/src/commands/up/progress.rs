@@ -9,8 +9,6 @@ use crate::cluster::pods;
 use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
 use crate::translate::{Workload, names};
 
-/// Interval at which the time limits are checked while nothing changes.
-pub(super) const RECHECK: Duration = Duration::from_secs(1);
 /// How long a pod may be unschedulable.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a new service without a health check is given to open its first port. Then it counts as running.
@@ -20,7 +18,7 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time past its grace period after which a pod counts as left behind on a node that is down.
 const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 /// How long past its grace period a pod may hold up an update that stops it first.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Restarts that a service with a restart policy gets before it counts as failed.
 const MAX_RESTARTS: u64 = 3;
 
@@ -117,15 +115,7 @@ fn is_overdue(pod: &Value, now: Timestamp) -> bool {
 
 /// Reports a pod that does not stop. A wrong clock must not fail an update, so this uses only the observed time.
 fn stop_failure(pod: &Value, age: Duration) -> Option<String> {
-    let grace = Duration::from_secs(number(&pod["metadata"]["deletionGracePeriodSeconds"]));
-    let node = text(&pod["spec"]["nodeName"]);
-    (is_terminating(pod) && age.saturating_sub(grace) > STOP_TIMEOUT).then(|| {
-        format!(
-            "must stop first, but {node} has not stopped the pod {}; start that node or, if it is off for good, run \
-             `kubectl delete node {node}`",
-            name(pod)
-        )
-    })
+    pods::is_stuck(pod, age, STOP_TIMEOUT).then(|| format!("must stop first, but {}", pods::describe_stuck(pod)))
 }
 
 /// Returns whether all Services of a workload send traffic to a pod.

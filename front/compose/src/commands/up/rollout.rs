@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::binds;
 use super::preflight::{PENDING, needs_recreation};
-use super::progress::{self, Failure, Progress, View};
-use crate::cluster::{Cluster, Kind, Watcher, pods};
+use super::progress::{self, Failure, Progress, STOP_TIMEOUT, View};
+use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
 use crate::json::{annotation, clean, condition, is_terminating, label, name, number, text};
 use crate::translate::{Condition, Manifests, Target, Workload, availability, names};
 
@@ -88,7 +88,7 @@ impl<'a> Rollout<'a> {
             if self.applied.len() == workloads.len() && (!wait || workloads.iter().all(is_settled)) {
                 return Ok(());
             }
-            tokio::time::timeout(progress::RECHECK, self.watcher.changed()).await.unwrap_or(Ok(()))?;
+            tokio::time::timeout(RECHECK, self.watcher.changed()).await.unwrap_or(Ok(()))?;
         }
     }
 
@@ -139,7 +139,10 @@ impl<'a> Rollout<'a> {
         }
         if !workload.is_stateless && live.as_ref().is_none_or(|live| live["spec"]["replicas"] == 0) {
             // The pods of a deleted or stopped workload may still use the volumes.
-            cluster.wait_until_gone(Kind::Pod, |pod| pods::belongs_to(pod, &workload.id)).await?;
+            let stuck = cluster.wait_until_stopped(|pod| pods::belongs_to(pod, &workload.id), STOP_TIMEOUT).await?;
+            if let Some(pod) = stuck.first() {
+                anyhow::bail!("{} cannot start, because {}", workload.id, pods::describe_stuck(pod));
+            }
         }
         let is_serving =
             !workload.is_job() && live.as_ref().is_some_and(|live| number(&live["status"]["readyReplicas"]) > 0);

@@ -21,9 +21,13 @@ services:
 /// Covers the time after which a silent node is NotReady.
 const NODE_TIMEOUT: Duration = Duration::from_secs(90);
 
-fn up(server: &Sandbox, round: &str) -> Program {
+fn compose(server: &Sandbox, round: &str) -> Program {
     let compose = server.inside([server.program()]).args(["compose", "-p", "demo", "-f", "-", "--data-dir"]);
-    compose.args([server.data_dir()]).args(["up", "-d"]).env("ROUND", round).input(FILE).timeout(2 * NODE_TIMEOUT)
+    compose.args([server.data_dir()]).env("ROUND", round).input(FILE).timeout(2 * NODE_TIMEOUT)
+}
+
+fn up(server: &Sandbox, round: &str) -> Program {
+    compose(server, round).args(["up", "-d"])
 }
 
 /// Returns a field of each pod that is not terminating.
@@ -75,6 +79,11 @@ fn replicas_spread_leave_the_endpoints_and_update_while_a_node_is_down() {
         up(server, "2").args(["--wait", "--wait-timeout", "60"]).run()?;
         assert_eq!(pods(server, ".spec.nodeName")?, ["node-1", "node-2"].map(String::from).into());
         assert!(answers("/env")?.iter().all(|environment| environment.contains("ROUND=2")));
+
+        let output = compose(server, "2").args(["down"]).output()?;
+        ensure!(output.code == 0 && output.stderr.contains("node-3 has not stopped the pod"), "{}", output.all());
+        up(server, "3").args(["--wait", "--wait-timeout", "60"]).run()?;
+        assert!(answers("/env")?.iter().all(|environment| environment.contains("ROUND=3")));
         Ok(())
     });
 }
