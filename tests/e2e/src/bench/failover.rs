@@ -24,10 +24,14 @@ const POWER_ON: Figure = Figure::without_goal(3, "power-on: failed requests", ""
 const RESTART: Figure = Figure::at_most(4, "restart of corten: failed requests", "", 0.0);
 const DRAIN: Figure = Figure::at_most(5, "drain: failed requests", "", 0.0);
 const ROLLOUT: Figure = Figure::at_most(6, "rollout: failed requests", "", 0.0);
-const EVICTIONS: Figure = Figure::at_most(7, "busy CPUs and 1 % packet loss: evictions", "", 0.0);
-const SUSPICIONS: Figure = Figure::at_most(8, "busy CPUs and 1 % packet loss: nodes taken for dead", "", 0.0);
+const DAEMONS: [(&str, Figure); 2] = [
+    ("Cluster", Figure::without_goal(7, "five rollouts without probes, Cluster policy: failed requests", "")),
+    ("Local", Figure::without_goal(8, "five rollouts without probes, Local policy: failed requests", "")),
+];
+const EVICTIONS: Figure = Figure::at_most(9, "busy CPUs and 1 % packet loss: evictions", "", 0.0);
+const SUSPICIONS: Figure = Figure::at_most(10, "busy CPUs and 1 % packet loss: nodes taken for dead", "", 0.0);
 /// The goal is 0.2 % of a core for failure detection alone.
-const IDLE_CPU: Figure = Figure::at_most(9, "idle worker, failure detection included: CPU in 60 s", "ms", 120.0);
+const IDLE_CPU: Figure = Figure::at_most(11, "idle worker, failure detection included: CPU in 60 s", "ms", 120.0);
 
 const IDLE_TIME: Duration = Duration::from_secs(60);
 const STALL: Duration = Duration::from_secs(1);
@@ -47,6 +51,11 @@ pub fn failover(stress: Duration) -> Result<String> {
         }
         overload(&lan, stress, &mut figures)
     })?;
+    for (policy, figure) in DAEMONS {
+        let failed = failover::roll_out_daemons(&lan, policy, 5, STALL)?;
+        failed.iter().take(5).for_each(|request| eprintln!("{:?}", request.outcome));
+        figures.add(figure, failed.len() as f64);
+    }
     figures.add(IDLE_CPU, idle_worker(&lan)?.as_secs_f64() * 1000.0);
     Ok(figures.table())
 }

@@ -4,10 +4,11 @@
 mod load;
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use corten_testkit::{Lan, Sandbox, eventually};
+use serde_json::json;
 
 use crate::cluster::{NAMESPACE, TIMEOUT, kubectl, manifest};
 pub use load::{Load, Request, Target};
@@ -17,7 +18,8 @@ pub const SERVERS: usize = 3;
 /// The address of the Service of the three replicas.
 pub const WEB: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 240);
 const SINGLE: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 241);
-const OPTIONS: [&str; 2] = ["--load-balancer-pool=172.30.0.240-172.30.0.242", "--replace-pods-after=10s"];
+const DAEMONS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 243);
+const OPTIONS: [&str; 2] = ["--load-balancer-pool=172.30.0.240-172.30.0.243", "--replace-pods-after=10s"];
 /// Covers the restart backoff of containers.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -42,6 +44,33 @@ pub fn start(lan: &Lan, timeout: Duration) -> Result<[Target; 3]> {
         timeout,
     };
     Ok([WEB, ingress_address(server)?, SINGLE].map(target))
+}
+
+/// Rolls out a DaemonSet without probes under 330 connections a second, with this external traffic policy. Returns the
+/// requests that failed.
+pub fn roll_out_daemons(lan: &Lan, policy: &str, rollouts: usize, timeout: Duration) -> Result<Vec<Request>> {
+    let server = lan.server();
+    let file = manifest("failover-daemons.yaml");
+    let wait = || kubectl(server, &["rollout", "status", "daemonset/daemons"]).map(drop);
+    server.kubectl(["-n", NAMESPACE, "apply", "-f"]).args([&file]).run()?;
+    let patch = json!({"spec": {"externalTrafficPolicy": policy}}).to_string();
+    kubectl(server, &["patch", "service/daemons", "-p", &patch])?;
+    wait()?;
+    let interval = Duration::from_millis(3);
+    let target = Target { address: DAEMONS, host: "daemons.test", path: "/".to_owned(), interval, timeout };
+    let failures = Load::during(&lan.outside, [target], |[load]| {
+        load.recovery(Instant::now(), TIMEOUT)?;
+        let start = Instant::now();
+        for _ in 0..rollouts {
+            kubectl(server, &["rollout", "restart", "daemonset/daemons"])?;
+            wait()?;
+        }
+        load.recovery(Instant::now(), TIMEOUT)?;
+        eprintln!("{policy}: {} requests in {:.0?}", load.since(start).len(), start.elapsed());
+        Ok(load.failures_since(start))
+    })?;
+    server.kubectl(["-n", NAMESPACE, "delete", "--cascade=foreground", "-f"]).args([&file]).run()?;
+    Ok(failures)
 }
 
 /// Waits until the Ingress `web` has an address from the pool.
