@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_admin_api::Route;
@@ -18,6 +19,8 @@ use futures::FutureExt;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use url::form_urlencoded;
+
+use crate::registry::Names;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps a request within the limit on headers.
@@ -63,13 +66,17 @@ async fn query<T: DeserializeOwned>(
     Ok(found)
 }
 
-pub(crate) fn serve(server: &Server, store: Store) {
+pub(crate) fn serve(server: &Server, store: Store, registry: Arc<Names>) {
     server.add_route(IMAGE_USERS, move |request| {
         let store = store.clone();
+        let registry = Arc::clone(&registry);
         async move {
             let keys = form_urlencoded::parse(request.query.as_bytes()).map(|(_, key)| key.into_owned()).collect();
             let snapshot = store.read().await.map_err(Status::internal)?;
-            let users = corten_base::blocking(move || scan(&snapshot, &keys)).await.map_err(Status::internal)?;
+            // Workers keep their copies of pushed images under the digest alone.
+            let find =
+                move || scan(&snapshot, &keys, |tag| registry.find(&snapshot, tag).map(|(_, pushed)| pushed.digest));
+            let users = corten_base::blocking(find).await.map_err(Status::internal)?;
             Ok(request.respond(&serde_json::json!(users)))
         }
         .boxed()
@@ -87,15 +94,19 @@ impl corten_registry::Workloads for StoredWorkloads {
         let read =
             runtime.spawn(async move { tokio::time::timeout(TIMEOUT, store.read()).await?.map_err(io::Error::other) });
         let failed = |error| io::Error::other(format!("cannot read the cluster's workloads: {error}"));
-        Ok(scan(&runtime.block_on(read)?.map_err(failed)?, digests).into_keys().collect())
+        Ok(scan(&runtime.block_on(read)?.map_err(failed)?, digests, |_| None).into_keys().collect())
     }
 }
 
-fn scan(snapshot: &Snapshot, keys: &BTreeSet<String>) -> ImageUsers {
+/// An object that names a tag also names the digest that `resolve` returns for it.
+fn scan(snapshot: &Snapshot, keys: &BTreeSet<String>, resolve: impl Fn(&str) -> Option<String>) -> ImageUsers {
     let mut users = ImageUsers::new();
+    let mut seen = BTreeSet::new();
     for (path, entry) in snapshot.prefix(PREFIX.as_bytes()) {
-        for key in keys_of(path, &entry.value).filter(|key| keys.contains(key)) {
-            users.entry(key).or_insert_with(|| String::from_utf8_lossy(&path[PREFIX.len()..]).into_owned());
+        for named in keys_of(path, &entry.value).filter(|key| seen.insert(key.clone())) {
+            for key in resolve(&named).into_iter().chain([named]).filter(|key| keys.contains(key)) {
+                users.entry(key).or_insert_with(|| String::from_utf8_lossy(&path[PREFIX.len()..]).into_owned());
+            }
         }
     }
     users

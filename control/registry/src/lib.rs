@@ -33,7 +33,7 @@ use bytes::Bytes;
 use corten_image::DiskReserve;
 use http_body_util::combinators::UnsyncBoxBody;
 
-pub use cluster::{Cluster, Members, Servers, holders, only_on};
+pub use cluster::{Cluster, Members, Pushed, Servers, find, find_digests, is_recorded, only_on};
 pub use prune::Prune;
 pub use server::Registry;
 pub use storage::has_tag;

@@ -10,6 +10,7 @@ pub const MAX_INVENTORY_BYTES: usize = 1 << 20;
 pub const LOST: &str = "no machine of the cluster has this image any more";
 /// Part of the error of a pull whose image is only on nodes that are not Ready.
 pub const UNAVAILABLE: &str = "the only machines that have this image are down";
+const MAX_LISTED: usize = 10;
 
 /// The built and imported images that a node serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +82,7 @@ pub struct ImageCopy {
     pub digest: String,
     /// The logical time that a tag must reach.
     pub time: u64,
-    /// Nodes that have it.
+    /// Nodes that have it; none if it comes from the cluster's registry.
     pub sources: Vec<String>,
 }
 
@@ -94,6 +95,14 @@ impl ImageCopy {
             None => image.name == self.name && image.digest == self.digest && image.time >= self.time,
         }
     }
+}
+
+/// Says that only this node has these images; `None` if there are none.
+#[must_use]
+pub fn describe_last_copies(node: &str, images: &BTreeMap<String, Holders>) -> Option<String> {
+    let mut listed: Vec<String> = images.keys().take(MAX_LISTED).map(|name| name.escape_debug().to_string()).collect();
+    listed.extend((images.len() > MAX_LISTED).then(|| format!("and {} more", images.len() - MAX_LISTED)));
+    (!listed.is_empty()).then(|| format!("only {node} has these images: {}", listed.join(", ")))
 }
 
 /// The machines that have an image, each with whether it is up.

@@ -64,18 +64,20 @@ impl Default for PullOptions<'_> {
 impl ImageStore {
     /// Pulls and unpacks an image. The registry is always asked, so success proves that the credentials give access.
     pub async fn pull(&self, reference: &ImageRef, options: PullOptions<'_>) -> Result<Image> {
-        let mut pull = Pull::new(self, reference, &options);
-        let repository = reference.clone();
-        pull.reusable = pull.with_store(move |store| store.provenance.readable_with(&repository)).await?;
-        let clients = options.registries.clients(reference, options.login.as_ref(), options.stall_timeout);
-        pull.clients = Box::pin(clients).await.map_err(|why| pull.error(why))?;
-        pull.run_in_span().await
+        Pull::new(self, reference, &options).run_with_registry().await
+    }
+
+    /// Pulls an image of the cluster's registry by its digest, and serves it to other nodes like an imported one. It may
+    /// be collected once no workload names it.
+    pub async fn keep_copy(&self, reference: &ImageRef, registries: Registries) -> Result<Image> {
+        let options = PullOptions { registries, ..PullOptions::default() };
+        Pull { is_shared: true, ..Pull::new(self, reference, &options) }.run_with_registry().await
     }
 
     /// Pulls an imported image from other nodes that all offer it.
     pub(crate) async fn copy(&self, reference: &ImageRef, offer: Offer, clients: Vec<Client>) -> Result<Image> {
         let options = PullOptions::default();
-        let mut pull = Pull { clients, copy: Some(offer), ..Pull::new(self, reference, &options) };
+        let mut pull = Pull { clients, copy: Some(offer), is_shared: true, ..Pull::new(self, reference, &options) };
         // The copy is served in turn, so a node could otherwise obtain a private layer by naming its digest.
         pull.reusable = pull.with_store(|store| store.catalog.shared_blobs()).await?;
         pull.run_in_span().await
@@ -89,13 +91,24 @@ struct Pull<'a> {
     clients: Vec<Client>,
     /// Set for a pull from other nodes.
     copy: Option<Offer>,
+    /// Whether the image will be served to other nodes, which need its index to verify its name.
+    is_shared: bool,
     /// Stored content that this pull is known to have access to.
     reusable: BTreeSet<String>,
 }
 
 impl<'a> Pull<'a> {
     fn new(store: &'a ImageStore, reference: &'a ImageRef, options: &'a PullOptions<'a>) -> Self {
-        Self { store, reference, options, clients: Vec::new(), copy: None, reusable: BTreeSet::new() }
+        Self { store, reference, options, clients: Vec::new(), copy: None, is_shared: false, reusable: BTreeSet::new() }
+    }
+
+    async fn run_with_registry(mut self) -> Result<Image> {
+        let repository = self.reference.clone();
+        self.reusable = self.with_store(move |store| store.provenance.readable_with(&repository)).await?;
+        let PullOptions { registries, login, stall_timeout, .. } = self.options;
+        let clients = registries.clients(self.reference, login.as_ref(), *stall_timeout);
+        self.clients = Box::pin(clients).await.map_err(|why| self.error(why))?;
+        self.run_in_span().await
     }
 
     async fn run_in_span(&self) -> Result<Image> {
@@ -112,7 +125,10 @@ impl<'a> Pull<'a> {
     async fn run(&self) -> Result<Image> {
         self.reference.digest().map(digest_hex).transpose()?;
         let _lock = self.with_store(|store| store.locks.shared(PULL_LOCK)).await?;
-        let root = self.resolve().await?;
+        let mut root = self.resolve().await?;
+        if self.is_shared && root.content.is_none() {
+            root.content = Some(self.manifest(&root.digest).await?);
+        }
         // A registry's indexes are not stored, but the manifest that was selected from one is named after it.
         let by_digest = self.reference.with_digest(&root.digest);
         let name = by_digest.clone();
@@ -124,7 +140,7 @@ impl<'a> Pull<'a> {
                 .filter(|digest| store.catalog.is_for_platform(digest, &wanted)))
         });
         let known = known.await?;
-        let known = known.filter(|_| self.copy.is_none());
+        let known = known.filter(|_| !self.is_shared);
         let start = Descriptor { digest: known.unwrap_or_else(|| root.digest.clone()), ..Descriptor::default() };
         let (name, wanted) = (self.reference.to_string(), self.options.platform.as_ref());
         let Selected { digest, manifest, content } =
@@ -142,11 +158,12 @@ impl<'a> Pull<'a> {
         }
         let source = match &self.copy {
             Some(offer) => Source::Peer(offer.time),
+            None if self.is_shared => Source::RegistryForPeers,
             None if self.options.keeps_unpushed => Source::RegistryForPods,
             None => Source::Registry,
         };
         let mut documents = vec![(digest, content)];
-        if self.copy.is_some() {
+        if self.is_shared {
             documents.extend(root.content.map(|content| (root.digest, content)));
         }
         for _ in 0..MAX_ROUNDS {
@@ -200,7 +217,7 @@ impl<'a> Pull<'a> {
 
     async fn resolve(&self) -> Result<Resolved> {
         if let Some(Offer { digest, .. }) = &self.copy {
-            return Ok(Resolved { digest: digest.clone(), content: Some(self.manifest(digest).await?) });
+            return Ok(Resolved { digest: digest.clone(), content: None });
         }
         let mut endpoints = Failover::new(&self.clients);
         loop {

@@ -25,6 +25,8 @@ pub(crate) enum Source {
     Registry,
     /// Like a registry, but an import that has not been pushed keeps its name.
     RegistryForPods,
+    /// Like a registry, but the image is served to other nodes.
+    RegistryForPeers,
     Import,
     /// Like an import, but from a tag, build or commit.
     Tag,
@@ -37,6 +39,7 @@ impl Source {
     fn import(self, manifest: &str, previous: Option<&Import>) -> Option<Import> {
         let (time, is_copy) = match self {
             Self::Registry | Self::RegistryForPods => return None,
+            Self::RegistryForPeers => (0, true),
             Self::Peer(time) => (time, true),
             Self::Import | Self::Tag => {
                 let now = u64::try_from(Clock::system().now().as_microsecond()).unwrap_or(0);
@@ -162,7 +165,7 @@ impl Tagger {
     /// by digest. Returns `None` if a blob is missing, which happens when another image that shared it was removed
     /// concurrently.
     pub(crate) fn tag(&self, named: &[(ImageRef, String)], source: Source) -> Result<Option<Vec<Image>>> {
-        let is_pull = matches!(source, Source::Registry | Source::RegistryForPods);
+        let is_pull = matches!(source, Source::Registry | Source::RegistryForPods | Source::RegistryForPeers);
         let origin = if is_pull { Origin::Pulled } else { Origin::Imported };
         let lock = self.locks.names()?;
         let Some(targets) = self.complete_targets(named, origin)? else { return Ok(None) };

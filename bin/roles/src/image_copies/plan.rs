@@ -14,15 +14,28 @@ pub(super) struct Candidate<'a> {
     pub(super) name: &'a str,
     pub(super) inventory: &'a Inventory,
     pub(super) has_disk_pressure: bool,
+    /// Whether its disk is one of the registry's.
+    pub(super) is_server: bool,
+}
+
+/// The images of the registry that workloads name.
+#[derive(Default)]
+pub(super) struct InRegistry {
+    /// Their full names by digest.
+    pub(super) names: Vec<String>,
+    /// The number of servers, each of which keeps one of their copies.
+    pub(super) servers: usize,
 }
 
 /// A node, and an image that it has.
 type Claim<'a> = (&'a str, &'a HeldImage);
 
-/// Returns the copies, by node, that bring each image which `is_wanted` accepts by its key to `count` nodes.
+/// Returns the copies, by node, that bring each image which `is_wanted` accepts by its key, and each one that is
+/// `pushed`, to `count` nodes.
 pub(super) fn copies(
     nodes: &[Candidate<'_>],
     is_wanted: impl Fn(&str) -> bool,
+    pushed: &InRegistry,
     count: usize,
 ) -> BTreeMap<String, Vec<ImageCopy>> {
     // Tags sort first, because a copy by tag also serves the digest.
@@ -51,7 +64,19 @@ pub(super) fn copies(
             holders.sort_unstable();
             holders.dedup();
         }
-        for node in targets(nodes, &holders, &copy.digest, architecture, count.saturating_sub(holders.len())) {
+        let can_run = |node: &Candidate<'_>| node.inventory.architecture.as_deref() == Some(architecture);
+        for node in targets(nodes, &holders, &copy.digest, can_run, count.saturating_sub(holders.len())) {
+            plan.entry(node.to_owned()).or_default().push(copy.clone());
+        }
+    }
+    for (name, digest) in pushed.names.iter().filter_map(|name| Some((name, name.split_once('@')?.1))) {
+        let copy = ImageCopy { name: name.clone(), digest: digest.to_owned(), time: 0, sources: Vec::new() };
+        let has_it = |node: &&Candidate<'_>| node.inventory.images.iter().any(|image| copy.is_met_by(image));
+        let holders: Vec<_> =
+            nodes.iter().filter(|node| !node.is_server).filter(has_it).map(|node| node.name).collect();
+        // A node finds out itself whether the image is for its architecture.
+        let is_worker = |node: &Candidate<'_>| !node.is_server && node.inventory.architecture.is_some();
+        for node in targets(nodes, &holders, digest, is_worker, count.saturating_sub(pushed.servers + holders.len())) {
             plan.entry(node.to_owned()).or_default().push(copy.clone());
         }
     }
@@ -64,14 +89,14 @@ fn targets<'a>(
     nodes: &[Candidate<'a>],
     holders: &[&str],
     digest: &str,
-    architecture: &str,
+    is_suitable: impl Fn(&Candidate<'_>) -> bool,
     missing: usize,
 ) -> Vec<&'a str> {
     if missing == 0 {
         return Vec::new();
     }
     let can_copy = |node: &&Candidate<'_>| {
-        node.inventory.architecture.as_deref() == Some(architecture)
+        is_suitable(node)
             && !node.has_disk_pressure
             && !node.inventory.failed.contains(digest)
             && !holders.contains(&node.name)
@@ -128,7 +153,8 @@ mod tests {
         }
     }
 
-    /// Each node is its name, followed by images and the words `arm`, `unshared`, `full` and `failed`.
+    /// Each node is its name, followed by images and the words `arm`, `unshared`, `full`, `failed` and `server`. A wanted
+    /// name with a digest is in the registry.
     fn check(nodes: &[&str], wanted: &[&str], count: usize, expected: &[&str]) {
         let inventory = |node: &&str| Inventory {
             architecture: Some(if node.contains("arm") { "arm64" } else { "amd64" }.to_owned())
@@ -141,8 +167,13 @@ mod tests {
             name: &node[..1],
             inventory,
             has_disk_pressure: node.contains("full"),
+            is_server: node.contains("server"),
         });
-        let plan = copies(&candidates.collect::<Vec<_>>(), |key| wanted.contains(&key), count);
+        let pushed = InRegistry {
+            names: wanted.iter().filter(|name| name.contains('@')).map(|name| (*name).to_owned()).collect(),
+            servers: nodes.iter().filter(|node| node.contains("server")).count(),
+        };
+        let plan = copies(&candidates.collect::<Vec<_>>(), |key| wanted.contains(&key), &pushed, count);
         let lines = plan.iter().flat_map(|(node, copies)| {
             copies.iter().map(move |copy| format!("{node} copies {} from {}", copy.name, copy.sources.join(",")))
         });
@@ -161,6 +192,14 @@ mod tests {
     fn nodes_that_cannot_keep_a_copy_are_passed_over() {
         let nodes = ["a app:1=d1/1", "b arm", "c unshared", "d full", "e failed", "f"];
         check(&nodes, &["app:1"], 9, &["f copies app:1 from a"]);
+    }
+
+    #[test]
+    fn workers_keep_the_copies_of_a_pushed_image_for_which_there_are_no_servers() {
+        check(&["a server app@d1=d1/0", "b failed", "c arm"], &["app@d1"], 2, &["c copies app@d1 from "]);
+        check(&["a server", "b", "c app@d1=platform/0"], &["app@d1"], 2, &[]);
+        check(&["a server", "b server", "c"], &["app@d1"], 2, &[]);
+        check(&["a server", "b server", "c", "d unshared"], &["app@d1"], 4, &["c copies app@d1 from "]);
     }
 
     #[test]

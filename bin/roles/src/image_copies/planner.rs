@@ -12,8 +12,9 @@ use corten_store::cluster_version::{self, IMAGE_COPIES};
 use corten_store::{Compare, Entry, Event, Op, Snapshot, Store, Txn};
 use tokio::sync::{Notify, watch};
 
-use super::plan::{self, Candidate};
-use super::records::{self, IMPORTS, NAMES, NODES};
+use super::plan::{self, Candidate, InRegistry};
+use super::records::{self, IMAGES, IMPORTS, NAMES, NODES};
+use crate::config::SERVER_RECORDS;
 use crate::image_users;
 use crate::node::peers::{has_condition, has_image_store};
 use crate::records::{below, wait_for_version};
@@ -74,18 +75,18 @@ impl Planner {
         let mut inventories = Inventories::new();
         refresh(&mut inventories, &snapshot);
         // Without images, the workloads are of no interest.
-        let has_images = has_images(&inventories, &snapshot);
-        let prefix = if has_images { image_users::PREFIX } else { IMPORTS };
+        let has_images = self.has_images(&inventories, &snapshot);
+        let prefix = if has_images { image_users::PREFIX } else { IMAGES };
         let Ok(mut watch) = self.store.watch(prefix.into(), snapshot.revision()) else { return };
         let scan = move || if has_images { Named::of(&snapshot) } else { Named::default() };
         let Ok(mut named) = corten_base::blocking(scan).await else { return };
         loop {
             let snapshot = self.store.snapshot();
             refresh(&mut inventories, &snapshot);
-            if self::has_images(&inventories, &snapshot) != has_images {
+            if self.has_images(&inventories, &snapshot) != has_images {
                 return;
             }
-            self.assignments.send_replace(Some(self.assign(&inventories, &named)));
+            self.assignments.send_replace(Some(self.assign(&snapshot, &inventories, &named)));
             let txn = bookkeeping(&snapshot, &inventories, &named);
             drop(snapshot);
             let must_retry = !txn.then.is_empty() && self.store.transact(txn).await.is_err();
@@ -100,7 +101,8 @@ impl Planner {
                     events = watch.next() => {
                         let Ok(events) = events else { return };
                         for event in events.iter() {
-                            is_changed |= event.key.starts_with(IMPORTS.as_bytes()) || named.apply(event);
+                            is_changed |= [IMAGES, SERVER_RECORDS].iter().any(|prefix| event.key.starts_with(prefix.as_bytes()))
+                                || named.apply(event);
                         }
                     }
                     () = nodes_changed.notified() => break,
@@ -111,16 +113,34 @@ impl Planner {
         }
     }
 
-    fn assign(&self, inventories: &Inventories, named: &Named) -> BTreeMap<String, Assignment> {
+    fn has_images(&self, inventories: &Inventories, snapshot: &Snapshot) -> bool {
+        inventories.values().any(|(_, inventory)| !inventory.images.is_empty())
+            || has_records(snapshot, NAMES)
+            || (corten_registry::is_recorded(snapshot) && self.registry.members(snapshot).len() < self.copies)
+    }
+
+    fn assign(&self, snapshot: &Snapshot, inventories: &Inventories, named: &Named) -> BTreeMap<String, Assignment> {
+        let servers = self.registry.members(snapshot);
         let mut candidates = Vec::new();
         for (name, (_, inventory)) in inventories {
             if let Some((true, has_disk_pressure)) = self.nodes.get("", name).and_then(|node| state(&node)) {
-                candidates.push(Candidate { name, inventory, has_disk_pressure });
+                candidates.push(Candidate {
+                    name,
+                    inventory,
+                    has_disk_pressure,
+                    is_server: servers.contains_key(name),
+                });
             }
         }
-        // Pods run the pushed image of a name, which the registry keeps.
-        let is_wanted = |key: &str| named.0.contains_key(key) && !self.registry.has_tag(key);
-        let mut copies = plan::copies(&candidates, is_wanted, self.copies);
+        let pushed = self.registry.find_all(snapshot, &named.0.keys().map(String::as_str).collect());
+        let is_lost: HashMap<&str, bool> =
+            pushed.values().map(|image| (image.digest.as_str(), image.holders.is_empty())).collect();
+        // Pods run the pushed image of a name. If the servers have lost it, the nodes' copies count as imports.
+        let is_import = |key: &str| named.0.contains_key(key) && !self.registry.has_tag(key);
+        let is_wanted = |key: &str| is_lost.get(key).copied().unwrap_or_else(|| is_import(key));
+        let names = pushed.iter().filter(|(_, image)| !image.holders.is_empty()).map(|(name, _)| name.clone());
+        let in_registry = InRegistry { names: names.collect(), servers: servers.len() };
+        let mut copies = plan::copies(&candidates, is_wanted, &in_registry, self.copies);
         let assignment = |(name, (revision, _)): (&String, &(u64, Inventory))| {
             (name.clone(), Assignment { revision: *revision, copies: copies.remove(name).unwrap_or_default() })
         };
@@ -135,10 +155,6 @@ fn state(node: &Node) -> Option<(bool, bool)> {
 
 fn has_records(snapshot: &Snapshot, prefix: &str) -> bool {
     cluster_version::of(snapshot) >= IMAGE_COPIES && snapshot.prefix(prefix.as_bytes()).next().is_some()
-}
-
-fn has_images(inventories: &Inventories, snapshot: &Snapshot) -> bool {
-    inventories.values().any(|(_, inventory)| !inventory.images.is_empty()) || has_records(snapshot, NAMES)
 }
 
 /// Parses the records that have changed.

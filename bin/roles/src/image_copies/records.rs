@@ -16,8 +16,10 @@ use corten_store::{Entry, Snapshot};
 
 use crate::records::below;
 
+/// Also has the records of the registry.
+pub(super) const IMAGES: &str = "/registry/corten-images/";
 pub(super) const IMPORTS: &str = "/registry/corten-images/imports/";
-pub(super) const NODES: &str = "/registry/corten-images/imports/nodes/";
+pub(crate) const NODES: &str = "/registry/corten-images/imports/nodes/";
 pub(super) const NAMES: &str = "/registry/corten-images/imports/names/";
 
 pub(super) fn node_key(node: &str) -> Bytes {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corten_admin_api::images::{Holders, Inventory, MAX_INVENTORY_BYTES, Receipt};
+use corten_admin_api::images::{Holders, Inventory, MAX_INVENTORY_BYTES, Receipt, describe_last_copies};
 use corten_admin_api::routes::{IMAGE_COPIES, IMAGE_HOLDERS};
 use corten_api::api::core::v1::Node;
 use corten_api::status::Status;
@@ -125,7 +125,8 @@ async fn record(store: &Store, node: &str, body: &[u8]) -> Result<Receipt, Statu
 }
 
 /// Serves [`IMAGE_HOLDERS`]: the holders of each `key` that the cluster knows, or with `node`, those of the images in
-/// use that only this node has.
+/// use that only this node has. For a pushed image, the response also has its name by digest, with the nodes that keep a
+/// copy.
 pub(super) fn serve_holders(server: &Server, store: Store, nodes: Informer<Node>, registry: Arc<Names>) {
     server.add_route(IMAGE_HOLDERS, move |request| {
         let store = store.clone();
@@ -138,6 +139,18 @@ pub(super) fn serve_holders(server: &Server, store: Store, nodes: Informer<Node>
             Ok(request.respond(&json!(corten_base::blocking(find).await.map_err(Status::internal)?)))
         }
         .boxed()
+    });
+}
+
+/// Warns a client that deletes the only Node with an image in use.
+pub(super) fn warn_of_last_copies(server: &Server, store: Store, nodes: Informer<Node>, registry: Arc<Names>) {
+    server.warn_of_node_deletion(move |node| {
+        let snapshot = store.snapshot();
+        let nodes = nodes.clone();
+        let registry = Arc::clone(&registry);
+        let query = Query { node: Some(node.clone()), ..Query::default() };
+        let describe = move || describe_last_copies(&node, &query.answer(&snapshot, &nodes, &registry));
+        async move { corten_base::blocking(describe).await.ok().flatten() }.boxed()
     });
 }
 
@@ -175,12 +188,23 @@ impl Query {
         let mut found = BTreeMap::new();
         for key in &self.keys {
             let imported = Some(holders(key)).filter(|holders| !holders.is_empty() || is_in_use(key));
-            found.extend(registry.holders(snapshot, key).or(imported).map(|holders| (key.clone(), holders)));
+            match registry.find(snapshot, key) {
+                Some((by_digest, pushed)) => {
+                    found.insert(key.clone(), pushed.holders);
+                    found.entry(by_digest).or_default().extend(holders(&pushed.digest));
+                }
+                None => found.extend(imported.map(|holders| (key.clone(), holders))),
+            }
         }
         if let Some(node) = &self.node {
             for image in inventories.get(node).iter().flat_map(|inventory| &inventory.images) {
                 let holders = holders(&image.digest);
-                if holders.len() == 1 && image.keys().into_iter().any(is_in_use) {
+                let pushed = registry.find(snapshot, &image.name).map(|(_, pushed)| pushed.holders);
+                let is_needed = match pushed {
+                    Some(servers) => servers.is_empty(),
+                    None => image.keys().into_iter().any(is_in_use),
+                };
+                if holders.len() == 1 && is_needed {
                     found.insert(image.name.clone(), holders);
                 }
             }

@@ -15,7 +15,7 @@ use futures::{AsyncBufReadExt, AsyncReadExt, FutureExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::ports::Images;
+use super::ports::{ClusterImages, Images};
 use crate::config::file_watch::FileWatch;
 
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -27,9 +27,9 @@ const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), 2, Duration:
 /// Time for which a failed copy is left to other nodes.
 const COPY_RETRY: Backoff = Backoff::new(Duration::from_secs(5), 2, Duration::from_secs(10 * 60));
 
-pub(super) fn start(images: Arc<Images>, client: kube::Client, tasks: &Tasks) {
+pub(super) fn start(images: Arc<Images>, cluster: Arc<ClusterImages>, client: kube::Client, tasks: &Tasks) {
     let (assignments, receiver) = watch::channel(None);
-    let holder = Holder::new(images, client.clone());
+    let holder = Holder::new(images, cluster, client.clone());
     let run = futures::future::join(follow(client, assignments), holder.run(receiver)).boxed();
     tasks.spawn("image-holder", tasks.cancelled().run_until_cancelled_owned(run).map(drop));
 }
@@ -62,6 +62,7 @@ async fn read(
 
 struct Holder {
     images: Arc<Images>,
+    cluster: Arc<ClusterImages>,
     client: kube::Client,
     /// Watches the names, which other processes change too.
     names: Option<FileWatch>,
@@ -77,9 +78,10 @@ struct Holder {
 type Copying = BoxFuture<'static, (ImageCopy, anyhow::Result<()>)>;
 
 impl Holder {
-    fn new(images: Arc<Images>, client: kube::Client) -> Self {
+    fn new(images: Arc<Images>, cluster: Arc<ClusterImages>, client: kube::Client) -> Self {
         Self {
             images,
+            cluster,
             client,
             names: None,
             reported: None,
@@ -164,8 +166,9 @@ impl Holder {
         };
         let copy = assignment.copies.iter().find(is_missing).filter(|_| self.failed.len() < MAX_FAILED)?.clone();
         let images = Arc::clone(&self.images);
+        let cluster = Arc::clone(&self.cluster);
         let run = async move {
-            let result = make_copy(&images, &copy).await;
+            let result = make_copy(&images, &cluster, &copy).await;
             (copy, result)
         };
         Some(run.boxed())
@@ -192,14 +195,18 @@ impl Holder {
     }
 }
 
-async fn make_copy(images: &Images, copy: &ImageCopy) -> anyhow::Result<()> {
+async fn make_copy(images: &Images, cluster: &ClusterImages, copy: &ImageCopy) -> anyhow::Result<()> {
     let peers = images.peers.get().context("image sharing is disabled")?;
-    let mut sources = peers.ready().await.unwrap_or_default();
-    sources.retain(|peer| copy.sources.contains(&peer.name));
-    if let PeerPull::Missing(why) =
-        Box::pin(peers.client.pull(&images.pull_store(), &copy.name.parse()?, sources)).await?
-    {
-        bail!(why);
+    let name = copy.name.parse()?;
+    let store = images.pull_store();
+    if copy.sources.is_empty() {
+        Box::pin(store.keep_copy(&name, cluster.registries_for(&name).await)).await?;
+    } else {
+        let mut sources = peers.ready().await.unwrap_or_default();
+        sources.retain(|peer| copy.sources.contains(&peer.name));
+        if let PeerPull::Missing(why) = Box::pin(peers.client.pull(&store, &name, sources)).await? {
+            bail!(why);
+        }
     }
     ensure!(held_images(images).await?.iter().any(|image| copy.is_met_by(image)), "the name has a newer import");
     Ok(())

@@ -74,7 +74,7 @@ impl OpeningNode {
                 images.share_with(Peers::new(config.network.node_name.clone(), informers.get(), pki.peer_tls()?));
             }
             if let Some(images) = &containers.builtin_images {
-                image_holder::start(Arc::clone(images), client.clone(), tasks);
+                image_holder::start(Arc::clone(images), Arc::clone(&cluster), client.clone(), tasks);
             }
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),

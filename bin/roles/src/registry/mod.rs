@@ -42,6 +42,7 @@ pub(crate) fn start(
     let name = config.node().name.clone();
     let names = Arc::new(Names {
         store: store.clone(),
+        server: name.clone(),
         hosts: pki.apiserver_hosts(),
         port: config.node().api_port,
         images_dir: config.paths().images_dir(),
@@ -66,7 +67,7 @@ pub(crate) fn start(
     ));
     let record = Arc::clone(&names).record_once_used(Arc::clone(&registry));
     tokio::spawn(tasks.cancelled().run_until_cancelled_owned(Box::pin(record)));
-    image_users::serve(server, store.clone());
+    image_users::serve(server, store.clone(), Arc::clone(&names));
     repositories::serve(server, Arc::clone(&registry), name);
     server.add_extension("/v2", Arc::new(RegistryExtension(registry)));
     Ok(names)

@@ -2,15 +2,14 @@
 //!
 //! Workloads keep naming an image by the address that it was pushed to, long after that server has gone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_admin_api::images::Holders;
 use corten_base::Backoff;
 use corten_image::ImageRef;
-use corten_registry::Registry;
+use corten_registry::{Members, Pushed, Registry};
 use corten_store::cluster_version::IMAGE_COPIES;
 use corten_store::{Compare, Op, Outcome, Snapshot, Store, StoreError, Txn};
 
@@ -24,6 +23,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), 2, Duration::fro
 
 pub(crate) struct Names {
     pub(super) store: Store,
+    /// This server's node name.
+    pub(super) server: String,
     /// The names and addresses in this server's certificate.
     pub(super) hosts: Vec<String>,
     pub(super) port: u16,
@@ -45,15 +46,36 @@ impl Names {
             .is_some_and(|name| corten_registry::has_tag(&self.images_dir, name.repository(), name.version()))
     }
 
-    /// Returns the servers that hold the image with this full name, if the registry's records have it.
-    pub(crate) fn holders(&self, snapshot: &Snapshot, name: &str) -> Option<Holders> {
+    /// Returns the servers.
+    pub(crate) fn members(&self, snapshot: &Snapshot) -> Members {
+        let mut members = servers::members(snapshot);
+        members.insert(self.server.clone(), true);
+        members
+    }
+
+    /// Returns the image with this full name, if the registry's records have it, and its full name by digest.
+    pub(crate) fn find(&self, snapshot: &Snapshot, name: &str) -> Option<(String, Pushed)> {
         let name = self.parse(name)?;
-        corten_registry::holders(snapshot, &servers::members(snapshot), name.repository(), name.version())
+        let pushed = corten_registry::find(snapshot, &self.members(snapshot), name.repository(), name.version())?;
+        Some((format!("{}/{}@{}", name.registry(), pushed.repository, pushed.digest), pushed))
+    }
+
+    /// Returns the recorded images that have one of these image keys, each under a full name by digest.
+    pub(crate) fn find_all(&self, snapshot: &Snapshot, keys: &BTreeSet<&str>) -> BTreeMap<String, Pushed> {
+        let host = self.own().next().unwrap_or_default();
+        let by_digest =
+            corten_registry::find_digests(snapshot, &self.members(snapshot), |digest| keys.contains(digest));
+        let by_digest =
+            by_digest.into_iter().map(|pushed| (format!("{host}/{}@{}", pushed.repository, pushed.digest), pushed));
+        // One name for each digest, preferably at the host that a workload names.
+        let found = by_digest.chain(keys.iter().filter_map(|key| self.find(snapshot, key)));
+        let unique: BTreeMap<_, _> = found.map(|(name, pushed)| (pushed.digest.clone(), (name, pushed))).collect();
+        unique.into_values().collect()
     }
 
     /// Returns the repositories that have an image on this server only.
     pub(crate) fn only_on(&self, snapshot: &Snapshot, server: &str) -> BTreeSet<String> {
-        corten_registry::only_on(snapshot, &servers::members(snapshot), server)
+        corten_registry::only_on(snapshot, &self.members(snapshot), server)
     }
 
     /// Adds this server's names to the record, once the registry has content.

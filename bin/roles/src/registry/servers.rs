@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::SERVER_RECORDS;
 use crate::dialer::Dialer;
+use crate::image_copies::INVENTORIES;
 use crate::records::{below, changed};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,10 +62,14 @@ impl corten_registry::Servers for OtherServers {
         members(snapshot)
     }
 
+    fn has_workers(&self, snapshot: &Snapshot) -> bool {
+        below(snapshot, INVENTORIES).nth(1).is_some()
+    }
+
     fn changed(&self, revision: u64) -> BoxFuture<'_, ()> {
         // The first prefix has the servers' records and the cluster version.
-        let watches =
-            ["/registry/corten/", SERVERS_PREFIX].map(|prefix| changed(&self.store, prefix, revision).boxed());
+        let watches = ["/registry/corten/", SERVERS_PREFIX, INVENTORIES]
+            .map(|prefix| changed(&self.store, prefix, revision).boxed());
         futures::future::select_all(watches).map(drop).boxed()
     }
 

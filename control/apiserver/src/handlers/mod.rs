@@ -46,6 +46,9 @@ use verbs::{create, delete, options, patch, read, update, watch};
 
 const METRICS_CONTENT_TYPE: HeaderValue = HeaderValue::from_static(corten_base::metrics::CONTENT_TYPE);
 
+/// Returns what the deletion of the Node with this name would lose.
+type NodeDeletionWarning = Box<dyn Fn(String) -> futures::future::BoxFuture<'static, Option<String>> + Send + Sync>;
+
 /// The dependencies of all handlers. Only routers see this; each handler receives the parts that it uses.
 pub(crate) struct Handlers {
     pub(crate) pipeline: Arc<Pipeline>,
@@ -58,6 +61,7 @@ pub(crate) struct Handlers {
     pub(crate) audit: OnceLock<AuditLog>,
     pub(crate) health: Health,
     pub(crate) documents: Documents,
+    pub(crate) node_deletion_warning: OnceLock<NodeDeletionWarning>,
     pub(crate) openapi: openapi::Cache,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) flows: Flows,
@@ -107,7 +111,16 @@ impl Handlers {
                 Box::pin(update::update(pipeline, authorizer, &request, &target)).await
             }
             "patch" if target.name.is_some() => Box::pin(patch::patch(pipeline, authorizer, &request, &target)).await,
-            "delete" => Box::pin(delete::delete(pipeline, authorizer, &request, &target)).await,
+            "delete" => {
+                let names = target.kind.names();
+                if names.group.is_empty()
+                    && names.plural == "nodes"
+                    && let Some((warn, node)) = self.node_deletion_warning.get().zip(target.name.clone())
+                {
+                    request.warnings.extend(warn(node).await.into_iter().collect());
+                }
+                Box::pin(delete::delete(pipeline, authorizer, &request, &target)).await
+            }
             "deletecollection" => Box::pin(delete::delete_collection(pipeline, &request, &target)).await,
             _ => Err(Status::method_not_allowed()),
         }

@@ -182,6 +182,7 @@ impl Server {
             dialer,
             health: Health::new(store, stopping.clone()),
             documents: Documents::default(),
+            node_deletion_warning: OnceLock::new(),
             openapi: openapi::Cache::default(),
             metrics,
             flows: Flows::default(),
@@ -213,6 +214,15 @@ impl Server {
     /// Sets the check of every write to a ConfigMap or a Secret in `kube-system`. It must not block for long.
     pub fn guard_system_objects(&self, check: impl Fn(&SystemWrite<'_>) -> Result<(), Status> + Send + Sync + 'static) {
         *self.handlers.pipeline.admission().system_guard.write() = Some(Box::new(check));
+    }
+
+    /// Sets the source of a warning for a client that deletes a Node, which receives the node's name. Only the first call
+    /// has an effect.
+    pub fn warn_of_node_deletion(
+        &self,
+        source: impl Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync + 'static,
+    ) {
+        self.handlers.node_deletion_warning.get_or_init(|| Box::new(source));
     }
 
     /// Ends watches and other long-running requests.

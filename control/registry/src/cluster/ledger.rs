@@ -58,11 +58,13 @@ impl Ledger {
         &self.cluster.name
     }
 
-    /// Whether the registry is replicated. That of a server which has always been alone is only on its disk.
+    /// Whether the registry is replicated. That of a machine which has always been alone is only on its disk.
     pub(crate) fn is_active(&self) -> bool {
         let snapshot = self.cluster.store.snapshot();
         cluster_version::of(&snapshot) >= IMAGE_COPIES
-            && (records::repositories(&snapshot).next().is_some() || self.members(&snapshot).len() > 1)
+            && (records::is_recorded(&snapshot)
+                || self.members(&snapshot).len() > 1
+                || (self.cluster.copies > 1 && self.cluster.servers.has_workers(&snapshot)))
     }
 
     pub(super) fn members(&self, snapshot: &Snapshot) -> Members {

@@ -10,7 +10,7 @@ use tokio::sync::OwnedMutexGuard;
 use super::Replica;
 use super::ledger::{Committed, MAX_ATTEMPTS, Mirrored, contended};
 use super::plan::{self, Disk};
-use super::records::{self, Records};
+use super::records::{self, Pushed, Records};
 use crate::error::{Code, Result};
 use crate::names::{Digest, Name, Reference, Tag};
 use crate::repository::Repository;
@@ -62,7 +62,7 @@ impl Replica {
     pub(crate) fn check_holders(&self, name: &Name, reference: &Reference) -> Result<bool> {
         let snapshot = self.ledger.cluster.store.snapshot();
         let members = self.ledger.members(&snapshot);
-        let Some(holders) = records::holders(&snapshot, &members, name.as_str(), reference.as_str()) else {
+        let Some(Pushed { holders, .. }) = records::find(&snapshot, &members, name.as_str(), reference.as_str()) else {
             return Ok(false);
         };
         if holders.values().any(|is_alive| *is_alive) {

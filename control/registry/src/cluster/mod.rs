@@ -28,7 +28,7 @@ use crate::storage::Storage;
 use crate::{Incoming, Limits};
 pub(crate) use ledger::Ledger;
 pub(crate) use peers::FORWARDED_FOR;
-pub use records::{holders, only_on};
+pub use records::{Pushed, find, find_digests, is_recorded, only_on};
 
 /// The servers by name, each with whether it is alive.
 pub type Members = BTreeMap<String, bool>;
@@ -49,7 +49,9 @@ pub struct Cluster {
 pub trait Servers: Send + Sync {
     /// Returns the members in a state of the store.
     fn members(&self, snapshot: &Snapshot) -> Members;
-    /// Returns once the members or the cluster version may have changed after a revision.
+    /// Whether a single server has workers, which learn from the records what to keep.
+    fn has_workers(&self, snapshot: &Snapshot) -> bool;
+    /// Returns once the members, the workers or the cluster version may have changed after a revision.
     fn changed(&self, revision: u64) -> BoxFuture<'_, ()>;
     /// Sends a request as a [server](crate::User::is_server). It fails if the other server dies before it responds.
     fn send<'a>(

@@ -132,17 +132,50 @@ pub(super) fn repositories(snapshot: &Snapshot) -> impl Iterator<Item = Name> {
     below(snapshot, REPOSITORIES).filter_map(|(name, _)| Name::parse(name).ok())
 }
 
-/// Returns the members that hold the manifest of a tag or digest; `None` if the store has no such manifest.
+/// Whether the store has records of any repository.
 #[must_use]
-pub fn holders(snapshot: &Snapshot, members: &Members, repository: &str, version: &str) -> Option<Members> {
+pub fn is_recorded(snapshot: &Snapshot) -> bool {
+    repositories(snapshot).next().is_some()
+}
+
+/// A recorded manifest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pushed {
+    /// Its repository.
+    pub repository: String,
+    /// Its digest.
+    pub digest: String,
+    /// The members that hold its blobs.
+    pub holders: Members,
+}
+
+impl Pushed {
+    fn parse(repository: &str, digest: &str, entry: &Entry, members: &Members) -> Option<Self> {
+        let record: ManifestRecord = parse(entry)?;
+        let claims = record.holders()?;
+        let holders = members.clone().into_iter().filter(|(server, _)| claims.contains(server)).collect();
+        Some(Self { repository: repository.to_owned(), digest: digest.to_owned(), holders })
+    }
+}
+
+/// Returns the manifest of a tag or digest; `None` if the store has no such manifest.
+#[must_use]
+pub fn find(snapshot: &Snapshot, members: &Members, repository: &str, version: &str) -> Option<Pushed> {
     let name = Name::parse(repository).ok()?;
     let digest = match Reference::parse(version).ok()?? {
         Reference::Digest(digest) => digest.to_string(),
         Reference::Tag(tag) => parse::<TagRecord>(snapshot.get(tag_key(&name, &tag).as_bytes())?)?.digest?,
     };
-    let record: ManifestRecord = parse(snapshot.get(manifest_key(&name, &digest).as_bytes())?)?;
-    let holders = record.holders()?;
-    Some(members.clone().into_iter().filter(|(server, _)| holders.contains(server)).collect())
+    Pushed::parse(repository, &digest, snapshot.get(manifest_key(&name, &digest).as_bytes())?, members)
+}
+
+/// Returns the manifests, in any repository, whose digests `is_wanted` accepts.
+pub fn find_digests(snapshot: &Snapshot, members: &Members, is_wanted: impl Fn(&str) -> bool) -> Vec<Pushed> {
+    let found = below(snapshot, MANIFESTS).filter_map(|(key, entry)| {
+        let (repository, digest) = key.split_once('@').filter(|(_, digest)| is_wanted(digest))?;
+        Pushed::parse(repository, digest, entry, members)
+    });
+    found.collect()
 }
 
 /// Returns the repositories with a manifest that no other member than `server` holds.

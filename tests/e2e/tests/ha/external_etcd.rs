@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 const PASSWORD: &str = "correct-horse-battery";
 
 /// An etcd cluster in a sandbox.
-struct Etcd<'a> {
+pub(crate) struct Etcd<'a> {
     host: &'a Sandbox,
     tools: PathBuf,
     members: [Option<Background>; 3],
 }
 
 impl<'a> Etcd<'a> {
-    fn start(host: &'a Sandbox) -> Result<Option<Self>> {
+    pub(crate) fn start(host: &'a Sandbox) -> Result<Option<Self>> {
         let Some(tools) = Sandbox::tool("CORTEN_ETCD") else { return Ok(None) };
         let (now, address) = (Clock::system().now(), host.address().parse()?);
         let options =
@@ -91,7 +91,7 @@ impl<'a> Etcd<'a> {
         ]
     }
 
-    fn up(&self, server: &Sandbox) -> Program {
+    pub(crate) fn up(&self, server: &Sandbox) -> Program {
         server.up().args(["--detach"]).args(self.options("ca.crt"))
     }
 
@@ -208,6 +208,24 @@ fn a_second_server_takes_over() -> Result<()> {
 
     first.kill()?;
     deploy(second, "web")
+}
+
+#[test]
+fn the_node_of_a_server_that_cannot_reach_etcd_uses_another_server() -> Result<()> {
+    let Some(lan) = Lan::new(3) else { return Ok(()) };
+    let [healthy, sick, database] = [0, 1, 2].map(|index| &lan.hosts[index]);
+    let Some(etcd) = Etcd::start(database)? else { return Ok(()) };
+    sick.import("v1")?;
+    etcd.up(healthy).run()?;
+    lan.join_server(sick)?;
+    lan.block(1, 2)?;
+    let on_sick = json!({"spec": {"nodeName": sick.node_name()}}).to_string();
+    let run = ["run", "app", "--image=localhost/testbox:v1", "--overrides", &on_sick, "--", "sleep"];
+    healthy.kubectl(run).run()?;
+    eventually("the pod is ready", 2 * TIMEOUT, || {
+        ensure!(healthy.kubectl(["get", "pod", "app"]).run()?.contains(" 1/1 "), "{}", sick.log_tail());
+        Ok(())
+    })
 }
 
 #[test]

@@ -118,6 +118,20 @@ impl ClusterImages {
         result.unwrap_or_else(|| Ok((self.registry.clone(), true)))
     }
 
+    /// Returns the settings for a pull from the cluster's registry. If no server has the image, the pull reports why.
+    pub(crate) async fn registries_for(&self, reference: &ImageRef) -> Registries {
+        let found = self.find_registry(reference).await.map(|(registry, _)| registry);
+        let registry = found.unwrap_or_else(|_| self.registries(reference.registry()).swap_remove(0));
+        Registries::default().with_cluster(reference.registry(), registry)
+    }
+
+    /// Returns the name by digest under which nodes keep copies of a pushed tag.
+    async fn name_of_copies(&self, tag: &ImageRef) -> Option<String> {
+        let keys = [tag.to_string()];
+        let found = tokio::time::timeout(NAMES_TIMEOUT, image_users::holders(&self.client, &keys)).await.ok()?.ok()?;
+        found.into_keys().find(|name| *name != keys[0])
+    }
+
     /// Whether a server confirms that it has the image.
     async fn is_pushed(&self, reference: &ImageRef) -> bool {
         let registries = self.registries(reference.registry());
@@ -197,10 +211,7 @@ impl ClusterImages {
         match (self.in_registry(reference).await, &self.store) {
             (None, _) => self.local.pull(reference, credential).await,
             (Some(parsed), Some(store)) => {
-                // If no server has the image, the pull reports why.
-                let found = self.find_registry(&parsed).await.map(|(registry, _)| registry);
-                let registry = found.unwrap_or_else(|_| self.registries(parsed.registry()).swap_remove(0));
-                let registries = Registries::default().with_cluster(parsed.registry(), registry);
+                let registries = self.registries_for(&parsed).await;
                 // A pod may start between `docker build` and `docker push`.
                 let options = PullOptions { registries, keeps_unpushed: true, ..PullOptions::default() };
                 store.pull(&parsed, options).await.map(image).map_err(port_error).map_err(pull_failed)
@@ -230,14 +241,22 @@ impl ports::Images for ClusterImages {
     }
 
     async fn pull_shared(&self, reference: &str) -> Result<SharedPull, PortError> {
+        if self.store.is_none() {
+            return self.local.pull_shared(reference).await;
+        }
+        let Some(parsed) = self.in_registry(reference).await else { return self.local.pull_shared(reference).await };
         // A push outranks an import, or an image that was built under this name would hide all later pushes.
-        if self.store.is_some()
-            && let Some(parsed) = self.in_registry(reference).await
-            && let (_, true) = self.find_registry(&parsed).await.map_err(port_error).map_err(pull_failed)?
-        {
+        if let (_, true) = self.find_registry(&parsed).await.map_err(port_error).map_err(pull_failed)? {
             return Ok(SharedPull::Disabled);
         }
-        self.local.pull_shared(reference).await
+        let imported = self.local.pull_shared(reference).await?;
+        if !matches!(imported, SharedPull::Found { .. })
+            && parsed.digest().is_none()
+            && let Some(by_digest) = self.name_of_copies(&parsed).await
+        {
+            return self.local.pull_shared(&by_digest).await;
+        }
+        Ok(imported)
     }
 
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {

@@ -30,6 +30,9 @@ fn nodes_that_cannot_keep_a_copy_are_passed_over_and_the_last_copy_is_announced(
             Ok(())
         })?;
 
+        let deletion = server.kubectl(["delete", "node", "node-1", "--dry-run=server"]).output()?;
+        assert_eq!(deletion.stderr, format!("Warning: only node-1 has these images: {APP}\n"));
+
         lan.join(spare)?;
         wait_for_copies(server, &[APP])?;
         assert_eq!(holders(server, APP)?, ["node-1", "node-4"]);

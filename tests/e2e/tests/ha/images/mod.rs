@@ -5,6 +5,7 @@ mod registry;
 mod replacement;
 mod smoke;
 mod upgrade;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -76,7 +77,8 @@ fn curl(lan: &Lan, server: &Sandbox, method: &str, path: &str) -> Program {
 fn holders(server: &Sandbox, image: &str) -> Result<Vec<String>> {
     let text = server.kubectl(["get", "--raw", &format!("/corten/v1/image-holders?key={image}")]).run()?;
     let found: BTreeMap<String, BTreeMap<String, bool>> = serde_json::from_str(&text)?;
-    Ok(found.into_values().flatten().filter(|(_, is_up)| *is_up).map(|(node, _)| node).collect())
+    let holders: BTreeMap<_, _> = found.into_values().flatten().filter(|(_, is_up)| *is_up).collect();
+    Ok(holders.into_keys().collect())
 }
 
 /// Waits until each image has at least two holders.

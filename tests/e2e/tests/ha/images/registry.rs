@@ -12,6 +12,7 @@ use super::{
     TIMEOUT, at, check, create, curl, expect_lost, expect_status, holders, import, name_in_workload, push, remove, run,
     start, wait_for_copies,
 };
+use crate::external_etcd::Etcd;
 use crate::objects::corten;
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -237,5 +238,25 @@ fn the_former_address_of_a_single_server_still_names_its_images() {
         lan.renumber(0, "172.30.0.11")?;
         lan.server().resume()?;
         run(lan.server(), "renumbered", lan.server(), &image, "v1")
+    });
+}
+
+#[test]
+fn servers_on_an_external_etcd_keep_each_others_images() {
+    check(2, |lan| {
+        let Some(etcd) = Etcd::start(&lan.outside)? else { return Ok(()) };
+        let [first, second] = [0, 1].map(|index| &lan.hosts[index]);
+        etcd.up(first).run()?;
+        lan.join_server(second)?;
+        kubectl(first, &["create", "namespace", "demo"])?;
+        let pushed = push(lan, first, "v1", "app:1")?;
+        assert_eq!(holders(first, &pushed)?, ["node-1", "node-2"]);
+        import(first, "v2", "localhost/app:2")?;
+        name_in_workload(first, "app", "localhost/app:2")?;
+        wait_for_copies(first, &["localhost/app:2"])?;
+
+        first.power_off()?;
+        run(second, "pushed", second, &pushed, "v1")?;
+        run(second, "imported", second, "localhost/app:2", "v2")
     });
 }
