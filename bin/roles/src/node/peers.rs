@@ -12,6 +12,7 @@ use corten_image::{Peer, PeerClient};
 
 /// Start of the runtime version of a node that has an image store.
 const BUILTIN_RUNTIME: &str = "corten://";
+const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 /// Time to wait for the list of nodes after a start. A worker may be unable to reach its server.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -63,8 +64,11 @@ pub(crate) fn has_condition(node: &Node, name: &str) -> bool {
     conditions.any(|condition| condition.type_ == name && condition.status == "True")
 }
 
+/// A node that is down has its taint before it stops being Ready. Asking it would delay the pods that replace its own.
 fn ready_peer(node: &Node) -> Option<Peer> {
-    let address = SocketAddr::from(crate::dialer::endpoint(node).filter(|_| has_condition(node, "Ready"))?);
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let is_up = has_condition(node, "Ready") && !taints.any(|taint| taint.key == UNREACHABLE_TAINT);
+    let address = SocketAddr::from(crate::dialer::endpoint(node).filter(|_| is_up)?);
     Some(Peer { name: node.metadata.name.clone()?, url: format!("https://{address}{SHARED_IMAGES_PATH}") })
 }
 
@@ -101,6 +105,8 @@ mod tests {
         let (ready, dead) = (node("ready", &runtime, "True"), node("dead", &runtime, "Unknown"));
         assert!(is_peer(&ready, "own") && is_peer(&dead, "own"));
         assert_eq!(ready_peer(&dead), None);
+        let spec = serde_json::json!({"taints": [{"key": UNREACHABLE_TAINT, "effect": "NoSchedule"}]});
+        assert_eq!(ready_peer(&Node { spec: serde_json::from_value(spec).unwrap(), ..ready.clone() }), None);
         assert_eq!(ready_peer(&ready).expect("a peer").url, "https://192.0.2.1:10250/corten/images");
     }
 }
