@@ -41,8 +41,9 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns a Markdown table, with one run for each machine.
 pub fn failover(stress: Duration) -> Result<String> {
-    let lan = Lan::new(SERVERS + 1).context("the benchmark cannot run here")?;
     let mut figures = Figures::default();
+    idle_workers(&mut figures)?;
+    let lan = Lan::new(SERVERS).context("the benchmark cannot run here")?;
     Load::during(&lan.outside, failover::start(&lan, STALL)?, |loads| {
         for host in 0..SERVERS {
             power_cycle(&lan, host, loads, &mut figures)?;
@@ -56,19 +57,23 @@ pub fn failover(stress: Duration) -> Result<String> {
         failed.iter().take(5).for_each(|request| eprintln!("{:?}", request.outcome));
         figures.add(figure, failed.len() as f64);
     }
-    figures.add(IDLE_CPU, idle_worker(&lan)?.as_secs_f64() * 1000.0);
     Ok(figures.table())
 }
 
-/// Joins a worker, which then monitors as many peers as any node of a larger cluster, and returns its CPU time.
-fn idle_worker(lan: &Lan) -> Result<Duration> {
-    let worker = &lan.hosts[SERVERS];
-    lan.join(worker)?;
+/// Measures an empty cluster of four nodes, each of which monitors as many peers as a node of a larger one.
+fn idle_workers(figures: &mut Figures) -> Result<()> {
+    let lan = Lan::new(4).context("the benchmark cannot run here")?;
+    lan.start(&[])?;
     sleep(2 * SETTLE_TIME);
-    let pid = u32::try_from(worker.pid()?)?;
-    let before = machine::cpu(pid)?;
+    let cpu = || -> Result<Vec<Duration>> {
+        lan.hosts[1..].iter().map(|worker| machine::cpu(u32::try_from(worker.pid()?)?)).collect()
+    };
+    let before = cpu()?;
     sleep(IDLE_TIME);
-    Ok(machine::cpu(pid)?.saturating_sub(before))
+    for (after, before) in cpu()?.into_iter().zip(before) {
+        figures.add(IDLE_CPU, after.saturating_sub(before).as_secs_f64() * 1000.0);
+    }
+    Ok(())
 }
 
 fn power_cycle(lan: &Lan, host: usize, loads: &[Arc<Load>; 3], figures: &mut Figures) -> Result<()> {
