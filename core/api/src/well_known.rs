@@ -8,6 +8,20 @@ pub const POOL_ADDRESS_CONDITION: &str = "corten.dev/LoadBalancerPoolAddress";
 pub const ALL_PORTS_ANNOTATION: &str = "corten.dev/all-ports";
 /// Annotation of a pod: how long after its node has stopped responding it is replaced, or `never`.
 pub const REPLACE_AFTER_ANNOTATION: &str = "corten.dev/replace-after";
+/// Taint of a node that reports that it is not ready, or that is new.
+pub const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
+/// Taint of a node that has stopped reporting.
+pub const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
+/// Taint of a cordoned node.
+pub const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
+/// Taint of a node that is low on memory.
+pub const MEMORY_PRESSURE_TAINT: &str = "node.kubernetes.io/memory-pressure";
+/// Taint of a node that is low on disk space.
+pub const DISK_PRESSURE_TAINT: &str = "node.kubernetes.io/disk-pressure";
+/// Taint of a node that is low on process IDs.
+pub const PID_PRESSURE_TAINT: &str = "node.kubernetes.io/pid-pressure";
+/// Taint of a node without a pod network.
+pub const NETWORK_UNAVAILABLE_TAINT: &str = "node.kubernetes.io/network-unavailable";
 /// Taint of a node that the cluster autoscaler is about to remove.
 pub const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Annotation of a Service. If `true`, its pods count as ready while none of them is.

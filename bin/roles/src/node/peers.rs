@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use corten_agent::SHARED_IMAGES_PATH;
 use corten_api::api::core::v1::Node;
-use corten_api::well_known::HOLLOW_NODE_LABEL;
+use corten_api::well_known::{HOLLOW_NODE_LABEL, UNREACHABLE_TAINT};
 use corten_client::Informer;
 use corten_image::{Peer, PeerClient};
 
 /// Start of the runtime version of a node that has an image store.
 const BUILTIN_RUNTIME: &str = "corten://";
-const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 /// Time to wait for the list of nodes after a start. A worker may be unable to reach its server.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 

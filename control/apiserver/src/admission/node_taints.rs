@@ -2,11 +2,10 @@
 
 use corten_api::names::Names;
 use corten_api::status::Status;
+use corten_api::well_known::NOT_READY_TAINT;
 use serde_json::{Value, json};
 
 use super::{Attempt, Plugin, append, is, list};
-
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
 pub(super) struct TaintNodesByCondition;
 
@@ -16,9 +15,9 @@ impl Plugin for TaintNodesByCondition {
     }
 
     fn admit(&self, write: &Attempt<'_>, node: &mut Value) -> Result<(), Status> {
-        let has = |taint: &Value| taint["key"] == NOT_READY && taint["effect"] == "NoSchedule";
+        let has = |taint: &Value| taint["key"] == NOT_READY_TAINT && taint["effect"] == "NoSchedule";
         if write.old.is_none() && !list(&node["spec"], "taints").iter().any(has) {
-            append(&mut node["spec"], "taints", json!({"key": NOT_READY, "effect": "NoSchedule"}));
+            append(&mut node["spec"], "taints", json!({"key": NOT_READY_TAINT, "effect": "NoSchedule"}));
         }
         Ok(())
     }

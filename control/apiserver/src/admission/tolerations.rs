@@ -2,6 +2,7 @@
 
 use corten_api::names::Names;
 use corten_api::status::Status;
+use corten_api::well_known::{NOT_READY_TAINT, UNREACHABLE_TAINT};
 use serde_json::{Value, json};
 
 use super::{Attempt, Plugin, append, is_pod, list};
@@ -19,7 +20,7 @@ impl Plugin for DefaultTolerationSeconds {
     /// Also runs on updates, so that replacing the toleration list does not remove the defaults.
     fn admit(&self, _write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
         let spec = &mut pod["spec"];
-        for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+        for key in [NOT_READY_TAINT, UNREACHABLE_TAINT] {
             let tolerated = list(spec, "tolerations").iter().any(|toleration| {
                 let toleration_key = toleration["key"].as_str().unwrap_or_default();
                 let effect = toleration["effect"].as_str().unwrap_or_default();

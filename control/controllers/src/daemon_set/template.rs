@@ -7,6 +7,10 @@ use corten_api::api::core::v1::{
     Toleration,
 };
 use corten_api::placement::{matches_node, tolerates};
+use corten_api::well_known::{
+    DISK_PRESSURE_TAINT, MEMORY_PRESSURE_TAINT, NETWORK_UNAVAILABLE_TAINT, NOT_READY_TAINT, PID_PRESSURE_TAINT,
+    UNREACHABLE_TAINT, UNSCHEDULABLE_TAINT,
+};
 use kube::ResourceExt;
 
 use crate::{history, pod_control};
@@ -17,15 +21,15 @@ const POD_GENERATION: &str = "pod-template-generation";
 
 /// Taints that every daemon pod tolerates, so that daemons run on nodes that other pods avoid.
 const TOLERATED: &[(&str, &str)] = &[
-    ("node.kubernetes.io/not-ready", "NoExecute"),
-    ("node.kubernetes.io/unreachable", "NoExecute"),
-    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
-    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
-    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
-    ("node.kubernetes.io/unschedulable", "NoSchedule"),
+    (NOT_READY_TAINT, "NoExecute"),
+    (UNREACHABLE_TAINT, "NoExecute"),
+    (DISK_PRESSURE_TAINT, "NoSchedule"),
+    (MEMORY_PRESSURE_TAINT, "NoSchedule"),
+    (PID_PRESSURE_TAINT, "NoSchedule"),
+    (UNSCHEDULABLE_TAINT, "NoSchedule"),
 ];
 /// Also tolerated by host-network pods, which do not need the pod network.
-const NETWORK_UNAVAILABLE: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+const NETWORK_UNAVAILABLE: (&str, &str) = (NETWORK_UNAVAILABLE_TAINT, "NoSchedule");
 
 fn generation(set: &DaemonSet) -> Option<&String> {
     set.annotations().get(GENERATION)

@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Node, NodeCondition, Taint};
 use corten_api::meta::Time;
+use corten_api::well_known::{
+    DISK_PRESSURE_TAINT, MEMORY_PRESSURE_TAINT, NETWORK_UNAVAILABLE_TAINT, NOT_READY_TAINT, PID_PRESSURE_TAINT,
+    UNREACHABLE_TAINT, UNSCHEDULABLE_TAINT,
+};
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
@@ -17,15 +21,12 @@ const MISSED_HEARTBEAT: Duration = Duration::from_secs(15);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time a new node has to post its first status.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-pub(super) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Node conditions and their `NoSchedule` taints.
 const CONDITION_TAINTS: [(&str, &str); 4] = [
-    ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
-    ("DiskPressure", "node.kubernetes.io/disk-pressure"),
-    ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
-    ("PIDPressure", "node.kubernetes.io/pid-pressure"),
+    ("MemoryPressure", MEMORY_PRESSURE_TAINT),
+    ("DiskPressure", DISK_PRESSURE_TAINT),
+    ("NetworkUnavailable", NETWORK_UNAVAILABLE_TAINT),
+    ("PIDPressure", PID_PRESSURE_TAINT),
 ];
 /// Conditions that only the node itself reports.
 const SELF_REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
@@ -99,7 +100,7 @@ pub(super) fn plan(
     }
     let mut desired: Vec<(&str, &str)> = Vec::new();
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
-        desired.push((UNSCHEDULABLE, "NoSchedule"));
+        desired.push((UNSCHEDULABLE_TAINT, "NoSchedule"));
     }
     for (kind, key) in CONDITION_TAINTS {
         if condition(node, kind) == Some("True") {
@@ -107,17 +108,17 @@ pub(super) fn plan(
         }
     }
     if down_for.is_some() {
-        desired.push((UNREACHABLE, "NoSchedule"));
+        desired.push((UNREACHABLE_TAINT, "NoSchedule"));
     }
     let unhealthy_taint = match ready {
         Some("True") => None,
-        Some("Unknown") => Some(UNREACHABLE),
-        _ => Some(NOT_READY),
+        Some("Unknown") => Some(UNREACHABLE_TAINT),
+        _ => Some(NOT_READY_TAINT),
     };
     if let Some(key) = unhealthy_taint {
         desired.push((key, "NoSchedule"));
         let is_eviction_taint =
-            |taint: &&Taint| taint.effect == "NoExecute" && [NOT_READY, UNREACHABLE].contains(&&*taint.key);
+            |taint: &&Taint| taint.effect == "NoExecute" && [NOT_READY_TAINT, UNREACHABLE_TAINT].contains(&&*taint.key);
         let evicting = taints(node).iter().any(|taint| is_eviction_taint(&taint));
         // A node that never reported readiness has nothing to evict.
         let permit = ready.map_or(EvictionPermit::Never, |_| may_evict());
@@ -139,7 +140,9 @@ pub(super) fn plan(
 /// Returns the taints with this controller's set to `desired` and all others unchanged.
 fn with_taints(before: &[Taint], desired: &[(&str, &str)], now: Timestamp) -> Vec<Taint> {
     let pressures = CONDITION_TAINTS.map(|(_, key)| key);
-    let is_managed = |key: &str| [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key) || pressures.contains(&key);
+    let is_managed = |key: &str| {
+        [NOT_READY_TAINT, UNREACHABLE_TAINT, UNSCHEDULABLE_TAINT].contains(&key) || pressures.contains(&key)
+    };
     let mut after: Vec<Taint> = before
         .iter()
         .filter(|taint| !is_managed(&taint.key) || desired.contains(&(taint.key.as_str(), taint.effect.as_str())))
@@ -228,8 +231,8 @@ mod tests {
     fn nodes_without_heartbeats_become_unknown_and_unhealthy_nodes_are_tainted() {
         let ready = |status| node(&[("Ready", status)], json!([]));
         let evicting = json!([
-            {"key": "theirs", "effect": "NoExecute"}, {"key": NOT_READY, "effect": "NoSchedule"},
-            {"key": NOT_READY, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"},
+            {"key": "theirs", "effect": "NoExecute"}, {"key": NOT_READY_TAINT, "effect": "NoSchedule"},
+            {"key": NOT_READY_TAINT, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"},
         ]);
         let later = EvictionPermit::Later(Duration::from_secs(7));
         let under_pressure = node(

@@ -7,8 +7,8 @@ use std::time::Duration;
 use corten_api::api::apps::v1::{Deployment, ReplicaSet};
 use corten_api::api::core::v1::{Pod, Taint, Volume};
 use corten_api::placement::ReplaceAfter;
+use corten_api::well_known::UNREACHABLE_TAINT;
 
-use super::plan::UNREACHABLE;
 use crate::owners::{controller, is_controlled_by};
 use crate::taint_eviction::{Tolerated, toleration_time};
 
@@ -53,7 +53,7 @@ pub(super) fn obstacle(pod: &Pod, set: Option<&ReplicaSet>, deployment: Option<&
 }
 
 fn tolerated(pod: &Pod, effect: &str) -> Tolerated {
-    toleration_time(pod, &[Taint { key: UNREACHABLE.to_owned(), effect: effect.to_owned(), ..Taint::default() }])
+    toleration_time(pod, &[Taint { key: UNREACHABLE_TAINT.to_owned(), effect: effect.to_owned(), ..Taint::default() }])
 }
 
 fn is_disposable(volume: &Volume) -> bool {
@@ -77,7 +77,7 @@ mod tests {
             let pod = json!({
                 "metadata": {"annotations": annotation.map(|value| json!({"corten.dev/replace-after": value}))},
                 "spec": {"containers": [], "tolerations": [
-                    {"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": toleration},
+                    {"key": UNREACHABLE_TAINT, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": toleration},
                 ]},
             });
             delay(&serde_json::from_value(pod).expect("a pod"), cluster.map(Duration::from_secs)).map(|it| it.as_secs())

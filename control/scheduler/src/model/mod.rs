@@ -17,4 +17,4 @@ pub(crate) use node_selector::{NodeSelector, NodeTerm, RequiredNodeAffinity};
 pub(crate) use pod::{HostPort, PodInfo, SchedulingSpec, SpecInterner, SpreadConstraint, Unsatisfiable};
 pub(crate) use pod_group::{PodGroup, Term};
 pub(crate) use resources::{Resource, Resources};
-pub(crate) use taints::{PREFER_NO_SCHEDULE, Tolerations, UNSCHEDULABLE};
+pub(crate) use taints::{PREFER_NO_SCHEDULE, Tolerations};

@@ -12,9 +12,6 @@ use super::NodeAttributes;
 /// The taint effect that affects only scoring.
 pub(crate) const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 
-/// The taint of a cordoned node.
-pub(crate) const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-
 /// A pod's tolerations.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Tolerations(pub(crate) Vec<Toleration>);

@@ -1,10 +1,11 @@
 //! NodeUnschedulable: rejects cordoned nodes unless the pod tolerates the unschedulable taint.
 
 use corten_api::api::core::v1::Taint;
+use corten_api::well_known::UNSCHEDULABLE_TAINT;
 
 use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
-use crate::model::{NodeAttributes, NodeInfo, PodInfo, UNSCHEDULABLE};
+use crate::model::{NodeAttributes, NodeInfo, PodInfo};
 
 pub(crate) struct NodeUnschedulable;
 
@@ -12,7 +13,7 @@ fn accepts(pod: &PodInfo, node: &NodeAttributes) -> bool {
     if !node.unschedulable {
         return true;
     }
-    let taint = Taint { key: UNSCHEDULABLE.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
+    let taint = Taint { key: UNSCHEDULABLE_TAINT.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
     pod.spec.as_ref().is_some_and(|spec| spec.tolerations.tolerate(&taint))
 }
 

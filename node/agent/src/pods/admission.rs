@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{Pod, Taint};
 use corten_api::placement::tolerates;
+use corten_api::well_known::MEMORY_PRESSURE_TAINT;
 
 use crate::allocatable::Allocatable;
 use crate::api_pod::containers;
@@ -148,7 +149,7 @@ fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Rejection> {
         return None;
     }
     if !disk && !processes {
-        let (key, effect) = ("node.kubernetes.io/memory-pressure".to_owned(), "NoSchedule".to_owned());
+        let (key, effect) = (MEMORY_PRESSURE_TAINT.to_owned(), "NoSchedule".to_owned());
         let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
         if qos(pod) != "BestEffort" || tolerates(tolerations, &Taint { key, effect, ..Taint::default() }) {
             return None;
@@ -302,7 +303,7 @@ mod tests {
             spec.tolerations = serde_json::from_value(change["tolerations"].clone()).expect("tolerations");
             pod
         };
-        let tolerant = json!({"tolerations": [{"key": "node.kubernetes.io/memory-pressure", "operator": "Exists"}]});
+        let tolerant = json!({"tolerations": [{"key": MEMORY_PRESSURE_TAINT, "operator": "Exists"}]});
         let pods = [
             with(json!({})),
             with(tolerant),
