@@ -40,7 +40,7 @@ fn is_not_ready(sandbox: &Sandbox) -> Result<()> {
 }
 
 /// Creates ConfigMaps until the log segment is used up. Returns the number that were acknowledged.
-fn use_up_segment(sandbox: &Sandbox) -> Result<usize> {
+pub(crate) fn use_up_segment(sandbox: &Sandbox) -> Result<usize> {
     block_on(sandbox, async || {
         let api = Api::new(sandbox, TIMEOUT).await?;
         for number in 0..40 {

@@ -2,12 +2,14 @@
 
 use anyhow::ensure;
 use corten_e2e::cluster::kubectl;
+use corten_e2e::servers::wait_until_ready;
 use corten_testkit::eventually;
 use serde_json::{Value, json};
 
 use super::{
     TIMEOUT, at, check, create, curl, expect_status, holders, name_in_workload, push, run, start, wait_for_copies,
 };
+use crate::full_disk::use_up_segment;
 use crate::objects::corten;
 
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
@@ -67,5 +69,42 @@ fn pushed_images_outlive_the_only_server() {
         push(lan, server, "v1", "app:latest")?;
         run(server, "pushed-again", worker, &app, "v1")?;
         Ok(())
+    });
+}
+
+#[test]
+fn the_only_server_serves_and_prunes_its_recorded_images_on_a_full_disk() {
+    check(2, |lan| {
+        let [server, worker] = [0, 1].map(|index| &lan.hosts[index]);
+        server.limit_disk(1024)?;
+        start(lan, 1)?;
+        lan.join(worker)?;
+        push(lan, server, "v1", "app:latest")?;
+        let app = push(lan, server, "v2", "app:latest")?;
+        push(lan, server, "v1", "deleted:1")?;
+        name_in_workload(server, "app", &app)?;
+        wait_for_copies(server, &[&app])?;
+
+        server.fill_disk()?;
+        use_up_segment(server)?;
+        // After a restart, the registry compares its disk with the records.
+        server.kill()?;
+        server.fill_disk()?;
+        server.up().args(["--detach"]).timeout(TIMEOUT).run()?;
+        let tagged = curl(lan, server, "GET", "demo/app/manifests/latest").run()?;
+        let refusal = format!("{:#}", push(lan, server, "v1", "new:1").unwrap_err());
+        assert!(refusal.contains("corten registry prune"), "{refusal}");
+        let pruned = corten(server, "registry prune").run()?;
+        assert_eq!(pruned.matches("demo/app@").count(), 1, "{pruned}");
+        curl(lan, server, "DELETE", "demo/deleted/manifests/1").run()?;
+
+        server.free_disk()?;
+        wait_until_ready(server)?;
+        assert_eq!(curl(lan, server, "GET", "demo/app/manifests/latest").run()?, tagged);
+        let list: Value = serde_json::from_str(&curl(lan, server, "GET", "demo/app/_corten/manifests/list").run()?)?;
+        assert_eq!(list["manifests"].as_array().map(Vec::len), Some(1), "{list}");
+        let deleted = curl(lan, server, "GET", "demo/deleted/manifests/1").output()?.all();
+        assert!(deleted.contains("404"), "{deleted}");
+        run(server, "later", worker, &push(lan, server, "v1", "new:1")?, "v1")
     });
 }
