@@ -84,7 +84,7 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_FIREWALLS",
         description: "iptables, ufw and firewalld of Debian 13",
-        tests: &[(NETWORK, "firewalls::")],
+        tests: &[(NETWORK, "firewalls::"), (NETWORK, "overlay::firewalls::")],
         fetch: firewalls,
     },
     Client {

@@ -44,7 +44,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   vm [install | node | FILTER]
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
-  long [FILTER]   test workers, older versions of kubectl, and the API with generated requests
+  long [FILTER]   test the network, workers, containerd, older kubectl, and the API with generated requests
   ha [FILTER]     test several servers, external etcd, the etcd API, backup and repair
   monitoring [FILTER]
                   test the dashboard in Chromium, `why`, metrics history, log search and history

@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn every_module_in_the_nextest_profiles_has_tests() {
         let packages = packages().unwrap();
-        let names = [E2E, DOCKER, HA].map(|binary| test_names(&packages, binary)).concat();
+        let names = [E2E, DOCKER, HA, NETWORK].map(|binary| test_names(&packages, binary)).concat();
         let profiles = fs::read_to_string(root().join(".config/nextest.toml")).unwrap();
         for pattern in profiles.split("test(/^").skip(1) {
             // Either `PREFIX`, or `(A|B)SUFFIX`.

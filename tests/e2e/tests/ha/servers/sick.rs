@@ -117,24 +117,20 @@ fn fill_disk_until_stalled(lan: &Lan, sick: usize) -> Result<()> {
     })
 }
 
-mod smoke {
-    use super::*;
+#[test]
+fn the_site_survives_a_full_disk_on_the_server_that_has_its_address() {
+    check(3, |lan| {
+        let sick = start_site(lan)?;
+        fill_disk_until_stalled(lan, sick)?;
+        let healthy = wait_until_out(lan, &[sick])?;
+        roll_out_under_load(lan, healthy, "sick")?;
 
-    #[test]
-    fn the_site_survives_a_full_disk_on_the_server_that_has_its_address() {
-        check(3, |lan| {
-            let sick = start_site(lan)?;
-            fill_disk_until_stalled(lan, sick)?;
-            let healthy = wait_until_out(lan, &[sick])?;
-            roll_out_under_load(lan, healthy, "sick")?;
-
-            // Its node must not register again between the removal and the exit.
-            member(healthy, &["remove", lan.hosts[sick].node_name()]).run()?;
-            eventually("it exits", TIMEOUT, || (!lan.hosts[sick].is_running()).then_some(()).context("it runs"))?;
-            assert_eq!(kubectl(healthy, &["get", "node", lan.hosts[sick].node_name(), "--ignore-not-found"])?, "");
-            Ok(())
-        });
-    }
+        // Its node must not register again between the removal and the exit.
+        member(healthy, &["remove", lan.hosts[sick].node_name()]).run()?;
+        eventually("it exits", TIMEOUT, || (!lan.hosts[sick].is_running()).then_some(()).context("it runs"))?;
+        assert_eq!(kubectl(healthy, &["get", "node", lan.hosts[sick].node_name(), "--ignore-not-found"])?, "");
+        Ok(())
+    });
 }
 
 #[test]
