@@ -84,7 +84,11 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_FIREWALLS",
         description: "iptables, ufw and firewalld of Debian 13",
-        tests: &[(NETWORK, "firewalls::"), (NETWORK, "overlay::firewalls::")],
+        tests: &[
+            (NETWORK, "firewalls::"),
+            (NETWORK, "overlay::firewalls::"),
+            (NETWORK, "bridges::lifecycle::traffic_passes"),
+        ],
         fetch: firewalls,
     },
     Client {
