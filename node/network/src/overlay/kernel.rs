@@ -41,6 +41,8 @@ pub(super) struct Applied {
     /// Those of the peers that are Ready.
     pub(super) targets: Vec<Target>,
     pub(super) problems: Vec<Problem>,
+    /// Whether the link had another MTU, which has then limited the measurements.
+    pub(super) is_mtu_corrected: bool,
 }
 
 impl Applied {
@@ -80,6 +82,8 @@ impl Kernel {
         // Without a link there is no traffic to disturb, and the table may have the chains of the other mode.
         self.write_table(Contents::new(config, mesh), existing.is_none())
             .map_err(|error| problems::table_failed(&error))?;
+        let is_mtu_corrected =
+            config.overlay == Overlay::Vxlan && existing.as_ref().is_some_and(|link| link.mtu != uplink.pod_mtu);
         let index = link::ensure(&socket, config, mesh, existing, uplink.source.map(|_| uplink.pod_mtu))
             .map_err(|error| problems::link_failed(config.overlay, config.overlay_port, &error))?;
         self.tunnel = (config.overlay == Overlay::Vxlan).then_some(index);
@@ -90,7 +94,7 @@ impl Kernel {
         if uplink.source.is_none() {
             applied = Applied::default(); // the host checks report the missing address, which is the cause
         }
-        Ok(applied)
+        Ok(Applied { is_mtu_corrected, ..applied })
     }
 
     fn write_table(&mut self, contents: Contents, replace: bool) -> io::Result<()> {
@@ -161,7 +165,7 @@ fn entries(mesh: &Mesh, tunnel: Option<u32>, host: &[Route], mtu: u32, mtus: &Pa
         routed.peers.push(peer.clone());
     }
     let problems = problems::local_network(&shadowed).into_iter().chain(problems::not_on_link(&off_link)).collect();
-    (entries, Applied { mesh: Some(routed), targets, problems })
+    (entries, Applied { mesh: Some(routed), targets, problems, is_mtu_corrected: false })
 }
 
 /// Subscriptions to the kernel's changes.

@@ -115,6 +115,9 @@ async fn reconcile(
         for node in unreachable.borrow_and_update().iter() {
             applied.targets.iter_mut().for_each(|target| target.is_unreachable |= target.name == node.name);
         }
+        if applied.is_mtu_corrected {
+            checks = Checks::default();
+        }
         checks.set_targets(&applied.targets);
         problems.extend(applied.problems.iter().cloned());
         problems.extend(problems::unreachable(config, &checks.unreachable()));

@@ -26,7 +26,8 @@ pub(super) const ECHO_REPLY: u8 = 0;
 pub(super) const ECHO_REQUEST: u8 = 8;
 const IDENTIFIER: [u8; 2] = *b"co";
 
-/// Returns the size of the largest packet, up to `max`, that an address responds to. Fails if it responds to none.
+/// Returns the size of the largest packet, up to `max`, that an address responds to. Fails if it responds to none,
+/// or if the path changes.
 pub(super) async fn path_mtu(to: Ipv4Addr, max: u32) -> io::Result<u32> {
     let mut pinger = Pinger::open(to)?;
     // The first response shows that the path is set up, so that later losses are due to size.
@@ -38,6 +39,10 @@ pub(super) async fn path_mtu(to: Ipv4Addr, max: u32) -> io::Result<u32> {
     while too_large - fitting > 1 {
         let size = fitting.midpoint(too_large);
         *if pinger.fits(size).await? { &mut fitting } else { &mut too_large } = size;
+    }
+    // The result is kept for long, so it must not come from a limit or from losses that have ended meanwhile.
+    if pinger.fits(too_large).await? {
+        return Err(io::Error::other("the path changed during the measurement"));
     }
     // A filter that limits the size or rate of echo requests says nothing about other packets.
     Ok(if fitting > MIN_PATH_MTU { fitting } else { max })

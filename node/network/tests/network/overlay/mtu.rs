@@ -110,3 +110,23 @@ fn the_route_to_a_peer_with_a_smaller_mtu_is_limited(lan: &Lan) {
     wait("the limit is lifted", || route_mtu(&a).is_none());
     a.wait_for_problems(&[]);
 }
+
+#[test]
+fn a_limit_that_ends_during_the_measurement_is_not_kept() {
+    let Some(lan) = Lan::new(Overlay::Vxlan) else { return };
+    let (a, b) = (lan.join(1), lan.join(2));
+    a.wait_for(&b);
+    let route = || a.sh("ip route show protocol 67 | grep via");
+    // The peer drops large requests, until it has seen the second size of the search.
+    b.sh("nft 'table ip narrow { chain c { type filter hook prerouting priority -400;
+        icmp type echo-request ip length > 1000 counter drop; }; }'");
+    lan.api.apply(super::lan::not_ready(b.node()));
+    lan.api.apply(super::lan::node("n3", "192.168.77.3", "10.42.2.0/24"));
+    wait("the peer is no longer checked", || route().contains("10.42.2.0/24"));
+    lan.api.apply(b.node());
+    let has_dropped_two_sizes = "nft list table ip narrow | grep -Ec 'packets ([4-9]|[0-9]{2,}) ' || true";
+    wait("the search has begun", || b.sh(has_dropped_two_sizes).trim() == "1");
+    b.sh("nft delete table ip narrow");
+    std::thread::sleep(Duration::from_secs(1));
+    assert!(!route().contains(" mtu "), "{}", route());
+}
