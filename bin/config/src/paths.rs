@@ -102,6 +102,12 @@ impl Paths {
         self.run_dir.join("agent")
     }
 
+    /// Returns the file in which a backup records the containers that it has frozen.
+    #[must_use]
+    pub fn pause_file(&self) -> PathBuf {
+        self.agent_run_dir().join(corten_base::pause::FILE)
+    }
+
     /// Returns the Docker API's directory for persistent state. It is not named `docker`: a data directory that is
     /// shared with other programs may have dockerd's.
     #[must_use]

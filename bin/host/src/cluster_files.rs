@@ -66,6 +66,14 @@ pub(crate) fn options(files: &ClusterFiles) -> anyhow::Result<Values> {
     parse_options(Path::new(OPTIONS), file(files, OPTIONS)?)
 }
 
+/// Adds an option for the next start to the files.
+pub(crate) fn set_option(files: &mut ClusterFiles, name: &str, value: &str) -> anyhow::Result<()> {
+    let mut options = options(files)?;
+    options.set(name, value);
+    files.insert(OPTIONS.to_owned(), serde_json::to_vec(&OptionsFile { version: VERSION, options })?.into());
+    Ok(())
+}
+
 /// Returns the cluster options among the files. An earlier release has none.
 pub(crate) fn cluster_options(files: &ClusterFiles) -> anyhow::Result<Option<Document>> {
     files.get(CACHE_FILE).map_or(Ok(None), |bytes| Ok(Cache::decode(Path::new(CACHE_FILE), bytes)?.document))

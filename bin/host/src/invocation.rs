@@ -4,10 +4,11 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::allocator;
 use crate::commands::oci;
+use crate::{allocator, descriptors};
 
-/// Runs the CNI plugin, the DNS server, the ingress proxy or the OCI runtime. Returns `None` for `corten` itself.
+/// Runs the CNI plugin, the DNS server, the ingress proxy, the OCI runtime or a process of a backup.
+/// Returns `None` for `corten` itself.
 #[must_use]
 pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
     let name = std::env::args_os().next();
@@ -21,6 +22,13 @@ pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
         Some(name) if name == corten_ingress::PROXY_PROGRAM => {
             allocator::release_in_background();
             Some(Ok(corten_ingress::proxy_main()))
+        }
+        Some(name) if name == corten_transfer::PROGRAM => {
+            descriptors::raise_limit();
+            Some(corten_transfer::server_main().map(|()| ExitCode::SUCCESS))
+        }
+        Some(name) if name == corten_transfer::GUARD_PROGRAM => {
+            Some(corten_transfer::guard_main().map(|()| ExitCode::SUCCESS))
         }
         _ => None,
     }

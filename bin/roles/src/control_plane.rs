@@ -133,6 +133,8 @@ impl ControlPlane {
             serve_cluster_info(&server, store.clone(), Arc::clone(&pki));
             crate::why::serve(&server, &config.clock);
             backup::start(&server, &store, &config, tasks);
+            let controller = client(&server, Identity::controller_manager());
+            crate::backup_schedule::start(&config.live, controller, &config.clock, tasks);
             dashboard::serve(&server, config.random.clone());
             let registry = registry::start(&server, &store, &config, &pki, tasks)?;
             let fallback = fallback::start(&server, &store, &pki, &config, tasks)?;

@@ -4,6 +4,7 @@
 //! plane only through its [`NodeConnection`].
 
 mod backup;
+mod backup_schedule;
 mod config;
 mod control_plane;
 mod dashboard;
@@ -24,6 +25,7 @@ mod registry;
 mod repositories;
 mod scheduling;
 pub mod sockets;
+mod transfer;
 mod why;
 
 pub use config::LiveConfig;
@@ -33,3 +35,4 @@ pub use datastore::{CLUSTER_ID_FILE, SECRETS_PREFIX};
 pub use node::resolver::dns_process;
 pub use node::servers::api_servers;
 pub use node::{Node, NodeConfig, NodeConnection, OpeningNode};
+pub use transfer::transfer_layout;

@@ -57,6 +57,7 @@ pub use identity::Identity;
 pub use kubelet::{NodeDialer, NodeStream};
 pub use server::{Caller, Config, Extension, Server, Service, StartError, decode_static_pod};
 pub use server::{HistoryConfig, PeerTransport};
+pub use storage::encode as encode_stored;
 pub use version::KUBERNETES_VERSION;
 
 pub use crate::http::negotiate::accepts_gzip;

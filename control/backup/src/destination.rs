@@ -5,9 +5,10 @@ use std::io::{Read, Write};
 use anyhow::Context;
 use corten_base::Timestamp;
 
+use crate::client::S3Options;
 use crate::directory::Directory;
 use crate::location::Location;
-use crate::s3::{Bucket, S3Options};
+use crate::s3::Bucket;
 
 /// Produces a file's content.
 pub(crate) type Content<'a> = &'a mut dyn FnMut(&mut dyn Write) -> anyhow::Result<()>;

@@ -89,6 +89,18 @@ impl Directory {
     }
 }
 
+/// Fails if writing `bytes` would leave a file system short of space. `option` chooses another one.
+pub(crate) fn check_free_space(dir: &Path, bytes: u64, option: &str) -> io::Result<()> {
+    let space = rustix::fs::statvfs(dir)?;
+    let kept = (space.f_blocks.saturating_mul(space.f_frsize) / 10).min(MAX_KEPT_FREE_BYTES);
+    // Some network file systems report no size.
+    if kept > 0 && space.f_bavail.saturating_mul(space.f_frsize) < kept + bytes {
+        let why = format!("less than {} MiB would stay free: free space, or change {option}", kept >> 20);
+        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
+    Ok(())
+}
+
 /// Checks the free space before each write.
 struct Output<'a> {
     file: &'a File,
@@ -98,13 +110,7 @@ struct Output<'a> {
 impl Write for Output<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.directory.keeps_free_space {
-            let space = rustix::fs::fstatvfs(self.file)?;
-            let kept = (space.f_blocks.saturating_mul(space.f_frsize) / 10).min(MAX_KEPT_FREE_BYTES);
-            // Some network file systems report no size.
-            if kept > 0 && space.f_bavail.saturating_mul(space.f_frsize) < kept + bytes.len() as u64 {
-                let why = format!("less than {} MiB would stay free: free space, or change --snapshot-dir", kept >> 20);
-                return Err(io::Error::new(io::ErrorKind::StorageFull, why));
-            }
+            check_free_space(&self.directory.path, bytes.len() as u64, "--snapshot-dir")?;
         }
         self.file.write(bytes)
     }

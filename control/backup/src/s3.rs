@@ -1,59 +1,25 @@
 //! Snapshots in an S3 bucket.
 
 use std::io::{self, Read, Write};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use bytes::{Buf, Bytes};
 use corten_base::Timestamp;
-use corten_http::{Proxies, Trust};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use jiff::SignedDuration;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::client::{HttpClient, HttpConnector};
+use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{
-    BackoffConfig, ClientOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
-    StaticCredentialProvider,
-};
+use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt};
 use tokio::runtime::Runtime;
 
-use crate::credentials;
+use crate::client::{BRIEF, S3Options, explain};
 use crate::destination::{Content, Listed, Verify};
 use crate::name::{TEMPORARY_PREFIX, temporary_name};
 
 /// Size of an upload's parts, and so of its buffer. S3 requires at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for one request. An interrupted download resumes.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-const STALL_TIMEOUT: Duration = Duration::from_secs(2 * 60);
-/// With [`BACKOFF`], a request outlasts an outage of 8 s.
-const MAX_RETRIES: usize = 8;
-const BACKOFF: BackoffConfig =
-    BackoffConfig { init_backoff: Duration::from_secs(1), max_backoff: Duration::from_secs(2), base: 2.0 };
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(24);
-
-/// How to reach S3.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct S3Options {
-    /// URL of the service. The default is `AWS_ENDPOINT_URL`, then Amazon S3.
-    pub endpoint: Option<String>,
-    /// The default is `AWS_REGION`, then `us-east-1`.
-    pub region: Option<String>,
-    /// A file with the access key. The default is `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
-    pub credentials_file: Option<PathBuf>,
-}
-
-impl S3Options {
-    /// Fails if there are no credentials.
-    pub fn check(&self) -> anyhow::Result<()> {
-        credentials::load(self.credentials_file.as_deref()).map(drop)
-    }
-}
 
 pub(crate) struct Bucket {
     client: AmazonS3,
@@ -63,32 +29,8 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     pub(crate) fn open(bucket: &str, prefix: &str, options: &S3Options) -> anyhow::Result<Self> {
-        // With explicit credentials, the client never asks an instance metadata service.
-        let credentials = StaticCredentialProvider::new(credentials::load(options.credentials_file.as_deref())?);
-        let endpoint = options.endpoint.clone().or_else(|| credentials::variable("AWS_ENDPOINT_URL"));
-        let region = options.region.clone().or_else(|| credentials::variable("AWS_REGION"));
-        let is_plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
-        let client = corten_http::client_builder(Trust::System.tls_config(&[]), Proxies::environment())
-            .https_only(!is_plain)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT)
-            .read_timeout(STALL_TIMEOUT)
-            .build()?;
-        let mut builder = AmazonS3Builder::new()
-            .with_bucket_name(bucket)
-            .with_credentials(Arc::new(credentials))
-            .with_allow_http(is_plain)
-            .with_http_connector(Connector(HttpClient::new(client)))
-            .with_retry(RetryConfig { max_retries: MAX_RETRIES, backoff: BACKOFF, ..RetryConfig::default() })
-            .with_disable_bulk_delete(true);
-        if let Some(endpoint) = endpoint {
-            builder = builder.with_endpoint(endpoint);
-        }
-        if let Some(region) = region {
-            builder = builder.with_region(region);
-        }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Self { client: builder.build().map_err(explain)?, prefix: Path::parse(prefix)?, runtime })
+        Ok(Self { client: options.client(bucket, BRIEF)?, prefix: Path::parse(prefix)?, runtime })
     }
 
     /// An object is readable only once it is published, so it is verified under a hidden name, and then copied.
@@ -154,24 +96,6 @@ impl Bucket {
     fn wait<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> anyhow::Result<T> {
         self.runtime.block_on(request).map_err(explain)
     }
-}
-
-/// Makes `object_store` use our client instead of building its own.
-#[derive(Debug)]
-struct Connector(HttpClient);
-
-impl HttpConnector for Connector {
-    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(self.0.clone())
-    }
-}
-
-/// The client's errors repeat their sources, so only the innermost cause is added.
-fn explain(error: object_store::Error) -> anyhow::Error {
-    let message = error.to_string();
-    let cause = corten_http::causes(&error).last().map(ToString::to_string).unwrap_or_default();
-    let message = if message.contains(&cause) { message } else { format!("{message}: {cause}") };
-    anyhow!("{}", message.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 /// One request for a small object, and a multipart upload for a large one.

@@ -9,10 +9,10 @@ use corten_base::{Backoff, Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
+use crate::client::S3Options;
 use crate::destination::Destination;
 use crate::location::Location;
 use crate::name::{Owner, misdated_marker};
-use crate::s3::S3Options;
 
 /// Time between the start of the process and the first look at the destination.
 const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);

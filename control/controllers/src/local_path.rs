@@ -10,6 +10,7 @@ use std::sync::Arc;
 use corten_api::Typed;
 use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::StorageClass;
+use corten_api::well_known;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
@@ -22,16 +23,16 @@ use crate::persistent_volumes::accessors::{
 };
 
 /// Provisioner name in StorageClasses.
-pub(crate) const PROVISIONER: &str = "corten.dev/local-path";
+pub(crate) const PROVISIONER: &str = well_known::LOCAL_PATH;
 /// Node annotation with the root directory for volumes.
-const ROOT_DIR_ANNOTATION: &str = "corten.dev/local-path";
+const ROOT_DIR_ANNOTATION: &str = well_known::LOCAL_PATH;
 /// On a volume, `pending` permits its node to create the directory, and the node changes it to `created`. On a node,
 /// it says that the node does so.
-const STATE_ANNOTATION: &str = "corten.dev/local-path-state";
+const STATE_ANNOTATION: &str = well_known::LOCAL_PATH_STATE_ANNOTATION;
 /// Blocks deletion of a volume until its node has removed the directory.
-const FINALIZER: &str = "corten.dev/local-path";
+const FINALIZER: &str = well_known::LOCAL_PATH;
 /// Volume label naming the node that holds its directory.
-const NODE_LABEL: &str = "corten.dev/node";
+const NODE_LABEL: &str = well_known::VOLUME_NODE_LABEL;
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 pub(crate) async fn run(cx: Context) {

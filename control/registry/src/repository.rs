@@ -31,7 +31,7 @@ const MANIFESTS: &str = "manifests";
 const TAGS: &str = "tags";
 const UNTAGGED: &str = "untagged";
 /// Start of the names of the repositories' leases.
-pub(crate) const LEASE_PREFIX: &str = "registry-";
+pub(crate) const LEASE_PREFIX: &str = corten_image::REGISTRY_LEASE_PREFIX;
 /// The file that is being written. There is one writer at a time.
 const TEMPORARY: &str = "tmp";
 

@@ -15,7 +15,7 @@ use crate::names::{Name, Tag};
 use crate::repository::{self, Repository};
 
 /// The directory of repositories, inside that of the image store.
-const DIRECTORY: &str = "registry";
+const DIRECTORY: &str = corten_image::REGISTRY_DIR;
 /// Namespaces that may have manifests in memory at a time.
 const MAX_PARSERS: usize = 4;
 

@@ -107,6 +107,22 @@ impl Backup {
         self.machine.objects().count()
     }
 
+    /// Returns the keys and their values, in order.
+    pub fn values(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+        self.machine.objects().map(|(key, entry)| (key, &entry.value))
+    }
+
+    /// Replaces a value. `stamp` is the offset at which it gets the revision.
+    pub fn put(&mut self, key: &Bytes, value: Bytes, stamp: u32) {
+        self.machine.put(key, value, Some(stamp), 0);
+        self.machine.revision += 1;
+    }
+
+    /// Removes a key.
+    pub fn delete(&mut self, key: &Bytes) {
+        self.machine.delete(key);
+    }
+
     /// Returns the members of the store that it was taken from; none if that was not replicated.
     pub fn peers(&self) -> impl Iterator<Item = &Peer> {
         self.machine.membership.1.members.values()

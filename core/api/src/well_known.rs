@@ -47,3 +47,18 @@ pub fn ingress_ports(node: &crate::api::core::v1::Node) -> impl Iterator<Item = 
     let list = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(INGRESS_PORTS_ANNOTATION));
     list.into_iter().flat_map(|list| list.split(',')).filter_map(|port| port.parse().ok())
 }
+/// The built-in provisioner. Also its finalizer, and the Node annotation with the parent directory of its volumes.
+pub const LOCAL_PATH: &str = "corten.dev/local-path";
+/// Annotation of a local-path volume: `pending` permits its node to create the directory, and the node changes it to
+/// `created`. On a Node, it says that the node does so.
+pub const LOCAL_PATH_STATE_ANNOTATION: &str = "corten.dev/local-path-state";
+/// Label of a local-path volume: the node that has its directory.
+pub const VOLUME_NODE_LABEL: &str = "corten.dev/node";
+/// Annotation of a local-path volume whose data is still on this other node.
+pub const MOVING_FROM_ANNOTATION: &str = "corten.dev/moving-from";
+/// The value of `Upgrade` in a request for a node's data.
+pub const TRANSFER_PROTOCOL: &str = "corten-transfer";
+/// Path of the kubelet API for that request.
+pub const TRANSFER_PATH: &str = "/corten/transfer";
+/// The directory below a pod's `volumes` in which its local volumes are mounted.
+pub const LOCAL_VOLUME_PLUGIN: &str = "kubernetes.io~local-volume";

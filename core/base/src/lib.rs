@@ -17,6 +17,7 @@ mod log_stall;
 mod memory;
 pub mod metrics;
 mod mountinfo;
+pub mod pause;
 mod random;
 mod resolv_conf;
 pub mod size;

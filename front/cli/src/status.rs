@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corten_admin_api::backups;
 use corten_admin_api::problem::{CONDITION, NO_QUORUM, Problem, Severity};
 use corten_admin_api::routes::{PROBLEMS, SNAPSHOT_SCHEDULE};
-use corten_api::api::core::v1::{Node, NodeCondition, Pod};
+use corten_api::api::core::v1::{ConfigMap, Node, NodeCondition, PersistentVolume, Pod};
+use corten_api::well_known::VOLUME_NODE_LABEL;
 use corten_client::Api;
 use kube::api::ListParams;
 use serde::Serialize;
@@ -97,6 +99,10 @@ impl Status {
             let phase = pod.status.and_then(|status| status.phase).unwrap_or_else(|| "Unknown".to_owned());
             *self.pods.entry(phase).or_default() += 1;
         }
+        if only.is_none() {
+            // The user may be allowed to see only nodes and pods.
+            self.problems.extend(backup_problems(client).await.unwrap_or_default());
+        }
         Ok(())
     }
 
@@ -179,6 +185,20 @@ pub async fn snapshot_error(client: &kube::Client) -> Option<String> {
 async fn snapshot_problem(client: &kube::Client) -> Option<Problem> {
     let message = format!("the last scheduled snapshot failed: {}", snapshot_error(client).await?);
     Some(Problem::new(Severity::Warning, "SnapshotFailed", message, "check the --snapshot options"))
+}
+
+async fn backup_problems(client: &kube::Client) -> kube::Result<Vec<Problem>> {
+    let record = Api::<ConfigMap>::namespaced(client.clone(), backups::NAMESPACE).get_opt(backups::NAME).await?;
+    let volumes = Api::all(client.clone()).list(&ListParams::default().labels(VOLUME_NODE_LABEL)).await?;
+    let claim = |volume: PersistentVolume| {
+        let claim = volume
+            .spec?
+            .claim_ref
+            .filter(|_| volume.status.is_some_and(|status| status.phase.as_deref() == Some("Bound")))?;
+        Some((volume.metadata.name?, format!("{}/{}", claim.namespace?, claim.name?)))
+    };
+    let claims = volumes.into_iter().filter_map(claim).collect();
+    Ok(backups::Record::of(record.as_ref()).problems(&claims, corten_base::Timestamp::now()))
 }
 
 fn lacks_quorum(problems: &[Problem]) -> bool {

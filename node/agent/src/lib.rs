@@ -88,7 +88,7 @@ pub use machine::{Machine, Processor};
 pub use pod_logs::remove_pod_logs;
 pub use pods::pull_records::pulled_images;
 pub use serve::spdy::client::remote_session;
-pub use serve::{ExtraMetrics, ListDockerContainers, RedeemToken, SHARED_IMAGES_PATH};
+pub use serve::{ExtraMetrics, ListDockerContainers, RedeemToken, SHARED_IMAGES_PATH, StartTransfer};
 pub use stats::disk::disk_usage;
 pub use sysctls::sysctl_pattern;
 
@@ -114,6 +114,7 @@ pub struct Agent {
     stats: Arc<Stats>,
     log_catalog: Arc<Catalog>,
     extra_metrics: Arc<std::sync::OnceLock<ExtraMetrics>>,
+    transfers: Arc<std::sync::OnceLock<serve::Transfers>>,
     ready: watch::Sender<bool>,
     shutdown: NodeShutdown,
     suspension: Suspension,
@@ -136,6 +137,7 @@ impl Agent {
             stats,
             log_catalog,
             extra_metrics: Arc::default(),
+            transfers: Arc::default(),
             ready: watch::Sender::new(false),
             shutdown: NodeShutdown::default(),
             suspension: Suspension::default(),
@@ -169,7 +171,8 @@ impl Agent {
             let (node_info, volume_recorder) = (Arc::clone(&node), Arc::clone(&recorder));
             let volumes =
                 Volumes::new(&config.data_dir, node_info, Arc::clone(&sources), volume_recorder, clock, random)
-                    .with_secrets_in_memory(config.secrets_in_memory);
+                    .with_secrets_in_memory(config.secrets_in_memory)
+                    .with_plugins(config.plugins);
             // One handler per plugin type.
             let registry =
                 Registry::new(&config.data_dir, vec![Arc::clone(volumes.csi()) as _, Arc::clone(&devices) as _]);
@@ -265,6 +268,7 @@ impl Agent {
         let mut node = self.node();
         node.docker_containers = docker_containers;
         node.extra_metrics = Arc::clone(&self.extra_metrics);
+        node.transfers = Arc::clone(&self.transfers);
         serve::serve(listener, tls, node, cancel).boxed()
     }
 
@@ -291,6 +295,11 @@ impl Agent {
     /// Adds to the response of `/metrics`. Only the first call has an effect.
     pub fn set_extra_metrics(&self, source: ExtraMetrics) {
         let _ = self.extra_metrics.set(source);
+    }
+
+    /// Lets administrators back up, restore and move this node's data. Only the first call has an effect.
+    pub fn serve_transfers(&self, start: StartTransfer) {
+        let _ = self.transfers.set(serve::Transfers::new(start));
     }
 
     /// Makes the logs of a process of the node searchable. `directory` has the layout of a pod's.

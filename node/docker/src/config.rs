@@ -16,6 +16,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Directory for the mounts of volumes that are file systems of their own.
     pub mount_dir: PathBuf,
+    /// Where a backup records its pauses.
+    pub pause_file: PathBuf,
     /// The engine for containers.
     pub engine: EngineConfig,
     /// The engine for build steps.

@@ -80,6 +80,7 @@ mod import;
 mod pull;
 mod push;
 mod save;
+mod unique;
 
 mod share;
 
@@ -110,5 +111,6 @@ pub use store::ImageStore;
 pub use tagger::{Tagger, UNTAGGED_REPOSITORY};
 pub use tar_writer::TarWriter;
 pub use tree::{FileInfo, FileKind, Tree};
+pub use unique::{REGISTRY_DIR, REGISTRY_LEASE_PREFIX};
 pub use unpack::list_layer;
 pub use web::download;

@@ -20,6 +20,7 @@ mod connect;
 mod devices;
 mod disk_io;
 mod engine;
+mod freezer;
 mod machine;
 pub mod oci;
 mod pod_cgroups;
@@ -44,6 +45,7 @@ pub use corten_spec::{
     Interface, MachineUsage, Mount, PodSpec, PodState, PodUsage, Propagation, Resources, Seccomp, Usage, User,
 };
 pub use engine::Engine;
+pub use freezer::Freezer;
 pub use pod_cgroups::{PodCgroups, move_to_auxiliary_cgroup};
 pub use purge::{purge, running_pods};
 pub use rootfs::{BindMount, clone_root_of, in_root, mount_root, mount_root_with};

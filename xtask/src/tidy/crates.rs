@@ -92,6 +92,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corten-why",
         ],
     ),
+    ("corten-transfer", &["corten-api", "corten-image", "corten-runtime"]),
+    (
+        "corten-cluster-backup",
+        &["corten-admin-api", "corten-api", "corten-backup", "corten-cli", "corten-store", "corten-transfer"],
+    ),
     ("corten-dashboard", &[]),
     ("corten-compose", &["corten-api", "corten-client"]),
     ("corten-why", &["corten-admin-api", "corten-api", "corten-client"]),

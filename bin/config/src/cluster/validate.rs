@@ -60,6 +60,20 @@ pub fn validate(
         if is_changed("snapshot-dir") || is_changed("snapshot-s3-credentials-file") {
             backup.check_environment()?;
         }
+        if is_changed("backup-password-file") {
+            options.backup_password()?;
+        }
+        if let Some(repository) = options.backup_repository.as_ref()
+            && (is_changed("backup-repository") || is_changed("backup-password-file"))
+        {
+            anyhow::ensure!(
+                options.backup_password_file.is_some(),
+                "backup-repository needs backup-password-file: set both"
+            );
+            if matches!(repository, corten_backup::Location::S3 { .. }) {
+                options.s3().check()?;
+            }
+        }
         if let Some(path) = options.private_registry.filter(|_| is_changed(REGISTRIES)) {
             Registries::load(&path).context("cannot use --private-registry")?;
         }

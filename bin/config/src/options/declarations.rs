@@ -229,9 +229,43 @@ options! {
         /// File with aws_access_key_id and aws_secret_access_key [default: $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY]
         #[arg(value_name = "FILE")]
         snapshot_s3_credentials_file: Option<PathBuf> = CLUSTER.live().volatile();
+        /// Name the S3 bucket in the host name instead of the path, as Alibaba OSS requires
+        #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
+        #[arg(hide_default_value = true, hide_possible_values = true)]
+        snapshot_s3_virtual_hosted: bool = CLUSTER.live();
+        /// Send a SHA-256 checksum with each upload to S3, as Object Lock requires
+        #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
+        #[arg(hide_default_value = true, hide_possible_values = true)]
+        snapshot_s3_checksums: bool = CLUSTER.live();
         /// File with the passphrase that encrypts snapshots [default: anyone who has a snapshot can read it]
         #[arg(value_name = "FILE")]
         snapshot_passphrase_file: Option<PathBuf> = CLUSTER.live().volatile();
+    }
+    "Backups" {
+        /// Repository for backups: a directory that exists on one server, or s3://BUCKET/PREFIX with the snapshot-s3 options
+        #[arg(value_name = "LOCATION")]
+        backup_repository: Option<Location> = CLUSTER.live();
+        /// File with the password that encrypts the repository; keep a copy outside the cluster
+        #[arg(value_name = "FILE")]
+        backup_password_file: Option<PathBuf> = CLUSTER.live().volatile();
+        /// Time between scheduled backups; 0 disables them
+        #[arg(value_name = "DURATION", default_value = "24h", value_parser = parse::interval)]
+        backup_interval: Duration = CLUSTER.live();
+        /// Time between scheduled verifications, which read the whole repository; 0 disables them
+        #[arg(value_name = "DURATION", default_value = "168h", value_parser = parse::interval)]
+        backup_verify_interval: Duration = CLUSTER.live();
+        /// Number of hours of which one backup is kept
+        #[arg(value_name = "N", default_value_t = 6)]
+        backup_keep_hourly: u16 = CLUSTER.live();
+        /// Number of days of which one backup is kept
+        #[arg(value_name = "N", default_value_t = 7)]
+        backup_keep_daily: u16 = CLUSTER.live();
+        /// Number of weeks of which one backup is kept
+        #[arg(value_name = "N", default_value_t = 4)]
+        backup_keep_weekly: u16 = CLUSTER.live();
+        /// Longest time for which a backup pauses the containers that write to a volume; 0 copies volumes as they change
+        #[arg(value_name = "DURATION", default_value = "5s", value_parser = parse::pause)]
+        backup_max_pause: Duration = CLUSTER.live();
     }
     "Audit log" {
         /// An audit.k8s.io/v1 Policy, which selects the requests to log

@@ -1,6 +1,7 @@
 //! The options of `corten up`: their declarations, and their conversion to the configuration of each component.
 
 mod audit;
+mod backup;
 mod datastore;
 mod declarations;
 pub mod file;

@@ -109,6 +109,12 @@ pub(super) fn interval(text: &str) -> Result<Duration, String> {
     is_valid.then_some(interval).ok_or_else(|| "it must be at least 1s, or 0".to_owned())
 }
 
+pub(super) fn pause(text: &str) -> Result<Duration, String> {
+    let max = corten_base::pause::MAX_DURATION;
+    let pause = corten_agent::settings::parse_duration(text)?;
+    (pause <= max).then_some(pause).ok_or_else(|| format!("it must be at most {}s", max.as_secs()))
+}
+
 pub(super) fn s3_endpoint(text: &str) -> Result<String, &'static str> {
     let is_valid = text.parse::<http::Uri>().is_ok_and(|url| {
         matches!(url.scheme_str(), Some("http" | "https")) && url.query().is_none() && !text.contains('@')

@@ -45,20 +45,34 @@ impl BackupConfig {
 
     /// Reads the passphrase, without its final line break. Blocks.
     pub fn passphrase(&self) -> anyhow::Result<Option<Vec<u8>>> {
-        let read = |path: &Path| {
-            let mut bytes = Vec::new();
-            File::open(path)?.take(MAX_PASSPHRASE_BYTES + 1).read_to_end(&mut bytes)?;
-            ensure!(bytes.len() as u64 <= MAX_PASSPHRASE_BYTES, "it is larger than {} KiB", MAX_PASSPHRASE_BYTES >> 10);
-            while bytes.pop_if(|byte| matches!(byte, b'\n' | b'\r')).is_some() {}
-            ensure!(!bytes.is_empty(), "it is empty");
-            Ok(bytes)
-        };
         let Some(path) = &self.passphrase_file else { return Ok(None) };
-        read(path).map(Some).with_context(|| format!("cannot use --snapshot-passphrase-file {}", path.display()))
+        read_secret(path).map(Some).with_context(|| format!("cannot use --snapshot-passphrase-file {}", path.display()))
     }
 }
 
+/// Reads a short file, without its final line break.
+pub(super) fn read_secret(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_PASSPHRASE_BYTES + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= MAX_PASSPHRASE_BYTES, "it is larger than {} KiB", MAX_PASSPHRASE_BYTES >> 10);
+    while bytes.pop_if(|byte| matches!(byte, b'\n' | b'\r')).is_some() {}
+    ensure!(!bytes.is_empty(), "it is empty");
+    Ok(bytes)
+}
+
 impl Options {
+    /// Returns how snapshots and backups reach S3.
+    #[must_use]
+    pub fn s3(&self) -> S3Options {
+        S3Options {
+            endpoint: self.snapshot_s3_endpoint.clone(),
+            region: self.snapshot_s3_region.clone(),
+            credentials_file: self.snapshot_s3_credentials_file.clone(),
+            is_virtual_hosted: self.snapshot_s3_virtual_hosted,
+            has_checksums: self.snapshot_s3_checksums,
+        }
+    }
+
     /// Returns the configuration of the schedule. Its files are read at each snapshot, so a missing one does not keep
     /// the cluster from starting.
     #[must_use]
@@ -67,11 +81,7 @@ impl Options {
             interval: self.snapshot_interval,
             retention: self.snapshot_retention.into(),
             location: self.snapshot_dir.clone().unwrap_or_else(|| Location::Local(self.data_dir.join(DEFAULT_DIR))),
-            s3: S3Options {
-                endpoint: self.snapshot_s3_endpoint.clone(),
-                region: self.snapshot_s3_region.clone(),
-                credentials_file: self.snapshot_s3_credentials_file.clone(),
-            },
+            s3: self.s3(),
         };
         BackupConfig { schedule, passphrase_file: self.snapshot_passphrase_file.clone() }
     }

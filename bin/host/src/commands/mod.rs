@@ -1,5 +1,6 @@
 //! The commands that work on this machine's files and processes, one file each.
 
+mod backup;
 mod compose;
 mod doctor;
 mod down;
@@ -17,6 +18,7 @@ mod status;
 mod store;
 mod uninstall;
 mod up;
+mod volume;
 
 use std::process::ExitCode;
 
@@ -31,7 +33,13 @@ pub enum Command {
     /// Manage the servers that replicate the store
     #[command(subcommand)]
     Member(member::Member),
-    /// Back up and restore the control plane
+    /// Back up and restore the whole cluster, with its volumes and images
+    #[command(subcommand)]
+    Backup(Box<backup::Backup>),
+    /// List local volumes, or move them to another node
+    #[command(subcommand)]
+    Volume(volume::Volume),
+    /// Save and restore the cluster's objects and keys, without volumes
     #[command(subcommand)]
     Snapshot(Box<snapshot::Snapshot>),
     /// Verify or repair this server's store, or rotate its encryption key
@@ -71,6 +79,8 @@ impl Command {
             Self::Up(arguments) => up::run(&arguments),
             Self::Join(arguments) => join::run(&arguments),
             Self::Member(member) => member::run(&member),
+            Self::Backup(backup) => backup::run(&backup),
+            Self::Volume(volume) => volume::run(&volume),
             Self::Snapshot(snapshot) => snapshot::run(&snapshot),
             Self::Store(store) => store::run(&store),
             Self::Doctor(arguments) => doctor::run(&arguments),

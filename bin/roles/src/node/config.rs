@@ -52,6 +52,10 @@ impl NodeConfig {
         self.live.started().paths()
     }
 
+    pub(super) fn transfer_layout(&self) -> anyhow::Result<corten_transfer::Layout> {
+        crate::transfer_layout(&self.live.started().settings, self.options())
+    }
+
     pub(super) fn manifests(&self) -> Manifests {
         let clock = self.clock.clone();
         let read = Arc::new(move |text: &[u8]| corten_apiserver::decode_static_pod(text, clock.now()));

@@ -28,6 +28,7 @@ pub(super) fn serve(
     let config = Config {
         data_dir: paths.docker_dir(),
         mount_dir: paths.run_dir.join("docker-volumes"),
+        pause_file: paths.pause_file(),
         engine: node.engine(Paths::docker_engine),
         build_engine: node.engine(Paths::build_engine),
         build_cache_size: options.build_cache_size,

@@ -104,6 +104,7 @@ impl OpeningNode {
                 recreate_node,
                 shutdown: config.shutdown(),
             });
+            crate::transfer::serve(&agent, config.transfer_layout()?);
             publish_network_state(config, &network, client.clone(), &informers, tasks);
             ingress::start(config, &agent, &network, client, &informers, tasks);
             let store = containers.builtin_images.as_ref().map(|images| images.store.clone());

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use corten_api::selector::{Fields, Labels};
+use corten_api::well_known;
 use http::Method;
 
 use crate::http::negotiate::is_network_view;
@@ -41,7 +42,7 @@ pub(crate) struct Resource<'a> {
 }
 
 /// PersistentVolume label that names the node hosting the volume's data.
-pub(crate) const VOLUME_NODE_LABEL: &str = "corten.dev/node";
+pub(crate) const VOLUME_NODE_LABEL: &str = well_known::VOLUME_NODE_LABEL;
 /// The field by which objects of one node are selected.
 pub(crate) const NODE_FIELD: &str = "spec.nodeName";
 

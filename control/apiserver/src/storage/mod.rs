@@ -145,7 +145,7 @@ pub(crate) fn prefix(storage: &str, namespace: Option<&str>) -> Bytes {
 }
 
 /// Canonical JSON of an object, and where the store is to stamp the digits of its resourceVersion.
-pub(crate) fn encode(object: &Value) -> Result<(Bytes, u32), Status> {
+pub fn encode(object: &Value) -> Result<(Bytes, u32), Status> {
     const STAMP: &[u8] = b"\"metadata\":{\"resourceVersion\":\"";
     let mut text = Vec::with_capacity(4096);
     text.push(b'{');

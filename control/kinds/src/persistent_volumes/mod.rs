@@ -7,6 +7,7 @@ use corten_api::field::FieldErrors;
 use corten_api::meta::Time;
 use corten_api::names::{Names, Scope};
 use corten_api::status::Status;
+use corten_api::well_known::VOLUME_NODE_LABEL;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
@@ -111,8 +112,8 @@ impl Kind for PersistentVolumes {
     fn validate(volume: &PersistentVolume, old: Option<&PersistentVolume>, errs: &mut FieldErrors) {
         let Some(spec) = &volume.spec else { return };
         validate_spec(spec, "spec", errs);
-        if let Some(before) = old.and_then(|old| old.spec.as_ref()) {
-            validate_update(spec, before, errs);
+        if let Some((old, before)) = old.and_then(|old| Some((old, old.spec.as_ref()?))) {
+            validate_update(spec, before, is_moved(volume, old), errs);
         }
     }
 
@@ -226,7 +227,13 @@ fn clean_path(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, errs: &mut FieldErrors) {
+/// Whether a volume of the built-in provisioner is assigned to another node. Its node affinity then changes too.
+fn is_moved(new: &PersistentVolume, old: &PersistentVolume) -> bool {
+    let node = |volume: &PersistentVolume| volume.metadata.labels.as_ref()?.get(VOLUME_NODE_LABEL).cloned();
+    node(new).zip(node(old)).is_some_and(|(new, old)| new != old)
+}
+
+fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, is_moved: bool, errs: &mut FieldErrors) {
     let mut source = sources::source_only(spec);
     let old_source = sources::source_only(before);
     // `controllerExpandSecretRef` may be set after creation.
@@ -239,7 +246,7 @@ fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, e
         errs.forbidden("spec.persistentvolumesource", "spec.persistentvolumesource is immutable after creation");
     }
     text::unchanged(&spec.volume_mode, &before.volume_mode, "volumeMode", errs);
-    if before.node_affinity.is_some() {
+    if before.node_affinity.is_some() && !is_moved {
         text::unchanged(&spec.node_affinity, &before.node_affinity, "nodeAffinity", errs);
     }
     if let Some(old_class) = &before.volume_attributes_class_name {

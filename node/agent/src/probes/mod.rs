@@ -116,6 +116,8 @@ pub(crate) struct ProbeContext {
     pub(crate) random: Random,
     /// Probe result counters.
     pub(crate) counts: Arc<ProbeMetrics>,
+    /// Where a backup records its pauses.
+    pub(crate) pause_file: Option<std::path::PathBuf>,
 }
 
 /// Probe manager of one pod.

@@ -1,10 +1,11 @@
 //! Probe worker: runs one probe of one container periodically.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use corten_api::IntOrString;
 use corten_api::api::core::v1::{Container, HTTPGetAction, Pod, Probe};
+use corten_base::pause;
 use corten_client::reference;
 use tokio::sync::{mpsc, watch};
 
@@ -17,6 +18,8 @@ use crate::env::expand;
 const JITTER_STEPS: u32 = 1000;
 /// Maximum attempts for a probe that cannot be run, as upstream.
 const MAX_ATTEMPTS: u32 = 3;
+/// Time after which a probe that a backup's pause may have failed runs again.
+const PAUSE_RETRY: Duration = Duration::from_millis(500);
 
 pub(super) struct Prober {
     pub(super) context: ProbeContext,
@@ -45,7 +48,13 @@ impl Prober {
         loop {
             // Take the age before probing, because a probe that times out adds to it.
             let age = self.age();
+            let start = SystemTime::now();
             let result = self.probe_with_retries(thresholds.timeout).await;
+            let has_failed = matches!(result, ProbeResult::Unhealthy(_) | ProbeResult::Unknown(_));
+            if has_failed && self.context.pause_file.as_ref().is_some_and(|file| pause::overlaps(file, start)) {
+                tokio::time::sleep(PAUSE_RETRY).await;
+                continue;
+            }
             self.context.counts.record(&self.pod, &self.spec.name, self.kind, &result);
             let healthy = match &result {
                 ProbeResult::Healthy | ProbeResult::Warning(_) => true,

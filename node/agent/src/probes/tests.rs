@@ -309,6 +309,7 @@ fn fixture() -> Fixture {
         clock: clock.clone(),
         random: Random::seeded(1),
         counts: Arc::default(),
+        pause_file: None,
     };
     let (sender, verdicts) = mpsc::unbounded_channel();
     Fixture { api, fake, probes: Probes::new(tools, sender), updates: verdicts, clock }

@@ -183,6 +183,7 @@ fn subresources(path: &str) -> &'static [&'static str] {
         "healthz" => &["healthz", "proxy"],
         "configz" => &["configz", "proxy"],
         "pods" | "runningpods" => &["pods", "proxy"],
+        "corten" if path == corten_api::well_known::TRANSFER_PATH => &["transfer"],
         _ => &["proxy"],
     }
 }

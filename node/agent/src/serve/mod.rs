@@ -20,6 +20,7 @@ mod port_channels;
 mod port_forward;
 pub(crate) mod spdy;
 mod streams;
+mod transfer;
 mod upgrade;
 mod websocket;
 
@@ -49,6 +50,8 @@ use auth::{User, WebhookAuth};
 use budget::{Budget, Exhausted, SESSION_BYTES};
 pub use images::SHARED_IMAGES_PATH;
 pub use inventory::ListDockerContainers;
+pub use transfer::StartTransfer;
+pub(crate) use transfer::Transfers;
 
 pub(crate) type Body = BoxBody<Bytes, io::Error>;
 type HttpResponse = Response<Body>;
@@ -68,6 +71,7 @@ pub(crate) struct Node {
     /// `None` if the node has no Docker API.
     pub(crate) docker_containers: Option<ListDockerContainers>,
     pub(crate) extra_metrics: Arc<std::sync::OnceLock<ExtraMetrics>>,
+    pub(crate) transfers: Arc<std::sync::OnceLock<Transfers>>,
     log_catalog: Arc<Catalog>,
     log_searcher: Arc<Searcher>,
     auth: Arc<WebhookAuth>,
@@ -89,6 +93,7 @@ impl Node {
             log_searcher,
             docker_containers: None,
             extra_metrics: Arc::default(),
+            transfers: Arc::default(),
             auth,
             image_limits: Arc::default(),
             stream_budget: budget::for_this_machine(),
@@ -169,6 +174,7 @@ async fn route(node: Node, request: Request<Incoming>) -> HttpResponse {
         _ if path == corten_log_query::NODE_PATH => {
             log_search::handle(&node, request.uri().query().unwrap_or_default()).await
         }
+        _ if path == corten_api::well_known::TRANSFER_PATH => transfer::handle(&node, request),
         ["inventory", name] => inventory::handle(&node, request.method(), name, request.uri().query()).await,
         _ => {
             let response = endpoints::handle(&node, &segments, &Query::from_request(&request)).await;

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use corten_base::Timestamp;
 use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::ports::FileSystem;
 
 /// Age at which cache entries are evicted.
 const CACHE_EXPIRY: jiff::SignedDuration = jiff::SignedDuration::from_mins(2);
@@ -19,6 +22,13 @@ pub(crate) struct DiskUsage {
     pub(crate) bytes: u64,
     /// Number of inodes.
     pub(crate) inodes: u64,
+}
+
+impl DiskUsage {
+    /// Returns what is in use on a whole file system.
+    pub(crate) fn of_disk(disk: &FileSystem) -> Self {
+        Self { bytes: disk.size.saturating_sub(disk.available), inodes: disk.inodes.saturating_sub(disk.free_inodes) }
+    }
 }
 
 impl std::ops::Add for DiskUsage {
@@ -53,6 +63,48 @@ impl DiskUsageCache {
         cache.retain(|_, (at, _)| now.duration_since(*at) < CACHE_EXPIRY);
         cache.insert(dir, (now, space));
         space
+    }
+}
+
+/// The usage of directories that may be too large to measure while a request waits.
+#[derive(Default)]
+pub(super) struct BackgroundUsage(Mutex<HashMap<PathBuf, Measurement>>);
+
+struct Measurement {
+    started: Timestamp,
+    previous: Option<DiskUsage>,
+    result: watch::Receiver<Option<DiskUsage>>,
+}
+
+impl BackgroundUsage {
+    const MAX_WAIT: Duration = Duration::from_millis(500);
+    const EXPIRY: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
+
+    /// Starts a measurement if the last one has ended and is older than `max_age`. Returns the latest result.
+    pub(super) async fn get(&self, dir: PathBuf, now: Timestamp, max_age: Duration) -> Option<DiskUsage> {
+        let (previous, mut result) = self.start(dir, now, max_age);
+        let current = tokio::time::timeout(Self::MAX_WAIT, result.wait_for(Option::is_some)).await;
+        current.ok().and_then(|current| *current.ok()?).or(previous)
+    }
+
+    fn start(
+        &self,
+        dir: PathBuf,
+        now: Timestamp,
+        max_age: Duration,
+    ) -> (Option<DiskUsage>, watch::Receiver<Option<DiskUsage>>) {
+        let mut all = self.0.lock();
+        let previous = all.get(&dir).and_then(|last| *last.result.borrow());
+        if let Some(last) = all.get(&dir)
+            && (previous.is_none() || now.duration_since(last.started).unsigned_abs() <= max_age)
+        {
+            return (last.previous, last.result.clone());
+        }
+        all.retain(|_, last| last.result.borrow().is_none() || now.duration_since(last.started) < Self::EXPIRY);
+        let (sender, result) = watch::channel(None);
+        all.insert(dir.clone(), Measurement { started: now, previous, result: result.clone() });
+        tokio::task::spawn_blocking(move || sender.send_replace(Some(measure_dir(&dir))));
+        (previous, result)
     }
 }
 

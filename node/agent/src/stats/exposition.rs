@@ -10,6 +10,7 @@ use corten_base::Timestamp;
 use corten_base::metrics::MetricType::{self, Counter, Gauge};
 use corten_base::metrics::{Exposition, Labels};
 
+use super::disk::DiskUsage;
 use super::{ContainerStats, MachineStats, PodDiskUsage, PodStats};
 use crate::ports::{DiskIo, FileSystem, Interface, Resources, Usage};
 use crate::resources;
@@ -77,26 +78,26 @@ fn unix_seconds(at: Timestamp) -> f64 {
 }
 
 /// Name without `kubelet_volume_stats_`, help, value.
-type VolumeMetric = (&'static str, &'static str, fn(&FileSystem) -> u64);
+type VolumeMetric = (&'static str, &'static str, fn(&FileSystem, DiskUsage) -> u64);
 
 const VOLUME_METRICS: [VolumeMetric; 6] = [
-    ("capacity_bytes", "Capacity of the volume, in bytes", |stats| stats.size),
-    ("available_bytes", "Available bytes in the volume", |stats| stats.available),
-    ("used_bytes", "Used bytes in the volume", |stats| stats.size.saturating_sub(stats.available)),
-    ("inodes", "Total inodes in the volume", |stats| stats.inodes),
-    ("inodes_free", "Free inodes in the volume", |stats| stats.free_inodes),
-    ("inodes_used", "Used inodes in the volume", |stats| stats.inodes.saturating_sub(stats.free_inodes)),
+    ("capacity_bytes", "Capacity of the volume, in bytes", |disk, _| disk.size),
+    ("available_bytes", "Available bytes in the volume", |disk, _| disk.available),
+    ("used_bytes", "Used bytes in the volume", |_, used| used.bytes),
+    ("inodes", "Total inodes in the volume", |disk, _| disk.inodes),
+    ("inodes_free", "Free inodes in the volume", |disk, _| disk.free_inodes),
+    ("inodes_used", "Used inodes in the volume", |_, used| used.inodes),
 ];
 
 /// Renders the `kubelet_volume_stats_*` part of `/metrics` for claims keyed by namespace and name.
-pub(crate) fn claims(claims: &BTreeMap<(String, String), FileSystem>) -> String {
+pub(crate) fn claims(claims: &BTreeMap<(String, String), (FileSystem, DiskUsage)>) -> String {
     let mut out = Exposition::default();
     for (name, help, value) in VOLUME_METRICS {
         let name = format!("kubelet_volume_stats_{name}");
         out.family(&name, Gauge, help);
-        for ((namespace, claim), disk) in claims {
+        for ((namespace, claim), (disk, used)) in claims {
             let labels = [("namespace", namespace.as_str()), ("persistentvolumeclaim", claim.as_str())];
-            out.sample(&labels, float(value(disk)), None);
+            out.sample(&labels, float(value(disk, *used)), None);
         }
     }
     out.finish()

@@ -26,8 +26,8 @@ use crate::config::Config;
 use crate::lookup::{Lookup, PodView};
 use crate::ports::{FileSystem, MachineUsage, PodUsage, PortError, Usage};
 use crate::sources::claim_of;
-use crate::volumes::is_remote;
-use disk::DiskUsageCache;
+use crate::volumes::is_external;
+use disk::{BackgroundUsage, DiskUsageCache};
 use rates::{MIN_WINDOW, Rates};
 
 pub(crate) use disk::DiskUsage;
@@ -50,6 +50,7 @@ pub(crate) struct Stats {
     clock: Clock,
     rates: Mutex<Rates>,
     disk_usage: DiskUsageCache,
+    claim_usage: BackgroundUsage,
 }
 
 /// Resource usage of the machine.
@@ -109,6 +110,7 @@ pub(crate) struct ExternalVolumeStats {
     pub(crate) name: String,
     pub(crate) claim: Option<String>,
     pub(crate) disk: FileSystem,
+    pub(crate) used: DiskUsage,
 }
 
 impl PodDiskUsage {
@@ -130,7 +132,14 @@ fn memory_volumes(view: &PodView) -> BTreeSet<String> {
 impl Stats {
     pub(crate) fn new(config: Arc<Config>, lookup: Lookup) -> Self {
         let clock = config.clock.clone();
-        Self { config, lookup, clock, rates: Mutex::default(), disk_usage: DiskUsageCache::default() }
+        Self {
+            config,
+            lookup,
+            clock,
+            rates: Mutex::default(),
+            disk_usage: DiskUsageCache::default(),
+            claim_usage: BackgroundUsage::default(),
+        }
     }
 
     /// Returns machine usage, waiting for a second CPU sample if necessary.
@@ -247,21 +256,29 @@ impl Stats {
     /// Returns file system stats of a pod's persistent, CSI and NFS volumes, or none if their storage does not respond.
     pub(crate) async fn external_volumes(&self, view: &PodView) -> Vec<ExternalVolumeStats> {
         let Some(volumes) = self.lookup.volumes(&view.uid) else { return Vec::new() };
-        let to_stats = |(name, disk): (String, FileSystem)| {
+        let to_stats = async |(name, disk): (String, FileSystem)| {
+            let used = match volumes.shared_disk_dir(&name) {
+                Some(dir) => self.claim_usage.get(dir, self.clock.now(), DISK_USAGE_TTL).await?,
+                None => DiskUsage::of_disk(&disk),
+            };
             let mut specs = view.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
             let claim = specs.find(|volume| volume.name == name).and_then(|volume| claim_of(&view.pod, volume));
-            ExternalVolumeStats { name, claim, disk }
+            Some(ExternalVolumeStats { name, claim, disk, used })
         };
-        volumes.fs_stats().await.into_iter().map(to_stats).collect()
+        let mut all = Vec::new();
+        for volume in volumes.fs_stats().await {
+            all.extend(to_stats(volume).await);
+        }
+        all
     }
 
     /// Returns file system stats of all claims used by pods on this node, by namespace and name.
-    pub(crate) async fn claims(&self) -> BTreeMap<(String, String), FileSystem> {
+    pub(crate) async fn claims(&self) -> BTreeMap<(String, String), (FileSystem, DiskUsage)> {
         let views = self.lookup.pods();
         let external = join_all(views.iter().map(|view| self.external_volumes(view))).await;
         let pod_claims = |(view, all): (&Arc<PodView>, Vec<ExternalVolumeStats>)| {
             let namespace = view.pod.namespace().unwrap_or_default();
-            let claims = all.into_iter().filter_map(|volume| Some((volume.claim?, volume.disk)));
+            let claims = all.into_iter().filter_map(|volume| Some((volume.claim?, (volume.disk, volume.used))));
             claims.map(|(claim, disk)| ((namespace.clone(), claim), disk)).collect::<Vec<_>>()
         };
         views.iter().zip(external).flat_map(pod_claims).collect()
@@ -271,7 +288,7 @@ impl Stats {
     fn local_volume_dirs(&self, view: &PodView) -> Vec<(String, PathBuf)> {
         let dirs = |parent: PathBuf| std::fs::read_dir(parent).into_iter().flatten().flatten();
         let plugins = dirs(self.config.pod_dir(&view.uid).join("volumes"));
-        let local = plugins.filter(|plugin| !is_remote(&plugin.file_name()));
+        let local = plugins.filter(|plugin| !is_external(&plugin.file_name()));
         let volumes = local.flat_map(|plugin| dirs(plugin.path()));
         let mut all: Vec<(String, PathBuf)> =
             volumes.map(|volume| (volume.file_name().to_string_lossy().into_owned(), volume.path())).collect();

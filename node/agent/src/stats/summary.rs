@@ -22,7 +22,7 @@ pub(crate) fn summary(node_name: &str, machine: &MachineStats, pods: &[(PodStats
         "rlimit": {"time": api_time(at), "maxpid": usage.processes, "curproc": usage.total.processes},
     });
     if pods.iter().all(|(_, space)| space.is_some()) {
-        let all = file_system(at, disk, in_use(disk));
+        let all = file_system(at, disk, DiskUsage::of_disk(disk));
         node["network"] = network(at, &usage.network);
         node["fs"] = all.clone();
         // Images, containers and volumes share one file system.
@@ -72,7 +72,7 @@ fn pod(stats: &PodStats, space: Option<&PodDiskUsage>, disk: &FileSystem) -> Val
         };
         let mut volumes: Vec<Value> = space.volumes.iter().map(|(name, used)| named(name, disk, *used)).collect();
         volumes.extend(space.external.iter().map(|external| {
-            let mut volume = named(&external.name, &external.disk, in_use(&external.disk));
+            let mut volume = named(&external.name, &external.disk, external.used);
             if let Some(claim) = &external.claim {
                 volume["pvcRef"] = json!({"name": claim, "namespace": pod.namespace()});
             }
@@ -112,10 +112,6 @@ fn swap(at: Timestamp, usage: &Usage, capacity: Option<u64>) -> Value {
         swap["swapAvailableBytes"] = capacity.saturating_sub(usage.swap).into();
     }
     swap
-}
-
-fn in_use(disk: &FileSystem) -> DiskUsage {
-    DiskUsage { bytes: disk.size.saturating_sub(disk.available), inodes: disk.inodes.saturating_sub(disk.free_inodes) }
 }
 
 fn file_system(at: Timestamp, disk: &FileSystem, used: DiskUsage) -> Value {

@@ -77,7 +77,12 @@ fn space() -> PodDiskUsage {
     PodDiskUsage {
         containers: vec![("c".to_owned(), bytes(10), bytes(5))],
         volumes: vec![("v".to_owned(), bytes(20))],
-        external: vec![ExternalVolumeStats { name: "data".to_owned(), claim: Some("own".to_owned()), disk: disk() }],
+        external: vec![ExternalVolumeStats {
+            name: "data".to_owned(),
+            claim: Some("own".to_owned()),
+            disk: disk(),
+            used: DiskUsage::of_disk(&disk()),
+        }],
         ..PodDiskUsage::default()
     }
 }
@@ -151,7 +156,8 @@ fn cadvisor_and_resource_series_match_upstream() {
 
 #[test]
 fn volume_stats_series_match_upstream() {
-    let text = claims(&BTreeMap::from([(("demo".to_owned(), "own".to_owned()), disk())]));
+    let text =
+        claims(&BTreeMap::from([(("demo".to_owned(), "own".to_owned()), (disk(), DiskUsage::of_disk(&disk())))]));
     let labels = r#"{namespace="demo",persistentvolumeclaim="own"}"#;
     for line in [
         format!("kubelet_volume_stats_available_bytes{labels} 400"),

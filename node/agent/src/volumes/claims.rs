@@ -68,7 +68,10 @@ impl Volumes {
             if is_block {
                 return Ok(VolumePlan::Block { path, read_only });
             }
-            return Ok(VolumePlan::Local { path: self.provisioned_dir(volume).unwrap_or(path), read_only });
+            let provisioned = self.provisioned_dir(volume);
+            let is_provisioned = provisioned.is_some();
+            let path = provisioned.unwrap_or(path);
+            return Ok(VolumePlan::Local { name: volume.name_any(), path, is_provisioned, read_only });
         }
         if is_block {
             return Err("volumeMode Block is supported only for local and csi volumes".to_owned());

@@ -34,6 +34,14 @@ impl PodVolumes {
             Ok(Err(_)) | Err(_) => Vec::new(),
         }
     }
+
+    /// Returns the directory of a volume that shares its disk with others.
+    pub(crate) fn shared_disk_dir(&self, name: &str) -> Option<PathBuf> {
+        match self.plans.get(name)? {
+            VolumePlan::Local { path, is_provisioned: true, .. } => Some(path.clone()),
+            _ => None,
+        }
+    }
 }
 
 fn stats_path(plan: &VolumePlan) -> Option<PathBuf> {

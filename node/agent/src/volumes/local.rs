@@ -9,21 +9,23 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::PersistentVolume;
+use corten_api::well_known;
 use corten_base::{Timestamp, chain, try_blocking};
 use corten_client::{Api, error_message};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
+use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use serde_json::json;
 
-use super::{VolumeError, Volumes, ownership};
+use super::{VolumeError, Volumes, ownership, tree};
 
 /// Annotation that names the provisioner of a volume.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The built-in provisioner.
-const LOCAL_PATH: &str = "corten.dev/local-path";
+const LOCAL_PATH: &str = well_known::LOCAL_PATH;
 /// Volume annotation with the state of its directory: `pending` or `created`.
-const STATE_ANNOTATION: &str = "corten.dev/local-path-state";
+const STATE_ANNOTATION: &str = well_known::LOCAL_PATH_STATE_ANNOTATION;
 /// How far a server's clock may be ahead of the node's.
 const MAX_CLOCK_SKEW_SECONDS: i64 = 120;
 
@@ -44,7 +46,7 @@ enum State {
 enum DirectoryError {
     // `corten why` recognizes the start of this message.
     #[error(
-        "the volume's data is missing: path {0:?} does not exist; restore it from a backup, or start with an empty \
+        "the volume's data is missing: path {0:?} does not exist; restore it with `corten backup restore`, or start with an empty \
          volume by running `mkdir -p -m 777 {0:?}` on the node"
     )]
     Lost(PathBuf),
@@ -80,6 +82,25 @@ pub(super) fn prepare(path: &Path, group: Option<u32>, on_mismatch: bool) -> Res
     }
 }
 
+/// Mounts a volume where the kubelet has it, which is where backup tools such as Velero look. Containers do not use
+/// this mount, so a failure is only logged.
+pub(super) fn expose(path: &Path, target: &Path) {
+    if !path.is_dir() || tree::is_mount(target) {
+        return;
+    }
+    let mount = || -> io::Result<()> {
+        fs::DirBuilder::new().recursive(true).mode(0o750).create(target)?;
+        mount_bind(path, target)?;
+        // Otherwise removing the pod would also unmount what is mounted inside the volume.
+        Ok(mount_change(target, MountPropagationFlags::DOWNSTREAM)?)
+    };
+    if let Err(error) = mount() {
+        // An empty directory would be backed up in place of the volume.
+        let _ = fs::remove_dir(target);
+        tracing::warn!(target = %target.display(), %error, "cannot mount a volume in its pod's directory");
+    }
+}
+
 impl Volumes {
     /// Returns the directory of a volume of the built-in provisioner.
     pub(super) fn provisioned_dir(&self, volume: &PersistentVolume) -> Option<PathBuf> {
@@ -90,6 +111,11 @@ impl Volumes {
     /// Creates the directory of a new local-path volume, and checks that of an existing one. Ignores other volumes.
     pub(super) async fn ensure_provisioned_dir(&self, volume: &PersistentVolume) -> Result<(), VolumeError> {
         let Some(path) = self.provisioned_dir(volume) else { return Ok(()) };
+        if let Some(node) = volume.annotations().get(well_known::MOVING_FROM_ANNOTATION) {
+            let message =
+                format!("its data is being moved here from {node}; if that has stopped, repeat `corten volume move`");
+            return Err(VolumeError::SetUp { volume: volume.name_any(), message });
+        }
         let state = state(volume, self.started, self.clock.now());
         let previous = recorded_path(volume).filter(|recorded| *recorded != path).map(Path::to_owned);
         let name = volume.name_any();

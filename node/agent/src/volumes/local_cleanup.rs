@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corten_api::api::core::v1::PersistentVolume;
+use corten_api::well_known;
 use corten_base::{chain, try_blocking};
 use corten_client::{Api, Client, Key, Next, Queue, error_message, run_controller};
 use futures::StreamExt;
@@ -25,9 +26,9 @@ use super::{VolumeError, local, tree};
 /// Finalizer that protects a volume while it is bound to a claim.
 const PV_PROTECTION: &str = "kubernetes.io/pv-protection";
 /// Volume label that names the node with its directory.
-const NODE_LABEL: &str = "corten.dev/node";
+const NODE_LABEL: &str = well_known::VOLUME_NODE_LABEL;
 /// Finalizer that holds a volume until its node has removed the directory.
-const FINALIZER: &str = "corten.dev/local-path";
+const FINALIZER: &str = well_known::LOCAL_PATH;
 
 /// Removes the directories of deleted local-path volumes.
 pub(crate) struct LocalPathCleaner {

@@ -46,6 +46,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Pod, Service, Volume};
+use corten_api::well_known::LOCAL_VOLUME_PLUGIN;
 use corten_base::{Clock, Random, Timestamp, try_blocking};
 use corten_client::{Recorder, reference};
 use futures::FutureExt;
@@ -91,6 +92,7 @@ pub(crate) struct Volumes {
     clock: Clock,
     random: Random,
     secrets_in_memory: bool,
+    has_plugins: bool,
 }
 
 /// Volumes of one pod. They are kept up to date until this is closed or dropped.
@@ -139,12 +141,18 @@ impl Volumes {
             clock,
             random,
             secrets_in_memory: false,
+            has_plugins: false,
         }
     }
 
     /// Sets whether Secret and projected volumes are on tmpfs.
     pub(crate) fn with_secrets_in_memory(self, secrets_in_memory: bool) -> Self {
         Self { secrets_in_memory, ..self }
+    }
+
+    /// Sets whether other programs may look for volumes in the pods' directories.
+    pub(crate) fn with_plugins(self, has_plugins: bool) -> Self {
+        Self { has_plugins, ..self }
     }
 
     /// Returns the CSI volume manager.
@@ -197,6 +205,7 @@ impl Volumes {
             files,
             stamp,
             group,
+            has_plugins: self.has_plugins,
             pod: Arc::clone(pod),
             ips: ips.to_vec(),
             node: Arc::clone(&self.node),
@@ -414,9 +423,9 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
     })
 }
 
-/// Returns whether a plugin directory under a pod's `volumes` holds volumes that are not on the node's disk.
-pub(crate) fn is_remote(plugin: &std::ffi::OsStr) -> bool {
-    [csi::PLUGIN, nfs::PLUGIN].iter().any(|name| plugin == *name)
+/// Returns whether a plugin directory under a pod's `volumes` holds volumes that are not ephemeral storage.
+pub(crate) fn is_external(plugin: &std::ffi::OsStr) -> bool {
+    [csi::PLUGIN, nfs::PLUGIN, LOCAL_VOLUME_PLUGIN].iter().any(|name| plugin == *name)
 }
 
 /// Disk setup that must finish before the pod's first container starts.
@@ -426,6 +435,7 @@ struct SetupJob {
     files: Vec<(PathBuf, Payload)>,
     stamp: String,
     group: Option<u32>,
+    has_plugins: bool,
     pod: Arc<Pod>,
     ips: Vec<IpAddr>,
     node: Arc<NodeInfo>,
@@ -442,10 +452,13 @@ impl SetupJob {
                 VolumePlan::EmptyDir { dir, memory: Some(memory) } => mount_memory_volume(dir, memory, self.group)?,
                 VolumePlan::HostPath { path, kind, .. } => host_path::check(path, kind)
                     .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?,
-                VolumePlan::Local { path, read_only } => {
+                VolumePlan::Local { name: volume, path, read_only, .. } => {
                     let group = self.group.filter(|_| !read_only);
                     local::prepare(path, group, on_root_mismatch(&self.pod))
                         .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?;
+                    if self.has_plugins {
+                        local::expose(path, &self.dir.join("volumes").join(LOCAL_VOLUME_PLUGIN).join(volume));
+                    }
                 }
                 VolumePlan::Projected { dir, in_memory: false } => create_volume_dir(dir, true, self.group)?,
                 VolumePlan::Projected { dir, in_memory: true } => mount_secret_volume(dir, self.group)?,

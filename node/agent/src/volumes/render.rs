@@ -48,8 +48,12 @@ pub(super) enum VolumePlan {
     },
     /// A local PersistentVolume in Filesystem mode.
     Local {
+        /// Name of the PersistentVolume.
+        name: String,
         /// Path on the host.
         path: PathBuf,
+        /// Whether it is one of the built-in provisioner's directories, which share a disk.
+        is_provisioned: bool,
         /// Read-only for all containers.
         read_only: bool,
     },

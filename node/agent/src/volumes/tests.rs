@@ -259,7 +259,10 @@ async fn persistent_volume_sources_map_to_plans() {
         let volume = json!({"metadata": {"name": "pv", "annotations": annotations}, "spec": spec});
         bench.volumes.plan_persistent_volume(&pod, &serde_json::from_value(volume).expect("a volume"), read_only)
     };
-    let local = |path: &Path| Ok(VolumePlan::Local { path: path.to_owned(), read_only: false });
+    let local = |path: &Path| {
+        let is_provisioned = path.ends_with("pv");
+        Ok(VolumePlan::Local { name: "pv".to_owned(), path: path.to_owned(), is_provisioned, read_only: false })
+    };
     let host =
         |path: &Path| Ok(VolumePlan::HostPath { path: path.to_owned(), kind: "Directory".to_owned(), read_only: true });
     assert_eq!(find(json!({"hostPath": {"path": "/x", "type": "Directory"}}), true), host(Path::new("/x")));

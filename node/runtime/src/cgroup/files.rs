@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::directories::subtree;
@@ -57,8 +57,7 @@ impl Cgroups {
 
     /// Freezes all processes of a cgroup if `stop` is set, and thaws them otherwise.
     pub(crate) fn freeze(&self, path: &Path, stop: bool) -> io::Result<()> {
-        let [file, frozen, thawed, ..] = self.freezer();
-        self.write(path, &[(file.to_owned(), if stop { frozen } else { thawed }.to_owned())])?;
+        self.set_frozen(path, stop)?;
         for _ in 0..1000 {
             if self.is_frozen(path) == stop {
                 return Ok(());
@@ -66,6 +65,25 @@ impl Cgroups {
             std::thread::sleep(Duration::from_millis(1));
         }
         Err(io::Error::other("timed out waiting for the cgroup freezer"))
+    }
+
+    /// Like [`Self::freeze`], without waiting.
+    pub(crate) fn set_frozen(&self, path: &Path, stop: bool) -> io::Result<()> {
+        let [file, frozen, thawed, ..] = self.freezer();
+        self.write(path, &[(file.to_owned(), if stop { frozen } else { thawed }.to_owned())])
+    }
+
+    /// Returns the cgroups at or below `path` that have a freezer and processes of their own, with the PIDs.
+    pub(crate) fn freezable(&self, path: &Path) -> Vec<(PathBuf, Vec<i32>)> {
+        let [file, ..] = self.freezer();
+        let mut mounts = self.hierarchies.iter().map(Hierarchy::mount_point);
+        let Some(mount) = mounts.find(|mount| mount.join(path).join(file).exists()) else { return Vec::new() };
+        let populated = |dir: PathBuf| {
+            let text = fs::read_to_string(dir.join("cgroup.procs")).ok()?;
+            let pids: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect();
+            Some((dir.strip_prefix(mount).ok()?.to_owned(), pids)).filter(|(_, pids)| !pids.is_empty())
+        };
+        subtree(&mount.join(path)).into_iter().filter_map(populated).collect()
     }
 
     /// Returns whether the cgroup is frozen.

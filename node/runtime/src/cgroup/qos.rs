@@ -49,7 +49,7 @@ pub(super) type RequestsByClass = BTreeMap<PathBuf, BTreeMap<OsString, PodReques
 
 impl Cgroups {
     /// Returns the parent cgroup of all pods.
-    pub(super) fn pods(&self) -> PathBuf {
+    pub(crate) fn pods(&self) -> PathBuf {
         self.root.join(PODS)
     }
 

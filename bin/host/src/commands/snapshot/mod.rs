@@ -2,8 +2,8 @@
 
 mod access;
 mod list;
-mod restore;
-mod save;
+pub(super) mod restore;
+pub(super) mod save;
 pub(super) mod server_dir;
 
 use std::process::ExitCode;

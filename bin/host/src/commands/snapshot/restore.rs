@@ -13,34 +13,51 @@ use crate::other_servers::{self, Survey};
 
 /// `has_key_option` is whether the user passed `--encryption-key-file`.
 pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: bool, force: bool) -> anyhow::Result<()> {
-    let (file, data_dir) = (&config.schedule.location, &server.settings.paths.data_dir);
+    let file = &config.schedule.location;
     let (directory, name) = file.split()?;
     let source = Destination::open(&directory, &config.schedule.s3)?;
     let refused = || format!("cannot restore {file}");
     let backup = Backup::read(&mut source.read(&name)?, config.passphrase()?.as_deref()).with_context(refused)?;
-    let check = || cluster_files::check(data_dir, &backup.files).with_context(refused);
-    // Before the lock, which creates the directory, and again under it.
-    check()?;
-    let _lock = DataLock::acquire(&server.settings).with_context(refused)?;
-    check()?;
-    if !force && !server.uses_etcd() {
-        let advice = "To roll the cluster back, first run `corten down` there. If only this server is damaged or lost, run \
-                      `corten join --server` instead";
-        Survey::take(&server.settings, &server.store)?.require_no_quorum(advice).with_context(refused)?;
-        other_servers::require_no_vacancy(&backup, data_dir, advice).with_context(refused)?;
-    }
-    let replaced = offline::restore(&server.store, &backup, Clock::system().now()).with_context(refused)?;
-    cluster_files::install(data_dir, &backup.files).context("the restore is incomplete: run this command again")?;
-
-    let (objects, created) = (backup.keys(), backup.created);
-    say!("Restored {objects} objects, the CA and the keys, as of {created:.0}, to {}.", data_dir.display());
+    let _lock = lock(server, &backup, force).with_context(refused)?;
+    install(server, &backup).with_context(refused)?;
     if config.passphrase_file.is_some() && !backup.has_passphrase {
         say!("The passphrase was not used: this snapshot has none, so anyone with access could read or change it.");
     }
+    say!("A snapshot has no volume data, images or registry content. Those on this machine are unchanged.");
+    print_next_steps(server, has_key_option);
+    Ok(())
+}
+
+/// Checks that the snapshot may replace this server's data, and keeps the server from starting.
+pub(in crate::commands) fn lock(server: &ServerDir, backup: &Backup, force: bool) -> anyhow::Result<DataLock> {
+    let data_dir = &server.settings.paths.data_dir;
+    // Before the lock, which creates the directory, and again under it.
+    cluster_files::check(data_dir, &backup.files)?;
+    let lock = DataLock::acquire(&server.settings)?;
+    cluster_files::check(data_dir, &backup.files)?;
+    if !force && !server.uses_etcd() {
+        let advice = "To roll the cluster back, first run `corten down` there. If only this server is damaged or lost, run \
+                      `corten join --server` instead";
+        Survey::take(&server.settings, &server.store)?.require_no_quorum(advice)?;
+        other_servers::require_no_vacancy(backup, data_dir, advice)?;
+    }
+    Ok(lock)
+}
+
+/// Replaces the store and the cluster's files.
+pub(in crate::commands) fn install(server: &ServerDir, backup: &Backup) -> anyhow::Result<()> {
+    let data_dir = &server.settings.paths.data_dir;
+    let replaced = offline::restore(&server.store, backup, Clock::system().now())?;
+    cluster_files::install(data_dir, &backup.files).context("the restore is incomplete: run this command again")?;
+    let (objects, created) = (backup.keys(), backup.created);
+    say!("Restored {objects} objects, the CA and the keys, as of {created:.0}, to {}.", data_dir.display());
     if let Some(archive) = replaced.archive {
         say!("The previous store is in {}; delete it when you no longer need it.", archive.display());
     }
-    say!("A snapshot has no volume data, images or registry content. Those on this machine are unchanged.");
+    Ok(())
+}
+
+pub(in crate::commands) fn print_next_steps(server: &ServerDir, has_key_option: bool) {
     say!("If the cluster had other servers, keep them stopped until this one runs.");
     say!("Then run `corten join --server` on each of them, which keeps their volumes and images.");
     if server.uses_etcd() {
@@ -51,5 +68,4 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig, has_key_option: boo
     } else {
         say!("Start the server with `corten up`.");
     }
-    Ok(())
 }

@@ -67,7 +67,9 @@ fn save(config: &BackupConfig, take: impl FnOnce() -> anyhow::Result<Backup>) ->
     Ok(())
 }
 
-fn download(connect: impl AsyncFnOnce() -> anyhow::Result<kube::Client>) -> anyhow::Result<Backup> {
+pub(in crate::commands) fn download(
+    connect: impl AsyncFnOnce() -> anyhow::Result<kube::Client>,
+) -> anyhow::Result<Backup> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let client = runtime.block_on(connect())?;
     read(&runtime, &client).context("cannot get a snapshot from the server")

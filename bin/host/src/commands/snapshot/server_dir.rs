@@ -34,7 +34,7 @@ pub(in crate::commands) struct ServerDir {
     pub(super) cache: Cache,
     pub(in crate::commands) store: Directory,
     /// `None` if it is unknown; the default may be another cluster's.
-    pub(super) run_dir: Option<PathBuf>,
+    pub(in crate::commands) run_dir: Option<PathBuf>,
 }
 
 /// Whether a process runs on a data directory.

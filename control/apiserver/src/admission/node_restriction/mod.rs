@@ -9,6 +9,7 @@ mod pods;
 mod tokens;
 
 use corten_api::status::Status;
+use corten_api::well_known;
 use corten_kinds::Subresource;
 use serde_json::Value;
 
@@ -16,9 +17,9 @@ use super::{AdmissionOperation, Attempt, is, list};
 use crate::authz::{Node, VOLUME_NODE_LABEL};
 
 /// Finalizer that holds a local-path volume until its node has removed the directory.
-const LOCAL_PATH_FINALIZER: &str = "corten.dev/local-path";
+const LOCAL_PATH_FINALIZER: &str = well_known::LOCAL_PATH;
 /// Annotation in which a node records that it has created the directory of a local-path volume.
-const LOCAL_PATH_STATE: &str = "corten.dev/local-path-state";
+const LOCAL_PATH_STATE: &str = well_known::LOCAL_PATH_STATE_ANNOTATION;
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Rejects writes that a node may not make. Requests from other users pass.

@@ -11,15 +11,17 @@ use std::sync::Arc;
 
 use corten_api::names::Names;
 use corten_api::status::Status;
+use corten_api::well_known::TRANSFER_PROTOCOL;
 use corten_kinds::Subresource;
 use http::StatusCode;
-use http::header::ACCEPT;
+use http::header::{ACCEPT, UPGRADE};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::verbs::{patch, update};
 use super::{Handlers, proxy};
 use crate::admission::{Admission, AdmissionOperation, AdmissionRequest, Origin};
+use crate::authz::{Attributes, Resource};
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::Request;
@@ -68,6 +70,11 @@ async fn connect(
 ) -> Result<Response, Status> {
     if is_connection(subresource) {
         admit_connect(handlers.pipeline.admission(), &mut request, target).await?;
+    }
+    // A transfer reads and writes any of a node's files, which `nodes/proxy` alone must not allow.
+    if request.headers.get_all(UPGRADE).iter().any(|protocol| protocol == TRANSFER_PROTOCOL) {
+        let everything = Resource { group: "*", resource: "*", ..Resource::default() };
+        handlers.authorizer.check(&request.user, &Attributes::for_resource("*", everything))?;
     }
     let share = Arc::new(handlers.memory.charge_stream(target.namespace.as_deref().unwrap_or_default())?);
     request.extensions.insert(Arc::clone(&share));

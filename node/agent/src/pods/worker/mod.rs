@@ -144,6 +144,7 @@ impl Worker {
             clock: shared.config.clock.clone(),
             random: shared.config.random.clone(),
             counts: Arc::clone(shared.lookup.probes()),
+            pause_file: shared.config.run_dir.as_ref().map(|dir| dir.join(corten_base::pause::FILE)),
         };
         let probes = Probes::new(tools, sender);
         let writer = (!is_static_pod(&pod)).then(|| StatusWriter::new(shared.config.client.clone(), &pod));

@@ -1,0 +1,111 @@
+//! `corten backup`.
+
+pub(super) mod access;
+mod restore;
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use corten_cli::{Output, control};
+use corten_cluster_backup::{Access, Cluster, Retention};
+use corten_config::Options;
+
+use super::snapshot;
+use access::{RepositoryArguments, Server};
+
+#[derive(clap::Subcommand)]
+pub(super) enum Backup {
+    /// Back up all objects, volumes and images of the cluster; fails if something could not be read
+    Create {
+        #[command(flatten)]
+        repository: RepositoryArguments,
+        /// Also apply the retention, and verify the repository if that is due
+        #[arg(long, hide = true)]
+        scheduled: bool,
+    },
+    /// List the backups, oldest first, or what one of them has and lacks
+    List {
+        /// An ID, or latest
+        #[arg(value_name = "ID")]
+        id: Option<String>,
+        #[command(flatten)]
+        repository: RepositoryArguments,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Output,
+    },
+    /// Read all data in the repository, and check that it is intact
+    Verify {
+        #[command(flatten)]
+        repository: RepositoryArguments,
+    },
+    /// Delete this cluster's backups that the backup-keep options do not keep, and free their space
+    Prune {
+        #[command(flatten)]
+        repository: RepositoryArguments,
+        /// Only print the backups that would be deleted
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Restore the whole cluster on a stopped or new machine, or a namespace, claim or node in the running cluster
+    Restore(restore::Arguments),
+}
+
+pub(super) fn run(command: &Backup) -> anyhow::Result<ExitCode> {
+    match command {
+        Backup::Create { repository, scheduled } => {
+            let server = repository.load()?;
+            let access = server.access()?;
+            let cluster = server.cluster()?;
+            corten_cluster_backup::record_attempt(&cluster, create(&server, &cluster, &access, *scheduled))?;
+        }
+        Backup::List { id, repository, output } => {
+            let server = repository.load()?;
+            corten_cluster_backup::list(&server.open()?, id.as_deref(), server.cluster_id().as_deref(), *output)?;
+        }
+        Backup::Verify { repository } => {
+            let server = repository.load()?;
+            corten_cluster_backup::verify(&server.open()?, server.cluster_if_running()?.as_ref())?;
+        }
+        Backup::Prune { repository, dry_run } => {
+            let server = repository.load()?;
+            let id = server
+                .cluster_id()
+                .context("this machine has no cluster: run this on the server whose backups these are")?;
+            let cluster = server.cluster_if_running()?;
+            corten_cluster_backup::prune(&server.open()?, cluster.as_ref(), &id, retention(&server.options), *dry_run)?;
+        }
+        Backup::Restore(arguments) => restore::run(arguments)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn create(server: &Server, cluster: &Cluster, access: &Access, is_scheduled: bool) -> anyhow::Result<()> {
+    let Server { options, .. } = server;
+    let id = server.cluster_id().context("cannot read the cluster's CA")?;
+    let repository = server.open_or_create(access, &cluster.backups()?)?;
+    let create = || {
+        let run_dir = server.running()?.context("the server has stopped")?;
+        let snapshot = snapshot::save::download(async || Ok(control::client(run_dir)))?;
+        corten_cluster_backup::create(cluster, &id, &repository, snapshot, options.backup_max_pause)
+    };
+    match is_scheduled {
+        true => corten_cluster_backup::run_scheduled(
+            &repository,
+            cluster,
+            &id,
+            retention(options),
+            options.backup_verify_interval,
+            create,
+        ),
+        false => create(),
+    }
+}
+
+fn retention(options: &Options) -> Retention {
+    Retention {
+        hourly: options.backup_keep_hourly,
+        daily: options.backup_keep_daily,
+        weekly: options.backup_keep_weekly,
+    }
+}

@@ -1,0 +1,172 @@
+//! Starts scheduled backups, each in a child process. Of the servers that have the repository, the one that first
+//! changes the cluster's record runs it.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use corten_admin_api::backups::{Attempt, NAME, NAMESPACE, Record, ScheduledRun};
+use corten_api::Typed;
+use corten_api::api::core::v1::ConfigMap;
+use corten_backup::Location;
+use corten_base::{Clock, Tasks, Timestamp};
+use corten_client::Api;
+use futures::FutureExt;
+use kube::api::PostParams;
+use tokio::io::AsyncReadExt;
+
+use crate::LiveConfig;
+
+/// Time for the nodes to come up after a start, and between two looks for a missing repository.
+const START_DELAY: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
+/// Time by which other servers let the previous one go first.
+const HEAD_START: Duration = Duration::from_secs(5 * 60);
+const MAX_OUTPUT_BYTES: u64 = 64 << 10;
+
+struct Schedule {
+    live: LiveConfig,
+    api: Api<ConfigMap>,
+    clock: Clock,
+}
+
+pub(crate) fn start(live: &LiveConfig, client: kube::Client, clock: &Clock, tasks: &Tasks) {
+    let schedule = Schedule { live: live.clone(), api: Api::namespaced(client, NAMESPACE), clock: clock.clone() };
+    tasks.spawn("backups", tasks.cancelled().run_until_cancelled_owned(schedule.run().boxed()).map(drop));
+}
+
+impl Schedule {
+    async fn run(self) {
+        let mut updates = self.live.subscribe();
+        let settings = |options: &corten_config::Options| {
+            Some((options.backup_repository.clone()?, options.backup_interval))
+                .filter(|(_, interval)| !interval.is_zero())
+        };
+        let mut current = None;
+        let mut delay = Duration::MAX;
+        loop {
+            let changed = async { updates.wait_for(|config| settings(&config.options) != current).await.map(drop) };
+            let woken = tokio::time::timeout(delay, changed).await;
+            current = settings(&self.live.current().options);
+            delay = match (woken, &current) {
+                (Ok(Err(_)), _) => return,
+                (_, None) => Duration::MAX,
+                (Ok(Ok(())), Some((_, interval))) => START_DELAY.min(*interval),
+                (Err(_), Some((repository, interval))) => {
+                    Box::pin(self.step(repository, *interval)).await.unwrap_or_else(|error| {
+                        tracing::debug!(error = format!("{error:#}"), "cannot start a scheduled backup");
+                        START_DELAY.min(*interval)
+                    })
+                }
+            };
+        }
+    }
+
+    /// Runs a backup if one is due. Returns the time until the next look.
+    async fn step(&self, repository: &Location, interval: Duration) -> anyhow::Result<Duration> {
+        if let Location::Local(dir) = repository.clone() {
+            ensure!(corten_base::blocking(move || dir.is_dir()).await?, "this server does not have {repository}");
+        }
+        let server = &self.live.started().node().name;
+        let object = self.api.get_opt(NAME).await?;
+        let wait = time_until_due(&Record::of(object.as_ref()), server, interval, self.clock.now());
+        if !wait.is_zero() {
+            return Ok(wait.min(RETRY_AFTER));
+        }
+        let started = self.clock.now();
+        let claim = |record: &mut Record| {
+            let (time, server) = (self.clock.now(), server.clone());
+            record.schedule = Some(ScheduledRun { time, server, interval_seconds: interval.as_secs() });
+        };
+        self.write(object, claim).await?;
+        let mut child = self.run_child().boxed();
+        // No other server starts one while this one takes longer than the interval.
+        let result = loop {
+            match tokio::time::timeout(interval, &mut child).await {
+                Ok(result) => break result,
+                Err(_) => drop(async { self.write(self.api.get_opt(NAME).await?, claim).await }.await),
+            }
+        };
+        match result {
+            Ok(()) => tracing::info!(%repository, "created a scheduled backup"),
+            Err(error) => {
+                let error = format!("{error:#}");
+                tracing::warn!(%repository, error, "a scheduled backup failed");
+                // The process records its result, unless it is killed.
+                let failed = |record: &mut Record| {
+                    let own = record.last_backup.take().filter(|attempt| attempt.time >= started);
+                    record.last_backup = own.or(Some(Attempt { time: self.clock.now(), error: Some(error) }));
+                };
+                self.write(self.api.get_opt(NAME).await?, failed).await?;
+            }
+        }
+        Ok(Duration::ZERO)
+    }
+
+    async fn write(&self, previous: Option<ConfigMap>, change: impl FnOnce(&mut Record)) -> anyhow::Result<()> {
+        let mut record = Record::of(previous.as_ref());
+        change(&mut record);
+        let object = ConfigMap::from_value(record.to_object(previous.as_ref()))?;
+        match previous {
+            Some(_) => self.api.replace(NAME, &PostParams::default(), &object).await?,
+            None => self.api.create(&PostParams::default(), &object).await?,
+        };
+        Ok(())
+    }
+
+    async fn run_child(&self) -> anyhow::Result<()> {
+        let mut command = tokio::process::Command::new("/proc/self/exe");
+        command
+            .arg0("corten")
+            .args(["backup", "create", "--scheduled", "--data-dir"])
+            .arg(&self.live.started().paths().data_dir);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().context("cannot start a process")?;
+        let mut stderr = child.stderr.take().context("the process has no output")?;
+        let mut output = Vec::new();
+        (&mut stderr).take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
+        tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
+        let status = child.wait().await?;
+        let output = String::from_utf8_lossy(&output);
+        let message = output.lines().rev().find_map(|line| line.strip_prefix("error: "));
+        ensure!(
+            status.success(),
+            "{:.2000}",
+            message.map_or_else(|| format!("its process ended with {status}"), str::to_owned)
+        );
+        Ok(())
+    }
+}
+
+fn time_until_due(record: &Record, server: &str, interval: Duration, now: Timestamp) -> Duration {
+    let Some(last) = &record.schedule else { return Duration::ZERO };
+    let has_failed = record.last_backup.as_ref().is_none_or(|attempt| attempt.error.is_some());
+    let is_running = record.last_backup.as_ref().is_none_or(|attempt| attempt.time < last.time);
+    let period = if has_failed && !is_running { interval.min(RETRY_AFTER) } else { interval };
+    let head_start = if last.server == server { Duration::ZERO } else { HEAD_START.min(interval) };
+    // A time in the future is from a clock that was wrong.
+    period.saturating_add(head_start).saturating_sub(now.duration_since(last.time).unsigned_abs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_previous_server_goes_first_and_a_failure_is_retried() {
+        let at = |minutes: i64| Timestamp::from_second(minutes * 60).expect("a time");
+        let minutes_left = |server, ended: Option<(i64, Option<&str>)>, now| {
+            let record = Record {
+                schedule: Some(ScheduledRun { time: at(1000), server: "a".to_owned(), interval_seconds: 0 }),
+                last_backup: ended.map(|(time, error)| Attempt { time: at(time), error: error.map(str::to_owned) }),
+                ..Record::default()
+            };
+            time_until_due(&record, server, Duration::from_secs(600 * 60), at(now)).as_secs() / 60
+        };
+        assert_eq!(minutes_left("a", Some((1001, None)), 1010), 590);
+        assert_eq!(minutes_left("b", Some((1001, None)), 1010), 595);
+        assert_eq!(minutes_left("a", Some((1001, Some("failed"))), 1010), 50);
+        assert_eq!(minutes_left("b", Some((400, Some("failed"))), 1100), 505, "it still runs");
+        assert_eq!(minutes_left("a", None, 0), 0);
+    }
+}

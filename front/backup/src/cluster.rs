@@ -1,0 +1,242 @@
+//! The running cluster, as a command on one of its servers reaches it.
+
+use std::collections::HashMap;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use corten_admin_api::backups::{self, Record};
+use corten_api::Typed;
+use corten_api::api::core::v1::{ConfigMap, Pod};
+use corten_api::well_known::{TRANSFER_PATH, TRANSFER_PROTOCOL};
+use corten_transfer::{Client, Layout};
+use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
+use http::{Method, StatusCode};
+use kube::api::AttachParams;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::io::AsyncReadExt;
+use tokio::runtime::Runtime;
+
+use crate::json::{items, name, namespace, text};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const BUFFER_BYTES: usize = 256 << 10;
+const MAX_CONFLICTS: usize = 10;
+const MAX_OUTPUT_BYTES: u64 = 1000;
+pub(crate) const NODES: &str = "/api/v1/nodes";
+pub(crate) const VOLUMES: &str = "/api/v1/persistentvolumes";
+
+/// An administrator's connection. All methods block.
+pub struct Cluster {
+    /// The name of this machine's node.
+    pub(crate) node: String,
+    layout: Layout,
+    client: kube::Client,
+    /// The resources of each API version.
+    discovery: Mutex<HashMap<String, Value>>,
+    runtime: Runtime,
+}
+
+impl Cluster {
+    /// Uses the control socket of the server `node`.
+    pub fn new(run_dir: &Path, node: String, layout: Layout) -> anyhow::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let client = runtime.block_on(async { corten_cli::control::client(run_dir) });
+        Ok(Self { node, layout, client, discovery: Mutex::default(), runtime })
+    }
+
+    pub(crate) fn get(&self, path: &str) -> anyhow::Result<Option<Value>> {
+        match self.send(Method::GET, path, None) {
+            Err(error) if has_code(&error, 404) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// The items get their `apiVersion` and `kind`.
+    pub(crate) fn list(&self, path: &str) -> anyhow::Result<Vec<Value>> {
+        let list = self.send(Method::GET, path, None)?;
+        let mut objects = items(&list["items"]).to_vec();
+        for object in &mut objects {
+            object["apiVersion"] = list["apiVersion"].clone();
+            object["kind"] = text(&list["kind"]).trim_end_matches("List").into();
+        }
+        Ok(objects)
+    }
+
+    /// Returns the current version of an object.
+    pub(crate) fn current(&self, object: &Value) -> anyhow::Result<Option<Value>> {
+        self.get(&self.path(object)?)
+    }
+
+    pub(crate) fn create(&self, object: &Value) -> anyhow::Result<Value> {
+        self.send(Method::POST, &self.collection(object)?, Some(object))
+    }
+
+    /// Changes the current version of an object.
+    pub(crate) fn update(&self, object: &Value, change: impl Fn(&mut Value)) -> anyhow::Result<Value> {
+        let path = self.path(object)?;
+        retry_conflicts(|| {
+            let mut current = self.send(Method::GET, &path, None)?;
+            change(&mut current);
+            self.send(Method::PUT, &path, Some(&current))
+        })
+    }
+
+    /// Deletes this very object, with its grace period or with none.
+    pub(crate) fn delete(&self, object: &Value, at_once: bool) -> anyhow::Result<()> {
+        let options = serde_json::json!({
+            "preconditions": {"uid": object["metadata"]["uid"]}, "gracePeriodSeconds": at_once.then_some(0),
+        });
+        match self.send(Method::DELETE, &self.path(object)?, Some(&options)) {
+            Err(error) if !has_code(&error, 404) && !has_code(&error, 409) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Changes the record of the backups.
+    pub(crate) fn record(&self, change: impl Fn(&mut Record)) -> anyhow::Result<()> {
+        let written = retry_conflicts(|| {
+            let previous = self.record_object()?;
+            let mut record = Record::of(previous.as_ref());
+            change(&mut record);
+            let object = record.to_object(previous.as_ref());
+            match previous {
+                Some(_) => self.send(Method::PUT, &self.path(&object)?, Some(&object)),
+                None => self.create(&object),
+            }
+        });
+        written.map(drop).context("cannot record the result in the cluster")
+    }
+
+    /// Returns the record of the backups.
+    pub fn backups(&self) -> anyhow::Result<Record> {
+        Ok(Record::of(self.record_object()?.as_ref()))
+    }
+
+    fn record_object(&self) -> anyhow::Result<Option<ConfigMap>> {
+        let object = self.get(&format!("/api/v1/namespaces/{}/configmaps/{}", backups::NAMESPACE, backups::NAME))?;
+        Ok(object.map(ConfigMap::from_value).transpose()?)
+    }
+
+    /// Starts a session with a node.
+    pub(crate) fn connect(&self, node: &str) -> anyhow::Result<Client> {
+        if node == self.node {
+            return Ok(Client::local(self.layout.clone())?);
+        }
+        let request = http::Request::post(format!("{NODES}/{node}/proxy{TRANSFER_PATH}"));
+        let request =
+            request.header(CONNECTION, "Upgrade").header(UPGRADE, TRANSFER_PROTOCOL).body(Vec::new().into())?;
+        let (ours, theirs) = UnixStream::pair()?;
+        let connect = async {
+            let response = self.client.send(request).await?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                let body = response.into_body().collect_bytes().await?;
+                let status: Value = serde_json::from_slice(&body).unwrap_or_default();
+                match status["message"].as_str() {
+                    Some(message) => bail!("{message}"),
+                    None if body.starts_with(b"404") => bail!("it runs an earlier release: upgrade it"),
+                    None => bail!("{:.200}", String::from_utf8_lossy(&body)),
+                }
+            }
+            let mut remote = hyper_util::rt::TokioIo::new(hyper::upgrade::on(response).await?);
+            theirs.set_nonblocking(true)?;
+            let mut local = tokio::net::UnixStream::from_std(theirs)?;
+            tokio::spawn(async move {
+                tokio::io::copy_bidirectional_with_sizes(&mut local, &mut remote, BUFFER_BYTES, BUFFER_BYTES).await
+            });
+            Ok(())
+        };
+        self.wait(TIMEOUT, connect).with_context(|| format!("cannot reach the node {node}"))?;
+        Ok(Client::new(ours)?)
+    }
+
+    /// Runs a command in a container, and fails with the start of its error output.
+    pub(crate) fn exec(
+        &self,
+        pod: &Value,
+        container: &str,
+        command: &[String],
+        timeout: Duration,
+    ) -> anyhow::Result<()> {
+        let run = async {
+            let pods = kube::Api::<Pod>::namespaced(self.client.clone(), namespace(pod));
+            let options = AttachParams::default().container(container).stdout(false);
+            let mut process = pods.exec(name(pod), command, &options).await?;
+            let status = process.take_status().context("there is no status")?;
+            let mut stream = process.stderr().context("there is no output")?;
+            let mut output = Vec::new();
+            (&mut stream).take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+            match status.await.context("the connection was lost")? {
+                status if status.status.as_deref() == Some("Success") => Ok(()),
+                status => bail!("{} {}", status.message.unwrap_or_default(), String::from_utf8_lossy(&output).trim()),
+            }
+        };
+        self.wait(timeout, run)
+    }
+
+    fn path(&self, object: &Value) -> anyhow::Result<String> {
+        let name = percent_encoding::utf8_percent_encode(name(object), ESCAPED);
+        Ok(format!("{}/{name}", self.collection(object)?))
+    }
+
+    fn collection(&self, object: &Value) -> anyhow::Result<String> {
+        let version = text(&object["apiVersion"]);
+        let prefix = format!("/{}/{version}", if version.contains('/') { "apis" } else { "api" });
+        let mut discovery = self.discovery.lock();
+        if !discovery.contains_key(version) {
+            discovery.insert(version.to_owned(), self.get(&prefix)?.unwrap_or_default());
+        }
+        let mut resources = items(&discovery[version]["resources"]).iter();
+        let resource = resources.find(|found| found["kind"] == object["kind"] && !text(&found["name"]).contains('/'));
+        let plural =
+            text(&resource.with_context(|| format!("the cluster does not serve this kind in {version}"))?["name"]);
+        Ok(match namespace(object) {
+            "" => format!("{prefix}/{plural}"),
+            namespace => format!("{prefix}/namespaces/{namespace}/{plural}"),
+        })
+    }
+
+    fn send(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Value> {
+        let request = http::Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
+        let request = request.body(body.map(Value::to_string).unwrap_or_default().into_bytes())?;
+        self.wait(TIMEOUT, async {
+            match self.client.request_text(request).await {
+                Ok(text) => Ok(serde_json::from_str(&text)?),
+                Err(kube::Error::Api(status)) => Err(Refusal(status.code, status.message.clone()).into()),
+                Err(error) => Err(error.into()),
+            }
+        })
+    }
+
+    fn wait<T>(&self, timeout: Duration, future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let limited = async { tokio::time::timeout(timeout, Box::pin(future)).await };
+        self.runtime.block_on(limited).map_err(|_| anyhow!("it timed out after {timeout:?}"))?
+    }
+}
+
+/// What a path segment cannot have. The names of RBAC objects may have almost anything.
+const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+
+/// A response with an error.
+#[derive(Debug)]
+struct Refusal(u16, String);
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.1)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+pub(crate) fn has_code(error: &anyhow::Error, code: u16) -> bool {
+    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.0 == code)
+}
+
+fn retry_conflicts<T>(attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut results = std::iter::repeat_with(&attempt).take(MAX_CONFLICTS);
+    results.find(|result| !result.as_ref().is_err_and(|error| has_code(error, 409))).unwrap_or_else(&attempt)
+}

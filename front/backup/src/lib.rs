@@ -1,0 +1,36 @@
+//! Backs up a whole cluster to a restic repository, restores it, and moves volumes between nodes.
+//!
+//! It runs in a command on a server, never in the cluster's process. It reaches objects through the API, and each
+//! node's files through a session of corten-transfer.
+//!
+//! Invariant: a backup is one restic snapshot, which is written last. Its manifest says what it has and what it lacks.
+//!
+//! Invariant: a restore writes all data next to its place before it changes anything.
+
+#[macro_use(say)]
+extern crate corten_cli;
+
+mod json;
+mod manifest;
+mod progress;
+mod retention;
+
+mod objects;
+mod repository;
+
+mod cluster;
+mod workloads;
+
+mod create;
+mod maintain;
+mod restore;
+mod volumes;
+
+pub use cluster::Cluster;
+pub use create::create;
+pub use maintain::{list, prune, record_attempt, run_scheduled, verify};
+pub use objects::Edit;
+pub use repository::{Access, Repository};
+pub use restore::{MachineRestore, Selection, restore};
+pub use retention::Retention;
+pub use volumes::{list_volumes, move_volumes};

@@ -1,0 +1,369 @@
+//! Restores a namespace, a claim or the data of a node into the running cluster.
+//!
+//! The data is put in place first. A running container keeps the directory that was set aside, until its pod is replaced.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use corten_api::well_known::{LOCAL_PATH, LOCAL_PATH_STATE_ANNOTATION};
+use corten_cli::printable;
+use corten_transfer::{Client, Place};
+use serde_json::{Value, json};
+
+use super::namespace::{self, Prepared};
+use super::{Source, choose, commit, reassign, report, sources};
+use crate::cluster::{Cluster, NODES, VOLUMES, has_code};
+use crate::json::{self, annotation, has_condition, items, name, text};
+use crate::manifest::{Part, State};
+use crate::objects::{self, Objects};
+use crate::repository::{Reader, Repository};
+use crate::workloads;
+
+/// What to restore.
+#[derive(Default)]
+pub struct Selection {
+    /// A namespace of the backup.
+    pub namespace: Option<String>,
+    /// The namespace that receives it.
+    pub into: Option<String>,
+    /// Only this claim of the namespace.
+    pub claim: Option<String>,
+    /// Without a namespace, the nodes whose data is restored.
+    pub nodes: Vec<String>,
+    /// The node that receives the data.
+    pub to: Option<String>,
+}
+
+/// Where one part goes.
+struct Target {
+    source: Source,
+    node: Value,
+    place: Place,
+    /// The volume to create, unless an existing one gets the data.
+    new_volume: Option<Value>,
+    /// The namespace and name of the claim that gets it.
+    claim: Option<(String, String)>,
+}
+
+struct Restore<'a> {
+    cluster: &'a Cluster,
+    selection: &'a Selection,
+    saved: Objects,
+    nodes: Vec<Value>,
+    defects: Vec<String>,
+}
+
+/// Restores a selection. `confirm` gets what would be replaced, and fails to prevent that.
+pub fn restore(
+    cluster: &Cluster,
+    repository: &Repository,
+    id: &str,
+    cluster_id: Option<&str>,
+    selection: &Selection,
+    confirm: impl FnOnce(&[String]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let _lock = repository.lock_for_reading()?;
+    let backups = choose(&repository.backups()?, id, cluster_id)?;
+    let reader = Reader::new(repository)?;
+    let saved = Objects::of(&reader.store(&backups[0])?);
+    let mut restore = Restore { cluster, selection, saved, nodes: cluster.list(NODES)?, defects: Vec::new() };
+    let parts = restore.select(reader.manifest(&backups[0])?.parts)?;
+    say!("Restoring from the backup {} of {:.0}.", backups[0].short_id(), backups[0].summary.time);
+
+    let mut targets = Vec::new();
+    for source in sources(&reader, &backups, id, parts)? {
+        targets.extend(restore.target(source)?);
+    }
+    restore.defects.extend(targets.iter().filter_map(|target| target.source.defect()));
+    let (objects, notes) = restore.objects(&targets);
+    let mut clients = BTreeMap::new();
+    let mut replaced = Vec::new();
+    for target in targets.iter().filter(|target| target.source.part.has_files()) {
+        let client = match clients.entry(name(&target.node)) {
+            Entry::Occupied(client) => client.into_mut(),
+            Entry::Vacant(entry) => entry.insert(cluster.connect(name(&target.node))?),
+        };
+        replaced.extend(target.replaces(client)?);
+    }
+    for prepared in objects.iter().filter(|prepared| prepared.object["kind"] != "PersistentVolumeClaim") {
+        if cluster.current(&prepared.object).ok().flatten().is_some_and(|current| prepared.differs(&current)) {
+            replaced.push(describe(&prepared.object));
+        }
+    }
+    confirm(&replaced)?;
+
+    for Target { source, node, place, .. } in targets.iter().filter(|target| target.source.part.has_files()) {
+        source.stage(&reader, &clients[name(node)], place)?;
+    }
+    restore.create_namespace()?;
+    clients.iter().try_for_each(|(node, client)| commit(client, node, false))?;
+    let pods = workloads::active_pods(cluster)?;
+    let pods: Vec<Value> = pods.into_iter().filter(|pod| targets.iter().any(|target| target.is_used_by(pod))).collect();
+    let assigned = targets.iter().try_for_each(|target| restore.assign(target));
+    restore.apply(&objects);
+    // Also after a failure, because they would keep writing to the previous data.
+    workloads::restart(cluster, &pods).and(assigned).context("the restore is incomplete: run this command again")?;
+
+    notes.iter().for_each(|note| say!("Left out: {}", printable(note)));
+    if targets.iter().any(|target| matches!(target.place, Place::DockerVolume(_))) {
+        say!(
+            "Docker lists the restored volumes after corten restarts on their node. Restart the containers that use them."
+        );
+    }
+    say!("Restored {} volumes and {} objects, and restarted {} pods.", targets.len(), objects.len(), pods.len());
+    report(&restore.defects)
+}
+
+impl Restore<'_> {
+    /// Returns the namespace in the backup, and the one in the cluster.
+    fn namespaces(&self) -> Option<(&str, &str)> {
+        let from = self.selection.namespace.as_deref()?;
+        Some((from, self.selection.into.as_deref().unwrap_or(from)))
+    }
+
+    fn select(&self, mut parts: Vec<Part>) -> anyhow::Result<Vec<Part>> {
+        let Selection { claim, nodes, .. } = self.selection;
+        let Some((from, to)) = self.namespaces() else {
+            parts.retain(|part| nodes.contains(&part.node) && !part.is_setting());
+            let unknown = nodes.iter().find(|node| !parts.iter().any(|part| part.node == **node));
+            return unknown.map_or(Ok(parts), |node| {
+                bail!("the backup has no data of the node {node:?}: see `corten backup list ID`")
+            });
+        };
+        ensure!(self.saved.get("namespaces", from).is_some(), "the backup has no namespace {from:?}");
+        let namespace = self.cluster.get(&format!("/api/v1/namespaces/{to}"))?;
+        ensure!(
+            !namespace.is_some_and(|found| json::is_deleted(&found)),
+            "the namespace {to} is being deleted: wait until it is gone"
+        );
+        // A bind mount has no second place.
+        parts.retain(|part| part.namespace.as_deref() == Some(from) && (part.claim.is_some() || from == to));
+        if let Some(claim) = claim {
+            parts.retain(|part| part.claim.as_ref() == Some(claim));
+            ensure!(
+                !parts.is_empty(),
+                "the backup has no data of the claim {from}/{claim}: see `corten backup list ID`"
+            );
+        }
+        Ok(parts)
+    }
+
+    /// Returns `None` for a part that needs nothing.
+    fn target(&self, source: Source) -> anyhow::Result<Option<Target>> {
+        let part = &source.part;
+        let Place::Volume(saved_name) = &part.place else {
+            let node = self.node(&part.node, false)?;
+            return Ok(Some(Target { place: part.place.clone(), source, node, new_volume: None, claim: None }));
+        };
+        let Some((from, claim)) =
+            part.namespace.as_deref().zip(part.claim.clone()).filter(|_| part.state != State::Unused)
+        else {
+            return Ok(None);
+        };
+        let to = self.namespaces().map_or(from, |(_, to)| to).to_owned();
+        let current = self.cluster.get(&format!("/api/v1/namespaces/{to}/persistentvolumeclaims/{claim}"))?;
+        ensure!(
+            !current.as_ref().is_some_and(json::is_deleted),
+            "the claim {to}/{claim} is being deleted: wait until it is gone"
+        );
+        let bound = current.as_ref().and_then(|claim| claim["spec"]["volumeName"].as_str());
+        let volume = bound.map(|name| self.cluster.get(&format!("{VOLUMES}/{name}"))).transpose()?.flatten();
+        let holder = volume.as_ref().map(|volume| {
+            json::data_node(volume)
+                .with_context(|| format!("the claim {to}/{claim} is not of the class local-path: restore with --into"))
+        });
+        let holder = holder.transpose()?;
+        // Of a node's claims, those that were deleted or have moved on stay as they are.
+        if self.namespaces().is_none() && holder != Some(&part.node) {
+            return Ok(None);
+        }
+        let node = self.node(holder.unwrap_or(&part.node), volume.is_none())?;
+        let name = bound.map_or_else(|| format!("pvc-{}", uuid::Uuid::new_v4()), str::to_owned);
+        let saved = self.saved.get(objects::VOLUMES, saved_name).context("the backup lacks a volume's object")?;
+        let new_volume = volume.is_none().then(|| new_volume(saved, &name, &node, &to, &claim));
+        Ok(Some(Target { source, node, place: Place::Volume(name), new_volume, claim: Some((to, claim)) }))
+    }
+
+    /// Returns the node that gets data which was on `previous`. Data that has no place yet may go to this server.
+    fn node(&self, previous: &str, is_new: bool) -> anyhow::Result<Value> {
+        let ready =
+            |wanted: &str| self.nodes.iter().find(|node| name(node) == wanted && has_condition(node, "Ready")).cloned();
+        match &self.selection.to {
+            Some(to) => ready(to).with_context(|| format!("--to {to} is not a Ready node")),
+            None => ready(previous)
+                .or_else(|| ready(&self.cluster.node).filter(|_| is_new))
+                .with_context(|| format!("the node {previous} is gone or not Ready: choose another one with --to")),
+        }
+    }
+
+    /// Returns the objects to apply, claims first, and what is left out.
+    fn objects(&self, targets: &[Target]) -> (Vec<Prepared>, Vec<String>) {
+        let Some((from, to)) = self.namespaces() else { return Default::default() };
+        let all = self.saved.in_namespace(from);
+        let (mut others, mut notes) =
+            if self.selection.claim.is_none() { namespace::prepare(&all, from, to) } else { Default::default() };
+        for target in targets.iter().filter(|target| matches!(target.place, Place::Bind(_))) {
+            let hostnames = self.hostnames(&target.source.part.node);
+            others
+                .iter_mut()
+                .for_each(|other| reassign::repin(&mut other.object, &hostnames, json::hostname(&target.node)));
+        }
+        let is_chosen = |claim: &&Value| {
+            claim["kind"] == "PersistentVolumeClaim"
+                && !json::is_deleted(claim)
+                && self
+                    .selection
+                    .claim
+                    .as_deref()
+                    .map_or(json::controller(claim) != Some("Pod"), |chosen| chosen == name(claim))
+        };
+        let mut prepared = Vec::new();
+        for saved in all.iter().filter(is_chosen) {
+            let mut claim = Prepared::new(saved, from, to);
+            match targets.iter().find(|target| target.source.part.claim.as_deref() == Some(name(saved))) {
+                Some(Target { place: Place::Volume(volume), .. }) => claim.object["spec"]["volumeName"] = json!(volume),
+                _ => notes.push(format!(
+                    "the data of the claim {}: the backup has none, so a new claim starts empty",
+                    name(saved)
+                )),
+            }
+            prepared.push(claim);
+        }
+        prepared.extend(others);
+        (prepared, notes)
+    }
+
+    fn hostnames(&self, node: &str) -> BTreeSet<String> {
+        [self.saved.get(objects::NODES, node).map_or_else(|| node.to_owned(), |node| json::hostname(&node).to_owned())]
+            .into()
+    }
+
+    fn create_namespace(&self) -> anyhow::Result<()> {
+        let Some((from, to)) = self.namespaces() else { return Ok(()) };
+        let mut namespace = self.saved.get("namespaces", from).unwrap_or_default();
+        json::renew(&mut namespace);
+        namespace["metadata"]["name"] = json!(to);
+        match self.cluster.create(&namespace) {
+            Err(error) if !has_code(&error, 409) => {
+                Err(error.context("cannot create the namespace, so nothing was changed"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Tells the cluster where the data is. A volume without its directory keeps its pods waiting.
+    fn assign(&self, target: &Target) -> anyhow::Result<()> {
+        let Target { source: Source { part, .. }, node, .. } = target;
+        match (&target.place, &target.new_volume) {
+            (_, Some(volume)) => self.cluster.create(volume).map(drop),
+            _ if !part.has_files() => Ok(()),
+            (Place::Volume(volume), None) => workloads::assign(self.cluster, volume, node, |volume| {
+                volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+            }),
+            (Place::Bind(_), None) if part.node != name(node) => {
+                let hostnames = self.hostnames(&part.node);
+                let repin = |object: &mut Value| reassign::repin(object, &hostnames, json::hostname(node));
+                let namespace = part.namespace.as_deref().unwrap_or_default();
+                let deployments = self.cluster.list(&format!("/apis/apps/v1/namespaces/{namespace}/deployments"))?;
+                for object in deployments
+                    .into_iter()
+                    .chain(self.cluster.list(&format!("/api/v1/namespaces/{namespace}/configmaps"))?)
+                {
+                    let mut changed = object.clone();
+                    repin(&mut changed);
+                    (changed != object).then(|| self.cluster.update(&object, repin)).transpose()?;
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates or updates objects. The new ones get their owners at the end, when all of those exist.
+    fn apply(&mut self, objects: &[Prepared]) {
+        let cluster = self.cluster;
+        let mut uids = HashMap::new();
+        let mut created = Vec::new();
+        let mut failed =
+            |prepared: &Prepared, error| self.defects.push(format!("{}: {error:#}", describe(&prepared.object)));
+        for prepared in objects {
+            let object = &prepared.object;
+            let apply = || match cluster.current(object)? {
+                Some(current) if object["kind"] == "PersistentVolumeClaim" || !prepared.differs(&current) => {
+                    Ok((current, false))
+                }
+                Some(_) => cluster.update(object, |current| prepared.apply_to(current)).map(|updated| (updated, false)),
+                None => cluster.create(object).map(|new| (new, true)),
+            };
+            // A controller may have created it meanwhile.
+            match apply().or_else(|error| if has_code(&error, 409) { apply() } else { Err(error) }) {
+                Ok((current, is_new)) => {
+                    uids.insert(prepared.uid.as_str(), current["metadata"]["uid"].clone());
+                    created.extend(is_new.then_some(prepared));
+                }
+                Err(error) => failed(prepared, error),
+            }
+        }
+        for prepared in created {
+            let with_new_uid = |owner: &Value| {
+                let mut owner = owner.clone();
+                owner["uid"] = uids.get(text(&owner["uid"]))?.clone();
+                Some(owner)
+            };
+            let owners: Vec<Value> = prepared.owners.iter().filter_map(with_new_uid).collect();
+            let own =
+                || cluster.update(&prepared.object, |object| object["metadata"]["ownerReferences"] = json!(owners));
+            if let Err(error) = (!owners.is_empty()).then(own).transpose() {
+                failed(prepared, error);
+            }
+        }
+    }
+}
+
+impl Target {
+    /// Describes the data that this replaces.
+    fn replaces(&self, client: &Client) -> anyhow::Result<Option<String>> {
+        let node = name(&self.node);
+        Ok(match &self.claim {
+            Some((namespace, claim)) => {
+                self.new_volume.is_none().then(|| format!("the data of the claim {namespace}/{claim}"))
+            }
+            None if self.place == Place::Images => None,
+            None => client.usage(&self.place)?.map(|_| Part::new(node, self.place.clone(), None, None).to_string()),
+        })
+    }
+
+    fn is_used_by(&self, pod: &Value) -> bool {
+        let is_bound = pod["spec"]["nodeName"].is_string() && self.source.part.has_files();
+        match (&self.claim, &self.place) {
+            (Some((namespace, claim)), _) => {
+                is_bound && json::namespace(pod) == namespace && json::claim_names(pod).any(|used| used == *claim)
+            }
+            (None, Place::Bind(path)) => {
+                let is_inside = |volume: &Value| Path::new(text(&volume["hostPath"]["path"])).starts_with(path);
+                let is_near = [name(&self.node), &self.source.part.node].contains(&text(&pod["spec"]["nodeName"]));
+                is_bound && is_near && items(&pod["spec"]["volumes"]).iter().any(is_inside)
+            }
+            (None, _) => false,
+        }
+    }
+}
+
+/// Turns a volume of the backup into a new one that is reserved for a claim.
+fn new_volume(mut volume: Value, name: &str, node: &Value, namespace: &str, claim: &str) -> Value {
+    json::renew(&mut volume);
+    json::assign(&mut volume, json::name(node), json::hostname(node));
+    volume["metadata"]["name"] = json!(name);
+    volume["metadata"]["finalizers"] = json!([LOCAL_PATH]);
+    volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+    volume["spec"]["local"]["path"] = json!(Path::new(annotation(node, LOCAL_PATH)).join(name));
+    volume["spec"]["claimRef"] =
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": claim});
+    volume
+}
+
+fn describe(object: &Value) -> String {
+    format!("{} {}/{}", text(&object["kind"]), json::namespace(object), name(object))
+}

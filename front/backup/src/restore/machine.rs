@@ -1,0 +1,132 @@
+//! Restores a whole cluster on one machine, whose node is not running.
+
+use std::collections::BTreeSet;
+
+use anyhow::{bail, ensure};
+use corten_cli::printable;
+use corten_store::Backup;
+use corten_transfer::{Client, Layout, Place};
+
+use super::{Source, choose, commit, reassign, report, sources};
+use crate::json::{items, name, namespace};
+use crate::manifest::{Part, State};
+use crate::objects::{Edit, NODES, Objects};
+use crate::repository::{Lock, Reader, Repository};
+
+/// A restore that has changed nothing yet.
+pub struct MachineRestore {
+    /// The snapshot of the store.
+    pub snapshot: Backup,
+    /// The changes that it needs for this machine.
+    pub edits: Vec<Edit>,
+    node: String,
+    reader: Reader,
+    sources: Vec<Source>,
+    notes: Vec<String>,
+    _lock: Option<Lock>,
+}
+
+impl MachineRestore {
+    /// Plans for the machine `node` to take the place of the nodes in `only`, or of all.
+    pub fn plan(
+        repository: &Repository,
+        id: &str,
+        cluster_id: Option<&str>,
+        node: &str,
+        only: &[String],
+    ) -> anyhow::Result<Self> {
+        let _lock = repository.lock_for_reading()?;
+        let backups = choose(&repository.backups()?, id, cluster_id)?;
+        let reader = Reader::new(repository)?;
+        let manifest = reader.manifest(&backups[0])?;
+        let snapshot = reader.store(&backups[0])?;
+        let objects = Objects::of(&snapshot);
+        let mut known: BTreeSet<String> = objects.list(NODES).map(|node| name(&node).to_owned()).collect();
+        known.extend(manifest.parts.iter().map(|part| part.node.clone()));
+        if let Some(unknown) = only.iter().find(|node| !known.contains(*node)) {
+            bail!("the backup has no node {unknown:?}, only {}", Vec::from_iter(known).join(", "));
+        }
+        known.retain(|other| only.is_empty() || only.contains(other) || other == node);
+        say!("Restoring the backup {} of {:.0} as the node {node}.", backups[0].short_id(), backups[0].summary.time);
+
+        let mut notes: Vec<String> = manifest.omitted.iter().map(|note| format!("Not in the backup: {note}")).collect();
+        let mut parts = manifest.parts;
+        parts.retain(|part| known.contains(&part.node));
+        for part in parts.extract_if(.., |part| part.is_setting()).filter(|part| part.has_files()) {
+            notes.push(format!("Not applied: {part}; `restic restore` has it at {}", part.path));
+        }
+        // Of two Docker volumes with one name, this machine keeps its own.
+        parts.sort_by_key(|part| part.node != node);
+        let mut taken: Vec<Part> = Vec::new();
+        for part in parts {
+            match taken.iter().find(|other| overlaps(&other.place, &part.place)) {
+                None => taken.push(part),
+                Some(other) if matches!(part.place, Place::Bind(_)) => {
+                    bail!("{part} and {other} cannot be on one machine: choose the nodes that it replaces with --node");
+                }
+                Some(other) => notes.push(format!("Not applied: {part}, because {other} has that name")),
+            }
+        }
+        let sources = sources(&reader, &backups, id, taken)?;
+        let lost = sources.iter().filter(|source| source.part.state == State::Missing);
+        let lost =
+            lost.filter_map(|source| if let Place::Volume(name) = &source.part.place { Some(&**name) } else { None });
+        let gone: BTreeSet<&str> = known.iter().map(String::as_str).filter(|other| *other != node).collect();
+        let edits = reassign::edits(&objects, &gone, node, &lost.collect());
+        if !gone.is_empty() {
+            notes.extend(needs_several_nodes(&objects));
+        }
+        Ok(Self { snapshot, edits, node: node.to_owned(), reader, sources, notes, _lock })
+    }
+
+    /// Returns the existing files that it would replace. Fails if a container uses them.
+    pub fn replaced(&self, layout: &Layout) -> anyhow::Result<Vec<String>> {
+        let client = Client::local(layout.clone())?;
+        let mut replaced = Vec::new();
+        for Source { part, .. } in self.with_files().filter(|source| source.part.place != Place::Images) {
+            let path = layout.path(&part.place)?;
+            ensure!(!client.is_written(&part.place)?, "a container still uses {}: run `corten down`", path.display());
+            replaced.extend(path.symlink_metadata().is_ok().then(|| path.display().to_string()));
+        }
+        Ok(replaced)
+    }
+
+    /// Writes all data, and sets what it replaces aside.
+    pub fn write_data(&self, layout: &Layout) -> anyhow::Result<()> {
+        let client = Client::local(layout.clone())?;
+        self.with_files().try_for_each(|source| source.stage(&self.reader, &client, &source.part.place))?;
+        commit(&client, &self.node, true)
+    }
+
+    /// Prints what was not restored. Fails if the backups lack something.
+    pub fn report(&self) -> anyhow::Result<()> {
+        self.notes.iter().for_each(|note| say!("{}", printable(note)));
+        report(&self.sources.iter().filter_map(Source::defect).collect::<Vec<_>>())
+    }
+
+    fn with_files(&self) -> impl Iterator<Item = &Source> {
+        self.sources.iter().filter(|source| source.part.has_files())
+    }
+}
+
+fn overlaps(a: &Place, b: &Place) -> bool {
+    match (a, b) {
+        (Place::Bind(a), Place::Bind(b)) => a.starts_with(b) || b.starts_with(a),
+        _ => a == b && *a != Place::Images,
+    }
+}
+
+fn needs_several_nodes(objects: &Objects) -> impl Iterator<Item = String> {
+    let is_spread = |workload: &serde_json::Value| {
+        let rules = &workload["spec"]["template"]["spec"]["affinity"]["podAntiAffinity"];
+        workload["spec"]["replicas"].as_u64() > Some(1)
+            && !items(&rules["requiredDuringSchedulingIgnoredDuringExecution"]).is_empty()
+    };
+    objects.list("statefulsets").chain(objects.list("deployments")).filter(is_spread).map(|workload| {
+        format!(
+            "The anti-affinity of {}/{} keeps its pods apart: remove it, or join nodes and use `corten volume move`.",
+            namespace(&workload),
+            name(&workload)
+        )
+    })
+}

@@ -1,0 +1,185 @@
+//! Chooses and prepares the objects that return to a namespace.
+
+use serde_json::{Value, json};
+
+use crate::json::{self, annotation, controller, has_condition, items, name, text};
+
+/// What other objects need comes first. Kinds that are not listed follow the empty name.
+const ORDER: [&str; 10] = [
+    "ServiceAccount",
+    "Secret",
+    "ConfigMap",
+    "LimitRange",
+    "Role",
+    "RoleBinding",
+    "NetworkPolicy",
+    "Service",
+    "",
+    "ResourceQuota",
+];
+
+/// An object to create or update.
+pub(super) struct Prepared {
+    pub(super) object: Value,
+    /// Its UID in the backup.
+    pub(super) uid: String,
+    /// Its owner references in the backup.
+    pub(super) owners: Vec<Value>,
+}
+
+/// Prepares the objects of one namespace, other than claims, for the namespace `to`. Also returns what it leaves out of
+/// a copy, because that would disturb the original.
+pub(super) fn prepare(objects: &[Value], from: &str, to: &str) -> (Vec<Prepared>, Vec<String>) {
+    let mut prepared = Vec::new();
+    let mut notes = Vec::new();
+    for object in objects.iter().filter(|object| !is_derived(object, objects)) {
+        match conflict(object).filter(|_| from != to) {
+            Some(why) => notes.push(format!("{} {}: {why}", text(&object["kind"]), name(object))),
+            None => prepared.push(Prepared::new(object, from, to)),
+        }
+    }
+    let position = |kind: &str| ORDER.iter().position(|listed| *listed == kind);
+    prepared.sort_by_key(|prepared| position(text(&prepared.object["kind"])).or(position("")));
+    (prepared, notes)
+}
+
+impl Prepared {
+    pub(super) fn new(saved: &Value, from: &str, to: &str) -> Self {
+        let mut object = saved.clone();
+        json::renew(&mut object);
+        object["metadata"]["namespace"] = json!(to);
+        json::remove(&mut object, "/metadata/annotations", &["deployment.kubernetes.io/revision"]);
+        match text(&saved["kind"]) {
+            "Service" => {
+                if saved["spec"]["clusterIP"] != "None" {
+                    json::remove(&mut object, "/spec", &["clusterIP", "clusterIPs"]);
+                }
+                if from != to {
+                    json::remove(&mut object, "/spec", &["healthCheckNodePort", "loadBalancerIP", "externalIPs"]);
+                    let ports = 0..items(&saved["spec"]["ports"]).len();
+                    ports.for_each(|index| json::remove(&mut object, &format!("/spec/ports/{index}"), &["nodePort"]));
+                }
+            }
+            "Job" if saved["spec"]["manualSelector"] != true => {
+                json::remove(&mut object, "/spec", &["selector"]);
+                for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
+                    json::remove(&mut object, labels, &["controller-uid", "batch.kubernetes.io/controller-uid"]);
+                }
+            }
+            "RoleBinding" => {
+                let subjects = object.get_mut("subjects").and_then(Value::as_array_mut).into_iter().flatten();
+                subjects
+                    .filter(|subject| subject["namespace"] == from)
+                    .for_each(|subject| subject["namespace"] = json!(to));
+            }
+            "PersistentVolumeClaim" => {
+                json::remove(&mut object, "/spec", &["volumeName", "dataSource", "dataSourceRef"]);
+                if let Some(annotations) = object["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
+                    let prefixes =
+                        ["pv.kubernetes.io/", "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-p"];
+                    annotations.retain(|key, _| !prefixes.iter().any(|prefix| key.starts_with(prefix)));
+                }
+            }
+            _ => {}
+        }
+        let metadata = &saved["metadata"];
+        Self { object, uid: text(&metadata["uid"]).to_owned(), owners: items(&metadata["ownerReferences"]).to_vec() }
+    }
+
+    /// Whether the existing object would change. Pods and Jobs cannot, and stay.
+    pub(super) fn differs(&self, current: &Value) -> bool {
+        let to = json::namespace(current);
+        !matches!(text(&current["kind"]), "Pod" | "Job")
+            && comparable(&Self::new(current, to, to).object) != comparable(&self.object)
+    }
+
+    /// Gives an existing object the saved content.
+    pub(super) fn apply_to(&self, current: &mut Value) {
+        let mut metadata = current["metadata"].take();
+        for field in ["labels", "annotations"] {
+            metadata[field] = self.object["metadata"][field].clone();
+        }
+        *current = self.object.clone();
+        current["metadata"] = metadata;
+    }
+}
+
+fn comparable(object: &Value) -> Value {
+    let mut object = object.clone();
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.retain(|_, value| *value != json!({}));
+    }
+    object
+}
+
+/// Whether the cluster creates an object by itself, or it must not run again.
+fn is_derived(object: &Value, all: &[Value]) -> bool {
+    let has_selector = |service: &Value| {
+        service["kind"] == "Service" && name(service) == name(object) && service["spec"]["selector"].is_object()
+    };
+    json::is_deleted(object)
+        || match text(&object["kind"]) {
+            "Event" | "Lease" | "PersistentVolumeClaim" => true,
+            "Pod" => controller(object).is_some() || json::is_finished(object),
+            "ReplicaSet" | "ControllerRevision" | "EndpointSlice" => controller(object).is_some(),
+            "Job" => {
+                controller(object).is_some() || has_condition(object, "Complete") || has_condition(object, "Failed")
+            }
+            "Endpoints" => all.iter().any(has_selector),
+            "ConfigMap" => name(object) == "kube-root-ca.crt",
+            "Secret" => !annotation(object, "kubernetes.io/service-account.uid").is_empty(),
+            _ => false,
+        }
+}
+
+/// Says why a copy of an object cannot be beside the original.
+fn conflict(object: &Value) -> Option<&'static str> {
+    let specs = ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec"];
+    let mut volumes = specs.iter().filter_map(|spec| object.pointer(spec)).flat_map(|spec| items(&spec["volumes"]));
+    if volumes.any(|volume| volume["hostPath"].is_object() || volume["nfs"].is_object()) {
+        Some("it would share a directory with the original")
+    } else if matches!(text(&object["kind"]), "Ingress" | "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "Gateway") {
+        Some("it would take the original's traffic")
+    } else if object["type"] == "helm.sh/release.v1" {
+        Some("Helm would manage the original's objects through it")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_takes_nothing_from_the_original_and_repeats_no_job() {
+        let object = |kind: &str, name: &str, mut rest: Value| {
+            rest["kind"] = json!(kind);
+            rest["metadata"]["name"] = json!(name);
+            rest["metadata"]["uid"] = json!("1");
+            rest
+        };
+        let objects = [
+            object("Deployment", "web", json!({"status": {}})),
+            object("Deployment", "files", json!({"spec": {"template": {"spec": {"volumes": [{"hostPath": {}}]}}}})),
+            object("Pod", "web-1", json!({"metadata": {"ownerReferences": [{"controller": true}]}})),
+            object("Job", "migrate", json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}})),
+            object("Ingress", "web", json!({})),
+            object("Secret", "release", json!({"type": "helm.sh/release.v1"})),
+            object("Service", "web", json!({"spec": {"clusterIP": "10.43.0.9", "ports": [{"nodePort": 30000}]}})),
+            object("RoleBinding", "ci", json!({"subjects": [{"namespace": "a"}, {"namespace": "other"}]})),
+        ];
+        let (copy, notes) = prepare(&objects, "a", "b");
+        assert_eq!(
+            json!(copy.into_iter().map(|prepared| prepared.object).collect::<Vec<_>>()),
+            json!([
+                {"kind": "RoleBinding", "metadata": {"name": "ci", "namespace": "b"}, "subjects": [{"namespace": "b"}, {"namespace": "other"}]},
+                {"kind": "Service", "metadata": {"name": "web", "namespace": "b"}, "spec": {"ports": [{}]}},
+                {"kind": "Deployment", "metadata": {"name": "web", "namespace": "b"}},
+            ])
+        );
+        assert_eq!(notes.len(), 3);
+        let (in_place, notes) = prepare(&objects, "a", "a");
+        assert_eq!((in_place.len(), notes.len()), (6, 0));
+    }
+}

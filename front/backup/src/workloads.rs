@@ -1,0 +1,71 @@
+//! Replaces the pods whose data has been replaced or moved.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, NODES, VOLUMES};
+use crate::json::{self, SELECTED_NODE, controller, has_condition, is_finished, name, namespace, text};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time beyond its grace period in which a pod must be gone.
+const MARGIN: Duration = Duration::from_secs(60);
+
+/// Returns the pods that run or wait to run.
+pub(crate) fn active_pods(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+    Ok(cluster.list("/api/v1/pods")?.into_iter().filter(|pod| !is_finished(pod)).collect())
+}
+
+/// Deletes pods and waits until they are gone. Those without a controller are created again.
+pub(crate) fn restart(cluster: &Cluster, pods: &[Value]) -> anyhow::Result<()> {
+    let start = Instant::now();
+    for pod in pods {
+        // A node that is down never confirms.
+        let node = cluster.get(&format!("{NODES}/{}", text(&pod["spec"]["nodeName"])))?;
+        cluster.delete(pod, !node.is_some_and(|node| has_condition(&node, "Ready")))?;
+    }
+    let mut results = Vec::new();
+    for pod in pods {
+        let restarted = recreate(cluster, pod, start);
+        results.push(restarted.with_context(|| format!("cannot restart the pod {}/{}", namespace(pod), name(pod))));
+    }
+    results.into_iter().collect()
+}
+
+fn recreate(cluster: &Cluster, pod: &Value, deleted: Instant) -> anyhow::Result<()> {
+    let grace = Duration::from_secs(pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or_default());
+    while cluster.current(pod)?.is_some_and(|current| current["metadata"]["uid"] == pod["metadata"]["uid"]) {
+        ensure!(deleted.elapsed() < grace.saturating_add(MARGIN), "it is still terminating");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    if controller(pod).is_none() && !json::is_deleted(pod) {
+        let mut pod = pod.clone();
+        json::renew(&mut pod);
+        cluster.create(&pod)?;
+    }
+    Ok(())
+}
+
+/// Assigns a local volume and its claim to a node. `change` adds to the same update of the volume.
+pub(crate) fn assign(cluster: &Cluster, volume: &str, node: &Value, change: impl Fn(&mut Value)) -> anyhow::Result<()> {
+    let volume =
+        cluster.get(&format!("{VOLUMES}/{volume}"))?.with_context(|| format!("the volume {volume} is gone"))?;
+    cluster.update(&volume, |volume| {
+        if json::label(volume, corten_api::well_known::VOLUME_NODE_LABEL) == name(node) {
+            json::remove(volume, "/metadata/annotations", &[corten_api::well_known::MOVING_FROM_ANNOTATION]);
+        } else {
+            json::assign(volume, name(node), json::hostname(node));
+        }
+        change(volume);
+    })?;
+    let reference = &volume["spec"]["claimRef"];
+    let metadata = json!({"name": reference["name"], "namespace": reference["namespace"]});
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
+    if reference.is_object()
+        && cluster.current(&claim)?.is_some_and(|claim| claim["spec"]["volumeName"] == name(&volume))
+    {
+        cluster.update(&claim, |claim| claim["metadata"]["annotations"][SELECTED_NODE] = json!(name(node)))?;
+    }
+    Ok(())
+}

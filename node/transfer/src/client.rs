@@ -1,0 +1,168 @@
+//! The command's side of a session.
+
+use std::io::{self, Write};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+
+use crate::layout::Layout;
+use crate::protocol::{self, Batch, Captured, Entry, Inventory, Item, Pass, Place, Request, Usage, VolumeDirectory};
+
+/// Time without a heartbeat after which a node counts as lost.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// A node reads nothing while it writes to a slow disk.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// An error that the node reported. After any other error, the session has ended.
+#[derive(Debug)]
+pub struct Remote(pub String);
+
+impl std::fmt::Display for Remote {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Remote {}
+
+/// A session with one node. Clones share it, and take turns. All methods block.
+#[derive(Clone)]
+pub struct Client(Arc<Mutex<Connection>>);
+
+struct Connection {
+    stream: UnixStream,
+    failure: Option<String>,
+    server: Option<JoinHandle<io::Result<()>>>,
+}
+
+impl Client {
+    /// Uses a socket that leads to a node.
+    pub fn new(stream: UnixStream) -> io::Result<Self> {
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(SEND_TIMEOUT))?;
+        Ok(Self(Arc::new(Mutex::new(Connection { stream, failure: None, server: None }))))
+    }
+
+    /// Starts a session with this machine, whose node need not run.
+    pub fn local(layout: Layout) -> io::Result<Self> {
+        let (ours, theirs) = UnixStream::pair()?;
+        for socket in [&ours, &theirs] {
+            // Best effort: a whole chunk then passes without switching threads.
+            let _ = rustix::net::sockopt::set_socket_send_buffer_size_force(socket, protocol::CHUNK_BYTES);
+        }
+        let client = Self::new(ours)?;
+        client.0.lock().server = Some(std::thread::Builder::new().spawn(move || crate::serve(&theirs, &layout))?);
+        Ok(client)
+    }
+
+    /// Lists what the API does not know of.
+    pub fn inventory(&self) -> anyhow::Result<Inventory> {
+        self.call(&Request::Inventory)
+    }
+
+    /// Measures a place; `None` if it does not exist.
+    pub fn usage(&self, place: &Place) -> anyhow::Result<Option<Usage>> {
+        self.call(&Request::Usage(place.clone()))
+    }
+
+    /// Measures the directories of local volumes, with those that have no PersistentVolume.
+    pub fn volume_directories(&self) -> anyhow::Result<Vec<VolumeDirectory>> {
+        self.call(&Request::VolumeDirectories)
+    }
+
+    /// Groups the indexes of the places that must be captured together, because a container writes to several.
+    pub fn group(&self, places: Vec<Place>) -> anyhow::Result<Vec<Vec<usize>>> {
+        self.call(&Request::Group(places))
+    }
+
+    /// Whether a running container can write to a place.
+    pub fn is_written(&self, place: &Place) -> anyhow::Result<bool> {
+        self.call(&Request::IsWritten(place.clone()))
+    }
+
+    /// Starts to read places, and discards what was captured before.
+    pub fn open(&self, places: Vec<Place>) -> anyhow::Result<()> {
+        self.call(&Request::Open(places))
+    }
+
+    /// Starts to list an open place. Small files that have changed since the second `since` come with their content.
+    pub fn list(&self, index: usize, pass: Pass, since: i64) -> anyhow::Result<()> {
+        self.call(&Request::List { index, pass, since })
+    }
+
+    /// Continues the listing.
+    pub fn next(&self) -> anyhow::Result<Batch> {
+        self.call(&Request::Next)
+    }
+
+    /// Reads the next chunk of a listed file.
+    pub fn read(&self, entry: &Entry, offset: u64) -> anyhow::Result<Bytes> {
+        let bytes: Bytes =
+            self.call(&Request::Read { entry: Entry { xattrs: Vec::new(), ..entry.clone() }, offset })?;
+        let is_valid = (1..=entry.size.saturating_sub(offset)).contains(&(bytes.len() as u64));
+        if is_valid { Ok(bytes) } else { Err(Remote("the node sent another length".to_owned()).into()) }
+    }
+
+    /// Takes a consistent state of the open places, after their first pass. A [`Remote`] error says why there is none.
+    pub fn capture(&self, max_pause: Duration) -> anyhow::Result<Captured> {
+        self.call(&Request::Capture { max_pause })
+    }
+
+    /// Starts to write a tree for a place, which needs at least this much disk space.
+    pub fn receive(&self, place: &Place, disk_bytes: u64) -> anyhow::Result<()> {
+        self.call(&Request::Receive { place: place.clone(), disk_bytes })
+    }
+
+    /// Continues the tree.
+    pub fn write(&self, items: Vec<Item>) -> anyhow::Result<()> {
+        self.call(&Request::Write(items))
+    }
+
+    /// Ends the tree, and makes it durable. Returns a warning.
+    pub fn finish(&self) -> anyhow::Result<Option<String>> {
+        self.call(&Request::Finish)
+    }
+
+    /// Puts all finished trees in their places. Returns for each where the previous data is.
+    pub fn commit(&self, with_registry: bool) -> anyhow::Result<Vec<Option<PathBuf>>> {
+        self.call(&Request::Commit { with_registry })
+    }
+
+    /// Renames a place, and returns its new path.
+    pub fn set_aside(&self, place: &Place) -> anyhow::Result<Option<PathBuf>> {
+        self.call(&Request::SetAside(place.clone()))
+    }
+
+    fn call<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
+        let capacity = if matches!(request, Request::Write(_)) { 2 * protocol::CHUNK_BYTES } else { 0 };
+        let frame = protocol::encode(request, capacity)?;
+        let mut connection = self.0.lock();
+        if connection.failure.is_none() {
+            let stream = &mut connection.stream;
+            let why = match stream.write_all(&frame).and_then(|()| protocol::read::<Result<T, String>>(stream)) {
+                Ok(Some(response)) => return Ok(response.map_err(Remote)?),
+                Ok(None) => "it was closed".to_owned(),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => "it timed out".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            connection.failure = Some(why);
+        }
+        Err(anyhow!("the connection to the node failed: {}", connection.failure.as_deref().unwrap_or_default()))
+    }
+}
+
+impl Drop for Connection {
+    /// A local server removes its staging directories before the process exits.
+    fn drop(&mut self) {
+        let _ = self.stream.shutdown(Shutdown::Both);
+        let _ = self.server.take().map(JoinHandle::join);
+    }
+}
