@@ -16,6 +16,8 @@ use crate::run::{output, run, step};
 pub(crate) const VARIABLE: &str = "CORTEN_BASE_IMAGES";
 
 const SUITE: &str = "bookworm";
+/// The image of PostgreSQL has this database too.
+const SQLITE: &str = "sqlite3";
 const COMMON_PACKAGES: [&str; 3] = ["base-passwd", "coreutils", "dash"];
 /// The name of a public image, the Debian package with the same major version, and the default command.
 type Image = (&'static str, &'static str, &'static [&'static str]);
@@ -68,7 +70,7 @@ pub(crate) fn postgres() -> Result<PathBuf> {
 }
 
 fn build_in(name: &str, list: &[Image]) -> Result<PathBuf> {
-    let recipe = format!("{SUITE} {COMMON_PACKAGES:?} {list:?} {PATH}\n{SETUP}");
+    let recipe = format!("{SUITE} {COMMON_PACKAGES:?} {list:?} {SQLITE} {PATH}\n{SETUP}");
     let fill = |directory: &Path| list.iter().try_for_each(|image| make(image, directory));
     Ok(cached(name, &recipe, fill)?.join("images"))
 }
@@ -76,7 +78,8 @@ fn build_in(name: &str, list: &[Image]) -> Result<PathBuf> {
 fn make(&(name, package, command): &Image, directory: &Path) -> Result<()> {
     step(format!("make the base image {name}"));
     let root = directory.join("root");
-    unpack_packages(package, &root)?;
+    let with_sqlite = [package, SQLITE];
+    unpack_packages(if package == POSTGRES.1 { &with_sqlite } else { &with_sqlite[..1] }, &root)?;
     if name == NODE_22.0 {
         let node = conda::program("node")?;
         let prefix = node.ancestors().nth(2).context("a program is in a bin directory")?;
@@ -88,9 +91,9 @@ fn make(&(name, package, command): &Image, directory: &Path) -> Result<()> {
     Ok(fs::remove_dir_all(root)?)
 }
 
-/// Fills the root directory of an image with a package and its dependencies.
-pub(crate) fn unpack_packages(package: &str, root: &Path) -> Result<()> {
-    debian::unpack_with_dependencies(&[&COMMON_PACKAGES[..], &[package]].concat(), SUITE, root)?;
+/// Fills the root directory of an image with packages and their dependencies.
+pub(crate) fn unpack_packages(packages: &[&str], root: &Path) -> Result<()> {
+    debian::unpack_with_dependencies(&[&COMMON_PACKAGES[..], packages].concat(), SUITE, root)?;
     run(Command::new("sh").args(["-euc", SETUP, "sh"]).arg(root))
 }
 

@@ -65,7 +65,7 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_DOCKER",
         description: "Docker's clients",
-        tests: &[(DOCKER, ""), (E2E, "monitoring::dashboard::"), (HA, "recovery::")],
+        tests: &[(DOCKER, ""), (E2E, "monitoring::dashboard::"), (HA, "recovery::"), (HA, "cluster_backup::")],
         fetch: docker::client_tools,
     },
     Client { variable: "CORTEN_BUSYBOX", description: "BusyBox", tests: &[(BUILDS, "")], fetch: docker::busybox },

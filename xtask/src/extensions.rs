@@ -51,7 +51,7 @@ pub(crate) fn kopf_image() -> Result<PathBuf> {
     let directory = cached("kopf-image", &python::lock("kopf")?, |directory| {
         step("make the image of kopf");
         let root = directory.join("root");
-        unpack_packages("python3", &root)?;
+        unpack_packages(&["python3"], &root)?;
         python::install_into(&root.join("usr/lib/python3/dist-packages"), "kopf", PYTHON_VERSION)?;
         write_archive(&root, "localhost/kopf:1", &["python3"], &directory.join("image"))?;
         Ok(fs::remove_dir_all(root)?)

@@ -30,9 +30,10 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_POSTGRES_IMAGE",
         description: "PostgreSQL",
-        tests: &[(HA, "recovery::")],
+        tests: &[(HA, "recovery::"), (HA, "cluster_backup::application::")],
         fetch: base_images::postgres,
     },
+    Client { variable: "CORTEN_RESTIC", description: "restic", tests: &[(HA, "cluster_backup::")], fetch: restic },
 ];
 
 /// Returns a directory with etcd and etcdctl.
@@ -42,6 +43,11 @@ pub(crate) fn etcd() -> Result<PathBuf> {
         replace_link(&debian::file(package, "sid", &format!("usr/bin/{program}"))?, &dir.join(program))?;
     }
     Ok(dir)
+}
+
+/// Returns restic from conda-forge, since that of Debian 12 is old.
+pub(crate) fn restic() -> Result<PathBuf> {
+    conda::program("restic")
 }
 
 /// Returns SeaweedFS from conda-forge, since Debian has no package of it.

@@ -141,6 +141,9 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     if let ("bench", Some(&"ingress")) = (program, words.first()) {
         command.envs(ingress::peers()?);
     }
+    if let ("bench", Some(&"backup")) = (program, words.first()) {
+        command.env("CORTEN_RESTIC", ha::restic()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
+    }
     if program == "chaos" {
         command.env("CORTEN_DOCKER", docker::client_tools()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
     }

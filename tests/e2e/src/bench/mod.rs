@@ -1,6 +1,7 @@
 //! Speed and memory benchmarks, which produce the figures in benches/README.md.
 
 mod api;
+mod backup;
 mod clients;
 mod comparison;
 mod control_plane;
@@ -29,6 +30,7 @@ mod watch;
 mod workloads;
 
 pub use api::{ApiArgs, api};
+pub use backup::{BackupPart, backup};
 pub use dashboard::{DashboardArgs, dashboard};
 pub use docker::docker;
 pub use extensions::{ExtensionsArgs, extensions};

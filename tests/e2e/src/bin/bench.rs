@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use corten_e2e::bench::{
-    self, ApiArgs, DashboardArgs, ExtensionsArgs, Footprint, GrowthArgs, LifecycleArgs, ScaleArgs, SchedulerArgs,
-    StoreArgs, WorkloadsArgs,
+    self, ApiArgs, BackupPart, DashboardArgs, ExtensionsArgs, Footprint, GrowthArgs, LifecycleArgs, ScaleArgs,
+    SchedulerArgs, StoreArgs, WorkloadsArgs,
 };
 
 /// Benchmarks of Corten.
@@ -26,6 +26,12 @@ enum Benchmark {
     },
     /// Creates, gets, lists, applies and watches, beside upstream
     Api(ApiArgs),
+    /// Backups and restores beside restic, and the pause of a database
+    Backup {
+        /// The measurements to run
+        #[arg(value_enum, default_values_t = <BackupPart as clap::ValueEnum>::value_variants().to_vec())]
+        parts: Vec<BackupPart>,
+    },
     /// Scheduling throughput and latency, beside upstream
     Scheduler(SchedulerArgs),
     /// A large Deployment and garbage collection, beside upstream
@@ -109,6 +115,7 @@ fn main() -> ExitCode {
     let table = match Arguments::parse().benchmark {
         Benchmark::FirstLight { runs } => bench::first_light(runs),
         Benchmark::Api(args) => bench::api(&args),
+        Benchmark::Backup { parts } => bench::backup(&parts),
         Benchmark::Scheduler(args) => bench::scheduler(&args),
         Benchmark::Workloads(args) => bench::workloads(&args),
         Benchmark::Growth(args) => bench::growth(&args),

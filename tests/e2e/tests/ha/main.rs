@@ -5,6 +5,7 @@
 mod availability;
 mod backup;
 mod chaos;
+mod cluster_backup;
 mod encryption;
 mod etcd_api;
 mod external_etcd;
