@@ -26,7 +26,12 @@ pub(crate) const ETCD: Client = Client {
 
 /// The clients of the main tests.
 pub(crate) const CLIENTS: &[Client] = &[
-    Client { variable: "CORTEN_SEAWEEDFS", description: "SeaweedFS", tests: &[(HA, "backup::s3::")], fetch: seaweedfs },
+    Client {
+        variable: "CORTEN_SEAWEEDFS",
+        description: "SeaweedFS",
+        tests: &[(HA, "backup::s3::"), (HA, "cluster_backup::s3::")],
+        fetch: seaweedfs,
+    },
     Client {
         variable: "CORTEN_POSTGRES_IMAGE",
         description: "PostgreSQL",

@@ -53,7 +53,8 @@ impl Layout {
                 ensure!(path.is_absolute(), "{} is not an absolute path", path.display());
                 let real = path.canonicalize().unwrap_or_else(|_| path.clone());
                 let data_dir = self.data_dir.canonicalize().unwrap_or_else(|_| self.data_dir.clone());
-                ensure!(!data_dir.starts_with(&real), "{} contains Corten's data directory", path.display());
+                let overlaps = data_dir.starts_with(&real) || real.starts_with(&data_dir);
+                ensure!(!overlaps, "{} contains Corten's data directory, or is in it: exclude it", path.display());
                 Ok(real)
             }
             Place::Images => Ok(self.images_dir.clone()),

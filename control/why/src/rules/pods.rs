@@ -140,7 +140,7 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
         if let Some(path) = text::between(&event.message, "the volume's data is missing: path \"", "\"") {
             let path = text::word(path);
             return Finding::new(Cause::VolumeMountFailed, pod, format!("A volume's data is missing on node {node}."))
-                .next(format!("Restore {path} there from a backup."))
+                .next(format!("Restore it with `corten backup restore latest --node {node}`, or put a copy at {path} there."))
                 .next(format!("Or accept the loss and start empty: run `mkdir -p -m 777 {path}` there, or delete the claim and the pod."));
         }
         let volume = text::between(&event.message, "for volume \"", "\"");

@@ -15,6 +15,8 @@ use crate::json::{self, annotation, items, name, namespace, text};
 use crate::manifest::Part;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// One namespace must not hold up the backups of all others for ever.
+const MAX_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 pub(super) const BEFORE: &str = "pre.hook.backup.velero.io";
 pub(super) const AFTER: &str = "post.hook.backup.velero.io";
 /// The hook before a backup may also have this older prefix.
@@ -108,6 +110,7 @@ fn parse(pod: &Value, phase: &str) -> anyhow::Result<Option<Hook>> {
             corten_base::duration::parse(text).with_context(|| format!("its timeout {text:?} is not a duration"))?
         }
     };
+    ensure!(timeout <= MAX_TIMEOUT, "its timeout is longer than {MAX_TIMEOUT:?}");
     let may_fail = match get("on-error") {
         "" | "Fail" => false,
         "Continue" => true,

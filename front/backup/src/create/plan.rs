@@ -14,6 +14,7 @@ use crate::manifest::{Part, State};
 use crate::objects::{BIND_RECORD, CLAIMS, NODES, Objects, PODS, VOLUMES};
 
 const EXCLUDE_LABEL: &str = "velero.io/exclude-from-backup";
+const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
 const EXCLUDES_ANNOTATION: &str = "backup.velero.io/backup-volumes-excludes";
 const INCLUDES_ANNOTATION: &str = "backup.velero.io/backup-volumes";
 /// Nothing below these is a project's data.
@@ -81,7 +82,13 @@ impl Plan {
         let mut binds: BTreeMap<(String, PathBuf), (String, bool)> = BTreeMap::new();
         let mut add = |plan: &mut Self, hostname: &str, path: &str, project: &str, is_writable, is_used| {
             let node = nodes.iter().find(|node| json::hostname(node) == hostname).map_or(hostname, name);
-            if hostname.is_empty() || is_system_path(Path::new(path), is_writable) {
+            // Whoever may create a Deployment there must not get a host directory copied or replaced.
+            if objects
+                .get("namespaces", project)
+                .is_some_and(|found| matches!(label(&found, POD_SECURITY), "baseline" | "restricted"))
+            {
+                plan.omitted.insert(format!("bind mount {path} in {project}: the namespace allows no hostPath"));
+            } else if hostname.is_empty() || is_system_path(Path::new(path), is_writable) {
                 plan.omitted.insert(format!("bind mount {path} in {project}: it belongs to the machine"));
             } else {
                 let key = (node.to_owned(), Path::new(path).components().collect());
@@ -245,6 +252,19 @@ mod tests {
                 "claim demo/labelled: it is excluded",
                 "claim demo/nfs: its nfs volume is not of the class local-path",
             ],
+        );
+    }
+
+    #[test]
+    fn a_confined_namespace_gets_no_host_directory_into_a_backup() {
+        let data = json!({"web": json!({"node": "a", "sources": {"/data": "/root"}}).to_string()});
+        check(
+            json!([
+                {"kind": "namespaces", "metadata": {"name": "p", "labels": {POD_SECURITY: "baseline"}}},
+                {"kind": "configmaps", "metadata": {"name": BIND_RECORD, "namespace": "p"}, "data": data},
+            ]),
+            &[],
+            &["bind mount /root in p: the namespace allows no hostPath"],
         );
     }
 

@@ -96,6 +96,21 @@ test("the shell runs commands in a terminal of the right size @main", async ({ a
   await expect(page.getByRole("alert")).toContainText("The shell has exited.");
 });
 
+test("backups are listed, and a failure is text", async ({ admin: page }) => {
+  await open(page, "/backups");
+  await expect(page.getByText("No backups")).toBeVisible();
+  const time = "2026-01-31T12:00:00Z";
+  const backups = [{ id: "0123456789abcdef", time, cluster: "c", complete: false, bytes: 3 << 20, addedBytes: 1024 }];
+  const status = JSON.stringify({ repository: "s3://b/p", backups, lastBackup: { time, error: "<b>node-2</b>" } });
+  run("kubectl", ["-n", "kube-system", "create", "configmap", "corten-backups", `--from-literal=status=${status}`]);
+  try {
+    await expect(row(page, "01234567")).toContainText(/Partial.*MiB/);
+    await expect(page.getByText("The last backup failed: <b>node-2</b>")).toBeVisible();
+  } finally {
+    run("kubectl", ["-n", "kube-system", "delete", "configmap", "corten-backups"]);
+  }
+});
+
 test("images and Docker containers are listed", async ({ admin: page }) => {
   await open(page, "/images");
   await expect(row(page, "busybox").first()).toContainText(/[KM]iB/);
@@ -154,6 +169,7 @@ for (const colorScheme of ["light", "dark"]) {
       "/history",
       "/images",
       "/containers",
+      "/backups",
       "/kinds",
       "/apply",
       "/r/pods",

@@ -115,3 +115,10 @@ pub(crate) fn confine(page: &mut Page, sandbox: &Sandbox, backup_host: &Sandbox)
     page.replace("/mnt/backup", &text(backup_host.dir().join("backup")));
     Ok(())
 }
+
+/// Gives a new machine the disk with the volumes of a stopped one.
+pub(crate) fn copy_volumes(old: &Sandbox, new: &Sandbox) -> Result<()> {
+    let [from, to] = [old.data_dir().join("agent/volumes"), new.data_dir().join("agent")];
+    fs::create_dir_all(&to)?;
+    Program::new(["cp", "-a"]).args([from, to]).run().map(drop)
+}

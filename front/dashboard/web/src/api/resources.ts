@@ -24,6 +24,7 @@ export const PODS = builtIn("", "pods", "Pod");
 export const NODES = builtIn("", "nodes", "Node", false);
 export const NAMESPACES = builtIn("", "namespaces", "Namespace", false);
 export const SERVICES = builtIn("", "services", "Service");
+export const CONFIG_MAPS = builtIn("", "configmaps", "ConfigMap");
 export const EVENTS = builtIn("", "events", "Event");
 export const DEPLOYMENTS = builtIn("apps", "deployments", "Deployment");
 export const STATEFUL_SETS = builtIn("apps", "statefulsets", "StatefulSet");

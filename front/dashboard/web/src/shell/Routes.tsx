@@ -8,6 +8,7 @@ import { NO_NAMESPACE, resourceId, type DiscoveredResource } from "../api/resour
 import { Page } from "../components/Layout";
 import { Empty, Loaded, Loading } from "../components/States";
 import { t } from "../i18n";
+import { BackupsPage } from "../views/Backups";
 import { DetailPage } from "../views/detail/DetailPage";
 import { EventsPage } from "../views/Events";
 import { HistoryPage } from "../views/History";
@@ -43,6 +44,9 @@ export function Routes(): ReactNode {
       </Route>
       <Route path="/containers">
         <ContainersPage />
+      </Route>
+      <Route path="/backups">
+        <BackupsPage />
       </Route>
       <Route path="/kinds">
         <KindsPage />

@@ -1,6 +1,7 @@
 // The pages in the sidebar.
 
 import {
+  Archive,
   Box,
   Boxes,
   CalendarClock,
@@ -75,6 +76,7 @@ export const SECTIONS: { title?: Message; pages: Destination[] }[] = [
       { title: "Namespaces", path: "/r/namespaces", icon: FolderTree },
       { title: "Images", path: "/images", icon: Disc3 },
       { title: "Docker containers", path: "/containers", icon: Container },
+      { title: "Backups", path: "/backups", icon: Archive },
       { title: "All kinds", path: "/kinds", icon: LayoutGrid, key: "a" },
     ],
   },

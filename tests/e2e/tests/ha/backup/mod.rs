@@ -1,6 +1,6 @@
 //! `corten snapshot`, and scheduled snapshots.
 
-mod s3;
+pub(crate) mod s3;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use corten_testkit::{Lan, Sandbox, eventually};
 use serde_json::Value;
 
 use crate::objects::{
-    CONFIG_MAPS, config_maps, confine, corten, create_config_maps, in_sandbox, refuses, start, start_pod,
+    CONFIG_MAPS, config_maps, confine, copy_volumes, corten, create_config_maps, in_sandbox, refuses, start, start_pod,
 };
 
 /// The identity and content of the objects that the test created.
@@ -59,9 +59,9 @@ fn wait_for_success(sandbox: &Sandbox, pod: &str) -> Result<String> {
     kubectl(sandbox, &["logs", pod])
 }
 
-/// Runs docs/operations/backup.md. Other tests run its blocks on S3 and on passphrases.
+/// Runs docs/operations/snapshots.md. Other tests run its blocks on S3 and on passphrases.
 fn manual(old: &Sandbox, new: &Sandbox) -> Result<()> {
-    let mut page = Page::load("operations/backup.md")?;
+    let mut page = Page::load("operations/snapshots.md")?;
     confine(&mut page, old, old)?;
     old.import("v1")?;
     start(old, &["--service-cidr", "10.53.0.0/16"])?;
@@ -75,7 +75,6 @@ fn manual(old: &Sandbox, new: &Sandbox) -> Result<()> {
 
     page.run(old, "save /mnt/backup/cluster.snapshot")?;
     assert_eq!(fs::metadata(old.dir().join("backup/cluster.snapshot"))?.permissions().mode() & 0o777, 0o600);
-    page.run(old, "-czf /mnt/backup/volumes.tar.gz")?;
     create_config_maps(old, "later", 5, 10)?;
     kubectl(old, &["delete", "secret", "password"])?;
     let seen = revision(old)?;
@@ -94,7 +93,7 @@ fn manual(old: &Sandbox, new: &Sandbox) -> Result<()> {
 
     confine(&mut page, new, old)?;
     new.import("v1")?;
-    page.run(new, "-xzf /mnt/backup/volumes.tar.gz")?;
+    copy_volumes(old, new)?;
     page.run(new, "kubectl get nodes")?;
     assert_eq!(objects(new)?, saved);
     has_expired(new, seen)?;
@@ -252,7 +251,7 @@ fn scheduled_snapshots_do_not_fill_the_disk() {
 #[test]
 fn a_passphrase_protects_manual_and_scheduled_snapshots() {
     in_sandbox(|sandbox| {
-        let mut page = Page::load("operations/backup.md")?;
+        let mut page = Page::load("operations/snapshots.md")?;
         confine(&mut page, sandbox, sandbox)?;
         sandbox.start()?;
         page.run(sandbox, "encrypted.snapshot")?;

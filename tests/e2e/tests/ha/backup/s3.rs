@@ -10,11 +10,13 @@ use sha2::{Digest, Sha256};
 
 use super::*;
 
-const ACCESS_KEY: &str = "tester";
-const SECRET_KEY: &str = "testers-secret";
+pub(crate) const ACCESS_KEY: &str = "tester";
+pub(crate) const SECRET_KEY: &str = "testers-secret";
+/// Below this name, a host name selects a bucket.
+pub(crate) const DOMAIN: &str = "s3.test";
 
 /// Starts seaweedfs with the bucket `backups`. Returns it and its URL.
-fn serve(host: &Sandbox, weed: &Path) -> Result<(Background, String)> {
+pub(crate) fn serve(host: &Sandbox, weed: &Path) -> Result<(Background, String)> {
     let (dir, address) = (host.dir().join("seaweedfs"), host.address());
     let credentials = json!({"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY});
     let identity =
@@ -28,8 +30,8 @@ fn serve(host: &Sandbox, weed: &Path) -> Result<(Background, String)> {
         let script = format!("exec 3<\"$0\" && mount --bind \"$1\" /tmp && cd /tmp && exec /proc/self/fd/3 {args}");
         host.inside(["unshare", "--mount", "sh", "-c", &script]).args([weed, &dir]).env("HOME", "/tmp")
     };
-    let limits = "-master.volumeSizeLimitMB=64 -volume.minFreeSpace=1MiB";
-    let program = weed(&format!("server -ip={address} -master.peers=none -dir=/tmp -s3 -s3.config=s3.json {limits}"));
+    let options = format!("-s3.domainName={DOMAIN} -master.volumeSizeLimitMB=64 -volume.minFreeSpace=1MiB");
+    let program = weed(&format!("server -ip={address} -master.peers=none -dir=/tmp -s3 -s3.config=s3.json {options}"));
     let server = host.in_background(&program, &dir.join("log"))?;
     let shell = weed(&format!("shell -master={address}:9333 -filer={address}:8888"));
     let shell = shell.input("s3.bucket.create -name backups\ns3.bucket.list\n");
@@ -71,7 +73,7 @@ fn a_failed_verification_keeps_the_previous_snapshot(server: &Sandbox) -> Result
 fn save_and_restore(lan: &Lan, weed: &Path) -> Result<()> {
     let (old, new) = (&lan.hosts[0], &lan.hosts[1]);
     let (_server, url) = serve(&lan.outside, weed)?;
-    let mut page = Page::load("operations/backup.md")?;
+    let mut page = Page::load("operations/snapshots.md")?;
     confine(&mut page, old, old)?;
     for (text, with) in
         [("https://s3.example.com", &*url), ("= ACCESS_KEY", "= tester"), ("= SECRET_KEY", "= testers-secret")]

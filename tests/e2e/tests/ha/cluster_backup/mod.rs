@@ -2,6 +2,8 @@
 
 mod application;
 mod faults;
+mod manual;
+mod s3;
 mod smoke;
 
 use std::fs;

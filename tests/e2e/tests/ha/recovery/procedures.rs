@@ -11,9 +11,9 @@ use crate::objects::{config_maps, confine, corten, create_config_maps, refuses};
 use crate::repair::{flip, store_files};
 
 const SERVERS: &str = "operations/high-availability.md";
-const BACKUP: &str = "operations/backup.md";
+const BACKUP: &str = "operations/snapshots.md";
 
-/// Runs a block of backup.md. The backup directory is on the machine outside the cluster.
+/// Runs a block of snapshots.md. The backup directory is on the machine outside the cluster.
 pub(super) fn backup(application: &Application, host: &Sandbox, block: &str) -> Result<String> {
     let mut page = Page::load(BACKUP)?;
     confine(&mut page, host, &application.lan.outside)?;
@@ -44,10 +44,7 @@ fn verify(application: &mut Application, after: &str) -> Result<()> {
 
 pub(super) fn roll_back(application: &mut Application) -> Result<()> {
     backup(application, application.lan.server(), "save /mnt/backup/cluster.snapshot")?;
-    backup(application, application.lan.server(), "-czf /mnt/backup/volumes.tar.gz")?;
     verify(application, "a snapshot")?;
-    // The archive is older than the volumes, and must not replace them.
-    backup(application, application.lan.server(), "-xzf /mnt/backup/volumes.tar.gz")?;
     restore_in_place(application)
 }
 
@@ -135,13 +132,11 @@ pub(super) fn change_all_addresses(application: &mut Application) -> Result<()> 
 /// The first server is replaced by a spare machine, from a snapshot and an archive of its volumes.
 pub(super) fn restore_on_a_new_machine(application: &mut Application, spare: usize) -> Result<()> {
     backup(application, application.lan.server(), "save /mnt/backup/cluster.snapshot")?;
-    backup(application, application.lan.server(), "-czf /mnt/backup/volumes.tar.gz")?;
     servers(application).iter().try_for_each(|host| host.power_off())?;
     application.lan.hosts.swap(0, spare);
     application.lan.hosts[0].rename("node-1");
     let [new, second, third] = servers(application);
-    std::fs::create_dir(new.data_dir())?;
-    backup(application, new, "-xzf /mnt/backup/volumes.tar.gz")?;
+    crate::objects::copy_volumes(&application.lan.hosts[spare], new)?;
     backup(application, new, "kubectl get nodes")?;
     [second, third].iter().try_for_each(|host| join_again(host, new))?;
     verify(application, "a restore on a new machine")
