@@ -139,6 +139,9 @@ impl Schedule {
 }
 
 fn time_until_due(record: &Record, server: &str, interval: Duration, now: Timestamp) -> Duration {
+    if record.suspended {
+        return START_DELAY.min(interval);
+    }
     let Some(last) = &record.schedule else { return Duration::ZERO };
     let has_failed = record.last_backup.as_ref().is_none_or(|attempt| attempt.error.is_some());
     let is_running = record.last_backup.as_ref().is_none_or(|attempt| attempt.time < last.time);

@@ -39,6 +39,9 @@ pub struct Record {
     pub last_verification: Option<Attempt>,
     /// The latest scheduled run.
     pub schedule: Option<ScheduledRun>,
+    /// Set by the restore of a whole cluster, until a backup is created by hand. It may be a trial, whose schedule would
+    /// add to the backups of the original and prune them.
+    pub suspended: bool,
     /// By PersistentVolume, the time of its latest complete copy on another machine.
     pub off_machine: BTreeMap<String, Timestamp>,
     /// The PersistentVolumes that the latest backup was told to leave out.
@@ -115,7 +118,16 @@ impl Record {
             failed(&self.last_backup, "BackupFailed", "backup", "run `corten backup create` to see the details"),
             failed(&self.last_verification, "BackupDamaged", "verification of the backups", verify),
         ];
-        failures.into_iter().flatten().chain(self.unprotected(claims, now)).collect()
+        let suspended = self.suspended.then(|| {
+            let remedy = "if this cluster replaces the original, run `corten backup create` to resume them";
+            Problem::new(
+                Severity::Warning,
+                "BackupsSuspended",
+                "scheduled backups are suspended since a restore",
+                remedy,
+            )
+        });
+        failures.into_iter().flatten().chain(suspended).chain(self.unprotected(claims, now)).collect()
     }
 
     fn unprotected(&self, claims: &BTreeMap<String, String>, now: Timestamp) -> Option<Problem> {

@@ -189,7 +189,10 @@ pub fn run_scheduled(
 /// Records the outcome of an attempt to create a backup, and returns it.
 pub fn record_attempt(cluster: &Cluster, result: anyhow::Result<()>) -> anyhow::Result<()> {
     let attempt = attempt(&result);
-    result.and(cluster.record(|record| record.last_backup = Some(attempt.clone())))
+    result.and(cluster.record(|record| {
+        record.last_backup = Some(attempt.clone());
+        record.suspended = false;
+    }))
 }
 
 pub(crate) fn record_backups(

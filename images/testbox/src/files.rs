@@ -69,3 +69,25 @@ pub(crate) fn shell() -> Result<u8> {
     }
     Ok(0)
 }
+
+/// After its first write, the kernel updates the file's timestamps only when it has written the page back.
+pub(crate) fn count_in_mapping(path: &str) -> Result<u8> {
+    use std::os::fd::AsRawFd;
+
+    const LENGTH: usize = 20;
+    std::fs::write(path, [b'0'; LENGTH])?;
+    let file = std::fs::File::options().read(true).write(true).open(path)?;
+    let protection = libc::PROT_READ | libc::PROT_WRITE;
+    // SAFETY: the kernel chooses the address, and the descriptor is open.
+    let mapping =
+        unsafe { libc::mmap(std::ptr::null_mut(), LENGTH, protection, libc::MAP_SHARED, file.as_raw_fd(), 0) };
+    if mapping == libc::MAP_FAILED {
+        return Err(std::io::Error::last_os_error().into());
+    }
+    for count in (0_u64..).take_while(|_| !std::path::Path::new(&format!("{path}.stop")).exists()) {
+        // SAFETY: the text and the mapping have that length, and do not overlap.
+        unsafe { std::ptr::copy_nonoverlapping(format!("{count:0LENGTH$}").as_ptr(), mapping.cast(), LENGTH) };
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    Ok(0)
+}

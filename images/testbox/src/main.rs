@@ -27,6 +27,7 @@ const USAGE: &str = "usage: testbox COMMAND
   cat FILE...               print files
   ls DIR                 list a directory
   write FILE TEXT           write a file
+  mmap FILE                 count in a file through a memory mapping, 100 times a second, until FILE.stop exists
   get URL [N]               fetch http://HOST[:PORT]/PATH N times, print the bodies
   load URL SECONDS [MS]     fetch again and again, print `N ok, M failed`; exits 1 if any failed
   resolve NAME [SERVER]     ask DNS for A records, through resolv.conf's search list
@@ -79,6 +80,7 @@ fn run(words: &[&str]) -> Result<u8> {
         ["cat", paths @ ..] => files::cat(paths),
         ["ls", dir] => files::list(dir),
         ["write", path, text] => files::write(path, text),
+        ["mmap", path] => files::count_in_mapping(path),
         ["get", url] => fetch::get(url, 1),
         ["get", url, count] => fetch::get(url, count.parse()?),
         ["load", url, seconds] => fetch::load(url, seconds.parse()?, 0),

@@ -42,12 +42,8 @@ pub(crate) struct Locked(String);
 
 impl std::fmt::Display for Locked {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let minutes = STALE_AFTER.as_secs() / 60;
-        write!(
-            formatter,
-            "the repository is in use by {}: try again when that has ended, or {minutes} minutes after it died",
-            self.0
-        )
+        let remedy = "try again later, or if that process has died, delete the files in the repository's `locks`";
+        write!(formatter, "the repository is in use by {}: {remedy}", self.0)
     }
 }
 

@@ -3,9 +3,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
+use corten_admin_api::backups::{self, Record};
+use corten_api::Typed;
+use corten_api::api::core::v1::ConfigMap;
+use corten_base::Timestamp;
 use corten_cli::printable;
 use corten_store::Backup;
 use corten_transfer::{Client, Layout, Place};
+use serde_json::json;
 
 use super::{Source, choose, commit, reassign, report, sources};
 use crate::json::{items, name, namespace};
@@ -77,6 +82,18 @@ impl MachineRestore {
             notes.extend(needs_several_nodes(&objects));
         }
         Ok(Self { snapshot, edits, node: node.to_owned(), reader, sources, notes, _lock })
+    }
+
+    /// Keeps the restored cluster from writing to the repository by itself.
+    pub fn suspend_schedule(&mut self) {
+        let name = format!("{}/{}", backups::NAMESPACE, backups::NAME);
+        let saved = Objects::of(&self.snapshot).get("configmaps", &name);
+        let saved = saved.and_then(|object| ConfigMap::from_value(object).ok());
+        let mut object = Record { suspended: true, ..Record::of(saved.as_ref()) }.to_object(None);
+        object["metadata"]["uid"] = json!(uuid::Uuid::new_v4().to_string());
+        object["metadata"]["creationTimestamp"] = json!(format!("{:.0}", Timestamp::now()));
+        self.edits.push((format!("/registry/configmaps/{name}").into(), Some(object)));
+        self.notes.push("Scheduled backups are suspended until you run `corten backup create`.".to_owned());
     }
 
     /// Returns the existing files that it would replace. Fails if a container uses them.

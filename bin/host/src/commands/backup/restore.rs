@@ -75,6 +75,10 @@ fn restore_machine(arguments: &Arguments, server: &Server) -> anyhow::Result<()>
     let repository = server.open()?;
     let mut restore =
         MachineRestore::plan(&repository, &arguments.id, server.cluster_id().as_deref(), &node, &arguments.node)?;
+    let options = cluster_files::cluster_options(&restore.snapshot.files)?;
+    if options.is_some_and(|options| options.value("backup-repository").is_some()) {
+        restore.suspend_schedule();
+    }
     for (key, object) in std::mem::take(&mut restore.edits) {
         match object
             .as_ref()

@@ -81,8 +81,11 @@ fn one_new_machine_brings_the_application_back() {
 
         new.start()?;
         kubectl(new, &["patch", "statefulset", "db", "-p", r#"{"spec": {"template": {"spec": {"affinity": null}}}}"#])?;
-        kubectl(new, &["delete", "pods", "-l", "app=db"])?;
+        kubectl(new, &["delete", "pods", "-l", "app=db", "--wait=false"])?;
         application.wait_for_pods()?;
+        fs::write(bind.join("later"), "")?;
+        repository.backup(new, "restore latest --namespace notes --to node-4 --yes").run()?;
+        assert_eq!(describe(&bind)?, notes);
         application.verify("a restore of everything on one machine")?;
         let new = &application.lan.hosts[3];
         exec(new, "db-0", "pg_amcheck --install-missing --all --heapallindexed --parent-check").run()?;

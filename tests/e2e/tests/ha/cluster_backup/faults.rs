@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use corten_e2e::cluster::get;
+use corten_e2e::cluster::{create_pod, get};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
@@ -272,6 +272,84 @@ fn other_tools_find_a_volume_and_its_usage_but_not_the_nodes_files() {
         assert_eq!(request(proxy.clone(), "corten-transfer")?, "403");
         assert_eq!(request(proxy, "Corten-Transfer, h2c")?, "400");
         assert_eq!(request(format!("https://{}:10250/corten/transfer", host.address()), "corten-transfer")?, "403");
+        Ok(())
+    });
+}
+
+#[test]
+fn writes_through_a_mapping_are_noticed_although_no_timestamp_changes() {
+    check(1, 1, |lan, repository| {
+        let host = lan.server();
+        host.import("v1")?;
+        let volume = json!({"name": "data", "ephemeral": {"volumeClaimTemplate":
+            {"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}}}});
+        let container = json!({"name": "main", "image": "localhost/testbox:v1", "command": ["/testbox", "mmap", "/data/count"],
+            "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+        create_pod(host, "mapper", &json!({"containers": [container], "volumes": [volume], "restartPolicy": "Never"}))?;
+        let live = || {
+            anyhow::Ok(
+                kubectl(host, &["exec", "mapper", "--", "/testbox", "cat", "/data/count"])?.trim().parse::<u64>()?,
+            )
+        };
+        eventually("the file's timestamp is old", TIMEOUT, || {
+            live().and_then(|count| (count > 200).then_some(()).context("not yet"))
+        })?;
+        let is_saved = |before: u64| {
+            let output = repository.backup(host, "create").run()?;
+            let saved: u64 = repository.restic("dump latest /volumes/demo/mapper-data/count").run()?.trim().parse()?;
+            ensure!(saved >= before, "{saved} is older than {before}");
+            Ok(output)
+        };
+        for _ in 0..2 {
+            ensure!(is_saved(live()?)?.contains("paused for"));
+        }
+        // Nothing shows any more that the file was mapped.
+        let last = live()?;
+        host.kubectl(["-n", NAMESPACE, "exec", "mapper", "--", "/testbox", "write", "/data/count.stop", ""])
+            .output()?;
+        kubectl(host, &["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod", "mapper"])?;
+        is_saved(last).map(drop)
+    });
+}
+
+#[test]
+fn a_move_that_fails_or_is_killed_loses_nothing() {
+    check(2, 2, |lan, _| {
+        let [server, worker] = &lan.hosts[..] else { unreachable!() };
+        start_counter(server, "node-2", &json!({}), &json!({}))?;
+        sh(server, NAMESPACE, "dd if=/dev/urandom of=/a/data bs=1M count=8")?;
+        let content = sh(server, NAMESPACE, "sha256sum /a/data")?;
+        let command = || corten(server, "volume move --from node-2 --to node-1").timeout(4 * TIMEOUT);
+
+        let deep = (0..300).fold(volume_dir(server, worker, "b")?, |path, _| path.join("d"));
+        fs::create_dir_all(deep)?;
+        let last = count(server)?;
+        ensure!(command().fail()?.contains("the volumes stay where they were"));
+        starts_between(server, NAMESPACE, last..=u64::MAX)?;
+        assert_eq!(node_of_counter(server)?, "node-2");
+        sh(server, NAMESPACE, "rm -r /b/d")?;
+
+        let last = count(server)?;
+        lan.throttle(1, 500)?;
+        let moving = server.in_background(&command(), &server.dir().join("move.log"))?;
+        eventually("the pod waits for its data", 2 * TIMEOUT, || {
+            let events = kubectl(server, &["get", "events", "--field-selector=reason=FailedMount"])?;
+            ensure!(
+                events.contains("being moved here from node-2") && node_of_counter(server)? == "node-1",
+                "{events}"
+            );
+            Ok(())
+        })?;
+        signal(moving.pid(), Signal::KILL)?;
+        drop(moving);
+        lan.unblock_all()?;
+        ensure!(corten(server, "volume ls").run()?.contains("Moving") && count(server).is_err());
+        command().run()?;
+        starts_between(server, NAMESPACE, last..=u64::MAX)?;
+        assert_eq!(
+            (node_of_counter(server)?, sh(server, NAMESPACE, "sha256sum /a/data")?),
+            ("node-1".to_owned(), content)
+        );
         Ok(())
     });
 }

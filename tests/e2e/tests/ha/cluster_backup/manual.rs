@@ -41,6 +41,10 @@ fn the_manual_works() {
         page.replace("restore latest --repository", "restore latest --node-name node-3 --repository");
         page.run(new, "corten up")?;
         reads(new)?;
+        let is_suspended = || anyhow::Ok(corten(new, "status").run()?.contains("BackupsSuspended"));
+        ensure!(is_suspended()?);
+        corten(new, "backup create").run()?;
+        ensure!(!is_suspended()?);
         page.finish()
     });
 }
