@@ -14,10 +14,11 @@ use corten_transfer::{Client, Layout};
 use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{Method, StatusCode};
 use kube::api::AttachParams;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::json::{items, name, namespace, text};
 
@@ -150,6 +151,24 @@ impl Cluster {
         };
         self.wait(TIMEOUT, connect).with_context(|| format!("cannot reach the node {node}"))?;
         Ok(Client::new(ours)?)
+    }
+
+    /// Delays the effect of SIGINT and SIGTERM while the result is held.
+    #[expect(clippy::disallowed_methods, reason = "it takes the place of the signal's default action")]
+    pub(crate) fn defer_signals(&self) -> anyhow::Result<MutexGuard<'static, ()>> {
+        static DEFERRED: Mutex<()> = Mutex::new(());
+        let _runtime = self.runtime.enter();
+        for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+            let mut signals = signal(kind)?;
+            tokio::spawn(async move {
+                signals.recv().await;
+                std::thread::spawn(move || {
+                    let _guard = DEFERRED.lock();
+                    std::process::exit(128 + kind.as_raw_value());
+                });
+            });
+        }
+        Ok(DEFERRED.lock())
     }
 
     /// Runs a command in a container, and fails with the start of its error output.

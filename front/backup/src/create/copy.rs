@@ -112,6 +112,8 @@ impl Copier<'_> {
                 firsts.push(self.archive(client, index, part, Pass::First, None)?);
             }
         }
+        // The first hook may lock a database, which only the second one unlocks.
+        let deferred = (!pods.is_empty()).then(|| self.cluster.defer_signals()).transpose()?;
         let mut errors = hooks::run(self.cluster, pods, hooks::BEFORE, &mut self.omitted);
         let captured = (!firsts.is_empty()).then(|| client.capture(self.max_pause));
         let finish = |copier: &mut Self, pass, differs: &[bool]| {
@@ -124,6 +126,7 @@ impl Copier<'_> {
         // Without a pause, the hooks must hold for the whole copy.
         let live = captured.is_none().then(|| finish(self, Pass::Live, &[]));
         errors.extend(hooks::run(self.cluster, pods, hooks::AFTER, &mut self.omitted));
+        drop(deferred);
         let pause = captured.as_ref().and_then(|captured| captured.as_ref().ok()).map(|captured| captured.pause);
         let copies = match captured {
             None => live.unwrap_or(Ok(Vec::new()))?,

@@ -1,11 +1,11 @@
 //! rustic_core's view of the repository's files.
 
 use std::collections::{HashMap, VecDeque};
-use std::time::SystemTime;
 
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use corten_backup::{Location, Objects};
+use corten_base::Timestamp;
 use parking_lot::Mutex;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 
@@ -23,7 +23,7 @@ pub(super) struct Backend {
     /// The first failed write. The library goes on after one, and reports another error.
     failure: Mutex<Option<String>>,
     /// Until when other programs respect our lock.
-    pub(super) locked_until: Mutex<Option<SystemTime>>,
+    pub(super) locked_until: Mutex<Option<Timestamp>>,
 }
 
 impl Backend {
@@ -46,7 +46,7 @@ impl Backend {
 
     fn change(&self, change: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
         self.check()?;
-        let is_locked = self.locked_until.lock().is_none_or(|end| SystemTime::now() < end);
+        let is_locked = self.locked_until.lock().is_none_or(|end| Timestamp::now() < end);
         let changed =
             if is_locked { change() } else { Err(anyhow!("the repository's lock could not be renewed in time")) };
         changed.inspect_err(|error| _ = self.failure.lock().get_or_insert(format!("{error:#}")))

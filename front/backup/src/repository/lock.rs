@@ -7,7 +7,7 @@ use std::io::Read;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::Context;
 use corten_base::Timestamp;
@@ -61,7 +61,7 @@ impl Lock {
         let backend = Arc::clone(backend);
         let renew = move || {
             while stopped.recv_timeout(RENEW_AFTER) == Err(RecvTimeoutError::Timeout) {
-                let is_held = backend.locked_until.lock().is_some_and(|end| SystemTime::now() < end);
+                let is_held = backend.locked_until.lock().is_some_and(|end| Timestamp::now() < end);
                 if is_held && let Ok(renewed) = write(&backend, &cipher, exclusive) {
                     let _ = backend.files.delete(&std::mem::replace(&mut name, renewed));
                 }
@@ -89,7 +89,7 @@ fn write(backend: &Backend, cipher: &Cipher, exclusive: bool) -> anyhow::Result<
     let bytes = cipher.encrypt(&serde_json::to_vec(&holder)?)?;
     let name = format!("{DIRECTORY}/{}", hex::encode(Sha256::digest(&bytes)));
     backend.files.put(&name, vec![bytes.into()])?;
-    *backend.locked_until.lock() = Some(SystemTime::from(time) + VALID_FOR);
+    *backend.locked_until.lock() = Some(time + VALID_FOR);
     Ok(name)
 }
 

@@ -163,7 +163,7 @@ fn the_schedule_honours_the_annotations_of_velero() {
         let host = lan.server();
         let annotations = json!({
             "backup.velero.io/backup-volumes-excludes": "b",
-            "pre.hook.backup.velero.io/command": r#"["sh", "-c", "echo dumped > /a/dump; test ! -e /a/fail"]"#,
+            "pre.hook.backup.velero.io/command": r#"["sh", "-c", "echo dumped > /a/dump; while test -e /a/wait; do usleep 10000; done; test ! -e /a/fail"]"#,
             "post.hook.backup.velero.io/command": r#"["rm", "/a/dump"]"#,
         });
         start_counter(host, "node-1", &annotations, &json!({}))?;
@@ -210,6 +210,14 @@ fn the_schedule_honours_the_annotations_of_velero() {
                 .fail()?
                 .contains("pre.hook.backup.velero.io of the pod demo/counter-0 failed")
         );
+        sh(host, NAMESPACE, "test ! -e /a/dump")?;
+
+        sh(host, NAMESPACE, "mv /a/fail /a/wait")?;
+        let backup = host.in_background(&corten(host, "backup create"), &host.dir().join("backup.log"))?;
+        eventually("the first hook runs", TIMEOUT, || sh(host, NAMESPACE, "test -e /a/dump"))?;
+        signal(backup.pid(), Signal::INT)?;
+        sh(host, NAMESPACE, "rm /a/wait")?;
+        assert_eq!(backup.wait(TIMEOUT)?, 130);
         sh(host, NAMESPACE, "test ! -e /a/dump")?;
 
         // As if its disk were not mounted.
