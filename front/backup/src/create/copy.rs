@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, VOLUMES};
 use crate::json::{self, name, namespace};
 use crate::manifest::{Manifest, Part, State};
 use crate::progress::Progress;
-use crate::repository::{Archived, Listing, Stored, TreeId, Writer};
+use crate::repository::{Archived, Listing, Stored, Writer};
 
 /// A backup in progress.
 pub(super) struct Copier<'a> {
@@ -24,7 +24,7 @@ pub(super) struct Copier<'a> {
     pub(super) max_pause: Duration,
     /// The paths of the parts that need not exist.
     pub(super) optional: BTreeSet<String>,
-    pub(super) trees: Vec<TreeId>,
+    pub(super) copies: Vec<Archived>,
     pub(super) parts: Vec<Part>,
     pub(super) omitted: BTreeSet<String>,
     pub(super) errors: Vec<String>,
@@ -146,12 +146,12 @@ impl Copier<'_> {
                 (false, true) => State::Unused,
                 (false, false) => State::Missing,
             };
-            self.trees.push(copy.tree);
             self.omitted.extend(copy.mounts.iter().map(|path| format!("{path} in {part}: it is another file system")));
             let paused = pause
                 .filter(|pause| !pause.is_zero())
                 .map(|pause| format!(", paused for {:.2} s", pause.as_secs_f64()));
             say!("{:>12}  {}{}", format_size(part.bytes), printable(&part.to_string()), paused.unwrap_or_default());
+            self.copies.push(copy);
         }
         Ok(())
     }

@@ -53,19 +53,19 @@ pub fn create(
         max_pause,
         optional: plan.optional,
         omitted: plan.omitted,
-        trees: Vec::new(),
+        copies: Vec::new(),
         parts: Vec::new(),
         errors: Vec::new(),
     };
     plan.nodes.into_iter().try_for_each(|(node, parts)| copier.copy_node(&node, parts))?;
 
-    let Copier { writer, trees, parts, omitted, errors, .. } = copier;
+    let Copier { writer, copies, parts, omitted, errors, .. } = copier;
     let manifest = Manifest { version: manifest::VERSION, parts, omitted: omitted.into_iter().collect(), errors };
     let mut failures = manifest.failures();
     let complete = failures.is_empty();
     let summary =
         Summary { id: String::new(), time, cluster: cluster_id.to_owned(), complete, bytes: 0, added_bytes: 0 };
-    let summary = writer.finish(trees, store.into(), &manifest, summary)?;
+    let summary = writer.finish(copies, store.into(), &manifest, summary)?;
     manifest.omitted.iter().for_each(|note| say!("Left out: {}", printable(note)));
     failures.iter().for_each(|failure| eprintln!("Failed: {}", printable(failure)));
     let (id, size, added) = (summary.id[..8].to_owned(), format_size(summary.bytes), format_size(summary.added_bytes));

@@ -18,6 +18,8 @@ use rustic_core::repofile::{SnapshotFile, SnapshotSummary};
 use rustic_core::{BackupOptions, IndexedIdsStatus, ReadSource, ReadSourceEntry, RusticResult, TreeId};
 
 use super::backend::Backend;
+use super::join::Directory;
+use super::keys::Cipher;
 use super::{CLUSTER_TAG, Explain, PARTIAL_TAG, Repository, TAG, nodes};
 use crate::manifest::{self, Manifest, push_bounded};
 use crate::progress::Progress;
@@ -35,7 +37,9 @@ pub(crate) struct Writer<'a> {
 pub(crate) struct Archived {
     /// A draft snapshot, which can be the parent of another listing.
     pub(crate) id: String,
-    pub(crate) tree: TreeId,
+    tree: TreeId,
+    path: PathBuf,
+    files: u64,
     pub(crate) bytes: u64,
     pub(crate) errors: Vec<String>,
     pub(crate) mounts: Vec<String>,
@@ -75,10 +79,10 @@ impl<'a> Writer<'a> {
         self.store(&source, parents)
     }
 
-    /// Adds the store's snapshot and the manifest to the trees, and stores the backup.
+    /// Adds the store's snapshot and the manifest to the places, and stores the backup.
     pub(crate) fn finish(
         mut self,
-        mut trees: Vec<TreeId>,
+        mut places: Vec<Archived>,
         store: Bytes,
         manifest: &Manifest,
         summary: Summary,
@@ -94,15 +98,21 @@ impl<'a> Writer<'a> {
             entry(manifest::SNAPSHOT_FILE, Kind::File, 0o600, Some(store)),
         ];
         let source = self.source(manifest::DIRECTORY, None, Batch { items, is_last: true }, Arc::default());
-        trees.push(self.store(&source, Vec::new())?.tree);
+        places.push(self.store(&source, Vec::new())?);
 
         let mut snapshot = SnapshotFile { hostname: format!("{TAG}-{}", summary.cluster), ..SnapshotFile::default() };
         let mut totals = SnapshotSummary::default();
         totals.data_added_packed = self.added_bytes;
         let repository = self.repository;
         let indexed = self.indexed()?;
-        let merged = indexed.merge_trees(&trees, &|_, _| std::cmp::Ordering::Equal, &mut totals).explain();
-        snapshot.tree = repository.backend.check().and(merged)?;
+        let mut top = Directory::default();
+        for Archived { tree, path, files, bytes, .. } in places.iter().filter(|place| place.exists) {
+            top.insert(path.to_string_lossy().trim_start_matches('/'), indexed.node_from_path(*tree, path).explain()?)?;
+            totals.total_files_processed += files;
+            totals.total_bytes_processed += bytes;
+        }
+        snapshot.tree =
+            top.store(&repository.backend, &Cipher::new(&repository.key), |id| indexed.get_tree(id).is_ok())?;
         snapshot.time = summary.time.to_zoned(jiff::tz::TimeZone::UTC);
         snapshot.program_version = format!("corten {}", env!("CARGO_PKG_VERSION"));
         snapshot.paths.add("/".to_owned());
@@ -142,7 +152,16 @@ impl<'a> Writer<'a> {
         let stored = summary.total_files_processed;
         ensure!(stored == files, "{stored} of {files} files were stored");
         let id = snapshot.id.to_hex().to_string();
-        Ok(Archived { id, tree: snapshot.tree, bytes: summary.total_bytes_processed, errors, mounts, exists })
+        Ok(Archived {
+            id,
+            tree: snapshot.tree,
+            path: source.0.root.clone(),
+            files,
+            bytes: summary.total_bytes_processed,
+            errors,
+            mounts,
+            exists,
+        })
     }
 
     fn indexed(&mut self) -> anyhow::Result<&rustic_core::Repository<IndexedIdsStatus>> {

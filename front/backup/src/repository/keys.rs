@@ -1,4 +1,4 @@
-//! restic's encryption, for the two kinds of file that rustic_core does not write as needed: keys and locks.
+//! restic's encryption, for the files that rustic_core does not write as needed.
 //!
 //! Format: <https://restic.readthedocs.io/en/stable/100_references.html#keys-encryption-and-mac>
 

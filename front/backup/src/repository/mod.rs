@@ -3,6 +3,7 @@
 mod archive;
 mod backend;
 mod extract;
+mod join;
 mod keys;
 mod lock;
 mod nodes;
@@ -15,7 +16,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use corten_admin_api::backups::Summary;
 use corten_backup::{Location, Objects, S3Options};
 use corten_base::Random;
-pub(crate) use rustic_core::TreeId;
+use rustic_core::TreeId;
 use rustic_core::repofile::{Chunker, MasterKey, SnapshotFile};
 use rustic_core::{
     CheckOptions, ConfigOptions, Credentials, FileType, KeyOptions, LimitOption, OpenStatus, ProgressBars,

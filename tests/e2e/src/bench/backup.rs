@@ -185,7 +185,13 @@ fn compare(
             figures.add(*figure, value);
         }
     }
-    Ok(())
+    // The sandbox's cleanup has no time for so many files.
+    Program::new(["find"])
+        .args([host.data_dir().join("agent/volumes")])
+        .args(["-mindepth", "2", "-delete"])
+        .timeout(LONG)
+        .run()
+        .map(drop)
 }
 
 /// Returns the seconds until a program's output is on the disk, and its peak memory in MiB.
