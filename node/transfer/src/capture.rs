@@ -7,6 +7,7 @@
 //! A file is settled if any later write would change its timestamp: its last change is not recent, and no writer has it
 //! mapped into memory.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -16,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use corten_base::Timestamp;
 use corten_runtime::Freezer;
@@ -35,6 +36,7 @@ const MAX_ROUNDS: usize = 4;
 /// A listing has the content of files up to this size, which saves a round trip for each.
 const INLINE_BYTES: u64 = 128 << 10;
 const BATCH_ENTRIES: usize = 1000;
+const NO_SPACE: &str = "its changes cannot be staged";
 
 pub(crate) struct Capture<'a> {
     layout: &'a Layout,
@@ -43,6 +45,8 @@ pub(crate) struct Capture<'a> {
     staging: Option<StagingDir>,
     hasher: RandomState,
     listing: Option<Listing>,
+    /// Whether a file could not be read, so that the client will ask for the captured listing.
+    has_failed: Cell<bool>,
 }
 
 struct Source {
@@ -61,6 +65,7 @@ struct Listing {
     since: i64,
     round: Round,
     items: Box<dyn Iterator<Item = io::Result<Listed>>>,
+    prepared: Option<anyhow::Result<Batch>>,
 }
 
 /// What is known at the start of a walk.
@@ -92,7 +97,15 @@ impl<'a> Capture<'a> {
         };
         let sources = places.iter().map(source).collect::<anyhow::Result<_>>()?;
         let freezer = Freezer::open(&layout.cgroup_root)?;
-        Ok(Self { layout, freezer, sources, staging: None, hasher: RandomState::new(), listing: None })
+        Ok(Self {
+            layout,
+            freezer,
+            sources,
+            staging: None,
+            hasher: RandomState::new(),
+            listing: None,
+            has_failed: Cell::new(false),
+        })
     }
 
     /// Starts a listing. It has the content of small files that have changed since the second `since`.
@@ -106,11 +119,21 @@ impl<'a> Capture<'a> {
         } else {
             Box::new(source.root.walk()?.map(|found| Ok(found.item)))
         };
-        self.listing = Some(Listing { index, pass, since, round, items });
+        self.listing = Some(Listing { index, pass, since, round, items, prepared: None });
         Ok(())
     }
 
     pub(crate) fn next(&mut self) -> anyhow::Result<Batch> {
+        self.listing.as_mut().and_then(|listing| listing.prepared.take()).unwrap_or_else(|| self.next_batch())
+    }
+
+    /// Reads the next batch while the client works on the last one.
+    pub(crate) fn prepare_next(&mut self) {
+        let batch = self.next();
+        self.listing.iter_mut().zip([batch]).for_each(|(listing, batch)| listing.prepared = Some(batch));
+    }
+
+    fn next_batch(&mut self) -> anyhow::Result<Batch> {
         let mut batch = Batch::default();
         let mut bytes = 0;
         while batch.items.len() < BATCH_ENTRIES && bytes < CHUNK_BYTES {
@@ -118,6 +141,7 @@ impl<'a> Capture<'a> {
             let mut entry = match listing.items.next().transpose()? {
                 Some(Listed::Entry(entry, _)) => entry,
                 Some(other) => {
+                    self.has_failed.set(self.has_failed.get() || matches!(other, Listed::Unreadable(_)));
                     batch.items.push(other);
                     continue;
                 }
@@ -144,6 +168,10 @@ impl<'a> Capture<'a> {
 
     /// Reads a part of a file of the current listing.
     pub(crate) fn read(&self, entry: &Entry, offset: u64) -> anyhow::Result<Bytes> {
+        self.read_chunk(entry, offset).inspect_err(|_| self.has_failed.set(true))
+    }
+
+    fn read_chunk(&self, entry: &Entry, offset: u64) -> anyhow::Result<Bytes> {
         let Listing { index, pass, .. } = *self.listing.as_ref().context("no listing has started")?;
         let source = &self.sources[index];
         let is_staged = pass == Pass::Captured && source.staged.contains(&(entry.device, entry.inode));
@@ -162,6 +190,9 @@ impl<'a> Capture<'a> {
     pub(crate) fn capture(&mut self, max_pause: Duration) -> anyhow::Result<Captured> {
         self.listing = None;
         let mut pause = Duration::ZERO;
+        if !self.has_failed.get() && self.is_at_rest()? {
+            return Ok(Captured { differs: vec![false; self.sources.len()], pause });
+        }
         for number in 1.. {
             let round = self.start_round();
             let started = Instant::now();
@@ -178,6 +209,21 @@ impl<'a> Capture<'a> {
             }
         }
         Ok(Captured { differs: self.sources.iter().map(|source| source.differs).collect(), pause })
+    }
+
+    /// Whether the first pass has listed everything. It needs no disk space, and stops at the first change.
+    fn is_at_rest(&self) -> anyhow::Result<bool> {
+        for source in &self.sources {
+            let is_known = |item| match item {
+                Listed::Entry(entry, _) => source.settled.contains_key(&stamp(&self.hasher, &entry)),
+                Listed::Unreadable(_) => false,
+                Listed::Mount(_) => true,
+            };
+            if !source.root.walk()?.without_xattrs().map(|found| found.item).all(is_known) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn stage_frozen(&mut self, limit: Duration) -> anyhow::Result<Duration> {
@@ -205,8 +251,7 @@ impl<'a> Capture<'a> {
     fn stage(&mut self, round: &Round, deadline: Option<Instant>) -> anyhow::Result<bool> {
         let mut has_changes = false;
         for index in 0..self.sources.len() {
-            // On a full disk, a place that is at rest needs no listing.
-            let mut listing = self.create_listing(index);
+            let mut listing = self.create_listing(index).context(NO_SPACE)?;
             let mut settled = HashMap::with_capacity(self.sources[index].settled.len());
             let mut staged = HashSet::new();
             let mut differs = false;
@@ -231,18 +276,13 @@ impl<'a> Capture<'a> {
                         }
                     }
                 }
-                listing =
-                    listing.and_then(|mut output| output.write_all(&protocol::encode(&item, 0)?).map(|()| output));
+                listing.write_all(&protocol::encode(&item, 0)?).context(NO_SPACE)?;
             }
             let source = &mut self.sources[index];
             (source.settled, source.staged) = (settled, staged);
             source.differs |= differs;
             has_changes |= differs;
-            match listing.and_then(|mut output| output.flush()) {
-                Err(error) if source.differs => return Err(anyhow!("its changes cannot be staged: {error}")),
-                Err(_) => self.staging.iter().for_each(|dir| drop(fs::remove_file(dir.path.join(index.to_string())))),
-                Ok(()) => {}
-            }
+            listing.flush().context(NO_SPACE)?;
         }
         Ok(has_changes)
     }
@@ -271,7 +311,7 @@ impl<'a> Capture<'a> {
         deadline: Option<Instant>,
     ) -> anyhow::Result<io::Result<()>> {
         let failed = || format!("{} changes, and cannot be staged", entry.relative_path().display());
-        let staging = self.staging.as_ref().context("the disk is full or read-only").with_context(failed)?;
+        let staging = self.staging.as_ref().context(NO_SPACE)?;
         let source = match self.sources[index].root.open_file(entry) {
             Ok(source) => source,
             Err(error) => return Ok(Err(error)),

@@ -42,9 +42,11 @@ pub fn serve(stream: &UnixStream, layout: &Layout) -> io::Result<()> {
         let _running = running;
         let mut session = Session { layout, capture: None, receivers: Vec::new() };
         while let Some(request) = protocol::read(&mut &*stream)? {
+            let is_listing = matches!(request, Request::Next);
             let response =
                 session.handle(request).or_else(|error| protocol::encode(&Err::<(), _>(format!("{error:#}")), 0))?;
             output.lock().write_all(&response)?;
+            session.capture.iter_mut().filter(|_| is_listing).for_each(Capture::prepare_next);
         }
         Ok(())
     })

@@ -67,7 +67,7 @@ impl Root {
     pub(crate) fn usage(self: &Arc<Self>) -> anyhow::Result<Usage> {
         let mut usage = Usage::default();
         let mut linked = HashSet::new();
-        for found in self.walk()? {
+        for found in self.walk()?.without_xattrs() {
             let Listed::Entry(entry, _) = &found.item else { continue };
             usage.bytes += entry.size;
             if entry.links < 2 || linked.insert((entry.device, entry.inode)) {
@@ -84,6 +84,7 @@ pub(crate) struct Walk {
     root: Option<Arc<Root>>,
     only: Option<BTreeSet<PathBuf>>,
     levels: Vec<Level>,
+    /// For extended attributes; empty if they are not read.
     buffer: Vec<u8>,
 }
 
@@ -133,6 +134,11 @@ impl Iterator for Walk {
 }
 
 impl Walk {
+    /// Leaves out the extended attributes, which take half of the time.
+    pub(crate) fn without_xattrs(self) -> Self {
+        Self { buffer: Vec::new(), ..self }
+    }
+
     fn visit_root(&mut self, root: &Root) -> Result<Option<Found>, Errno> {
         let stat = fstat(&root.fd)?;
         let Some(mut found) = describe(Path::new(""), &stat, || Err(Errno::LOOP))? else { return Ok(None) };
@@ -215,6 +221,9 @@ fn describe(path: &Path, stat: &Stat, target: impl FnOnce() -> Result<Bytes, Err
 }
 
 fn xattrs(path: &Path, buffer: &mut [u8]) -> Result<Vec<(String, Bytes)>, Errno> {
+    if buffer.is_empty() {
+        return Ok(Vec::new());
+    }
     // The kernel allocates a buffer of the size that is passed, and most files have no attributes.
     match rustix::fs::llistxattr(path, &mut buffer[..0]) {
         Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
