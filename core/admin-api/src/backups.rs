@@ -23,7 +23,7 @@ pub const MAX_VOLUMES: usize = 4000;
 const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
 const MAX_NAMED: usize = 3;
 
-/// What the latest commands and scheduled runs have found.
+/// The results of the latest commands and scheduled runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Record {
@@ -62,7 +62,7 @@ pub struct Summary {
     pub complete: bool,
     /// The size of its files.
     pub bytes: u64,
-    /// What it added to the repository.
+    /// The bytes that it added to the repository.
     pub added_bytes: u64,
 }
 

@@ -236,7 +236,7 @@ impl Cluster {
     }
 }
 
-/// What a path segment cannot have. The names of RBAC objects may have almost anything.
+/// The characters that a path segment cannot have. The names of RBAC objects may have almost anything.
 const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// A response with an error.

@@ -1,4 +1,4 @@
-//! What a backup has and lacks. It is stored as `/cluster/backup.json`.
+//! The manifest of a backup: its parts, omissions and failures. It is stored as `/cluster/backup.json`.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ const MAX_ERRORS: usize = 20;
 pub(crate) struct Manifest {
     pub(crate) version: u32,
     pub(crate) parts: Vec<Part>,
-    /// What is left out by design, and why.
+    /// The deliberate omissions, each with its reason.
     pub(crate) omitted: Vec<String>,
     /// The failures that concern a whole node.
     pub(crate) errors: Vec<String>,

@@ -241,7 +241,7 @@ impl Mover<'_> {
     fn copy(&self, copies: &[Copy], target: &Value, destination: &Client) -> anyhow::Result<()> {
         for volume in &self.volumes {
             let hold = |new: &mut Value| {
-                new["metadata"]["annotations"][MOVING_FROM_ANNOTATION] = json!(json::data_node(volume))
+                new["metadata"]["annotations"][MOVING_FROM_ANNOTATION] = json!(json::data_node(volume));
             };
             workloads::assign(self.cluster, name(volume), target, hold)?;
         }

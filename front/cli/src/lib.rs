@@ -39,4 +39,4 @@ pub use build::build;
 pub use client::{ApiError, Client, Request, Response};
 pub use commands::Command;
 pub use machine::{ClusterDirs, DataDir, LocalServer, Machine};
-pub use output::{Output, format_size, printable};
+pub use output::{Output, confirm, format_size, printable};

@@ -1,6 +1,7 @@
 //! Output formats and text for terminals.
 
 use std::borrow::Cow;
+use std::io::{self, IsTerminal};
 
 /// Output format.
 #[derive(Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -37,6 +38,15 @@ pub fn printable(text: &str) -> Cow<'_, str> {
         if is_unsafe(c) { escaped.extend(c.escape_default()) } else { escaped.push(c) }
     }
     Cow::Owned(escaped)
+}
+
+/// Asks whether to proceed. Without a terminal, it fails with the hint.
+pub fn confirm(hint: &str) -> anyhow::Result<bool> {
+    anyhow::ensure!(io::stdin().is_terminal(), "cannot ask for confirmation without a terminal\nhint: {hint}");
+    eprint!("Proceed? [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ struct Listing {
     prepared: Option<anyhow::Result<Batch>>,
 }
 
-/// What is known at the start of a walk.
+/// The writers and their mappings at the start of a walk.
 struct Round {
     start: Timestamp,
     writers: BTreeSet<PathBuf>,
@@ -272,7 +272,7 @@ impl<'a> Capture<'a> {
                         Ok(()) if known.is_some() || round.is_settled(entry) => drop(settled.insert(stamp, is_staged)),
                         Ok(()) => entry.changed = round.unique_time(),
                         Err(error) => {
-                            item = Listed::Unreadable(format!("{}: {error}", entry.relative_path().display()))
+                            item = Listed::Unreadable(format!("{}: {error}", entry.relative_path().display()));
                         }
                     }
                 }

@@ -35,7 +35,7 @@ pub struct Layout {
     pub pause_file: PathBuf,
     /// The parent of the containers' cgroups.
     pub cgroup_root: PathBuf,
-    /// What must stay free on the data directory's file system, so that no pod is evicted.
+    /// The bytes that must stay free on the data directory's file system, so that no pod is evicted.
     pub reserved_bytes: u64,
 }
 

@@ -36,7 +36,7 @@ pub enum Place {
     ConfigFile,
 }
 
-/// What a node has, apart from what the API tells.
+/// The data of a node that no API object describes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Inventory {
     /// Its Docker volumes, images and settings.

@@ -12,7 +12,7 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
 const PREFIX: &str = ".corten-staging-";
-/// What one thread compares at a time.
+/// The range that one thread compares at a time.
 const SEGMENT_BYTES: u64 = 8 << 20;
 const READ_BYTES: usize = 256 << 10;
 /// The unit in which differences are written.

@@ -41,7 +41,7 @@ pub(super) fn run(command: &Volume) -> anyhow::Result<ExitCode> {
     match command {
         Volume::Ls { output, .. } => corten_cluster_backup::list_volumes(&cluster, *output)?,
         Volume::Move { claims, from, to, .. } => {
-            corten_cluster_backup::move_volumes(&cluster, claims, from.as_deref(), to)?
+            corten_cluster_backup::move_volumes(&cluster, claims, from.as_deref(), to)?;
         }
     }
     Ok(ExitCode::SUCCESS)

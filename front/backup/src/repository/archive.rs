@@ -47,7 +47,7 @@ pub(crate) struct Archived {
     pub(crate) exists: bool,
 }
 
-/// What to list.
+/// The parameters of a listing.
 pub(crate) struct Listing<'a> {
     pub(crate) client: &'a Client,
     pub(crate) index: usize,

@@ -21,7 +21,7 @@ use crate::objects::{self, Objects};
 use crate::repository::{Reader, Repository};
 use crate::workloads;
 
-/// What to restore.
+/// The part of a backup to restore.
 #[derive(Default)]
 pub struct Selection {
     /// A namespace of the backup.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::json::{self, annotation, controller, has_condition, items, name, text};
 
-/// What other objects need comes first. Kinds that are not listed follow the empty name.
+/// Dependencies come first. Kinds that are not listed follow the empty name.
 const ORDER: [&str; 10] = [
     "ServiceAccount",
     "Secret",

@@ -1,6 +1,5 @@
 //! `corten undo`: previews and reverts one change.
 
-use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
@@ -11,7 +10,7 @@ use serde_json::Value;
 
 use super::render::{self, Style};
 use crate::connection::ClusterOptions;
-use crate::{Machine, Output};
+use crate::{Machine, Output, confirm};
 
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -60,7 +59,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
         if !preview["conflicts"][0].is_null() && !arguments.force {
             bail!("{object} has changed again since revision {revision}\nhint: add --force to undo it anyway");
         }
-        if !arguments.yes && !confirm()? {
+        if !arguments.yes && !confirm("add --yes to undo the change, or --dry-run to only see it")? {
             say!("Nothing was changed.");
             return Ok(ExitCode::FAILURE);
         }
@@ -83,16 +82,4 @@ fn describe(preview: &Value) -> String {
         text += &format!("\n{}\n", render::text(&preview["warning"]));
     }
     text
-}
-
-fn confirm() -> anyhow::Result<bool> {
-    ensure!(
-        io::stdin().is_terminal(),
-        "cannot ask for confirmation without a terminal\nhint: add --yes to undo the change, or --dry-run to only see it"
-    );
-    eprint!("Proceed? [y/N] ");
-    io::stderr().flush()?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

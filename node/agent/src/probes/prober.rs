@@ -1,7 +1,7 @@
 //! Probe worker: runs one probe of one container periodically.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use corten_api::IntOrString;
 use corten_api::api::core::v1::{Container, HTTPGetAction, Pod, Probe};
@@ -48,10 +48,16 @@ impl Prober {
         loop {
             // Take the age before probing, because a probe that times out adds to it.
             let age = self.age();
-            let start = SystemTime::now();
+            let start = self.context.clock.now();
             let result = self.probe_with_retries(thresholds.timeout).await;
             let has_failed = matches!(result, ProbeResult::Unhealthy(_) | ProbeResult::Unknown(_));
-            if has_failed && self.context.pause_file.as_ref().is_some_and(|file| pause::overlaps(file, start)) {
+            if has_failed
+                && self
+                    .context
+                    .pause_file
+                    .as_ref()
+                    .is_some_and(|file| pause::overlaps(file, start, self.context.clock.now()))
+            {
                 tokio::time::sleep(PAUSE_RETRY).await;
                 continue;
             }

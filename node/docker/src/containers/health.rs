@@ -56,7 +56,7 @@ pub(super) fn monitor(containers: &Arc<Containers>, container: &Arc<Container>) 
             let (start, in_grace) = (containers.now(), !grace_left().is_zero());
             let (exit_code, output) =
                 probe(&containers, &run, args.clone(), time(check.timeout, DEFAULT_TIMEOUT)).await;
-            if exit_code != 0 && corten_base::pause::overlaps(&containers.config.pause_file, start.into()) {
+            if exit_code != 0 && corten_base::pause::overlaps(&containers.config.pause_file, start, containers.now()) {
                 continue;
             }
             let probe = Probe { start, end: containers.now(), exit_code, output };

@@ -1,7 +1,5 @@
 //! `corten backup restore`.
 
-use std::io::{IsTerminal, Write};
-
 use anyhow::{Context, ensure};
 use corten_cli::printable;
 use corten_cluster_backup::{MachineRestore, Selection};
@@ -113,13 +111,7 @@ fn confirm(replaced: &[String], yes: bool) -> anyhow::Result<()> {
     }
     say!("This replaces the following. Files are set aside, and not deleted.");
     replaced.iter().for_each(|what| say!("  {}", printable(what)));
-    if !yes {
-        ensure!(std::io::stdin().is_terminal(), "nothing was changed: without a terminal, confirm with --yes");
-        eprint!("Proceed? [y/N] ");
-        std::io::stderr().flush()?;
-        let answer = std::io::stdin().lines().next().transpose()?.unwrap_or_default();
-        ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was changed");
-    }
+    ensure!(yes || corten_cli::confirm("nothing was changed; confirm with --yes")?, "nothing was changed");
     Ok(())
 }
 

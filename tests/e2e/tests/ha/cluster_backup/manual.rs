@@ -33,7 +33,8 @@ fn the_manual_works() {
         let reads = |host: &Sandbox| {
             apply(host, "reader.yaml")?;
             kubectl(host, &["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod", "reader", "--timeout=60s"])?;
-            anyhow::Ok(assert_eq!(kubectl(host, &["logs", "reader"])?.trim(), "hello"))
+            assert_eq!(kubectl(host, &["logs", "reader"])?.trim(), "hello");
+            anyhow::Ok(())
         };
         reads(server)?;
 
