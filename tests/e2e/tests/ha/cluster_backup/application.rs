@@ -18,9 +18,7 @@ const TRANSFERS: &str = r#"cd /data; sqlite3 bank.db 'PRAGMA journal_mode = WAL;
 const LOGGED: &str = "sqlite3 /data/bank.db 'SELECT max(id) FROM log'";
 
 fn exec(server: &Sandbox, pod: &str, script: &str) -> Program {
-    server
-        .kubectl(["-n", NAMESPACE, "exec", pod, "--", "sh", "-ec", &format!("{POSTGRES} {script}")])
-        .timeout(4 * TIMEOUT)
+    exec_in(server, NAMESPACE, pod, &["sh", "-ec", &format!("{POSTGRES} {script}")]).timeout(4 * TIMEOUT)
 }
 
 fn number(server: &Sandbox, pod: &str, script: &str) -> Result<u64> {

@@ -296,7 +296,7 @@ fn writes_through_a_mapping_are_noticed_although_no_timestamp_changes() {
         create_pod(host, "mapper", &json!({"containers": [container], "volumes": [volume], "restartPolicy": "Never"}))?;
         let live = || {
             anyhow::Ok(
-                kubectl(host, &["exec", "mapper", "--", "/testbox", "cat", "/data/count"])?.trim().parse::<u64>()?,
+                exec_in(host, NAMESPACE, "mapper", &["/testbox", "cat", "/data/count"]).run()?.trim().parse::<u64>()?,
             )
         };
         eventually("the file's timestamp is old", TIMEOUT, || {

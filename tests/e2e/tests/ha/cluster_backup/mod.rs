@@ -18,7 +18,7 @@ use crate::objects::corten;
 
 /// Counts in two volumes, first in `a` and then in `b`, and keeps the counts that it found at its start.
 const COUNT: &str = "echo $(cat /a/count /b/count) > /a/found; n=$(cat /b/count)
-    while :; do n=$((n + 1)); for d in /a /b; do echo $n > $d/next; mv $d/next $d/count; done; usleep 2000; done";
+    while :; do n=$((n + 1)); for d in /a /b; do echo $n > $d/next; mv $d/next $d/count; done; usleep 10000; done";
 
 /// A repository outside the cluster's machines.
 struct Repository {
@@ -101,7 +101,13 @@ fn node_of_counter(server: &Sandbox) -> Result<String> {
 }
 
 fn sh(server: &Sandbox, namespace: &str, script: &str) -> Result<String> {
-    Ok(server.kubectl(["-n", namespace, "exec", "counter-0", "--", "sh", "-ec", script]).run()?.trim().to_owned())
+    Ok(exec_in(server, namespace, "counter-0", &["sh", "-ec", script]).run()?.trim().to_owned())
+}
+
+/// Uses SPDY. Over WebSocket, kubectl 1.32 can lose the output of a quick command if its machine is busy.
+fn exec_in(server: &Sandbox, namespace: &str, pod: &str, command: &[&str]) -> Program {
+    let kubectl = server.kubectl(["-n", namespace, "exec", pod, "--"]);
+    kubectl.args(command).env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false")
 }
 
 fn count(server: &Sandbox) -> Result<u64> {
