@@ -42,6 +42,9 @@ pub struct Status {
     pods_unknown: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     problems: Vec<Problem>,
+    /// Not among `problems`, whose absence scripts take for health.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    backup_problems: Vec<Problem>,
 }
 
 #[derive(Serialize)]
@@ -101,7 +104,7 @@ impl Status {
         }
         if only.is_none() {
             // The user may be allowed to see only nodes and pods.
-            self.problems.extend(backup_problems(client).await.unwrap_or_default());
+            self.backup_problems = backup_problems(client).await.unwrap_or_default();
         }
         Ok(())
     }
@@ -128,7 +131,7 @@ impl Status {
             "Pods        {}",
             if pods.is_empty() { without.to_owned() } else { printable(&pods.join(", ")).into_owned() }
         );
-        self.problems.iter().for_each(print_problem);
+        self.problems.iter().chain(&self.backup_problems).for_each(print_problem);
     }
 }
 

@@ -135,7 +135,7 @@ fn running_pods_are_adopted() {
         assert_eq!(objects(sandbox)?, objects_before);
         assert!(!log.is_empty() && kubectl(sandbox, &["logs", &pods[0].name])?.starts_with(&log));
         status["pid"] = sandbox.pid()?.into();
-        assert_eq!(json(sandbox.corten("status", NONE))?, status);
+        assert_eq!(released_status(sandbox)?, status);
         assert_eq!(json(sandbox.corten_image(["ls", "--data-dir"]).args([sandbox.data_dir()]))?, images);
 
         // Credentials that the release issued.
@@ -183,11 +183,19 @@ fn a_stopped_cluster_starts_with_all_its_data() {
     });
 }
 
+/// Returns the status without the one field that was added since the releases.
+fn released_status(sandbox: &Sandbox) -> Result<Value> {
+    let mut status = json(sandbox.corten("status", NONE))?;
+    let added = status.as_object_mut().and_then(|fields| fields.remove("backupProblems")).unwrap_or_default();
+    assert_eq!(added[0]["reason"], "VolumesNotBackedUp");
+    Ok(status)
+}
+
 #[test]
 fn commands_work_on_a_running_process_of_the_release() {
     check(&[FIRST, SECOND], |upgrade, sandbox| {
         let pods = upgrade.start_old()?;
-        assert_eq!(json(sandbox.corten("status", NONE))?, json(upgrade.old("status"))?);
+        assert_eq!(released_status(sandbox)?, json(upgrade.old("status"))?);
         let remove = sandbox.corten_image(["rm", "localhost/testbox:v1", "--data-dir"]).args([sandbox.data_dir()]);
         let refusal = remove.fail()?;
         assert!(refusal.contains("uses it"), "{refusal}");
