@@ -92,6 +92,7 @@ pub fn restore(
             replaced.push(describe(&prepared.object));
         }
     }
+    restore.warn_of_unconfirmed_deletions(&targets)?;
     confirm(&replaced)?;
 
     for Target { source, node, place, .. } in targets.iter().filter(|target| target.source.part.has_files()) {
@@ -184,6 +185,22 @@ impl Restore<'_> {
         let saved = self.saved.get(objects::VOLUMES, saved_name).context("the backup lacks a volume's object")?;
         let new_volume = volume.is_none().then(|| new_volume(saved, &name, &node, &to, &claim));
         Ok(Some(Target { source, node, place: Place::Volume(name), new_volume, claim: Some((to, claim)) }))
+    }
+
+    /// Names the pods that will be replaced although their node cannot confirm that they have stopped.
+    fn warn_of_unconfirmed_deletions(&self, targets: &[Target]) -> anyhow::Result<()> {
+        for pod in workloads::active_pods(self.cluster)? {
+            let node = text(&pod["spec"]["nodeName"]);
+            let is_ready = self.nodes.iter().any(|other| name(other) == node && has_condition(other, "Ready"));
+            if !is_ready && targets.iter().any(|target| target.is_used_by(&pod)) {
+                eprintln!(
+                    "warning: {node} is not Ready. Make sure that it is off, or the pod {}/{} will run twice.",
+                    json::namespace(&pod),
+                    name(&pod)
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Returns the node that gets data which was on `previous`. Data that has no place yet may go to this server.

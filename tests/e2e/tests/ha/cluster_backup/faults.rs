@@ -104,6 +104,10 @@ fn the_volumes_of_a_lost_node_stay_in_the_backups_and_return_on_another() {
         repository.backup(server, "prune").run()?;
         assert_eq!(ids(repository.list(server)?), [all[1].clone(), all[3].clone()]);
 
+        server.kubectl(["wait", "node/node-2", "--for=condition=Ready=Unknown", "--timeout=55s"]).run()?;
+        let refusal = repository.backup(server, "restore latest --node node-2 --to node-1").fail()?;
+        ensure!(refusal.contains("the pod demo/counter-0 will run twice"), "{refusal}");
+
         server.kubectl(["delete", "node", "node-2"]).run()?;
         ensure!(repository.backup(server, "restore latest --node node-2 --yes").fail()?.contains("--to"));
         let output = repository.backup(server, "restore latest --node node-2 --to node-1 --yes").run()?;
