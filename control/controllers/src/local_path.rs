@@ -11,6 +11,7 @@ use corten_api::Typed;
 use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::well_known;
+use corten_api::well_known::{HOSTNAME_LABEL, SELECTED_NODE_ANNOTATION};
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
@@ -18,8 +19,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 use crate::persistent_volumes::accessors::{
-    PROVISIONED_BY, PROVISIONER as PROVISIONER_ANNOTATION, SELECTED_NODE, annotation, class_of_claim, phase_of_volume,
-    volume_of,
+    PROVISIONED_BY, PROVISIONER as PROVISIONER_ANNOTATION, annotation, class_of_claim, phase_of_volume, volume_of,
 };
 
 /// Provisioner name in StorageClasses.
@@ -33,7 +33,6 @@ const STATE_ANNOTATION: &str = well_known::LOCAL_PATH_STATE_ANNOTATION;
 const FINALIZER: &str = well_known::LOCAL_PATH;
 /// Volume label naming the node that holds its directory.
 const NODE_LABEL: &str = well_known::VOLUME_NODE_LABEL;
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 pub(crate) async fn run(cx: Context) {
     let (claims, volumes) = (cx.informers.get::<PersistentVolumeClaim>(), cx.informers.get::<PersistentVolume>());
@@ -56,7 +55,7 @@ pub(crate) async fn run(cx: Context) {
             volume_cache.list().iter().filter(on_node).for_each(|volume| queue.add(Key::from_object(&**volume)));
         } else if old.is_none_or(|old| new.is_some_and(|new| root_dir(old) != root_dir(new))) {
             let is_waiting = |claim: &&Arc<PersistentVolumeClaim>| {
-                needs_provisioning(claim) && annotation(&claim.metadata, SELECTED_NODE) == Some(&node)
+                needs_provisioning(claim) && annotation(&claim.metadata, SELECTED_NODE_ANNOTATION) == Some(&node)
             };
             claim_cache.list().iter().filter(is_waiting).for_each(|claim| queue.add(Key::from_object(&**claim)));
         }
@@ -133,8 +132,8 @@ fn provision(
     let size =
         spec.resources.and_then(|resources| resources.requests).and_then(|amounts| amounts.get("storage").cloned());
     let name = format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default());
-    let hostname = node.labels().get(HOSTNAME).cloned().unwrap_or_else(|| node.name_any());
-    let requirement = json!({"key": HOSTNAME, "operator": "In", "values": [hostname]});
+    let hostname = node.labels().get(HOSTNAME_LABEL).cloned().unwrap_or_else(|| node.name_any());
+    let requirement = json!({"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]});
     let mut annotations = json!({PROVISIONED_BY: PROVISIONER});
     // A node of release 0.1.0 would leave the permission in place for the machine that replaces it.
     if annotation(&node.metadata, STATE_ANNOTATION).is_some() {
@@ -200,7 +199,7 @@ impl Caches {
 
     async fn sync_claim(&self, cx: &Context, claim: &PersistentVolumeClaim, writes: &mut Writes) -> Result<(), Error> {
         let class = self.classes.get("", class_of_claim(claim));
-        let name = annotation(&claim.metadata, SELECTED_NODE).unwrap_or_default();
+        let name = annotation(&claim.metadata, SELECTED_NODE_ANNOTATION).unwrap_or_default();
         let node = self.nodes.get("", name);
         match provision(claim, class.as_deref(), node.as_deref().ok_or(name)) {
             Ok(volume) => {

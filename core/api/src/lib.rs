@@ -9,6 +9,7 @@ pub mod bootstrap_token;
 pub mod codec;
 pub mod cron;
 pub mod field;
+pub mod json;
 pub mod label;
 pub mod names;
 pub mod openapi;

@@ -1,5 +1,15 @@
 //! Names that several of Corten's components must agree on.
 
+/// Label of a node: its host name.
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// Annotation of a claim: the node for which its volume is provisioned.
+pub const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";
+/// Label with the tool that manages an object.
+pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+/// Value of [`MANAGED_BY_LABEL`] in the objects of a compose project, and their field manager.
+pub const COMPOSE_MANAGER: &str = "corten-compose";
+/// Label with the name of a compose project, which is also that of its namespace.
+pub const COMPOSE_PROJECT_LABEL: &str = "compose.corten.dev/project";
 /// Label of hollow nodes, which have no network.
 pub const HOLLOW_NODE_LABEL: &str = "corten.dev/hollow";
 /// Condition of a Service whose load balancer address is from the pool, and so is announced by the nodes.

@@ -7,14 +7,13 @@ use std::time::Duration;
 use corten_api::api::apps::v1::{Deployment, ReplicaSet};
 use corten_api::api::core::v1::{Pod, Taint, Volume};
 use corten_api::placement::ReplaceAfter;
-use corten_api::well_known::UNREACHABLE_TAINT;
+use corten_api::well_known::{HOSTNAME_LABEL, UNREACHABLE_TAINT};
 
 use crate::owners::{controller, is_controlled_by};
 use crate::taint_eviction::{Tolerated, toleration_time};
 
 /// The toleration that admission adds by default.
 const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// Returns the time for which a pod waits for its node. A longer toleration than the default overrides the cluster's.
 pub(super) fn delay(pod: &Pod, cluster: Option<Duration>) -> Option<Duration> {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::StorageClass;
+use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use corten_client::{Api, Index, Informer, Key, Next, Queue, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
@@ -25,9 +26,7 @@ use serde_json::Value;
 
 use crate::context::{Context, Error};
 use crate::pods::{claim_names, is_active};
-use accessors::{
-    BIND_COMPLETED, SELECTED_NODE, annotation, claim_of, class_of_claim, phase_of_volume, uid_of, volume_of,
-};
+use accessors::{BIND_COMPLETED, annotation, claim_of, class_of_claim, phase_of_volume, uid_of, volume_of};
 use matching::SelectedNode;
 use plan::{ClaimView, Step};
 
@@ -189,7 +188,7 @@ impl Binder {
         } else {
             self.volume(cx, volume_name).await?.into_iter().collect()
         };
-        let selected = annotation(&claim.metadata, SELECTED_NODE);
+        let selected = annotation(&claim.metadata, SELECTED_NODE_ANNOTATION);
         let node = selected.and_then(|node| self.nodes.get("", node));
         let labels = node.and_then(|node| node.metadata.labels.clone()).unwrap_or_default();
         let (waiting, used_on) = self.users.lock().lookup(key);

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::StorageClass;
+use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use kube::ResourceExt;
 use serde_json::{Map, Value, json};
 
 use super::accessors::{
-    BETA_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation,
-    claim_of, class_of_claim, default_class, is_block, is_bound_to, is_class_unset, phase_of_claim, phase_of_volume,
-    uid_of, volume_of, waits_for_consumer,
+    BETA_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONED_BY, PROVISIONER, annotation, claim_of,
+    class_of_claim, default_class, is_block, is_bound_to, is_class_unset, phase_of_claim, phase_of_volume, uid_of,
+    volume_of, waits_for_consumer,
 };
 use super::matching::{SelectedNode, binding_mismatch, find_best_match};
 use crate::local_path;
@@ -124,7 +125,7 @@ fn plan_unbound(view: &ClaimView<'_>) -> Vec<Step> {
     }
     let class_name = class_of_claim(claim);
     let class = view.classes.iter().find(|class| class.metadata.name.as_deref() == Some(class_name));
-    let selected = annotation(&claim.metadata, SELECTED_NODE).is_some();
+    let selected = annotation(&claim.metadata, SELECTED_NODE_ANNOTATION).is_some();
     let delay_binding = !selected && class.is_some_and(|class| waits_for_consumer(class));
     if let Some(volume) = find_best_match(claim, view.volumes, delay_binding, view.selected_node) {
         return bind(volume, claim);
@@ -146,7 +147,7 @@ fn plan_unbound(view: &ClaimView<'_>) -> Vec<Step> {
         }
         // The pod's node was set directly, so no scheduler will select one.
         Some(_) if delay_binding && view.used_on.is_some() => {
-            vec![Step::Claim { patch: json!({"metadata": {"annotations": {SELECTED_NODE: view.used_on}}}) }]
+            vec![Step::Claim { patch: json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: view.used_on}}}) }]
         }
         Some(_) if delay_binding => vec![await_consumer(view.waiting)],
         Some(class) => provision(claim, class),

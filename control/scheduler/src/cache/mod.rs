@@ -27,7 +27,7 @@ use crate::model::{HashMap, Labels, NodeAttributes, NodeInfo, PodInfo};
 pub(crate) use budgets::{Budget, Budgets};
 pub(crate) use node_counts::NodeCounts;
 pub(crate) use nominated::{DroppedNomination, Nominated};
-pub(crate) use storage::{CapacityInfo, ClaimInfo, ClassInfo, SELECTED_NODE, Storage, VolumeInfo};
+pub(crate) use storage::{CapacityInfo, ClaimInfo, ClassInfo, Storage, VolumeInfo};
 pub(crate) use tallies::{Tally, TallyQuery};
 pub(crate) use terms::TermIndex;
 pub(crate) use topology::{NO_DOMAIN, Topologies, Topology};

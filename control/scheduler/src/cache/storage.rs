@@ -7,13 +7,12 @@ use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
+use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use corten_client::Key;
 use kube::ResourceExt;
 
 use crate::model::{HashMap, Labels, NodeSelector, PodInfo, Selector, hashed};
 
-/// The annotation that gives the provisioner the node selected for a claim.
-pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const ZONES: [&str; 4] = [
     "topology.kubernetes.io/zone",
@@ -116,7 +115,7 @@ impl ClaimInfo {
             bound: !volume.is_empty() && claim.annotations().contains_key(BIND_COMPLETED),
             volume,
             class: old_class.or(spec.storage_class_name).unwrap_or_default(),
-            selected_node: claim.annotations().get(SELECTED_NODE).cloned(),
+            selected_node: claim.annotations().get(SELECTED_NODE_ANNOTATION).cloned(),
             modes: spec.access_modes.unwrap_or_default(),
             mode: spec.volume_mode.unwrap_or_else(|| "Filesystem".to_owned()),
             size: size(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref())),

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Binding, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::meta::ObjectMeta;
+use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use corten_client::{Api, Key, Writes, error_message, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use super::Writer;
-use crate::cache::{ClaimInfo, SELECTED_NODE, VolumeInfo};
+use crate::cache::{ClaimInfo, VolumeInfo};
 use crate::core::Placement;
 use crate::model::NodeAttributes;
 use crate::plugins::{ClaimPlan, claim_names};
@@ -85,7 +86,7 @@ impl Writer {
                     writes.record(&self.feed.volumes, &volume);
                 }
                 ClaimPlan::Provision { claim } => {
-                    let patch = json!({"metadata": {"annotations": {SELECTED_NODE: &*placement.node}}});
+                    let patch = json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: &*placement.node}}});
                     let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &claim.namespace);
                     let patched = api.patch(&claim.name, &PatchParams::default(), &Patch::Merge(patch)).await;
                     writes.record(&self.feed.claims, &patched.map_err(|error| error_message(&error))?);

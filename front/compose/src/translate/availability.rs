@@ -2,11 +2,11 @@
 //!
 //! They are not part of a workload's revision, so a service that lacks them is not restarted to get them.
 
-use corten_api::well_known::REPLACE_AFTER_ANNOTATION;
+use corten_api::well_known::{HOSTNAME_LABEL, REPLACE_AFTER_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::Service;
-use super::placement::{HOSTNAME, Placement};
+use super::placement::Placement;
 
 /// Time after which a stateless pod on a node that has stopped responding is replaced.
 const REPLACE_AFTER: &str = "10s";
@@ -22,7 +22,7 @@ pub(super) fn add(service: &Service<'_>, is_stateless: bool, template: &mut Valu
     let mut replicas = json!({
         "labelSelector": {"matchLabels": service.selector()},
         "matchLabelKeys": ["pod-template-hash"],
-        "topologyKey": HOSTNAME,
+        "topologyKey": HOSTNAME_LABEL,
     });
     let spec = &mut template["spec"];
     if placement == Placement::Preferred {

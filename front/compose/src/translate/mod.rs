@@ -22,7 +22,7 @@ use crate::images::LocalImage;
 use crate::json::clean;
 use crate::load::{Node, Project};
 pub(crate) use mounts::claim_name;
-pub(crate) use placement::{HOSTNAME, Placement};
+pub(crate) use placement::Placement;
 pub(crate) use workload::{Condition, Workload};
 
 /// The inputs of a translation that do not come from the files.

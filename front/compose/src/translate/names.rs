@@ -1,12 +1,10 @@
 //! Labels, annotations and object names.
 
+pub(crate) use corten_api::well_known::{
+    COMPOSE_MANAGER as MANAGER, COMPOSE_PROJECT_LABEL as PROJECT, MANAGED_BY_LABEL as MANAGED_BY,
+};
 use sha2::{Digest, Sha256};
 
-pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// Value of [`MANAGED_BY`], and field manager.
-pub(crate) const MANAGER: &str = "corten-compose";
-/// Label with the project's name.
-pub(crate) const PROJECT: &str = "compose.corten.dev/project";
 /// Label with the name of a service's workload.
 pub(crate) const SERVICE: &str = "compose.corten.dev/service";
 /// Label of the pods of a service that must not run beside each other.

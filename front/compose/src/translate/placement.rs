@@ -2,12 +2,11 @@
 
 use std::net::IpAddr;
 
+use corten_api::well_known::HOSTNAME_LABEL;
 use serde_json::{Value, json};
 
 use super::{Service, Translator, names};
 use crate::load::Node;
-
-pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// How much a service needs the node that is this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,11 +38,12 @@ impl Placement {
         match self {
             Self::Anywhere => {}
             Self::Preferred => {
-                let preference = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]});
+                let preference =
+                    json!({"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [node]}]});
                 spec["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
                     json!([{"weight": 100, "preference": preference}]);
             }
-            Self::Required => spec["nodeSelector"][HOSTNAME] = json!(node),
+            Self::Required => spec["nodeSelector"][HOSTNAME_LABEL] = json!(node),
         }
     }
 }
@@ -86,5 +86,5 @@ pub(super) fn exclude_predecessor(service: &Service<'_>, metadata: &mut Value, s
     metadata["labels"][names::EXCLUSIVE] = json!("true");
     let labels = json!({names::SERVICE: service.id, names::EXCLUSIVE: "true"});
     spec["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
-        json!([{"labelSelector": {"matchLabels": labels}, "topologyKey": HOSTNAME}]);
+        json!([{"labelSelector": {"matchLabels": labels}, "topologyKey": HOSTNAME_LABEL}]);
 }

@@ -10,12 +10,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::bail;
+use corten_api::well_known::HOSTNAME_LABEL;
 use serde_json::{Value, json};
 
 use crate::cluster::Kind;
 use crate::commands::bind_record::{self, Location};
 use crate::json::{items, name, text};
-use crate::translate::{HOSTNAME, Manifests};
+use crate::translate::Manifests;
 
 /// Directories that hold no data of a service. A reboot empties them, or the node maps them elsewhere.
 const SYSTEM_DIRS: [&str; 6] = ["/run", "/var/run", "/dev", "/proc", "/sys", "/var/lib/kubelet"];
@@ -166,7 +167,7 @@ fn is_empty(path: &str) -> bool {
 }
 
 fn node(workload: &Value) -> &str {
-    text(&workload["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME])
+    text(&workload["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL])
 }
 
 fn volumes(workload: &Value) -> &[Value] {
@@ -211,7 +212,7 @@ mod tests {
             ("node-2", "/run/x:/d", "/run/x:/d", "Ok([])"),
         ] {
             let mut live = [manifests(dir.path(), "a", before).workloads.remove(0).object];
-            live[0]["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME] = json!(node);
+            live[0]["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL] = json!(node);
             for (service, removed) in [("a", &[][..]), ("renamed", &[&live[0]])] {
                 let result = format!("{:?}", check(&manifests(dir.path(), service, after), &live, removed));
                 assert!(result.contains(expected), "{node} {before} {after}: {result}");

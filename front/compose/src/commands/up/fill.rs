@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
+use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use serde_json::{Value, json};
 
-use super::preflight::SELECTED_NODE;
 use super::progress;
 use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
 use crate::json::{annotation, clean, name, number, text};
@@ -114,8 +114,9 @@ async fn count_unplaced(cluster: &Cluster, claims: &BTreeSet<&str>) -> anyhow::R
     let mut count = 0;
     for claim in claims {
         let claim = cluster.get(Kind::Claim, claim).await?.unwrap_or_default();
-        count +=
-            usize::from(annotation(&claim, SELECTED_NODE).is_empty() && text(&claim["spec"]["volumeName"]).is_empty());
+        count += usize::from(
+            annotation(&claim, SELECTED_NODE_ANNOTATION).is_empty() && text(&claim["spec"]["volumeName"]).is_empty(),
+        );
     }
     Ok(count)
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use corten_api::well_known::HOSTNAME_LABEL;
 use kube::api::ListParams;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
@@ -20,7 +21,7 @@ use super::{Invocation, bind_record, logs, warn};
 use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{condition, items, label, name, text};
 use crate::load::is_enabled;
-use crate::translate::{HOSTNAME, Manifests, Target, names, translate};
+use crate::translate::{Manifests, Target, names, translate};
 use rollout::Rollout;
 
 #[derive(Args)]
@@ -70,7 +71,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     })?;
     let node = nodes.iter().find(|node| Some(name(node)) == connection.node.as_deref());
     let mut target = Target {
-        node: node.map(|node| label(node, HOSTNAME).to_owned()),
+        node: node.map(|node| label(node, HOSTNAME_LABEL).to_owned()),
         address: node.and_then(internal_address),
         scale: arguments.scale.iter().cloned().collect(),
         has_other_nodes: nodes.len() > 1,

@@ -6,18 +6,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use corten_api::well_known::{HOSTNAME_LABEL, SELECTED_NODE_ANNOTATION};
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
 use crate::load::Project;
-use crate::translate::{HOSTNAME, Manifests, names};
+use crate::translate::{Manifests, names};
 
 /// Condition of a LoadBalancer Service whose port is taken.
 pub(super) const PENDING: &str = "corten.dev/LoadBalancerPending";
-/// Annotation of a claim with the node of its first pod.
-pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks that bind mounts have a source, and that no orphan uses a volume of a service.
@@ -53,14 +52,15 @@ pub(super) async fn check_volume_nodes(
 ) -> anyhow::Result<()> {
     let (mut claims, _) = cluster.search(Kind::Claim, Some(&cluster.namespace), &ListParams::default()).await?;
     claims.retain(|claim| {
-        claim["spec"]["storageClassName"] == "local-path" && !annotation(claim, SELECTED_NODE).is_empty()
+        claim["spec"]["storageClassName"] == "local-path" && !annotation(claim, SELECTED_NODE_ANNOTATION).is_empty()
     });
     for workload in &manifests.workloads {
         let template = &workload.object["spec"]["template"];
         let mounted = claims.iter().filter(|claim| pods::claims(template).any(|mounted| mounted == name(claim)));
-        let mut needs: Vec<(&str, String)> =
-            mounted.map(|claim| (annotation(claim, SELECTED_NODE), format!("the volume {}", name(claim)))).collect();
-        let pinned = this_node.filter(|_| template["spec"]["nodeSelector"][HOSTNAME].is_string());
+        let mut needs: Vec<(&str, String)> = mounted
+            .map(|claim| (annotation(claim, SELECTED_NODE_ANNOTATION), format!("the volume {}", name(claim))))
+            .collect();
+        let pinned = this_node.filter(|_| template["spec"]["nodeSelector"][HOSTNAME_LABEL].is_string());
         needs.extend(pinned.map(|node| (node, "its bind mounts or ports on localhost".to_owned())));
         if let Some([(one, first), (other, second)]) = needs.windows(2).find(|pair| pair[0].0 != pair[1].0) {
             bail!(
