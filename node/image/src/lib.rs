@@ -111,6 +111,6 @@ pub use store::ImageStore;
 pub use tagger::{Tagger, UNTAGGED_REPOSITORY};
 pub use tar_writer::TarWriter;
 pub use tree::{FileInfo, FileKind, Tree};
-pub use unique::{REGISTRY_DIR, REGISTRY_LEASE_PREFIX};
+pub use unique::{REFERENCES_DIR, REGISTRY_DIR, REGISTRY_LEASE_PREFIX, files_of_images};
 pub use unpack::list_layer;
 pub use web::download;

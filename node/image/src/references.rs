@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use crate::error::{Error, Result};
 use crate::reference::ImageRef;
 use crate::temporary::ScratchDir;
+use crate::unique::REFERENCES_DIR;
 
 /// Maximum length of a file name in bytes.
 const MAX_FILE_NAME_BYTES: usize = 255;
@@ -147,7 +148,7 @@ impl References {
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.root.join("refs").join(escape(name))
+        self.root.join(REFERENCES_DIR).join(escape(name))
     }
 
     /// Reads the reference with exactly this name.
@@ -156,7 +157,7 @@ impl References {
     }
 
     pub(crate) fn all(&self) -> Result<Vec<Target>> {
-        let dir = self.root.join("refs");
+        let dir = self.root.join(REFERENCES_DIR);
         let mut targets = Vec::new();
         for entry in fs::read_dir(&dir).map_err(Error::io("read", &dir))? {
             let path = entry.map_err(Error::io("read", &dir))?.path();

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use crate::blobs::digest_hex;
 use crate::error::{Error, Result};
 use crate::lease_files::{PERSISTENT, entries, parts_of};
+use crate::manifest::{self, Manifest};
+use crate::reference::ImageRef;
 use crate::references::{Origin, Target};
 use crate::store::ImageStore;
 
@@ -13,6 +16,8 @@ use crate::store::ImageStore;
 pub const REGISTRY_LEASE_PREFIX: &str = "registry-";
 /// The directory of the registry's repositories, inside that of the store.
 pub const REGISTRY_DIR: &str = "registry";
+/// The directory of the reference files, inside that of the store.
+pub const REFERENCES_DIR: &str = "refs";
 const BLOBS: &str = "blobs/sha256";
 
 impl ImageStore {
@@ -36,7 +41,8 @@ impl ImageStore {
     }
 
     /// Moves a copy of another store's [unique files](Self::unique_files) into this one, from the same file system. A
-    /// name keeps its newest import. The registry's files are taken only `with_registry`, and it must not run then.
+    /// name keeps its newest import, and the other image stays available by digest. The registry's files are taken only
+    /// `with_registry`, and it must not run then.
     pub fn adopt(&self, copy: &Path, with_registry: bool) -> Result<()> {
         let _lock = self.locks.names()?;
         let mut trees = vec![BLOBS];
@@ -47,17 +53,53 @@ impl ImageStore {
         let root = fs::File::open(&self.root).map_err(Error::io("open", &*self.root))?;
         rustix::fs::syncfs(root).map_err(|error| Error::io("sync", &*self.root)(error.into()))?;
         let time = |target: &Target| target.import().map(|import| import.time);
-        for name in entries(&copy.join("refs"))? {
-            let path = copy.join("refs").join(name);
-            let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
-            let target: Target =
-                serde_json::from_slice(&bytes).map_err(|error| Error::invalid(path.display().to_string(), error))?;
-            if self.references.get(&target.name).is_none_or(|existing| time(&existing) < time(&target)) {
-                self.references.replace(&target)?;
+        for name in entries(&copy.join(REFERENCES_DIR))? {
+            let path = copy.join(REFERENCES_DIR).join(name);
+            let target = parse_reference(&path, fs::read(&path))?;
+            let (newest, other) = match self.references.get(&target.name) {
+                Some(existing) if time(&existing) >= time(&target) => (existing, Some(target)),
+                existing => (target, existing),
+            };
+            if let Some(other) = other.filter(|other| other.manifest != newest.manifest) {
+                let name = other.name.parse::<ImageRef>()?.with_digest(&other.manifest);
+                self.references.write(&Target { name, ..other })?;
             }
+            self.references.replace(&newest)?;
         }
         Ok(())
     }
+}
+
+/// Of a copy of a store's unique files, returns those of the images that have one of `keys`, and removes these keys.
+/// `references` are the files in [`REFERENCES_DIR`]. All paths are relative to the copy.
+pub fn files_of_images(
+    keys: &mut BTreeSet<String>,
+    references: impl Iterator<Item = PathBuf>,
+    read: impl Fn(&Path) -> io::Result<Vec<u8>>,
+) -> Result<BTreeSet<PathBuf>> {
+    let blob = |digest: &str| digest_hex(digest).map(|hex| Path::new(BLOBS).join(hex.to_ascii_lowercase()));
+    let (mut files, mut found) = (BTreeSet::new(), BTreeSet::new());
+    for path in references {
+        let target = parse_reference(&path, read(&path))?;
+        if !target.keys().any(|key| keys.contains(&key)) {
+            continue;
+        }
+        for digest in target.import().map(|import| import.manifest).iter().chain([&target.manifest]) {
+            let file = blob(digest)?;
+            let manifest: Manifest = manifest::parse(digest, &read(&file).map_err(Error::io("read", &file))?)?;
+            files.extend(manifest.blobs().map(|part| blob(&part.digest)).collect::<Result<Vec<_>>>()?);
+            files.insert(file);
+        }
+        files.extend(target.index().map(blob).transpose()?.into_iter().chain([path]));
+        found.extend(target.keys());
+    }
+    keys.retain(|key| !found.contains(key));
+    Ok(files)
+}
+
+fn parse_reference(path: &Path, bytes: io::Result<Vec<u8>>) -> Result<Target> {
+    serde_json::from_slice(&bytes.map_err(Error::io("read", path))?)
+        .map_err(|error| Error::invalid(path.display().to_string(), error))
 }
 
 /// Moves the files that `to` lacks or has an older version of. A tag's modification time is its logical time.

@@ -11,7 +11,7 @@ use super::Catalog;
 use crate::blobs::digest_hex;
 use crate::error::Result;
 use crate::reference::ImageRef;
-use crate::references::Origin;
+use crate::references::{Origin, Target};
 
 /// For each key that is in use, one object that names it, such as `deployments/default/web`.
 pub type ImageUsers = BTreeMap<String, String>;
@@ -35,6 +35,14 @@ impl ImageKeys {
     }
 }
 
+impl Target {
+    /// Returns the keys by which an object can name this image.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = String> {
+        let digests = [&self.config, &self.manifest].into_iter().chain(&self.remote).cloned();
+        digests.chain(image_key(&self.name)).chain(self.import().map(|import| import.manifest))
+    }
+}
+
 impl Catalog {
     /// Returns the keys of all images, by ID.
     pub fn image_keys(&self) -> Result<BTreeMap<String, ImageKeys>> {
@@ -43,8 +51,7 @@ impl Catalog {
             let image = images.entry(target.config.clone()).or_default();
             image.pulled_as.extend(target.remote_name());
             image.is_local |= target.origin != Origin::Pulled || target.import.is_some();
-            image.keys.extend(image_key(&target.name).into_iter().chain(target.import().map(|import| import.manifest)));
-            image.keys.extend([target.config, target.manifest].into_iter().chain(target.remote));
+            image.keys.extend(target.keys());
         }
         // Such as a copy from another node whose name has moved to a newer import.
         images.values_mut().for_each(|image| image.is_local |= image.pulled_as.is_empty());
