@@ -1,44 +1,17 @@
-//! Accessors for objects in JSON. A missing field is empty.
+//! Accessors and edits for objects in JSON form.
 
-use corten_api::well_known::{LOCAL_PATH, MOVING_FROM_ANNOTATION, VOLUME_NODE_LABEL};
+use corten_api::json::condition;
+pub(crate) use corten_api::json::{annotation, is_terminating, items, label, name, namespace, text};
+use corten_api::well_known::{
+    COMPOSE_MANAGER, HOSTNAME_LABEL, LOCAL_PATH, MANAGED_BY_LABEL, MOVING_FROM_ANNOTATION, VOLUME_NODE_LABEL,
+};
 use serde_json::{Value, json};
-
-pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
-pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-pub(crate) fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-pub(crate) fn name(object: &Value) -> &str {
-    text(&object["metadata"]["name"])
-}
-
-pub(crate) fn namespace(object: &Value) -> &str {
-    text(&object["metadata"]["namespace"])
-}
-
-pub(crate) fn label<'a>(object: &'a Value, key: &str) -> &'a str {
-    text(&object["metadata"]["labels"][key])
-}
-
-pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> &'a str {
-    text(&object["metadata"]["annotations"][key])
-}
 
 /// Removes fields from the object at a JSON pointer.
 pub(crate) fn remove(object: &mut Value, pointer: &str, fields: &[&str]) {
     if let Some(map) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
         map.retain(|field, _| !fields.contains(&field.as_str()));
     }
-}
-
-pub(crate) fn is_deleted(object: &Value) -> bool {
-    !object["metadata"]["deletionTimestamp"].is_null()
 }
 
 /// Returns the kind of an object's controller.
@@ -48,7 +21,7 @@ pub(crate) fn controller(object: &Value) -> Option<&str> {
 }
 
 pub(crate) fn has_condition(object: &Value, name: &str) -> bool {
-    items(&object["status"]["conditions"]).iter().any(|found| found["type"] == name && found["status"] == "True")
+    condition(object, name).is_some()
 }
 
 pub(crate) fn is_finished(pod: &Value) -> bool {
@@ -57,12 +30,12 @@ pub(crate) fn is_finished(pod: &Value) -> bool {
 
 /// Whether the corten compose command manages an object.
 pub(crate) fn is_compose(object: &Value) -> bool {
-    label(object, "app.kubernetes.io/managed-by") == "corten-compose"
+    label(object, MANAGED_BY_LABEL) == COMPOSE_MANAGER
 }
 
 /// Returns the value of a node's hostname label.
 pub(crate) fn hostname(node: &Value) -> &str {
-    Some(label(node, HOSTNAME)).filter(|hostname| !hostname.is_empty()).unwrap_or(name(node))
+    Some(label(node, HOSTNAME_LABEL)).filter(|hostname| !hostname.is_empty()).unwrap_or(name(node))
 }
 
 /// Returns the name of the claim behind one of a pod's volumes.
@@ -85,7 +58,7 @@ pub(crate) fn data_node(volume: &Value) -> Option<&str> {
 /// Assigns a local-path volume to a node.
 pub(crate) fn assign(volume: &mut Value, node: &str, hostname: &str) {
     volume["metadata"]["labels"][VOLUME_NODE_LABEL] = json!(node);
-    let requirement = json!({"key": HOSTNAME, "operator": "In", "values": [hostname]});
+    let requirement = json!({"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]});
     volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [requirement]}]}});
     remove(volume, "/metadata/annotations", &[MOVING_FROM_ANNOTATION]);
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use corten_api::well_known::{HOLLOW_NODE_LABEL, LOCAL_PATH_STATE_ANNOTATION, MOVING_FROM_ANNOTATION};
+use corten_api::well_known::{HOLLOW_NODE_LABEL, HOSTNAME_LABEL, LOCAL_PATH_STATE_ANNOTATION, MOVING_FROM_ANNOTATION};
 use corten_base::Timestamp;
 use corten_cli::{Output, format_size, printable};
 use corten_transfer::{CHUNK_BYTES, Client, Item, Listed, Pass, Place, SET_ASIDE};
@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
-use crate::json::{self, HOSTNAME, annotation, has_condition, label, name, namespace, text};
+use crate::json::{self, annotation, has_condition, label, name, namespace, text};
 use crate::progress::Progress;
 use crate::workloads;
 
@@ -119,7 +119,7 @@ pub fn move_volumes(cluster: &Cluster, claims: &[String], from: Option<&str>, to
     let target = node(to)?;
     ensure!(has_condition(target, "Ready"), "the node {to} is not Ready");
     let mut all = cluster.list(VOLUMES)?;
-    all.retain(|volume| json::data_node(volume).is_some() && !json::is_deleted(volume));
+    all.retain(|volume| json::data_node(volume).is_some() && !json::is_terminating(volume));
     let find = |claim: &String| {
         let found =
             all.iter().find(|volume| volume["status"]["phase"] == "Bound" && claim_of(volume).as_ref() == Some(claim));
@@ -169,7 +169,7 @@ pub fn move_volumes(cluster: &Cluster, claims: &[String], from: Option<&str>, to
 /// Fails if a pod could not run on the target.
 fn check_pod(pod: &Value, all: &[Value], moved: &[&Value], target: &Value) -> anyhow::Result<()> {
     let what = format!("the pod {}/{}", namespace(pod), name(pod));
-    let pinned = text(&pod["spec"]["nodeSelector"][HOSTNAME]);
+    let pinned = text(&pod["spec"]["nodeSelector"][HOSTNAME_LABEL]);
     ensure!(
         pinned.is_empty() || pinned == json::hostname(target),
         "{what} is tied to {pinned}, by its nodeSelector or a bind mount: change that first"
@@ -277,6 +277,8 @@ impl Mover<'_> {
             let mut local = volumes.iter().filter(|volume| json::data_node(volume).is_some());
             pod["spec"]["nodeName"].is_string() && local.any(|volume| uses(pod, volume) && is_elsewhere(volume))
         };
+        // A pod without a controller exists only here until it is created again.
+        let _deferred = self.cluster.defer_signals()?;
         workloads::restart(self.cluster, &self.pods()?.into_iter().filter(is_misplaced).collect::<Vec<_>>())
     }
 }

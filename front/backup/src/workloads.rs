@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
-use crate::json::{self, SELECTED_NODE, controller, has_condition, is_finished, name, namespace, text};
+use crate::json::{self, controller, has_condition, is_finished, name, namespace, text};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time beyond its grace period in which a pod must be gone.
@@ -39,7 +40,7 @@ fn recreate(cluster: &Cluster, pod: &Value, deleted: Instant) -> anyhow::Result<
         ensure!(deleted.elapsed() < grace.saturating_add(MARGIN), "it is still terminating");
         std::thread::sleep(POLL_INTERVAL);
     }
-    if controller(pod).is_none() && !json::is_deleted(pod) {
+    if controller(pod).is_none() && !json::is_terminating(pod) {
         let mut pod = pod.clone();
         json::renew(&mut pod);
         cluster.create(&pod)?;
@@ -65,7 +66,8 @@ pub(crate) fn assign(cluster: &Cluster, volume: &str, node: &Value, change: impl
     if reference.is_object()
         && cluster.current(&claim)?.is_some_and(|claim| claim["spec"]["volumeName"] == name(&volume))
     {
-        cluster.update(&claim, |claim| claim["metadata"]["annotations"][SELECTED_NODE] = json!(name(node)))?;
+        cluster
+            .update(&claim, |claim| claim["metadata"]["annotations"][SELECTED_NODE_ANNOTATION] = json!(name(node)))?;
     }
     Ok(())
 }

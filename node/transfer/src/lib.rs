@@ -34,3 +34,4 @@ pub use protocol::{
 };
 pub use server::{PROGRAM, serve, server_main};
 pub use staging::remove_abandoned;
+pub use walk::is_selected;

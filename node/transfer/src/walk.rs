@@ -187,7 +187,8 @@ impl Level {
 }
 
 /// Whether a path is one of `only`, leads to one, or is below one.
-fn is_selected(only: &BTreeSet<PathBuf>, path: &Path) -> bool {
+#[must_use]
+pub fn is_selected(only: &BTreeSet<PathBuf>, path: &Path) -> bool {
     path.ancestors().any(|ancestor| only.contains(ancestor))
         || only.range(path.to_owned()..).next().is_some_and(|next| next.starts_with(path))
 }

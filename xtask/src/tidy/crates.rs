@@ -95,7 +95,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-transfer", &["corten-api", "corten-image", "corten-runtime"]),
     (
         "corten-cluster-backup",
-        &["corten-admin-api", "corten-api", "corten-backup", "corten-cli", "corten-store", "corten-transfer"],
+        &[
+            "corten-admin-api",
+            "corten-api",
+            "corten-backup",
+            "corten-cli",
+            "corten-image",
+            "corten-store",
+            "corten-transfer",
+        ],
     ),
     ("corten-dashboard", &[]),
     ("corten-compose", &["corten-api", "corten-client"]),

@@ -180,7 +180,7 @@ impl Copier<'_> {
 
     /// Whether a part was deleted on purpose, and not lost.
     fn is_gone(&self, client: &Client, part: &Part) -> bool {
-        let is_deleted = |volume: Option<Value>| volume.is_none_or(|volume| json::is_deleted(&volume));
+        let is_deleted = |volume: Option<Value>| volume.is_none_or(|volume| json::is_terminating(&volume));
         matches!(client.usage(&part.place), Ok(None))
             && match &part.place {
                 Place::Volume(name) => self.cluster.get(&format!("{VOLUMES}/{name}")).is_ok_and(is_deleted),

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use corten_api::well_known::{HOLLOW_NODE_LABEL, LOCAL_PATH_STATE_ANNOTATION};
+use corten_api::well_known::{HOLLOW_NODE_LABEL, HOSTNAME_LABEL, LOCAL_PATH_STATE_ANNOTATION};
 use corten_transfer::Place;
 use serde_json::Value;
 
-use crate::json::{self, HOSTNAME, annotation, is_compose, items, label, name, namespace, text};
+use crate::json::{self, annotation, is_compose, items, label, name, namespace, text};
 use crate::manifest::{Part, State};
 use crate::objects::{BIND_RECORD, CLAIMS, NODES, Objects, PODS, VOLUMES};
 
@@ -61,7 +61,7 @@ impl Plan {
             return;
         };
         let is_discarded = claim.is_none() && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
-        if is_discarded && (json::is_deleted(volume) || volume["status"]["phase"] == "Released") {
+        if is_discarded && (json::is_terminating(volume) || volume["status"]["phase"] == "Released") {
             return;
         }
         if is_excluded(volume) || claim.as_ref().is_some_and(|claim| is_claim_excluded(objects, claim, pods)) {
@@ -104,7 +104,7 @@ impl Plan {
                 } else {
                     add(
                         self,
-                        text(&template["spec"]["nodeSelector"][HOSTNAME]),
+                        text(&template["spec"]["nodeSelector"][HOSTNAME_LABEL]),
                         path,
                         project,
                         is_written(template, volume),
@@ -282,8 +282,7 @@ mod tests {
         let volumes = paths.map(|path| json!({"name": path, "hostPath": {"path": path.trim_end_matches(":ro")}}));
         let mounts = paths
             .map(|path| json!({"name": path, "mountPath": format!("/in{path}"), "readOnly": path.ends_with(":ro")}));
-        let spec =
-            json!({"nodeSelector": {HOSTNAME: "a"}, "volumes": volumes, "containers": [{"volumeMounts": mounts}]});
+        let spec = json!({"nodeSelector": {HOSTNAME_LABEL: "a"}, "volumes": volumes, "containers": [{"volumeMounts": mounts}]});
         let template = json!({"metadata": {"annotations": {EXCLUDES_ANNOTATION: "/in/srv/media"}}, "spec": spec});
         let metadata =
             json!({"name": "web", "namespace": "p", "labels": {"app.kubernetes.io/managed-by": "corten-compose"}});

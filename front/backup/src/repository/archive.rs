@@ -58,6 +58,7 @@ pub(crate) struct Listing<'a> {
 
 impl<'a> Writer<'a> {
     pub(crate) fn new(repository: &'a Repository) -> Self {
+        schedule_as_batch();
         Self { repository, indexed: None, added_bytes: 0 }
     }
 
@@ -170,6 +171,14 @@ impl<'a> Writer<'a> {
             none => none.insert(self.repository.reopen()?.to_indexed_ids().explain()?),
         })
     }
+}
+
+/// Keeps this thread and those that it starts from preempting others when they wake. The library passes each file through
+/// seven threads, and the cluster's programs go first.
+#[expect(unsafe_code, reason = "sched_setscheduler has no safe wrapper")]
+fn schedule_as_batch() {
+    // SAFETY: the call only reads its argument.
+    unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &libc::sched_param { sched_priority: 0 }) };
 }
 
 struct Source(Arc<Shared>);

@@ -1,12 +1,14 @@
 //! Reads backups. The library's own restore writes only to this machine, panics on a write error and does not sync.
 
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use corten_store::Backup;
-use corten_transfer::{CHUNK_BYTES, Client, Entry, Item};
+use corten_transfer::{CHUNK_BYTES, Client, Entry, Item, is_selected};
 use pariter::IteratorExt;
 use rustic_core::repofile::{BlobType, Node};
 use rustic_core::{DataId, IndexedFullStatus};
@@ -48,16 +50,18 @@ impl Reader {
         Ok(Backup::read(&mut &self.file(backup, manifest::SNAPSHOT_FILE)?[..], None)?)
     }
 
-    /// Sends the tree at `path` to the place that the client is receiving.
+    /// Sends the tree at `path` to the place that the client is receiving; with `only`, just these relative paths.
     pub(crate) fn extract(
         &self,
         backup: &Stored,
         path: &str,
+        only: Option<&BTreeSet<PathBuf>>,
         client: &Client,
         progress: &Progress,
     ) -> anyhow::Result<()> {
         let root = self.find(backup, path)?;
-        let mut pieces = Pieces { reader: self, pending: vec![(Bytes::new(), root)], blobs: Vec::new().into_iter() };
+        let mut pieces =
+            Pieces { reader: self, only, pending: vec![(Bytes::new(), root)], blobs: Vec::new().into_iter() };
         let batches = std::iter::from_fn(|| pieces.next_batch().transpose());
         let load = |batch: anyhow::Result<Vec<Piece>>| -> anyhow::Result<Vec<Item>> {
             let item = |piece| match piece {
@@ -76,9 +80,17 @@ impl Reader {
         self.0.node_from_path(backup.tree, Path::new(path)).explain()
     }
 
+    /// Returns the entries of a directory.
+    pub(crate) fn children(&self, directory: &Node) -> anyhow::Result<Vec<Node>> {
+        directory.subtree.map_or(Ok(Vec::new()), |tree| Ok(self.0.get_tree(&tree).explain()?.nodes))
+    }
+
+    pub(crate) fn content(&self, file: &Node) -> anyhow::Result<Vec<u8>> {
+        Ok(file.content.iter().flatten().map(|id| self.blob(*id)).collect::<anyhow::Result<Vec<_>>>()?.concat())
+    }
+
     fn file(&self, backup: &Stored, name: &str) -> anyhow::Result<Vec<u8>> {
-        let node = self.find(backup, &format!("{}/{name}", manifest::DIRECTORY))?;
-        Ok(node.content.into_iter().flatten().map(|id| self.blob(id)).collect::<anyhow::Result<Vec<_>>>()?.concat())
+        self.content(&self.find(backup, &format!("{}/{name}", manifest::DIRECTORY))?)
     }
 
     fn blob(&self, id: DataId) -> anyhow::Result<Bytes> {
@@ -98,6 +110,7 @@ impl Reader {
 /// A tree in depth-first order, with each file followed by its blobs.
 struct Pieces<'a> {
     reader: &'a Reader,
+    only: Option<&'a BTreeSet<PathBuf>>,
     /// The next node is last.
     pending: Vec<(Bytes, Node)>,
     blobs: std::vec::IntoIter<DataId>,
@@ -115,12 +128,13 @@ impl Pieces<'_> {
                 continue;
             }
             let Some((path, node)) = self.pending.pop() else { break };
-            if let Some(tree) = node.subtree {
-                let separator: &[u8] = if path.is_empty() { b"" } else { b"/" };
-                let children = self.reader.0.get_tree(&tree).explain()?.nodes.into_iter().rev();
-                self.pending
-                    .extend(children.map(|child| ([&path, separator, child.name().as_bytes()].concat().into(), child)));
+            if self.only.is_some_and(|only| !is_selected(only, Path::new(OsStr::from_bytes(&path)))) {
+                continue;
             }
+            let separator: &[u8] = if path.is_empty() { b"" } else { b"/" };
+            let children = self.reader.children(&node)?.into_iter().rev();
+            self.pending
+                .extend(children.map(|child| ([&path, separator, child.name().as_bytes()].concat().into(), child)));
             let Some(entry) = nodes::to_entry(path, &node) else { continue };
             bytes += entry.path.len() + entry.xattrs.iter().map(|(_, value)| value.len()).sum::<usize>();
             batch.push(Piece::Entry(entry));

@@ -13,7 +13,7 @@ use corten_transfer::{Client, Place};
 use serde_json::{Value, json};
 
 use super::namespace::{self, Prepared};
-use super::{Source, choose, commit, reassign, report, sources};
+use super::{Source, choose, commit, images, reassign, report, sources};
 use crate::cluster::{Cluster, NODES, VOLUMES, has_code};
 use crate::json::{self, annotation, has_condition, items, name, text};
 use crate::manifest::{Part, State};
@@ -69,7 +69,8 @@ pub fn restore(
     let reader = Reader::new(repository)?;
     let saved = Objects::of(&reader.store(&backups[0])?);
     let mut restore = Restore { cluster, selection, saved, nodes: cluster.list(NODES)?, defects: Vec::new() };
-    let parts = restore.select(reader.manifest(&backups[0])?.parts)?;
+    let mut all = reader.manifest(&backups[0])?.parts;
+    let parts = restore.select(all.clone())?;
     say!("Restoring from the backup {} of {:.0}.", backups[0].short_id(), backups[0].summary.time);
 
     let mut targets = Vec::new();
@@ -78,6 +79,12 @@ pub fn restore(
     }
     restore.defects.extend(targets.iter().filter_map(|target| target.source.defect()));
     let (objects, notes) = restore.objects(&targets);
+    let volumes = targets.iter().filter(|target| target.place != Place::Images).count();
+    all.sort_by_key(|part| restore.ready(&part.node).is_none());
+    for source in images::named_by(&objects, &reader, &backups[0], all)? {
+        let node = restore.node(&source.part.node, true)?;
+        targets.push(Target { source, node, place: Place::Images, new_volume: None, claim: None });
+    }
     let mut clients = BTreeMap::new();
     let mut replaced = Vec::new();
     for target in targets.iter().filter(|target| target.source.part.has_files()) {
@@ -98,6 +105,8 @@ pub fn restore(
     for Target { source, node, place, .. } in targets.iter().filter(|target| target.source.part.has_files()) {
         source.stage(&reader, &clients[name(node)], place)?;
     }
+    // Until they are replaced, pods write to the data that is set aside.
+    let deferred = cluster.defer_signals()?;
     restore.create_namespace()?;
     clients.iter().try_for_each(|(node, client)| commit(client, node, false))?;
     let pods = workloads::active_pods(cluster)?;
@@ -106,6 +115,7 @@ pub fn restore(
     restore.apply(&objects);
     // Also after a failure, because they would keep writing to the previous data.
     workloads::restart(cluster, &pods).and(assigned).context("the restore is incomplete: run this command again")?;
+    drop(deferred);
 
     notes.iter().for_each(|note| say!("Left out: {}", printable(note)));
     if targets.iter().any(|target| matches!(target.place, Place::DockerVolume(_))) {
@@ -113,7 +123,7 @@ pub fn restore(
             "Docker lists the restored volumes after corten restarts on their node. Restart the containers that use them."
         );
     }
-    say!("Restored {} volumes and {} objects, and restarted {} pods.", targets.len(), objects.len(), pods.len());
+    say!("Restored {volumes} volumes and {} objects, and restarted {} pods.", objects.len(), pods.len());
     report(&restore.defects)
 }
 
@@ -136,7 +146,7 @@ impl Restore<'_> {
         ensure!(self.saved.get("namespaces", from).is_some(), "the backup has no namespace {from:?}");
         let namespace = self.cluster.get(&format!("/api/v1/namespaces/{to}"))?;
         ensure!(
-            !namespace.is_some_and(|found| json::is_deleted(&found)),
+            !namespace.is_some_and(|found| json::is_terminating(&found)),
             "the namespace {to} is being deleted: wait until it is gone"
         );
         // A bind mount has no second place.
@@ -166,7 +176,7 @@ impl Restore<'_> {
         let to = self.namespaces().map_or(from, |(_, to)| to).to_owned();
         let current = self.cluster.get(&format!("/api/v1/namespaces/{to}/persistentvolumeclaims/{claim}"))?;
         ensure!(
-            !current.as_ref().is_some_and(json::is_deleted),
+            !current.as_ref().is_some_and(json::is_terminating),
             "the claim {to}/{claim} is being deleted: wait until it is gone"
         );
         let bound = current.as_ref().and_then(|claim| claim["spec"]["volumeName"].as_str());
@@ -191,8 +201,7 @@ impl Restore<'_> {
     fn warn_of_unconfirmed_deletions(&self, targets: &[Target]) -> anyhow::Result<()> {
         for pod in workloads::active_pods(self.cluster)? {
             let node = text(&pod["spec"]["nodeName"]);
-            let is_ready = self.nodes.iter().any(|other| name(other) == node && has_condition(other, "Ready"));
-            if !is_ready && targets.iter().any(|target| target.is_used_by(&pod)) {
+            if self.ready(node).is_none() && targets.iter().any(|target| target.is_used_by(&pod)) {
                 eprintln!(
                     "warning: {node} is not Ready. Make sure that it is off, or the pod {}/{} will run twice.",
                     json::namespace(&pod),
@@ -203,10 +212,13 @@ impl Restore<'_> {
         Ok(())
     }
 
+    fn ready(&self, wanted: &str) -> Option<&Value> {
+        self.nodes.iter().find(|node| name(node) == wanted && has_condition(node, "Ready"))
+    }
+
     /// Returns the node that gets data which was on `previous`. Data that has no place yet may go to this server.
     fn node(&self, previous: &str, is_new: bool) -> anyhow::Result<Value> {
-        let ready =
-            |wanted: &str| self.nodes.iter().find(|node| name(node) == wanted && has_condition(node, "Ready")).cloned();
+        let ready = |wanted: &str| self.ready(wanted).cloned();
         match &self.selection.to {
             Some(to) => ready(to).with_context(|| format!("--to {to} is not a Ready node")),
             None => ready(previous)
@@ -229,7 +241,7 @@ impl Restore<'_> {
         }
         let is_chosen = |claim: &&Value| {
             claim["kind"] == "PersistentVolumeClaim"
-                && !json::is_deleted(claim)
+                && !json::is_terminating(claim)
                 && self
                     .selection
                     .claim
@@ -262,6 +274,7 @@ impl Restore<'_> {
         let mut namespace = self.saved.get("namespaces", from).unwrap_or_default();
         json::renew(&mut namespace);
         namespace["metadata"]["name"] = json!(to);
+        namespace::rename_project(&mut namespace, from, to);
         match self.cluster.create(&namespace) {
             Err(error) if !has_code(&error, 409) => {
                 Err(error.context("cannot create the namespace, so nothing was changed"))

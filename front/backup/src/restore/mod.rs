@@ -1,9 +1,13 @@
 //! `corten backup restore`: finds the copy of each part, and writes it to a node.
 
+mod images;
 mod live;
 mod machine;
 mod namespace;
 mod reassign;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use corten_cli::{format_size, printable};
@@ -22,10 +26,13 @@ struct Source {
     part: Part,
     /// `None` if no backup has any.
     backup: Option<Stored>,
+    /// Set if only these files are restored.
+    only: Option<BTreeSet<PathBuf>>,
 }
 
 /// Returns the backup with this ID, followed by the earlier ones of its cluster.
 pub(crate) fn choose(backups: &[Stored], id: &str, cluster_id: Option<&str>) -> anyhow::Result<Vec<Stored>> {
+    ensure!(!id.is_empty(), "the ID is empty: pass `latest`, or one from `corten backup list`");
     let is_own = |backup: &Stored| cluster_id == Some(&backup.summary.cluster);
     let has_own = backups.iter().any(is_own);
     let matches =
@@ -78,9 +85,9 @@ fn sources(reader: &Reader, backups: &[Stored], id: &str, parts: Vec<Part>) -> a
                     );
                 }
                 let part = Part { state: found.state, bytes: found.bytes, errors: found.errors, ..part };
-                Source { part, backup: Some(backup.clone()) }
+                Source { part, backup: Some(backup.clone()), only: None }
             }
-            None => Source { part, backup: None },
+            None => Source { part, backup: None, only: None },
         });
     }
     Ok(sources)
@@ -94,7 +101,7 @@ impl Source {
             let backup = self.backup.as_ref().context("no backup has it")?;
             let progress = Progress::start(&what, self.part.bytes);
             client.receive(place, 0)?;
-            reader.extract(backup, &self.part.path, client, &progress)?;
+            reader.extract(backup, &self.part.path, self.only.as_ref(), client, &progress)?;
             client.finish()
         };
         let warning =

@@ -1,5 +1,6 @@
 //! Chooses and prepares the objects that return to a namespace.
 
+use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 use serde_json::{Value, json};
 
 use crate::json::{self, annotation, controller, has_condition, items, name, text};
@@ -18,6 +19,19 @@ const ORDER: [&str; 10] = [
     "ResourceQuota",
 ];
 
+/// The fields that only a Service with an external address may have.
+const EXTERNAL_FIELDS: [&str; 7] = [
+    "allocateLoadBalancerNodePorts",
+    "externalIPs",
+    "externalTrafficPolicy",
+    "healthCheckNodePort",
+    "loadBalancerClass",
+    "loadBalancerIP",
+    "loadBalancerSourceRanges",
+];
+/// Where an object may have a pod's spec.
+const POD_SPECS: [&str; 3] = ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec"];
+
 /// An object to create or update.
 pub(super) struct Prepared {
     pub(super) object: Value,
@@ -35,7 +49,17 @@ pub(super) fn prepare(objects: &[Value], from: &str, to: &str) -> (Vec<Prepared>
     for object in objects.iter().filter(|object| !is_derived(object, objects)) {
         match conflict(object).filter(|_| from != to) {
             Some(why) => notes.push(format!("{} {}: {why}", text(&object["kind"]), name(object))),
-            None => prepared.push(Prepared::new(object, from, to)),
+            None => {
+                let mut new = Prepared::new(object, from, to);
+                if from != to && unpublish(&mut new.object) {
+                    notes.push(format!(
+                        "the public ports of {} {}: the original needs them",
+                        text(&object["kind"]),
+                        name(object)
+                    ));
+                }
+                prepared.push(new);
+            }
         }
     }
     let position = |kind: &str| ORDER.iter().position(|listed| *listed == kind);
@@ -48,17 +72,11 @@ impl Prepared {
         let mut object = saved.clone();
         json::renew(&mut object);
         object["metadata"]["namespace"] = json!(to);
+        rename_project(&mut object, from, to);
         json::remove(&mut object, "/metadata/annotations", &["deployment.kubernetes.io/revision"]);
         match text(&saved["kind"]) {
-            "Service" => {
-                if saved["spec"]["clusterIP"] != "None" {
-                    json::remove(&mut object, "/spec", &["clusterIP", "clusterIPs"]);
-                }
-                if from != to {
-                    json::remove(&mut object, "/spec", &["healthCheckNodePort", "loadBalancerIP", "externalIPs"]);
-                    let ports = 0..items(&saved["spec"]["ports"]).len();
-                    ports.for_each(|index| json::remove(&mut object, &format!("/spec/ports/{index}"), &["nodePort"]));
-                }
+            "Service" if saved["spec"]["clusterIP"] != "None" => {
+                json::remove(&mut object, "/spec", &["clusterIP", "clusterIPs"]);
             }
             "Job" if saved["spec"]["manualSelector"] != true => {
                 json::remove(&mut object, "/spec", &["selector"]);
@@ -104,6 +122,50 @@ impl Prepared {
     }
 }
 
+/// Makes the labels and selectors of a compose project name another one.
+pub(super) fn rename_project(value: &mut Value, from: &str, to: &str) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| rename_project(item, from, to)),
+        Value::Object(fields) => {
+            fields
+                .get_mut(COMPOSE_PROJECT_LABEL)
+                .into_iter()
+                .filter(|project| *project == from)
+                .for_each(|project| *project = json!(to));
+            fields.values_mut().for_each(|field| rename_project(field, from, to));
+        }
+        _ => {}
+    }
+}
+
+/// Removes the ports that an object has outside the cluster's network. Returns whether it had any.
+fn unpublish(object: &mut Value) -> bool {
+    let before = object.clone();
+    let remove_from_ports = |owner: &mut Value, fields: &[&str]| {
+        let ports = owner.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten();
+        ports.for_each(|port| json::remove(port, "", fields));
+    };
+    if object["kind"] == "Service" {
+        let spec = &mut object["spec"];
+        if matches!(text(&spec["type"]), "LoadBalancer" | "NodePort") {
+            spec["type"] = json!("ClusterIP");
+        }
+        remove_from_ports(spec, &["nodePort"]);
+        json::remove(spec, "", &EXTERNAL_FIELDS);
+        json::remove(object, "/metadata/annotations", &["service.beta.kubernetes.io/load-balancer-source-ranges"]);
+    }
+    for spec in POD_SPECS {
+        for list in ["containers", "initContainers"] {
+            let containers = object.pointer_mut(&format!("{spec}/{list}")).and_then(Value::as_array_mut);
+            containers
+                .into_iter()
+                .flatten()
+                .for_each(|container| remove_from_ports(container, &["hostPort", "hostIP"]));
+        }
+    }
+    *object != before
+}
+
 fn comparable(object: &Value) -> Value {
     let mut object = object.clone();
     if let Some(metadata) = object["metadata"].as_object_mut() {
@@ -117,7 +179,7 @@ fn is_derived(object: &Value, all: &[Value]) -> bool {
     let has_selector = |service: &Value| {
         service["kind"] == "Service" && name(service) == name(object) && service["spec"]["selector"].is_object()
     };
-    json::is_deleted(object)
+    json::is_terminating(object)
         || match text(&object["kind"]) {
             "Event" | "Lease" | "PersistentVolumeClaim" => true,
             "Pod" => controller(object).is_some() || json::is_finished(object),
@@ -134,10 +196,12 @@ fn is_derived(object: &Value, all: &[Value]) -> bool {
 
 /// Says why a copy of an object cannot be beside the original.
 fn conflict(object: &Value) -> Option<&'static str> {
-    let specs = ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec"];
-    let mut volumes = specs.iter().filter_map(|spec| object.pointer(spec)).flat_map(|spec| items(&spec["volumes"]));
+    let mut specs = POD_SPECS.iter().filter_map(|spec| object.pointer(spec));
+    let mut volumes = specs.clone().flat_map(|spec| items(&spec["volumes"]));
     if volumes.any(|volume| volume["hostPath"].is_object() || volume["nfs"].is_object()) {
         Some("it would share a directory with the original")
+    } else if specs.any(|spec| spec["hostNetwork"] == true) {
+        Some("it would share the node's ports with the original")
     } else if matches!(text(&object["kind"]), "Ingress" | "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "Gateway") {
         Some("it would take the original's traffic")
     } else if object["type"] == "helm.sh/release.v1" {
@@ -159,14 +223,24 @@ mod tests {
             rest["metadata"]["uid"] = json!("1");
             rest
         };
+        let pods = |spec: Value| json!({"template": {"spec": spec}});
         let objects = [
-            object("Deployment", "web", json!({"status": {}})),
+            object(
+                "Deployment",
+                "web",
+                json!({"status": {}, "spec": pods(json!({"containers": [{"ports": [{"hostPort": 80}]}]}))}),
+            ),
+            object("DaemonSet", "proxy", json!({"spec": pods(json!({"hostNetwork": true}))})),
             object("Deployment", "files", json!({"spec": {"template": {"spec": {"volumes": [{"hostPath": {}}]}}}})),
             object("Pod", "web-1", json!({"metadata": {"ownerReferences": [{"controller": true}]}})),
             object("Job", "migrate", json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}})),
             object("Ingress", "web", json!({})),
             object("Secret", "release", json!({"type": "helm.sh/release.v1"})),
-            object("Service", "web", json!({"spec": {"clusterIP": "10.43.0.9", "ports": [{"nodePort": 30000}]}})),
+            object(
+                "Service",
+                "web",
+                json!({"spec": {"type": "LoadBalancer", "clusterIP": "10.43.0.9", "ports": [{"nodePort": 30000}]}}),
+            ),
             object("RoleBinding", "ci", json!({"subjects": [{"namespace": "a"}, {"namespace": "other"}]})),
         ];
         let (copy, notes) = prepare(&objects, "a", "b");
@@ -174,12 +248,12 @@ mod tests {
             json!(copy.into_iter().map(|prepared| prepared.object).collect::<Vec<_>>()),
             json!([
                 {"kind": "RoleBinding", "metadata": {"name": "ci", "namespace": "b"}, "subjects": [{"namespace": "b"}, {"namespace": "other"}]},
-                {"kind": "Service", "metadata": {"name": "web", "namespace": "b"}, "spec": {"ports": [{}]}},
-                {"kind": "Deployment", "metadata": {"name": "web", "namespace": "b"}},
+                {"kind": "Service", "metadata": {"name": "web", "namespace": "b"}, "spec": {"type": "ClusterIP", "ports": [{}]}},
+                {"kind": "Deployment", "metadata": {"name": "web", "namespace": "b"}, "spec": pods(json!({"containers": [{"ports": [{}]}]}))},
             ])
         );
-        assert_eq!(notes.len(), 3);
+        assert_eq!(notes.len(), 6);
         let (in_place, notes) = prepare(&objects, "a", "a");
-        assert_eq!((in_place.len(), notes.len()), (6, 0));
+        assert_eq!((in_place.len(), notes.len()), (7, 0));
     }
 }

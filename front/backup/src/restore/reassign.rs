@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use corten_api::well_known::{HOSTNAME_LABEL, SELECTED_NODE_ANNOTATION};
 use serde_json::{Value, json};
 
-use crate::json::{self, HOSTNAME, SELECTED_NODE, annotation, is_compose, name, text};
+use crate::json::{self, annotation, is_compose, name, text};
 use crate::objects::{BIND_RECORD, CLAIMS, Edit, NODES, Objects, PODS, VOLUMES};
 
 /// `gone` are the nodes that `node` replaces. The volumes in `lost` stay assigned to them.
@@ -35,8 +36,10 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
         true
     });
     edit(CLAIMS, &|claim| {
-        if gone.contains(annotation(claim, SELECTED_NODE)) && !lost.contains(text(&claim["spec"]["volumeName"])) {
-            claim["metadata"]["annotations"][SELECTED_NODE] = json!(node);
+        if gone.contains(annotation(claim, SELECTED_NODE_ANNOTATION))
+            && !lost.contains(text(&claim["spec"]["volumeName"]))
+        {
+            claim["metadata"]["annotations"][SELECTED_NODE_ANNOTATION] = json!(node);
         }
         true
     });
@@ -48,14 +51,14 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
     }
     edit(PODS, &|pod| {
         let is_bound = gone.contains(text(&pod["spec"]["nodeName"]));
-        let is_pinned = is_compose(pod) && hostnames.contains(text(&pod["spec"]["nodeSelector"][HOSTNAME]));
+        let is_pinned = is_compose(pod) && hostnames.contains(text(&pod["spec"]["nodeSelector"][HOSTNAME_LABEL]));
         if json::is_finished(pod) || !(is_bound || is_pinned) {
             return true;
         }
         // No controller would replace it.
         json::remove(pod, "/spec", &["nodeName"]);
         pod["status"] = json!({"phase": "Pending", "qosClass": pod["status"]["qosClass"]});
-        json::controller(pod).is_none() && !json::is_deleted(pod)
+        json::controller(pod).is_none() && !json::is_terminating(pod)
     });
     edits
 }
@@ -65,7 +68,11 @@ pub(super) fn repin(object: &mut Value, from: &BTreeSet<String>, to: &str) {
     let replace =
         |value: Option<&mut Value>| value.filter(|value| from.contains(text(value))).map(|value| *value = json!(to));
     if is_compose(object) {
-        replace(object.pointer_mut("/spec/template/spec/nodeSelector").and_then(|selector| selector.get_mut(HOSTNAME)));
+        replace(
+            object
+                .pointer_mut("/spec/template/spec/nodeSelector")
+                .and_then(|selector| selector.get_mut(HOSTNAME_LABEL)),
+        );
     } else if name(object) == BIND_RECORD {
         for entry in
             object.get_mut("data").and_then(Value::as_object_mut).into_iter().flat_map(|data| data.values_mut())
@@ -91,10 +98,10 @@ mod tests {
         let pod = |name: &str, owners: Value, phase: &str| json!({"kind": PODS, "metadata": {"name": name, "ownerReferences": owners}, "spec": {"nodeName": "a"}, "status": {"phase": phase}});
         let pinned = |name: &str, manager: &str| {
             json!({"kind": "deployments", "metadata": {"name": name, "labels": {"app.kubernetes.io/managed-by": manager}},
-                "spec": {"template": {"spec": {"nodeSelector": {HOSTNAME: "a.example"}}}}})
+                "spec": {"template": {"spec": {"nodeSelector": {HOSTNAME_LABEL: "a.example"}}}}})
         };
         let objects = Objects::from_json(json!([
-            {"kind": NODES, "metadata": {"name": "a", "labels": {HOSTNAME: "a.example"}}}, {"kind": NODES, "metadata": {"name": "b"}},
+            {"kind": NODES, "metadata": {"name": "a", "labels": {HOSTNAME_LABEL: "a.example"}}}, {"kind": NODES, "metadata": {"name": "b"}},
             volume("restored", "a"), volume("lost", "a"), volume("other", "b"),
             pod("bare", json!([]), "Running"), pod("done", json!([]), "Succeeded"), pod("owned", json!([{"controller": true}]), "Running"),
             pinned("compose", "corten-compose"), pinned("own-host-path", "Helm"),
