@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::system;
 use crate::run::{Cargo, find, root, run, step, target};
-use crate::{clients, dashboard, dist, docker, download, requirements, testbox};
+use crate::{clients, dashboard, dist, docker, download, ha, requirements, testbox};
 
 const KERNEL_OPTIONS: &str =
     "quiet loglevel=3 hugepages=8 systemd.wants=tests.service systemd.mask=serial-getty@ttyS0.service";
@@ -51,7 +51,8 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
     fs::copy(clients::kubectl()?, exchange.join("kubectl"))?;
     fs::create_dir_all(root().join("target/nextest"))?;
     let (root, target) = (root().display().to_string(), target().display().to_string());
-    let variables = docker::programs()?.into_iter().chain([("CORTEN_BUSYBOX", docker::busybox()?)]);
+    let programs = [("CORTEN_BUSYBOX", docker::busybox()?), ("CORTEN_RESTIC", ha::restic()?)];
+    let variables = docker::programs()?.into_iter().chain(programs);
     let variables = variables.map(|(name, path)| format!("{name}='{}'", path.display())).collect::<Vec<_>>().join(" ");
     let (must_run, filters) = (requirements::MUST_RUN, filters.join(" "));
     let script = format!(

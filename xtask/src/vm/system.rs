@@ -11,7 +11,7 @@ use crate::run::{run, step, target};
 
 pub(super) const SUITE: &str = "bookworm";
 const PACKAGES: &str = "linux-image-amd64,systemd-sysv,dbus,udev,apparmor,nfs-kernel-server,iproute2,nftables,procps,\
-                        ifupdown,isc-dhcp-client,openssh-server,ufw,ca-certificates,curl";
+                        ifupdown,isc-dhcp-client,openssh-server,ufw,ca-certificates,curl,xfsprogs,btrfs-progs";
 const FILES: [(&str, &str); 5] = [
     ("etc/systemd/system/tests.service", include_str!("../../vm/tests.service")),
     ("etc/network/interfaces.d/eth0", "allow-hotplug eth0\niface eth0 inet dhcp\n"),

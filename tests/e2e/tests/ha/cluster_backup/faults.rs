@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::*;
 
 /// Makes each round over the volume take long enough to be interrupted.
-const BUSY_FILE: &str = "dd if=/dev/urandom of=/a/large bs=1M count=1; for i in $(seq 7); do cat /a/large /a/large > /a/x; mv /a/x /a/large; done
+pub(super) const BUSY_FILE: &str = "dd if=/dev/urandom of=/a/large bs=1M count=1; for i in $(seq 7); do cat /a/large /a/large > /a/x; mv /a/x /a/large; done
     (for i in $(seq 3000); do dd if=/dev/urandom of=/a/large count=1 conv=notrunc; usleep 50000; done) > /dev/null 2>&1 &";
 
 fn signal(pid: u32, signal: Signal) -> Result<()> {
@@ -362,6 +362,34 @@ fn a_move_that_fails_or_is_killed_loses_nothing() {
             (node_of_counter(server)?, sh(server, NAMESPACE, "sha256sum /a/data")?),
             ("node-1".to_owned(), content)
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn an_interrupted_restore_does_not_lose_a_pod_without_a_controller() {
+    check(1, 1, |lan, repository| {
+        let host = lan.server();
+        start_counter(host, "node-1", &json!({}), &json!({}))?;
+        let container = json!({"name": "main", "image": "busybox:latest", "imagePullPolicy": "IfNotPresent",
+            "command": ["sleep", "600"], "volumeMounts": [{"name": "a", "mountPath": "/a"}]});
+        let volume = json!({"name": "a", "persistentVolumeClaim": {"claimName": "a-counter-0"}});
+        let spec = json!({"containers": [container], "volumes": [volume], "terminationGracePeriodSeconds": 8});
+        create_pod(host, "bare", &spec)?;
+        let is_ready = || kubectl(host, &["wait", "--for=condition=Ready", "pod", "bare"]);
+        is_ready()?;
+        sh(host, NAMESPACE, "echo saved > /a/note")?;
+        repository.backup(host, "create").run()?;
+        sh(host, NAMESPACE, "echo changed > /a/note")?;
+
+        let restore = repository.backup(host, "restore latest --namespace demo --claim a-counter-0 --yes");
+        let restore = host.in_background(&restore, &host.dir().join("restore.log"))?;
+        kubectl(host, &["wait", "--for=jsonpath={.metadata.deletionTimestamp}", "pod", "bare"])?;
+        signal(restore.pid(), Signal::INT)?;
+        restore.wait(2 * TIMEOUT)?;
+        ensure!(get(host, &["pod", "bare"])?["metadata"]["deletionTimestamp"].is_null());
+        is_ready()?;
+        assert_eq!(exec_in(host, NAMESPACE, "bare", &["cat", "/a/note"]).run()?, "saved\n");
         Ok(())
     });
 }

@@ -1,9 +1,11 @@
 //! `corten backup` and `corten volume`, judged by the applications and by restic.
 
 mod application;
+mod compose;
 mod faults;
 mod manual;
 mod s3;
+mod server;
 mod smoke;
 
 use std::fs;
