@@ -143,9 +143,10 @@ fn time_until_due(record: &Record, server: &str, interval: Duration, now: Timest
         return START_DELAY.min(interval);
     }
     let Some(last) = &record.schedule else { return Duration::ZERO };
-    let has_failed = record.last_backup.as_ref().is_none_or(|attempt| attempt.error.is_some());
-    let is_running = record.last_backup.as_ref().is_none_or(|attempt| attempt.time < last.time);
-    let period = if has_failed && !is_running { interval.min(RETRY_AFTER) } else { interval };
+    let result = record.last_backup.as_ref().filter(|attempt| attempt.time >= last.time);
+    // Another server's backup may still run. A restart has ended this server's.
+    let has_failed = result.map_or(last.server == server, |attempt| attempt.error.is_some());
+    let period = if has_failed { interval.min(RETRY_AFTER) } else { interval };
     let head_start = if last.server == server { Duration::ZERO } else { HEAD_START.min(interval) };
     // A time in the future is from a clock that was wrong.
     period.saturating_add(head_start).saturating_sub(now.duration_since(last.time).unsigned_abs())
@@ -170,6 +171,7 @@ mod tests {
         assert_eq!(minutes_left("b", Some((1001, None)), 1010), 595);
         assert_eq!(minutes_left("a", Some((1001, Some("failed"))), 1010), 50);
         assert_eq!(minutes_left("b", Some((400, Some("failed"))), 1100), 505, "it still runs");
+        assert_eq!(minutes_left("a", Some((400, None)), 1010), 50, "it was interrupted");
         assert_eq!(minutes_left("a", None, 0), 0);
     }
 }
