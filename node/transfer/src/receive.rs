@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use corten_image::ImageStore;
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{Advice, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
 use crate::layout::{Layout, is_name};
@@ -21,6 +21,8 @@ use crate::walk::{open_beneath, proc_path};
 
 /// The name of the tree in its staging directory.
 const TREE: &str = "tree";
+/// After this much of a file, its writeback starts. So the disk works meanwhile, and the applications keep their cache.
+const WRITEBACK_BYTES: u64 = 16 << 20;
 
 /// A tree that is being written. Dropping it removes what was not committed.
 pub(crate) struct Receiver<'a> {
@@ -216,6 +218,9 @@ impl OpenFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         if let Some(file) = &self.file {
             staging::write_blocks(file, self.length, bytes, |range| staging::is_data(&bytes[range]))?;
+            if (self.length + bytes.len() as u64) / WRITEBACK_BYTES > self.length / WRITEBACK_BYTES {
+                let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
+            }
         }
         self.ends_in_hole = bytes.last().is_none_or(|byte| *byte == 0);
         self.length += bytes.len() as u64;
