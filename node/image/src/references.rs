@@ -10,8 +10,9 @@ use sha2::{Digest, Sha256};
 use crate::error::{Error, Result};
 use crate::reference::ImageRef;
 use crate::temporary::ScratchDir;
-use crate::unique::REFERENCES_DIR;
 
+/// The directory of the reference files, inside that of the store.
+pub const REFERENCES_DIR: &str = "refs";
 /// Maximum length of a file name in bytes.
 const MAX_FILE_NAME_BYTES: usize = 255;
 

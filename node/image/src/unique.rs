@@ -9,15 +9,13 @@ use crate::error::{Error, Result};
 use crate::lease_files::{PERSISTENT, entries, parts_of};
 use crate::manifest::{self, Manifest};
 use crate::reference::ImageRef;
-use crate::references::{Origin, Target};
+use crate::references::{Origin, REFERENCES_DIR, Target};
 use crate::store::ImageStore;
 
 /// Start of the names of the leases of the registry's repositories.
 pub const REGISTRY_LEASE_PREFIX: &str = "registry-";
 /// The directory of the registry's repositories, inside that of the store.
 pub const REGISTRY_DIR: &str = "registry";
-/// The directory of the reference files, inside that of the store.
-pub const REFERENCES_DIR: &str = "refs";
 const BLOBS: &str = "blobs/sha256";
 
 impl ImageStore {
