@@ -8,6 +8,7 @@ use corten_api::api::core::v1::{
 };
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
+use corten_api::networks;
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
@@ -121,6 +122,11 @@ impl Kind for Services {
     fn validate(service: &Service, old: Option<&Service>, errs: &mut FieldErrors) {
         let Some(spec) = &service.spec else { return };
         rules::validate(spec, old.and_then(|old| old.spec.as_ref()), errs);
+        if let Some(text) = service.metadata.annotations.as_ref().and_then(|all| all.get(networks::ANNOTATION))
+            && let Err(why) = networks::parse(text)
+        {
+            errs.invalid(format!("metadata.annotations[{}]", networks::ANNOTATION), text, why);
+        }
     }
 
     fn validate_status(new: &Service, _old: &Service, errs: &mut FieldErrors) {

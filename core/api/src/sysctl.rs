@@ -1,5 +1,7 @@
 //! Pod sysctls.
 
+use std::fmt;
+
 /// Safe sysctls: any pod may set them, because they affect neither other pods nor the node.
 ///
 /// Source: <https://kubernetes.io/docs/tasks/administer-cluster/sysctl-cluster/#safe-and-unsafe-sysctls>
@@ -17,3 +19,54 @@ pub const SAFE: [&str; 12] = [
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
+
+/// The Linux namespace that a sysctl belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Namespace {
+    /// System V IPC and message queues.
+    Ipc,
+    /// The network.
+    Net,
+}
+
+impl fmt::Display for Namespace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Ipc => "IPC",
+            Self::Net => "Net",
+        })
+    }
+}
+
+impl Namespace {
+    /// Returns `None` for a sysctl that is not namespaced.
+    #[must_use]
+    pub fn for_sysctl(name: &str) -> Option<Self> {
+        let ipc = ["kernel.shm", "kernel.msg", "fs.mqueue."];
+        if name == "kernel.sem" || ipc.iter().any(|prefix| name.starts_with(prefix)) {
+            return Some(Self::Ipc);
+        }
+        name.starts_with("net.").then_some(Self::Net)
+    }
+}
+
+/// Normalizes a name to dot separators. The first separator determines the notation.
+#[must_use]
+pub fn dotted(name: &str) -> String {
+    if name.find(['.', '/']).is_some_and(|at| name[at..].starts_with('/')) {
+        swap_separators(name)
+    } else {
+        name.to_owned()
+    }
+}
+
+/// Exchanges dots and slashes.
+#[must_use]
+pub fn swap_separators(name: &str) -> String {
+    let other = |letter| match letter {
+        '.' => '/',
+        '/' => '.',
+        letter => letter,
+    };
+    name.chars().map(other).collect()
+}

@@ -38,6 +38,13 @@ pub const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 pub const NOT_READY_FALLBACK_ANNOTATION: &str = "corten.dev/not-ready-fallback";
 /// Annotation of a pod: names, separated by commas, that its `/etc/hosts` maps to its own address.
 pub const OWN_NAMES_ANNOTATION: &str = "corten.dev/own-names";
+/// Annotation of a ReplicaSet: the names, separated by commas, of the pods that have finished and are not replaced.
+pub const FINISHED_PODS_ANNOTATION: &str = "corten.dev/finished-pods";
+/// Annotation of a compose Service: the names, separated by commas, of pods that are about to stop. Nodes hold new
+/// connections until another pod is ready.
+pub const REPLACED_PODS_ANNOTATION: &str = "compose.corten.dev/replaced-pods";
+/// Condition of a pod with the option `awaitListener`: it listens on a port, or has had its time.
+pub const LISTENING_CONDITION: &str = "corten.dev/Listening";
 /// Name of the built-in proxy's IngressClass and GatewayClass.
 pub const INGRESS_CLASS: &str = "corten";
 /// Controller name in the classes that the built-in proxy serves.

@@ -5,6 +5,7 @@ mod columns;
 mod containers;
 mod defaults;
 mod env;
+mod options;
 mod overlaps;
 mod paths;
 mod probes;
@@ -119,12 +120,14 @@ impl Kind for Pods {
             None => {
                 validate::pod_spec(spec, "spec", errs);
                 validate::new_pod(spec, errs);
+                options::validate(&pod.metadata, spec, "metadata", errs);
             }
             Some(before) => update::validate(spec, before, errs),
         }
         validate_mirror_annotation(pod, old, errs);
         if let Some(old) = old {
             app_armor::validate_update(pod, old, errs);
+            options::validate_update(pod, old, errs);
         }
     }
 
@@ -180,6 +183,7 @@ impl Kind for Pods {
         }
         validate_mirror_annotation(new, Some(old), errs);
         app_armor::validate_update(new, old, errs);
+        options::validate_update(new, old, errs);
     }
 
     fn deletion(object: &Value, grace: Option<i64>) -> Deletion {

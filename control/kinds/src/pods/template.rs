@@ -27,6 +27,9 @@ pub(crate) fn validate(template: &PodTemplateSpec, path: &str, errs: &mut FieldE
     validate_metadata(template, path, errs);
     let Some(spec) = &template.spec else { return errs.required(format!("{path}.spec.containers"), "") };
     pods::pod_spec(spec, &format!("{path}.spec"), errs);
+    if let Some(metadata) = &template.metadata {
+        super::options::validate(metadata, spec, path, errs);
+    }
     if spec.ephemeral_containers.as_ref().is_some_and(|containers| !containers.is_empty()) {
         let why = "ephemeral containers not allowed in pod template";
         errs.forbidden(format!("{path}.spec.ephemeralContainers"), why);

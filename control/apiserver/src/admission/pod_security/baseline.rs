@@ -1,5 +1,6 @@
 //! Checks of the `baseline` level.
 
+use corten_api::pod_options::{self, PodOptions};
 use corten_api::sysctl;
 use serde_json::Value;
 
@@ -30,6 +31,7 @@ pub(super) const SELINUX: Check = check(selinux);
 pub(super) const SECCOMP: Check = replaced(19, seccomp);
 pub(super) const SYSCTLS: Check = check(sysctls);
 pub(super) const HOST_PROCESS: Check = check(host_process);
+pub(super) const POD_OPTIONS: Check = check(pod_options);
 
 const DEFAULT_CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",
@@ -55,6 +57,16 @@ fn privileged(pod: &Value) -> Option<Violation> {
         return None;
     }
     Violation::new("privileged", format!("{} must not set securityContext.privileged=true", format_containers(&bad)))
+}
+
+/// Covers Corten's own settings. Validation refuses an annotation that cannot be parsed.
+fn pod_options(pod: &Value) -> Option<Violation> {
+    let options = PodOptions::parse(pod["metadata"]["annotations"][pod_options::ANNOTATION].as_str()?).ok()?;
+    let settings = Some(options.privileged()).filter(|settings| !settings.is_empty())?;
+    Violation::new(
+        "privileged pod options",
+        format!("{} must not set {}", pod_options::ANNOTATION, settings.join(", ")),
+    )
 }
 
 fn host_namespaces(pod: &Value) -> Option<Violation> {

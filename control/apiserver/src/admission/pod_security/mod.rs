@@ -41,6 +41,7 @@ static CHECKS: &[Check] = &[
     restricted::SECCOMP,
     baseline::SYSCTLS,
     baseline::HOST_PROCESS,
+    baseline::POD_OPTIONS,
 ];
 
 /// A Pod Security Standards level, from least to most strict.
