@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corten_api::IntOrString;
 use corten_api::api::core::v1::{ObjectReference, Pod, Service, ServicePort, ServiceSpec};
 use corten_api::meta::ObjectMeta;
-use corten_api::well_known::NOT_READY_FALLBACK_ANNOTATION;
+use corten_api::well_known::{LISTENING_CONDITION, NOT_READY_FALLBACK_ANNOTATION};
 use corten_base::Timestamp;
 use corten_client::{Informer, Key, Queue, Selecting};
 use kube::ResourceExt;
@@ -57,6 +57,7 @@ fn endpoint_fields(pod: &Pod) -> impl PartialEq + use<> {
         status.and_then(|status| status.pod_ip.clone()),
         is_ready(pod),
         is_terminal(pod),
+        is_silent(pod),
     )
 }
 
@@ -82,10 +83,21 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<
     }
     let has_fallback = service.annotations().get(NOT_READY_FALLBACK_ANNOTATION).is_some_and(|value| value == "true");
     if has_fallback && !groups.values().flatten().any(|backend| backend.serving) {
-        groups.values_mut().flatten().for_each(|backend| backend.ready |= !backend.terminating);
+        let silent = pods.iter().filter(|pod| is_silent(pod) && !is_terminal(pod));
+        let silent: HashSet<&str> = silent.filter_map(|pod| pod.status.as_ref()?.pod_ip.as_deref()).collect();
+        groups
+            .values_mut()
+            .flatten()
+            .for_each(|backend| backend.ready |= !backend.terminating && !silent.contains(&*backend.ip));
     }
     groups.values_mut().for_each(|group| group.sort_by(|left, right| left.ip.cmp(&right.ip)));
     Some(groups)
+}
+
+/// Whether a pod's node still waits for it to listen.
+fn is_silent(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == LISTENING_CONDITION && condition.status == "False")
 }
 
 /// Returns the trigger time of an endpoints update: the earliest readiness transition among the pods whose address and

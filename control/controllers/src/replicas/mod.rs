@@ -5,6 +5,7 @@
 //! Behaviour: pkg/controller/replicaset of Kubernetes v1.36.
 //! Invariant: never touches a pod that another controller owns.
 
+mod finished;
 mod kinds;
 mod plan;
 mod rejection_backoff;
@@ -16,10 +17,13 @@ use std::sync::Arc;
 
 use corten_api::api::apps::v1::ReplicaSet;
 use corten_api::api::core::v1::{Pod, ReplicationController};
-use corten_client::{Informer, Key, Next, Writes};
+use corten_api::well_known::FINISHED_PODS_ANNOTATION;
+use corten_client::{Api, Informer, Key, Next, Writes};
 use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
 
-use crate::context::{Context, Error, pace};
+use crate::context::{Context, Error, ignore_not_found, pace};
 use crate::{controller_ref, owners, pod_control, statuses};
 use kinds::Replicated;
 use plan::{Plan, plan};
@@ -83,6 +87,10 @@ async fn execute<K: Replicated>(
 ) -> Result<(), Error> {
     let Caches { sets, pods } = caches;
     controller_ref::adopt_and_release(cx, set, &plan.claims, &[], pods, writes).await?;
+    if let Some(names) = &plan.finished {
+        // The new version of the set is reconciled next.
+        return record_finished(cx, set, names, sets, writes).await;
+    }
     let now = cx.config.clock.now();
     let (result, reason) = if plan.create.is_empty() {
         (pod_control::delete(cx, set, &plan.delete, pods, writes).await, "FailedDelete")
@@ -93,4 +101,20 @@ async fn execute<K: Replicated>(
     let status = status::with_failure(plan.status, failure, now);
     let written = statuses::update_if_changed(cx, set, &set.status(), &status, sets, writes).await;
     result.and(written)
+}
+
+async fn record_finished<K: Replicated>(
+    cx: &Context,
+    set: &K,
+    names: &[String],
+    sets: &Informer<K>,
+    writes: &mut Writes,
+) -> Result<(), Error> {
+    let api: Api<K> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
+    let annotations = json!({FINISHED_PODS_ANNOTATION: (!names.is_empty()).then(|| names.join(","))});
+    let patch =
+        Patch::Merge(json!({"metadata": {"resourceVersion": set.resource_version(), "annotations": annotations}}));
+    let patched = ignore_not_found(api.patch(&set.name_any(), &PatchParams::default(), &patch).await)?;
+    patched.iter().for_each(|set| writes.record(sets, set));
+    Ok(())
 }

@@ -10,7 +10,7 @@ use corten_base::Timestamp;
 use kube::ResourceExt;
 
 use super::kinds::Replicated;
-use super::{rejection_backoff, status};
+use super::{finished, rejection_backoff, status};
 use crate::controller_ref::Claims;
 use crate::owners;
 use crate::pod_control;
@@ -27,6 +27,8 @@ pub(super) struct Plan {
     pub(super) claims: Claims<Pod>,
     pub(super) create: Vec<Pod>,
     pub(super) delete: Vec<Arc<Pod>>,
+    /// The finished pods to record, if they have changed.
+    pub(super) finished: Option<Vec<String>>,
     /// The status computed from the current pods, with unchanged conditions.
     pub(super) status: ReplicaSetStatus,
     /// Time until a pod becomes available or may be replaced.
@@ -36,13 +38,21 @@ pub(super) struct Plan {
 /// Plans for a set. `pods` holds the pods that it may claim and those of its related sets, whose UIDs are `related`.
 pub(super) fn plan<K: Replicated>(set: &K, pods: &[Arc<Pod>], related: &[String], now: Timestamp) -> Plan {
     let claims = Claims { owned: Vec::new(), adopt: Vec::new(), release: Vec::new() };
-    let mut plan = Plan { claims, create: Vec::new(), delete: Vec::new(), status: set.status(), requeue_after: None };
+    let mut plan = Plan {
+        claims,
+        create: Vec::new(),
+        delete: Vec::new(),
+        finished: None,
+        status: set.status(),
+        requeue_after: None,
+    };
     let Some(spec) = set.replica_spec() else { return plan };
     plan.claims = Claims::new(set.meta(), &spec.selector, pods.iter().filter(|pod| is_active(pod)));
     let active = &plan.claims.owned;
     let mut replaced_in = None;
     if set.meta().deletion_timestamp.is_none() {
-        let missing = spec.replicas.saturating_sub(active.len());
+        let finished = finished::names(set.meta(), spec.replicas, pods);
+        let missing = spec.replicas.saturating_sub(active.len() + finished.len());
         if missing > 0 {
             let delays = rejection_backoff::remaining_delays(set.meta(), spec.replicas, pods, now);
             replaced_in = delays.get(delays.len().saturating_sub(missing)).copied();
@@ -56,6 +66,15 @@ pub(super) fn plan<K: Replicated>(set: &K, pods: &[Arc<Pod>], related: &[String]
             ranked.sort_by_cached_key(|pod| deletion_rank(pod, colocated.get(node_of(pod)).copied().unwrap_or(0), now));
             plan.delete = ranked.into_iter().take(surplus).collect();
         }
+        // Those that were scaled away would otherwise take the place of new replicas later.
+        let is_surplus = |pod: &&Arc<Pod>| {
+            owners::is_controlled_by(&pod.metadata, set.meta())
+                && finished::has_finished(pod)
+                && finished.len() == spec.replicas
+                && !finished.contains(&pod.name_any())
+        };
+        plan.delete.extend(pods.iter().filter(is_surplus).cloned());
+        plan.finished = (finished != finished::recorded(set.meta())).then_some(finished);
     }
     let waits: Vec<i64> = active.iter().filter_map(|pod| available_in(pod, spec.min_ready_seconds, now)).collect();
     let soonest = waits.iter().copied().filter(|wait| *wait > 0).chain(replaced_in).min();

@@ -208,3 +208,35 @@ fn converged_set_needs_no_changes() {
     assert!(again.create.is_empty() && again.delete.is_empty() && again.claims.adopt.is_empty());
     assert_eq!(again.status, set.status());
 }
+
+#[test]
+fn only_a_pod_that_ended_by_itself_is_not_replaced() {
+    let ended = |change: Value| {
+        let mut object = serde_json::to_value(&*pod("a", "set", "Succeeded", false)).expect("JSON");
+        object["metadata"]["annotations"] = json!({"corten.dev/pod-options": r#"{"finish":{}}"#});
+        for (section, fields) in change.as_object().expect("an object") {
+            object[section].as_object_mut().expect("an object").extend(fields.as_object().cloned().expect("fields"));
+        }
+        Arc::new(serde_json::from_value::<Pod>(object).expect("a pod"))
+    };
+    let outcome = |set: &ReplicaSet, pods: &[Arc<Pod>]| {
+        let plan = plan(set, pods, &[], Timestamp::UNIX_EPOCH);
+        (plan.create.len(), plan.delete.len(), plan.finished.map(|names| names.join(",")))
+    };
+    assert_eq!(outcome(&set(2), &[ended(json!({}))]), (1, 0, Some("a".to_owned())));
+    for displaced in [
+        json!({"metadata": {"annotations": {}}}),
+        json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+        json!({"status": {"reason": "Evicted"}}),
+        json!({"status": {"conditions": [{"type": "DisruptionTarget", "status": "True"}]}}),
+    ] {
+        assert_eq!(outcome(&set(1), &[ended(displaced.clone())]), (1, 0, None), "{displaced}");
+    }
+    let recorded = |replicas| {
+        let mut set = set(replicas);
+        set.annotations_mut().insert("corten.dev/finished-pods".to_owned(), "a".to_owned());
+        set
+    };
+    assert_eq!(outcome(&recorded(1), &[]), (0, 0, None));
+    assert_eq!(outcome(&recorded(0), &[ended(json!({}))]), (0, 1, Some(String::new())));
+}
