@@ -8,17 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, Pod};
+use corten_api::pod_options::PodOptions;
 use corten_base::blocking;
 
-use crate::api_pod::containers;
+use crate::api_pod::{ContainerKind, container_named, containers};
 use crate::devices::RunOptions;
 use crate::env::{EnvInputs, config_error, environment, expand};
 use crate::node_info::NodeInfo;
-use crate::ports::{ContainerSpec, Image, PodSpec, PortError};
+use crate::ports::{ContainerSpec, Image, PodExtensions, PodSpec, PortError};
 use crate::security::{Security, is_privileged};
 use crate::sources::PodSources;
 use crate::volumes::PodVolumes;
-use crate::{cgroup_settings, files, resources, signals, sysctls};
+use crate::{cgroup_settings, files, pod_options, resources, signals, sysctls};
 
 /// How long to wait for a volume's backing server before the container start is postponed.
 const VOLUME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +31,7 @@ pub(crate) fn pod_spec(pod: &Pod, node: &NodeInfo) -> Result<PodSpec, PortError>
     let flag = |flag: Option<bool>| flag == Some(true);
     let spec = pod.spec.as_ref();
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    Ok(PodSpec {
+    let mut sandbox = PodSpec {
         uid: text(&pod.metadata.uid),
         namespace: text(&pod.metadata.namespace),
         name: text(&pod.metadata.name),
@@ -46,7 +47,10 @@ pub(crate) fn pod_spec(pod: &Pod, node: &NodeInfo) -> Result<PodSpec, PortError>
         resources: cgroup_settings::new_pod(pod, node),
         qos: resources::qos(pod).to_owned(),
         grace: spec.map_or(Duration::ZERO, crate::api_pod::grace_of),
-    })
+        extensions: PodExtensions::default(),
+    };
+    pod_options::apply_to_pod(&PodOptions::of(pod), &mut sandbox);
+    Ok(sandbox)
 }
 
 /// The images of a container, all present on the node.
@@ -88,7 +92,8 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
     let image = &images.image;
     let security = Security::resolve(pod, container, image, volumes.node())?;
     let objects = sources.objects().await.map_err(config_error)?;
-    let services = volumes.services().await;
+    let options = PodOptions::of(pod);
+    let services = if options.omit_api_variables == Some(true) { Vec::new() } else { volumes.services().await };
     let files = {
         let (volumes, container) = (Arc::clone(volumes), container.clone());
         let files = blocking(move || volumes.files(&container)).await;
@@ -115,7 +120,7 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         prepared.await?
     };
     let variables: Vec<(String, String)> = device_options.env.clone().into_iter().chain(variables).collect();
-    Ok(ContainerSpec {
+    let mut spec = ContainerSpec {
         id,
         pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
         name: container.name.clone(),
@@ -144,7 +149,12 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         stop_signal: signals::of_container(container).unwrap_or_else(|| image.signal()),
         oom_score_adj: resources::oom_score_adj(pod, container, volumes.node().memory_capacity),
         target,
-    })
+        extensions: None,
+    };
+    if container_named(pod, &container.name).is_some_and(|(kind, _)| kind != ContainerKind::Ephemeral) {
+        pod_options::apply_to_container(&options, &mut spec);
+    }
+    Ok(spec)
 }
 
 /// Returns the command line with `$(VAR)` references expanded.
@@ -330,6 +340,7 @@ mod tests {
                 stop_signal: 15,
                 oom_score_adj: -997,
                 target: None,
+                extensions: None,
             }
         "#]]
         .assert_eq(&shown);

@@ -9,6 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::{HostAlias, Pod, PodDNSConfig};
+use corten_api::networks::{self, RESOLVER_ADDRESS};
+use corten_api::pod_options::PodOptions;
 use corten_api::well_known::OWN_NAMES_ANNOTATION;
 use corten_base::ResolvConf;
 
@@ -37,6 +39,21 @@ pub(crate) struct HostName {
 /// Returns the host name and domain of a pod.
 pub(crate) fn host_name(pod: &Pod, node: &NodeInfo) -> Result<HostName, String> {
     let spec = pod.spec.clone().unwrap_or_default();
+    let options = PodOptions::of(pod);
+    if options.host_uts == Some(true) {
+        return Ok(HostName { short: node.hostname.clone(), hostname: node.hostname.clone(), domain: String::new() });
+    }
+    if options.hostname.is_some() || options.domain_name.is_some() {
+        let hostname = options.hostname.unwrap_or_else(|| truncated(pod.metadata.name.as_deref().unwrap_or_default()));
+        let full = [Some(&hostname), options.domain_name.as_ref()]
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect::<Vec<_>>()
+            .join(".");
+        let (short, domain) = full.split_once('.').unwrap_or((&full, ""));
+        return Ok(HostName { hostname, short: short.to_owned(), domain: domain.to_owned() });
+    }
     if let Some(name) = spec.hostname_override.filter(|name| !name.is_empty()) {
         return Ok(HostName { short: name.clone(), hostname: name, domain: String::new() });
     }
@@ -99,10 +116,7 @@ pub(crate) fn hosts(pod: &Pod, name: &HostName, ips: &[IpAddr], node_hosts: &str
 /// Returns the valid names in a pod's annotation.
 fn own_names(pod: &Pod) -> Vec<&str> {
     let list = pod.metadata.annotations.as_ref().and_then(|all| all.get(OWN_NAMES_ANNOTATION));
-    let is_valid = |name: &&str| {
-        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-    };
-    list.into_iter().flat_map(|list| list.split(',')).filter(is_valid).collect()
+    list.into_iter().flat_map(|list| list.split(',')).filter(|name| networks::is_name(name)).collect()
 }
 
 /// Replaces the servers that only the host can reach (loopback, IPv6, or the implied localhost) with the cluster's
@@ -177,7 +191,9 @@ fn resolv_conf(pod: &Pod, node: &NodeInfo, host: &str) -> (String, Vec<String>) 
         domain.truncate(domain.trim_end_matches('.').len());
     }
     let host_network = spec.host_network == Some(true);
+    let options = PodOptions::of(pod);
     let mut resolver = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
+        _ if options.resolver.is_some() || !options.network_of.is_empty() => embedded(host, spec.dns_config.as_ref()),
         "None" => ResolvConf::default(),
         "ClusterFirst" if !host_network && !node.cluster_dns.is_empty() => cluster_first(pod, node, host),
         "ClusterFirstWithHostNet" if !node.cluster_dns.is_empty() => cluster_first(pod, node, host),
@@ -189,6 +205,20 @@ fn resolv_conf(pod: &Pod, node: &NodeInfo, host: &str) -> (String, Vec<String>) 
     }
     let warnings = apply_limits(&mut resolver);
     (resolver.to_pod_file(), warnings)
+}
+
+/// Returns the configuration of a Docker container, whose own search domains and options replace the host's.
+fn embedded(mut host: ResolvConf, own: Option<&PodDNSConfig>) -> ResolvConf {
+    if own.is_some_and(|own| own.searches.iter().flatten().next().is_some()) {
+        host.searches.clear();
+    }
+    if own.is_some_and(|own| own.options.iter().flatten().next().is_some()) {
+        host.options.clear();
+    }
+    if !host.options.iter().any(|option| option.starts_with("ndots:")) {
+        host.options.push("ndots:0".to_owned());
+    }
+    ResolvConf { nameservers: vec![RESOLVER_ADDRESS.to_string()], ..host }
 }
 
 fn cluster_first(pod: &Pod, node: &NodeInfo, host: ResolvConf) -> ResolvConf {

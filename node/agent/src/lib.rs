@@ -69,6 +69,7 @@ mod serve;
 mod static_pods;
 
 // The pod workers, which use all of the above.
+mod pod_options;
 mod pods;
 
 use std::sync::Arc;

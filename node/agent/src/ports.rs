@@ -8,12 +8,13 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use async_trait::async_trait;
+use corten_api::pod_options::Resolver;
 use corten_base::Timestamp;
 use tokio::sync::{mpsc, watch};
 
 pub use corten_spec::{
-    AppArmor, ContainerSpec, Device, DiskIo, ExecSpec, FileSystem, Identity, ImageFiles, Interface, MachineUsage,
-    Mount, PodSpec, PodUsage, Propagation, Resources, Seccomp, Usage, User,
+    AppArmor, ContainerExtensions, ContainerSpec, Device, DiskIo, ExecSpec, FileSystem, Identity, ImageFiles,
+    Interface, MachineUsage, Mount, PodExtensions, PodSpec, PodUsage, Propagation, Resources, Seccomp, Usage, User,
 };
 
 /// Exit status of a container.
@@ -216,7 +217,11 @@ pub trait Network: Send + Sync + 'static {
     async fn attach(&self, pod_uid: &str, netns: &std::path::Path) -> Result<Vec<IpAddr>, PortError>;
     /// Sets the host ports of an attached pod, replacing earlier ones. Detaching the pod closes them.
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError>;
-    /// Whether a program in the pod listens on one of these TCP ports; `None` if that cannot be determined.
+    /// Gives an attached pod of this namespace its view of DNS at 127.0.0.11, until it is detached. Idempotent.
+    async fn add_resolver(&self, _pod_uid: &str, _namespace: &str, _resolver: &Resolver) -> Result<(), PortError> {
+        Ok(())
+    }
+    /// Whether a program in the pod listens on one of these TCP ports, or on any if there are none; `None` if that cannot be determined.
     async fn is_listening(&self, _pod_uid: &str, _ports: &[u16]) -> Option<bool> {
         None
     }

@@ -2,55 +2,9 @@
 //!
 //! Behaviour and messages: pkg/kubelet/sysctl of Kubernetes v1.36.
 
-use std::fmt;
-
 use corten_api::api::core::v1::Pod;
-use corten_api::sysctl::SAFE;
-
-/// The Linux namespace that a sysctl belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Namespace {
-    Ipc,
-    Net,
-}
-
-impl fmt::Display for Namespace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Ipc => "IPC",
-            Self::Net => "Net",
-        })
-    }
-}
-
-impl Namespace {
-    /// Returns `None` for a sysctl that is not namespaced.
-    fn for_sysctl(name: &str) -> Option<Self> {
-        let ipc = ["kernel.shm", "kernel.msg", "fs.mqueue."];
-        if name == "kernel.sem" || ipc.iter().any(|prefix| name.starts_with(prefix)) {
-            return Some(Self::Ipc);
-        }
-        name.starts_with("net.").then_some(Self::Net)
-    }
-}
-
-/// Normalizes a name to dot separators. The first separator determines the notation.
-fn dotted(name: &str) -> String {
-    if name.find(['.', '/']).is_some_and(|at| name[at..].starts_with('/')) {
-        swap_separators(name)
-    } else {
-        name.to_owned()
-    }
-}
-
-fn swap_separators(name: &str) -> String {
-    let other = |letter| match letter {
-        '.' => '/',
-        '/' => '.',
-        letter => letter,
-    };
-    name.chars().map(other).collect()
-}
+use corten_api::pod_options::PodOptions;
+use corten_api::sysctl::{Namespace, SAFE, dotted, swap_separators};
 
 /// Validates an allowed unsafe sysctl: a name, or a prefix ending in `*`. Fails if it is not namespaced.
 pub fn sysctl_pattern(text: &str) -> Result<String, String> {
@@ -64,12 +18,13 @@ pub fn sysctl_pattern(text: &str) -> Result<String, String> {
 /// Describes the first forbidden sysctl of a pod. `allowed_unsafe` are the patterns allowed in addition to the safe set.
 pub(crate) fn violation(pod: &Pod, allowed_unsafe: &[String]) -> Option<String> {
     let spec = pod.spec.as_ref()?;
+    let allows_all = PodOptions::of(pod).unsafe_sysctls == Some(true);
     let allowed = |name: &str| {
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == pattern,
         };
-        SAFE.contains(&name) || allowed_unsafe.iter().any(matches)
+        allows_all || SAFE.contains(&name) || allowed_unsafe.iter().any(matches)
     };
     let is_hosts = |namespace| match namespace {
         Namespace::Ipc => spec.host_ipc == Some(true),

@@ -29,6 +29,10 @@ pub(crate) fn sandbox(
         let message = "hostUsers: false is not supported with --container-runtime-endpoint yet".to_owned();
         return Err(PortError { reason: "CreatePodSandboxError", message });
     }
+    if spec.extensions.network_namespace.is_some() {
+        let message = "a pod cannot use another's network with --container-runtime-endpoint".to_owned();
+        return Err(PortError { reason: "CreatePodSandboxError", message });
+    }
     let mode = |of_node: bool| if of_node { NamespaceMode::Node } else { NamespaceMode::Pod };
     let namespaces = NamespaceOption {
         network: mode(spec.host_network).into(),

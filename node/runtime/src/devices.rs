@@ -125,7 +125,7 @@ impl AllowedDevice {
 /// Resolves devices to the nodes for the shim to create and the rules for the cgroup.
 pub(crate) fn resolve(devices: &[Device]) -> Result<(Vec<corten_shim::Device>, Vec<AllowedDevice>)> {
     let mut found = (Vec::new(), Vec::new());
-    for Device { source, target, access } in devices {
+    for Device { source, target, access } in &devices.iter().flat_map(expand).collect::<Vec<_>>() {
         let failed = |why: String| Error::new("CreateContainerError", format!("cannot use device {source:?}: {why}"));
         // Follow symlinks, because disks are often named by one.
         let metadata = std::fs::metadata(source).map_err(|error| failed(error.to_string()))?;
@@ -139,6 +139,20 @@ pub(crate) fn resolve(devices: &[Device]) -> Result<(Vec<corten_shim::Device>, V
         found.1.push(AllowedDevice { is_block, number, access: access.clone() });
     }
     Ok(found)
+}
+
+/// Replaces a directory with the device nodes below it, if it has any.
+fn expand(device: &Device) -> Vec<Device> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(&device.source).into_iter().flatten().flatten() {
+        let child = Device { source: entry.path(), target: device.target.join(entry.file_name()), ..device.clone() };
+        match entry.file_type() {
+            Ok(kind) if kind.is_dir() => found.extend(expand(&child).into_iter().filter(|it| *it != child)),
+            Ok(kind) if kind.is_block_device() || kind.is_char_device() => found.push(child),
+            _ => {}
+        }
+    }
+    if found.is_empty() { vec![device.clone()] } else { found }
 }
 
 fn program(extra: &[AllowedDevice]) -> io::Result<Vec<Insn>> {

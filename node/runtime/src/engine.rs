@@ -1,5 +1,6 @@
 //! The engine: lifecycle of pods and containers.
 
+mod extensions;
 mod monitor;
 mod self_test;
 mod sessions;
@@ -107,7 +108,8 @@ impl Engine {
 
     /// Creates the pod's namespaces, cgroups and shim. Idempotent by UID.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<PodState> {
-        self.create_pod_with(spec, PodOptions::default()).await
+        let options = extensions::pod_options(&spec);
+        self.create_pod_with(spec, options).await
     }
 
     /// [`Self::create_pod`] with settings that Kubernetes does not have.
@@ -247,8 +249,9 @@ impl Engine {
     }
 
     /// Creates and starts a container. `images` must contain its image and those of its image volumes.
-    pub async fn start_container(&self, spec: ContainerSpec, images: &ImageLayers) -> Result<ContainerState> {
-        Ok(self.start_with(spec, images, ContainerOptions::default()).await?.0)
+    pub async fn start_container(&self, mut spec: ContainerSpec, images: &ImageLayers) -> Result<ContainerState> {
+        let options = extensions::take_container_options(&mut spec)?;
+        Ok(self.start_with(spec, images, options).await?.0)
     }
 
     /// [`Self::start_container`] with settings that Kubernetes does not have, in a pod that this release created. Also

@@ -12,9 +12,10 @@ use crate::{sys, sysctls};
 pub(crate) fn enter(config: &PodConfig) -> Result<Option<UserNamespace>, String> {
     let context = |what: &'static str| move |error: std::io::Error| format!("{what}: {error}");
     let options = &config.options;
+    let shares_network = config.host_network || options.network_namespace.is_some();
     let shared = [
         (libc::CLONE_NEWUTS, options.host_uts),
-        (libc::CLONE_NEWNET, config.host_network),
+        (libc::CLONE_NEWNET, shares_network),
         (libc::CLONE_NEWIPC, config.host_ipc),
     ];
     let namespaces = shared.into_iter().filter(|(_, is_shared)| !is_shared).fold(0, |all, (flag, _)| all | flag);
@@ -38,7 +39,7 @@ pub(crate) fn enter(config: &PodConfig) -> Result<Option<UserNamespace>, String>
             set.map_err(|error| context("cannot set the domain name")(error.into()))?;
         }
     }
-    if !config.host_network {
+    if !shares_network {
         sys::loopback_up().map_err(context("cannot set the loopback interface up"))?;
         // As containerd does: any user may listen on any port of the pod, and ping.
         let _ = std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");

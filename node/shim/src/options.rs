@@ -10,7 +10,7 @@ use crate::{Limit, LogLimits, User};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PodOptions {
-    /// A network namespace to use in place of the node's. The pod must be a host-network pod.
+    /// A network namespace to use in place of the node's, or of a new one.
     pub network_namespace: Option<PathBuf>,
     /// An IPC namespace to use in place of the node's. The pod must be a host-IPC pod.
     pub ipc_namespace: Option<PathBuf>,
@@ -28,6 +28,8 @@ pub struct ContainerOptions {
     pub writable_layer: Option<WritableLayer>,
     /// Memory file systems to mount. With any of these, all mounts are ordered parents first.
     pub tmpfs: Vec<Tmpfs>,
+    /// The targets of the mounts that, while empty, get the image's files.
+    pub fill: Vec<PathBuf>,
     /// Resource limits (rlimits).
     pub rlimits: Vec<Limit>,
     /// Runs the program under an init process that forwards signals and reaps orphans.

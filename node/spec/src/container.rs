@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AppArmor, Mount, Resources, Seccomp, User};
+use crate::{AppArmor, ContainerExtensions, Mount, Resources, Seccomp, User};
 
 const SIGTERM: i32 = 15;
 
@@ -67,6 +67,9 @@ pub struct ContainerSpec {
     pub oom_score_adj: i32,
     /// Id of the container of the same pod whose PID namespace it joins; `None` for its own, or the pod's.
     pub target: Option<String>,
+    /// Settings that Kubernetes does not have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extensions: Option<Box<ContainerExtensions>>,
 }
 
 impl Default for ContainerSpec {
@@ -101,6 +104,7 @@ impl Default for ContainerSpec {
             stop_signal: SIGTERM,
             oom_score_adj: 0,
             target: None,
+            extensions: None,
         }
     }
 }

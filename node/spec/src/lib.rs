@@ -4,6 +4,7 @@
 //! state types for timestamps.
 
 mod container;
+mod extensions;
 mod mount;
 mod pod;
 mod resources;
@@ -14,6 +15,7 @@ mod tests;
 mod usage;
 
 pub use container::{ContainerSpec, Device, ExecSpec};
+pub use extensions::{ContainerExtensions, PodExtensions};
 pub use mount::{ImageFiles, Mount, Propagation};
 pub use pod::PodSpec;
 pub use resources::Resources;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Resources;
+use crate::{PodExtensions, Resources};
 
 /// A pod sandbox to create. The built-in runtime stores it in `pod.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,6 +45,9 @@ pub struct PodSpec {
     /// Grace period of its containers when the whole node is stopped.
     #[serde(default)]
     pub grace: Duration,
+    /// Settings that Kubernetes does not have.
+    #[serde(skip)]
+    pub extensions: PodExtensions,
 }
 
 impl Default for PodSpec {
@@ -66,6 +69,7 @@ impl Default for PodSpec {
             resources: Resources::default(),
             qos: "BestEffort".to_owned(),
             grace: Duration::ZERO,
+            extensions: PodExtensions::default(),
         }
     }
 }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use corten_agent::Agent;
+use corten_api::pod_options;
 use corten_base::{Tasks, chain};
 use corten_client::{Informers, keep_node_annotations};
 use corten_cri::{CriSandboxDeps, CriSandboxes, StreamTokens};
@@ -97,7 +98,7 @@ impl OpeningNode {
                 node: config.settings.clone(),
                 port: config.options().node_port,
                 unsafe_sysctls: config.options().allowed_unsafe_sysctls.clone(),
-                labels: BTreeMap::new(),
+                labels: BTreeMap::from([(pod_options::NODE_LABEL.to_owned(), containers.engine.is_some().to_string())]),
                 manifests: Some(config.manifests()),
                 plugins: true,
                 secrets_in_memory: true,

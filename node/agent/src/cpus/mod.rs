@@ -109,7 +109,7 @@ impl CpuManager {
     /// Sets the cpuset in a container's limits, or adjusts the pod's if `container` is `None`. Exclusive CPUs disable
     /// the CFS quota, which would only cause throttling.
     pub(crate) fn apply_to(&self, limits: &mut Resources, uid: &str, container: Option<&str>) {
-        limits.cpuset = container.and_then(|name| self.cpuset(uid, name));
+        limits.cpuset = container.and_then(|name| self.cpuset(uid, name)).or(limits.cpuset.take());
         if self.pool().is_some_and(|pool| pool.has_exclusive(uid, container)) {
             limits.cpu_quota = None;
         }

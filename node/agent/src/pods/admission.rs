@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{Pod, Taint};
 use corten_api::placement::tolerates;
+use corten_api::pod_options::{self, PodOptions};
 use corten_api::well_known::MEMORY_PRESSURE_TAINT;
 
 use crate::allocatable::Allocatable;
@@ -174,6 +175,12 @@ fn forbidden_sysctl(pod: &Pod, node: &NodeInfo) -> Option<Rejection> {
     Some(Rejection { reason: "SysctlForbidden".to_owned(), message })
 }
 
+/// Rejects a pod with options of a later release.
+fn invalid_options(pod: &Pod) -> Option<Rejection> {
+    let message = format!("{}: {}", pod_options::ANNOTATION, PodOptions::try_of(pod).err()?);
+    Some(Rejection { reason: "InvalidPodOptions".to_owned(), message })
+}
+
 /// Rejects a pod for another operating system.
 fn unsupported_os(pod: &Pod) -> Option<Rejection> {
     pod.spec.as_ref()?.os.as_ref().filter(|os| os.name != "linux")?;
@@ -185,6 +192,7 @@ fn unsupported_os(pod: &Pod) -> Option<Rejection> {
 pub(crate) fn rejection(pod: &Pod, others: &[Arc<Pod>], node: &NodeInfo, state: &NodeState) -> Option<Rejection> {
     let rejection = under_pressure(pod, state.pressure).or_else(|| without_app_armor(pod, node));
     let rejection = rejection.or_else(|| forbidden_sysctl(pod, node)).or_else(|| unsupported_os(pod));
+    let rejection = rejection.or_else(|| invalid_options(pod));
     if rejection.is_some() {
         return rejection;
     }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, ContainerRestartRule, Pod, ResourceRequirements};
+use corten_api::pod_options::PodOptions;
 use corten_base::Timestamp;
 
 use super::admission::Rejection;
@@ -27,6 +28,8 @@ const MIN_TIME_BEFORE_KILL: Duration = Duration::from_secs(2);
 pub(crate) struct Observed {
     /// Namespaces, network and volumes.
     pub(crate) sandbox: Sandbox,
+    /// The reason and message of the last failure to create it.
+    pub(crate) sandbox_error: Option<(&'static str, String)>,
     /// By container name.
     pub(crate) slots: BTreeMap<String, ContainerSlot>,
     /// The pod does not exist at the API server, so no status is written.
@@ -51,6 +54,8 @@ pub(crate) struct Observed {
     pub(crate) resize: Resize,
     /// When this node first saw the pod.
     pub(crate) seen_at: Option<Timestamp>,
+    /// Its container listens, as its options await.
+    pub(crate) is_listening: bool,
     /// Pod IPs, once known.
     pub(crate) ips: Vec<IpAddr>,
 }
@@ -269,7 +274,15 @@ fn next_delay(before: Option<Duration>, ran: Duration) -> Duration {
 /// Behaviour: pkg/kubelet/container/helpers.go (ShouldContainerBeRestarted) of Kubernetes v1.36; the rules are
 /// KEP-5307.
 pub(crate) fn final_exit<'a>(pod: &Pod, listed: &ListedContainer<'_>, slot: &'a ContainerSlot) -> Option<&'a Exit> {
-    slot.exit().filter(|exit| !slot.force_restart && !should_restart(pod, listed, exit.code))
+    let has_finished = |exit: &Exit| listed.0 == ContainerKind::Main && has_finished(pod, slot, exit);
+    slot.exit().filter(|exit| !slot.force_restart && (!should_restart(pod, listed, exit.code) || has_finished(exit)))
+}
+
+/// Whether the pod's options end a container. They never end one that stopped with its sandbox, as at a reboot.
+fn has_finished(pod: &Pod, slot: &ContainerSlot, exit: &Exit) -> bool {
+    let is_last = |max_restarts: u32| slot.next_attempt() > max_restarts;
+    !slot.stale
+        && PodOptions::of(pod).finish.is_some_and(|finish| exit.code == 0 || finish.max_restarts.is_some_and(is_last))
 }
 
 fn should_restart(pod: &Pod, (kind, container): &ListedContainer<'_>, code: i32) -> bool {

@@ -9,6 +9,8 @@ use corten_api::api::core::v1::{
     ContainerStatus, ContainerUser, HostIP, LinuxContainerUser, Pod, PodCondition, PodIP, PodStatus, VolumeMountStatus,
 };
 use corten_api::meta::Time;
+use corten_api::pod_options::PodOptions;
+use corten_api::well_known::LISTENING_CONDITION;
 use corten_base::Timestamp;
 
 use super::model::{ContainerSlot, ImageState, Observed, PostStart, Sandbox, TerminationInfo, final_exit, final_phase};
@@ -66,6 +68,10 @@ pub(crate) fn status(
         // A terminated pod keeps its IPs.
         ips = before.pod_ips.iter().flatten().map(|pod_ip| pod_ip.ip.clone()).collect();
     }
+    // As upstream: a rejected pod has no containers, so that kubectl shows its reason.
+    let was_rejected =
+        observed.rejection.is_some() || (observed.final_phase.is_some() && before.container_statuses.is_none());
+    let has_containers = !was_rejected || init.iter().chain(&main).any(has_run);
     PodStatus {
         phase: Some(phase.to_owned()),
         reason,
@@ -76,8 +82,8 @@ pub(crate) fn status(
         pod_ip: ips.first().cloned(),
         pod_ips: (!ips.is_empty()).then(|| ips.into_iter().map(|ip| PodIP { ip }).collect()),
         start_time: before.start_time.clone().or_else(|| observed.seen_at.map(time)),
-        init_container_statuses: (!init.is_empty()).then_some(init),
-        container_statuses: Some(main),
+        init_container_statuses: (has_containers && !init.is_empty()).then_some(init),
+        container_statuses: has_containers.then_some(main),
         ephemeral_container_statuses: (!ephemeral.is_empty()).then_some(ephemeral),
         observed_generation: pod.metadata.generation,
         resources: spec.resources.clone(),
@@ -349,14 +355,18 @@ fn conditions(
     let ready = containers_ready().and_then(|()| {
         if closed.is_empty() { Ok(()) } else { Err(("ReadinessGatesNotReady", Some(closed.join(", ")))) }
     });
-    let sandbox = if observed.sandbox == Sandbox::Ready { Ok(()) } else { Err(("", None)) };
+    let sandbox = match &observed.sandbox_error {
+        _ if observed.sandbox == Sandbox::Ready => Ok(()),
+        Some((reason, message)) => Err((*reason, Some(message.clone()))),
+        None => Err(("", None)),
+    };
     let mut all = vec![
         make("PodReadyToStartContainers", sandbox),
         make("Initialized", initialized),
         make("Ready", ready),
         make("ContainersReady", containers_ready()),
     ];
-    all[0].reason = None;
+    all[0].reason.take_if(|reason| reason.is_empty());
     if succeeded {
         all[1].reason = Some("PodCompleted".to_owned());
     }
@@ -382,6 +392,9 @@ fn conditions(
         all.push(true_condition(ALL_RESTARTING, Some(CONTAINERS_STARTING), None));
     } else if before.iter().any(|condition| condition.type_ == ALL_RESTARTING) {
         all.push(PodCondition { reason: None, ..make(ALL_RESTARTING, Err(("", None))) });
+    }
+    if PodOptions::of(pod).await_listener.is_some() {
+        all.push(make(LISTENING_CONDITION, if observed.is_listening { Ok(()) } else { Err(("NotListening", None)) }));
     }
     // The node owns this condition once the pod is bound, and keeps its `observedGeneration` current.
     all.push(make("PodScheduled", Ok(())));

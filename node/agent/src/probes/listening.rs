@@ -15,7 +15,7 @@ use crate::ports::Network;
 /// After this time the container is ready in any case.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_INTERVAL: Duration = Duration::from_millis(5);
-const MAX_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Returns the ports that a pod waits for, given the Services that select it.
 pub(crate) fn awaited_ports(pod: &Pod, services: &[Arc<Service>]) -> Vec<u16> {
@@ -32,13 +32,20 @@ pub(crate) fn awaited_ports(pod: &Pod, services: &[Arc<Service>]) -> Vec<u16> {
 
 /// Returns when the pod listens on one of the ports, or after the timeout.
 pub(crate) async fn wait_for_listener(network: &dyn Network, pod_uid: &str, ports: &[u16]) {
+    if !ports.is_empty() {
+        poll(network, pod_uid, ports, TIMEOUT).await;
+    }
+}
+
+/// Returns when the pod listens on one of the ports, or on any if there are none, or after `timeout`.
+pub(crate) async fn poll(network: &dyn Network, pod_uid: &str, ports: &[u16], timeout: Duration) {
     let mut backoff = Backoff::new(MIN_INTERVAL, 2, MAX_INTERVAL);
     let poll = async {
-        while !ports.is_empty() && network.is_listening(pod_uid, ports).await == Some(false) {
+        while network.is_listening(pod_uid, ports).await == Some(false) {
             tokio::time::sleep(backoff.next_delay()).await;
         }
     };
-    let _ = tokio::time::timeout(TIMEOUT, poll).await;
+    let _ = tokio::time::timeout(timeout, poll).await;
 }
 
 #[cfg(test)]

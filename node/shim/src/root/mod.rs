@@ -7,6 +7,7 @@
 mod bundle;
 mod copy;
 mod devices;
+mod fill;
 mod image_volumes;
 mod kernel;
 mod layers;
@@ -60,6 +61,7 @@ pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Res
     let sources = sources.collect::<Result<Vec<_>>>()?;
     let storage = layers::open_dir(root)?;
     overlay(container, root, users)?;
+    fill::volumes(container)?;
     let hierarchies = kernel::cgroup_hierarchies();
     // Host ID of container root, which owns everything created here.
     let owner = users.map_or(0, |users| users.host_id(0));

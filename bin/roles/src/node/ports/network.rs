@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_agent::ports::{self, HostPort, PortError};
+use corten_api::pod_options::Resolver;
 use corten_network::Protocol;
 use tokio::sync::watch;
 
@@ -64,6 +65,10 @@ impl ports::Network for Network {
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError> {
         let ports = ports.iter().map(host_port).collect::<Result<Vec<_>, _>>()?;
         self.network.expose(&self.name(pod_uid), &ports).map_err(port_error)
+    }
+
+    async fn add_resolver(&self, pod_uid: &str, namespace: &str, resolver: &Resolver) -> Result<(), PortError> {
+        self.network.add_resolver(&self.name(pod_uid), namespace, resolver).await.map_err(port_error)
     }
 
     async fn is_listening(&self, pod_uid: &str, ports: &[u16]) -> Option<bool> {

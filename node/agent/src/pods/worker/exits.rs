@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use corten_api::pod_options::PodOptions;
 use kube::ResourceExt;
 
 use super::{SIGKILL, UNKNOWN_EXIT_CODE, Worker};
@@ -30,7 +31,10 @@ impl Worker {
         let outdated = listed.as_ref().is_some_and(|(_, container)| slot.restart_reason(container).is_some());
         let restart_all = listed.as_ref().is_some_and(|(_, container)| restarts_all(container, exit.code));
         let is_ephemeral = listed.is_some_and(|(kind, _)| kind == ContainerKind::Ephemeral);
+        // A container that exits with 0 on its stop signal has not finished.
+        let is_interrupted = slot.stopping.is_some() && PodOptions::of(&self.pod).finish.is_some();
         slot.record_exit(exit);
+        slot.force_restart |= is_interrupted;
         if outdated || (self.observed.restarting_all && !is_ephemeral) {
             // The agent stopped it.
             slot.delay = None;

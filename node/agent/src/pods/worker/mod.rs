@@ -12,6 +12,7 @@ mod offline;
 mod probes;
 mod pulls;
 mod resize;
+mod shared_network;
 mod steps;
 mod updates;
 
@@ -27,6 +28,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::shared_network::SharedNetwork;
 use super::Shared;
 use super::admission::Rejection;
 use super::adopt::adopt;
@@ -73,6 +75,8 @@ pub(crate) enum Message {
     Fetched { container: String, reference: String, result: Box<Result<ContainerImages, ImageFailure>> },
     /// A failed pull should now be reported as `ImagePullBackOff`.
     BackOff { container: String },
+    /// The container with this ID listens on an awaited port.
+    Listening { id: String },
     /// A hook of the container with this ID finished.
     HookFinished { id: String, hook: HookKind, result: Result<(), String> },
 }
@@ -107,6 +111,7 @@ pub(crate) struct Worker {
     verdicts: mpsc::UnboundedReceiver<ProbeUpdate>,
     /// The sandbox was recreated or its address is outdated, so the network must be detached first.
     reattach_network: bool,
+    shared_network: SharedNetwork,
     pod_range: watch::Receiver<Option<(Ipv4Addr, u8)>>,
     /// The pod CIDR against which the pod's address was last checked.
     checked_range: Option<(Ipv4Addr, u8)>,
@@ -115,6 +120,8 @@ pub(crate) struct Worker {
     removal_delay: Option<Duration>,
     /// Running hooks, by container ID.
     hooks: HashMap<String, AbortOnDropHandle<()>>,
+    /// The container whose listener is awaited, by ID, and the task that does so.
+    listener: Option<(String, AbortOnDropHandle<()>)>,
     /// A resize was allocated and its completion event is still due.
     resizing: bool,
     resources_freed: watch::Receiver<()>,
@@ -177,9 +184,11 @@ impl Worker {
             self_sender,
             verdicts,
             reattach_network,
+            shared_network: SharedNetwork::Unused,
             sandbox_delay: None,
             removal_delay: None,
             hooks: HashMap::new(),
+            listener: None,
             resizing: false,
             resources_freed,
             backoff_reported: HashMap::new(),
@@ -201,6 +210,7 @@ impl Worker {
         // Node shutdown must also see pods that are still being created.
         self.publish_view();
         let mut suspension = self.shared.suspension.changes();
+        let mut views = self.shared.lookup.changes();
         // An adopted pod was started by an earlier agent.
         let mut starting_since = (self.observed.sandbox == Sandbox::Absent).then(Instant::now);
         let mut operation = "create";
@@ -246,6 +256,7 @@ impl Worker {
                 Ok(()) = self.resources_freed.changed(), if self.observed.resize.pending.is_some() => self.admit_resize(),
                 Ok(()) = suspension.changed() => {}
                 Ok(()) = self.pod_range.changed() => {}
+                () = self.shared_network.lost(&mut views) => {}
                 () = sleep => {}
             }
             // Drain the other queued messages before planning.
@@ -273,6 +284,9 @@ impl Worker {
             Message::SandboxLost => self.on_sandbox_lost(),
             Message::Fetched { container, reference, result } => self.on_fetched(&container, &reference, *result),
             Message::BackOff { container } => self.back_off(&container),
+            Message::Listening { id } => {
+                self.observed.is_listening |= self.listener.as_ref().is_some_and(|it| it.0 == id)
+            }
             Message::HookFinished { id, hook, result } => self.on_hook_finished(&id, hook, result),
         }
     }
@@ -290,6 +304,7 @@ impl Worker {
                 self.events.normal(None, "DeadlineExceeded", message);
             }
             self.check_address();
+            self.check_network_owner();
             self.forget_if_ending();
             let Plan { actions, wake } = plan(&self.pod, &self.observed, now);
             self.sync_probes();

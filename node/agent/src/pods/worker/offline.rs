@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use corten_api::api::core::v1::Container;
+use corten_api::pod_options::PodOptions;
 
 use super::Worker;
 use crate::api_pod::is_static_pod;
@@ -13,7 +14,7 @@ use crate::env::config_error;
 use crate::pods::model::{ImageState, Sandbox, final_phase};
 use crate::pods::saved::{SavedPod, SavedPods};
 use crate::ports::{ContainerSpec, PortError};
-use crate::{cgroup_settings, files};
+use crate::{cgroup_settings, files, pod_options};
 
 /// A lost sandbox needs the API server, whose return replaces the worker.
 const SANDBOX_DELAY: Duration = Duration::from_hours(1);
@@ -78,6 +79,8 @@ impl Worker {
         }
         // The pod may have been resized since.
         let resources = cgroup_settings::new_container(&self.pod, container, &self.shared.node);
-        Ok(ContainerSpec { id, attempt, resources, log_path, ..spec })
+        let mut spec = ContainerSpec { id, attempt, resources, log_path, ..spec };
+        pod_options::apply_to_resources(&PodOptions::of(&self.pod), &mut spec.resources);
+        Ok(spec)
     }
 }

@@ -4,11 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, Pod};
+use corten_api::pod_options::PodOptions;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::Worker;
+use super::{Message, Worker};
 use crate::api_pod::{containers, grace_of};
 use crate::config::Config;
 use crate::probes::{ProbeKind, ProbeUpdate, RunningContainer, listening};
+
+/// After this time, a pod that awaits its listener counts as listening.
+const LISTENER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Worker {
     pub(super) fn sync_probes(&mut self) {
@@ -30,6 +35,7 @@ impl Worker {
             })
             .collect();
         self.probes.sync(&self.pod, &running);
+        self.await_listener(running.first());
         for container in running.iter().filter(|container| !self.observed.slots[&container.name].ready) {
             self.probes.ready_after(container, || {
                 let ports = awaited_ports(&self.shared.config, &self.pod);
@@ -37,6 +43,25 @@ impl Worker {
                 async move { listening::wait_for_listener(&*network, &uid, &ports).await }
             });
         }
+    }
+
+    /// Watches for the listener of a pod whose options ask for that, once for each attempt of its first container.
+    fn await_listener(&mut self, container: Option<&RunningContainer>) {
+        if self.listener.as_ref().map(|(id, _)| id) == container.map(|container| &container.id) {
+            return;
+        }
+        self.observed.is_listening = false;
+        self.listener = container.zip(PodOptions::of(&self.pod).await_listener).map(|(container, ports)| {
+            let network = Arc::clone(&self.shared.config.network);
+            let uid = self.uid.clone();
+            let sender = self.self_sender.clone();
+            let message = Message::Listening { id: container.id.clone() };
+            let task = tokio::spawn(async move {
+                listening::poll(&*network, &uid, &ports, LISTENER_TIMEOUT).await;
+                let _ = sender.upgrade().map(|sender| sender.send(message));
+            });
+            (container.id.clone(), AbortOnDropHandle::new(task))
+        });
     }
 
     /// Whether a container is ready as soon as it runs.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::Container;
+use corten_api::pod_options::PodOptions;
 use corten_base::{Timestamp, chain};
 use corten_streams::log_files;
 use tracing::Instrument;
@@ -13,6 +14,7 @@ use super::super::images::{self, ImageFailure};
 use super::super::model::{
     ContainerSlot, ImageState, PostStart, Sandbox, StopStage, Stopping, TerminationInfo, WaitingReason,
 };
+use super::shared_network::SharedNetwork;
 use super::{HookKind, Message, Worker};
 use crate::api_pod::container_named;
 use crate::container::{self, container_spec, pod_spec};
@@ -48,6 +50,7 @@ impl Worker {
                 self.observed.sandbox = Sandbox::Ready;
                 self.observed.limits.get_or_insert_with(|| resources::pod(&self.pod));
                 self.sandbox_delay = None;
+                self.observed.sandbox_error = None;
                 if self.observed.slots.values().any(ContainerSlot::is_running) {
                     // Adopted containers may write to another directory.
                     self.reconcile_logs().await;
@@ -58,6 +61,7 @@ impl Worker {
                 let delay = self.sandbox_delay.map_or(INITIAL_SANDBOX_DELAY, |delay| delay * 2).min(max);
                 self.sandbox_delay = Some(delay);
                 self.observed.sandbox = Sandbox::Failed { until: self.now() + delay };
+                self.observed.sandbox_error = Some((reason, message.clone()));
                 self.events.warning(None, reason, message);
             }
         }
@@ -76,16 +80,26 @@ impl Worker {
             move |error: PortError| (REASON, format!("Failed to create pod sandbox: {what}: {}", error.message))
         };
         let handler = self.handler().await.map_err(|why| (REASON, format!("Failed to create pod sandbox: {why}")))?;
+        let options = PodOptions::of(&self.pod);
+        let owner = self
+            .network_owner(&options)
+            .await
+            .map_err(|why| (REASON, format!("Failed to create pod sandbox: {why}")))?;
         let config = &self.shared.config;
         let mut spec = pod_spec(&self.pod, &self.shared.node).map_err(failed("invalid pod spec"))?;
         spec.handler = handler;
+        spec.extensions.network_namespace = owner.as_ref().map(|owner| owner.netns.clone());
         self.shared.cpus.apply_to(&mut spec.resources, &self.uid, None);
         let state = config.runtime.create_pod(spec).await.map_err(failed("cannot create namespaces"))?;
         tracing::debug!("created sandbox");
         self.reconcile_containers(&state).await.map_err(failed("cannot kill a lost container"))?;
         let config = &self.shared.config;
-        self.observed.ips = match &state.netns {
-            Some(netns) => {
+        self.observed.ips = match (&state.netns, &owner) {
+            (Some(netns), Some(owner)) => {
+                self.shared_network = SharedNetwork::Joined([owner.netns.clone(), netns.clone()]);
+                Vec::new()
+            }
+            (Some(netns), None) => {
                 if std::mem::take(&mut self.reattach_network) {
                     config
                         .network
@@ -97,12 +111,18 @@ impl Worker {
                 let ips = ips.map_err(failed("cannot set up network"))?;
                 let ports = host_ports(&self.pod);
                 config.network.expose(&self.uid, &ports).await.map_err(failed("cannot set up host ports"))?;
+                if let Some(resolver) = &options.resolver {
+                    let namespace = self.pod.metadata.namespace.as_deref().unwrap_or_default();
+                    let added = config.network.add_resolver(&self.uid, namespace, resolver).await;
+                    added.map_err(failed("cannot set up DNS"))?;
+                }
                 ips
             }
-            None => vec![config.node_ip],
+            (None, _) => vec![config.node_ip],
         };
         tracing::debug!(ips = ?self.observed.ips, "network is ready");
-        let volumes = self.shared.volumes.mount(&self.pod, &self.observed.ips).await;
+        let volumes =
+            self.shared.volumes.mount(&self.pod, owner.as_ref().map_or(&self.observed.ips, |owner| &owner.ips)).await;
         let volumes = Arc::new(volumes.map_err(|error| (VolumeError::REASON, error.to_string()))?);
         self.shared.lookup.register_volumes(&self.uid, &volumes);
         self.volumes = Some(volumes);

@@ -54,6 +54,7 @@ pub(super) fn pod(sandbox: &Sandbox, node: &str) -> Result<PodSpec, Status> {
     let sysctls: BTreeMap<String, String> =
         linux.sysctls.into_iter().map(|(name, value)| (sysctl_name(&name), value)).collect();
     Ok(PodSpec {
+        extensions: corten_agent::ports::PodExtensions::default(),
         uid: sandbox.id.clone(),
         namespace: metadata.namespace,
         name: metadata.name,
@@ -199,6 +200,7 @@ pub(super) fn container(
     let capabilities = security.capabilities.clone().unwrap_or_default();
     let namespaces = security.namespace_options.clone().unwrap_or_default();
     Ok(ContainerSpec {
+        extensions: None,
         id: record.id.clone(),
         pod_uid: pod.id.clone(),
         name: metadata.name,
