@@ -29,6 +29,7 @@ mod policy_routing;
 mod probe;
 mod problems;
 mod reconcile;
+mod resolvers;
 mod routing;
 mod service_cache;
 mod services;

@@ -31,7 +31,7 @@ const POD_LINK: &str = "eth0";
 pub(crate) const PREFIX: &str = "corten";
 
 /// A pod's network namespace. It is not held open, which would keep it alive.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Namespace {
     path: PathBuf,
     inode: u64,
@@ -44,6 +44,11 @@ impl Namespace {
 
     pub(crate) fn open(&self) -> io::Result<File> {
         File::open(&self.path)
+    }
+
+    /// Returns `None` if the namespace is gone, even if its path now leads to another.
+    pub(crate) fn open_unchanged(&self) -> Option<File> {
+        self.open().ok().filter(|file| file.metadata().is_ok_and(|metadata| metadata.ino() == self.inode))
     }
 
     /// Recreates the pod's veth pair if it was deleted, or corrects its MTU, provided that the namespace still exists.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::pod_options::Resolver;
 use corten_base::try_blocking;
 use corten_client::{Informers, NodeAnnotations};
 use tokio::sync::watch;
@@ -16,7 +17,7 @@ use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
 use crate::{
     Bridges, Config, Error, Problem, Range, UnreachableNode, bridge, firewall, host, links, overlay, policy,
-    policy_routing, probe, services,
+    policy_routing, probe, resolvers, services,
 };
 
 /// How long `attach` waits for the node's pod CIDR to be assigned.
@@ -79,6 +80,15 @@ impl Network {
         Ok(vec![IpAddr::V4(address)])
     }
 
+    /// Gives an attached pod of this namespace its view of DNS at 127.0.0.11, until it is detached. Idempotent.
+    pub async fn add_resolver(&self, pod_uid: &str, namespace: &str, resolver: &Resolver) -> Result<(), Error> {
+        let state = Arc::clone(&self.state);
+        let owned = (pod_uid.to_owned(), namespace.to_owned(), resolver.clone());
+        try_blocking(move || resolvers::add(&state, &owned.0, &owned.1, &owned.2))
+            .await
+            .map_err(|error| Error::cannot(format_args!("redirect 127.0.0.11 in pod {pod_uid}"), error))
+    }
+
     /// Replaces the host ports of an attached pod. They are closed when the pod is detached.
     pub fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), Error> {
         for HostPort { address, port, .. } in ports {
@@ -103,7 +113,7 @@ impl Network {
         Ok(())
     }
 
-    /// Whether a program in an attached pod listens on one of these TCP ports; `None` if that cannot be determined.
+    /// Whether a program in an attached pod listens on one of these TCP ports, or on any if there are none; `None` if that cannot be determined.
     pub async fn is_listening(&self, pod_uid: &str, ports: &[u16]) -> Option<bool> {
         let (pod, ports, state) = (pod_uid.to_owned(), ports.to_vec(), Arc::clone(&self.state));
         corten_base::blocking(move || state.is_listening(&pod, &ports)).await.ok()?

@@ -19,7 +19,7 @@ use crate::problems::{Problems, Source};
 use crate::service_cache::ServiceCache;
 use crate::services::host_ports::HostPorts;
 use crate::services::{self, ServiceProxy};
-use crate::{Config, UnreachableNode, dns, firewall, host, links, overlay, policy, policy_routing, probe};
+use crate::{Config, UnreachableNode, dns, firewall, host, links, overlay, policy, policy_routing, probe, resolvers};
 
 /// Delay after a failure.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -51,6 +51,7 @@ pub(crate) struct State {
     pub(crate) annotations: watch::Sender<NodeAnnotations>,
     pub(crate) firewall: firewall::Signals,
     pub(crate) policy: policy::Enforcer,
+    pub(crate) resolvers: resolvers::Resolvers,
     pub(crate) problems: Problems,
 }
 
@@ -73,6 +74,7 @@ impl State {
             annotations: watch::Sender::default(),
             firewall: firewall::Signals::default(),
             policy: policy::Enforcer::default(),
+            resolvers: resolvers::Resolvers::default(),
             problems,
         }
     }
@@ -85,9 +87,15 @@ impl State {
     /// Connects a pod and keeps it connected. Blocks.
     pub(crate) fn attach(&self, pod: String, address: Ipv4Addr, netns: &Path) -> io::Result<()> {
         let _no_repair = self.host.read();
+        resolvers::release(self, address, Some(&pod))?;
         links::attach(&pod, address, netns, host::Uplink::find(&Socket::route()?, &self.config)?)?;
         self.attached.lock().extend(links::Namespace::at(netns).map(|namespace| (pod, (address, namespace))));
         Ok(())
+    }
+
+    /// Returns the address and the network namespace of a connected pod.
+    pub(crate) fn attachment(&self, pod: &str) -> Option<(Ipv4Addr, links::Namespace)> {
+        self.attached.lock().get(pod).cloned()
     }
 
     /// Whether a program in a pod listens on one of these TCP ports; `None` if that cannot be determined. Blocks.
@@ -99,14 +107,23 @@ impl State {
     /// Stops restoring the link of a pod, before it is removed. Blocks.
     pub(crate) fn forget(&self, pod: &str) {
         self.attached.lock().remove(pod);
+        let address = self.addresses.lock().get(pod);
+        // The next pod with this address tries again.
+        let _ = address.map(|address| resolvers::release(self, address, None));
     }
 
     /// Recreates deleted pod links and corrects the MTU of the others, and returns how many.
     fn reattach(&self) -> io::Result<usize> {
         let (socket, attached) = (Socket::route()?, self.attached.lock());
         let uplink = host::Uplink::find(&socket, &self.config)?;
-        let pods = attached.iter().map(|(pod, (address, namespace))| namespace.repair(&socket, pod, *address, uplink));
-        pods.map(|repaired| repaired.map(usize::from)).sum()
+        let mut count = 0;
+        for (pod, (address, namespace)) in attached.iter() {
+            if namespace.repair(&socket, pod, *address, uplink)? {
+                resolvers::repair(self, pod, *address)?;
+                count += 1;
+            }
+        }
+        Ok(count)
     }
 
     /// Repairs links and routes, and returns how many. Blocks.
@@ -135,6 +152,7 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result
     // A write of the previous run would otherwise see the emptied cache, and remove the rules of all Services.
     drop(state.rule_sync.lock().await);
     let cache = Arc::clone(&state.services);
+    resolvers::suspend(state);
     *cache.write() = ServiceCache::default();
     let table = ServiceProxy::new(&state.config)?;
     let port_id = table.port_id()?;

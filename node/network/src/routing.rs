@@ -219,6 +219,17 @@ pub(crate) fn add_route(batch: &mut Batch, (to, prefix): Range, via: &Via) {
     });
 }
 
+/// Adds or replaces the route to a local address, with the source address of its connections.
+pub(crate) fn add_local_route(batch: &mut Batch, link: u32, to: Ipv4Addr, source: Ipv4Addr) {
+    let mut header = route_header(32, libc::RT_SCOPE_HOST, libc::RTN_LOCAL);
+    header[4] = libc::RT_TABLE_LOCAL;
+    batch.push(libc::RTM_NEWROUTE, REPLACE, &header, |a| {
+        a.put(libc::RTA_DST, &to.octets());
+        a.number(libc::RTA_OIF, link);
+        a.put(libc::RTA_PREFSRC, &source.octets());
+    });
+}
+
 /// Removes one of corten's unreachable routes.
 pub(crate) fn delete_route(batch: &mut Batch, (to, prefix): Range) {
     let header = route_header(prefix, libc::RT_SCOPE_NOWHERE, libc::RTN_UNREACHABLE);

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
-use corten_api::api::core::v1::{Node, Service as ApiService, ServicePort as ApiPort};
+use corten_api::api::core::v1::{Namespace, Node, Service as ApiService, ServicePort as ApiPort};
 use corten_api::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
+use corten_api::networks::{self, Member, Members};
 use corten_api::well_known::{
-    ALL_PORTS_ANNOTATION, EXCLUDE_FROM_BALANCERS_LABEL, POOL_ADDRESS_CONDITION as POOL_ADDRESS, TO_BE_DELETED_TAINT,
+    ALL_PORTS_ANNOTATION, COMPOSE_PROJECT_LABEL, EXCLUDE_FROM_BALANCERS_LABEL, POOL_ADDRESS_CONDITION as POOL_ADDRESS,
+    REPLACED_PODS_ANNOTATION, TO_BE_DELETED_TAINT,
 };
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
@@ -39,6 +41,12 @@ pub(crate) struct ServiceCache {
     changed: BTreeSet<Key>,
     /// Services that changed since the rules were last planned.
     unplanned: BTreeSet<Key>,
+    /// The networks that each namespace shares with others, if any.
+    shared_networks: HashMap<String, Vec<String>>,
+    /// The Services that are on a shared network.
+    sharing: BTreeSet<Key>,
+    /// The Services that name replaced pods.
+    replacing: BTreeSet<Key>,
     /// The Services that have a pool address.
     pooled: BTreeSet<Key>,
     /// The nodes that may announce pool addresses, and whether each is Ready.
@@ -93,6 +101,12 @@ pub(crate) struct Service {
     pub(crate) publish_not_ready: bool,
     /// Labelled as headless, or as handled by another service proxy.
     pub(crate) foreign: bool,
+    /// Its names and addresses on networks.
+    pub(crate) networks: Members,
+    /// Those of the networks that its namespace shares with others.
+    pub(crate) shared: Vec<String>,
+    /// The pods that are about to stop, and whose successors get the new connections.
+    pub(crate) replaced_pods: Vec<String>,
 }
 
 /// Transport protocol of a port. Each discriminant is the IP protocol number.
@@ -151,6 +165,8 @@ pub(crate) struct Slice {
 pub(crate) struct Endpoint {
     pub(crate) address: Ipv4Addr,
     pub(crate) hostname: Option<String>,
+    /// The name of its pod, in a compose project.
+    pub(crate) pod: Option<Box<str>>,
     pub(crate) node: Option<String>,
     pub(crate) ready: bool,
     /// Terminating but still serving. Used only if no endpoint is ready.
@@ -166,12 +182,64 @@ impl ServiceCache {
     /// Applies a Service add, update or delete.
     pub(crate) fn set_service(&mut self, before: Option<&ApiService>, after: Option<&ApiService>) {
         if let Some(key) = after.or(before).map(Key::from_object) {
-            let service = after.map(Service::from_api);
+            let service = after.map(|service| self.with_shared(&key.namespace, Service::from_api(service)));
             let is_pooled = service.as_ref().is_some_and(|service| service.pool_address.is_some());
             _ = if is_pooled { self.pooled.insert(key.clone()) } else { self.pooled.remove(&key) };
             self.mark_changed(key.clone());
             self.replace_service(key, service);
         }
+    }
+
+    /// Applies a Namespace add, update or delete. Returns whether the networks that it shares have changed.
+    pub(crate) fn set_namespace(&mut self, before: Option<&Namespace>, after: Option<&Namespace>) -> bool {
+        let Some(name) = after.or(before).and_then(|namespace| namespace.metadata.name.as_ref()) else { return false };
+        let labels = after.iter().flat_map(|namespace| namespace.metadata.labels.iter().flatten());
+        let keys = labels
+            .filter(|(_, value)| *value == "true")
+            .filter_map(|(key, _)| key.strip_prefix(networks::LABEL_PREFIX));
+        let shared: Vec<String> = keys.map(str::to_owned).collect();
+        let is_changed = self.shared_networks.remove(name).unwrap_or_default() != shared;
+        self.shared_networks.extend((!shared.is_empty()).then(|| (name.clone(), shared)));
+        let affected = self.in_namespace(name).filter(|(_, service)| is_changed && !service.networks.is_empty());
+        for (key, service) in affected.map(|(key, service)| (key.clone(), service.clone())).collect::<Vec<_>>() {
+            self.changed.insert(key.clone());
+            self.replace_service(key, Some(self.with_shared(name, service)));
+        }
+        is_changed
+    }
+
+    fn with_shared(&self, namespace: &str, mut service: Service) -> Service {
+        let all = self.shared_networks.get(namespace).into_iter().flatten();
+        service.shared = all.filter(|network| service.networks.contains_key(*network)).cloned().collect();
+        service
+    }
+
+    fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (&'a Key, &'a Service)> {
+        self.services.range(Key::new(namespace, "")..).take_while(move |(key, _)| key.namespace == namespace)
+    }
+
+    /// The Services that name replaced pods.
+    pub(crate) fn replacing(&self) -> impl Iterator<Item = (&Key, &Service)> {
+        self.replacing.iter().filter_map(|key| self.services.get_key_value(key))
+    }
+
+    /// Whether any Service is on a network.
+    pub(crate) fn has_members(&self) -> bool {
+        self.services.values().any(|service| !service.networks.is_empty())
+    }
+
+    /// Returns the members of these networks, each with its network, as a namespace sees them. Its own come first.
+    pub(crate) fn members<'a>(
+        &'a self,
+        namespace: &'a str,
+        networks: &'a [String],
+    ) -> impl Iterator<Item = (&'a Key, &'a str, &'a Member)> {
+        let others = self.sharing.iter().filter(move |key| key.namespace != namespace);
+        let services = self.in_namespace(namespace).chain(others.filter_map(|key| self.services.get_key_value(key)));
+        services.flat_map(move |(key, service)| {
+            let visible = networks.iter().filter(move |it| key.namespace == namespace || service.shared.contains(it));
+            visible.filter_map(move |network| Some((key, network.as_str(), service.networks.get(network)?)))
+        })
     }
 
     fn mark_changed(&mut self, key: Key) {
@@ -186,7 +254,11 @@ impl ServiceCache {
         {
             self.by_address.remove(&address);
         }
+        self.sharing.remove(&key);
+        self.replacing.remove(&key);
         if let Some(service) = service {
+            self.replacing.extend((!service.replaced_pods.is_empty()).then(|| key.clone()));
+            self.sharing.extend((!service.shared.is_empty()).then(|| key.clone()));
             self.by_address.extend(service.cluster_ip.map(|address| (address, key.clone())));
             self.services.insert(key, service);
         }
@@ -350,7 +422,7 @@ impl ServiceCache {
 
     /// Whether a namespace has a service.
     pub(crate) fn has_namespace(&self, namespace: &str) -> bool {
-        self.services.range(Key::new(namespace, "")..).next().is_some_and(|(key, _)| key.namespace == namespace)
+        self.in_namespace(namespace).next().is_some()
     }
 
     /// Looks up a Service by cluster IP.
@@ -451,6 +523,7 @@ impl Service {
             let client_ip = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
             client_ip.and_then(|client_ip| client_ip.timeout_seconds).unwrap_or(DEFAULT_AFFINITY_SECONDS)
         });
+        let annotation = |key: &str| service.metadata.annotations.as_ref()?.get(key).map(String::as_str);
         let external_name = spec.external_name.clone().filter(|_| is_external_name);
         let balancer_ips = parse_external_ips(balancer.filter_map(|ingress| ingress.ip.as_ref()));
         Self {
@@ -462,12 +535,7 @@ impl Service {
             balancer_ips,
             clients: spec.load_balancer_source_ranges.as_deref().and_then(parse_source_ranges),
             ports: spec.ports.iter().flatten().filter_map(Port::from_api).collect(),
-            all_ports: service
-                .metadata
-                .annotations
-                .as_ref()
-                .and_then(|all| all.get(ALL_PORTS_ANNOTATION))
-                .is_some_and(|value| value == "true"),
+            all_ports: annotation(ALL_PORTS_ANNOTATION) == Some("true"),
             affinity: affinity.and_then(|seconds| u32::try_from(seconds).ok()),
             internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
             external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
@@ -478,6 +546,13 @@ impl Service {
                 .labels
                 .as_ref()
                 .is_some_and(|labels| labels.contains_key(PROXY_NAME) || labels.contains_key(HEADLESS)),
+            networks: annotation(networks::ANNOTATION).and_then(|text| networks::parse(text).ok()).unwrap_or_default(),
+            shared: Vec::new(),
+            replaced_pods: annotation(REPLACED_PODS_ANNOTATION)
+                .unwrap_or_default()
+                .split_terminator(',')
+                .map(str::to_owned)
+                .collect(),
         }
     }
 
@@ -518,15 +593,16 @@ impl Slice {
                 node_port: None,
             })
         });
-        Self {
-            ports: ports.collect(),
-            endpoints: slice.endpoints.iter().flatten().filter_map(Endpoint::from_api).collect(),
-        }
+        let names_pods =
+            slice.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(COMPOSE_PROJECT_LABEL));
+        let endpoints =
+            slice.endpoints.iter().flatten().filter_map(|endpoint| Endpoint::from_api(endpoint, names_pods));
+        Self { ports: ports.collect(), endpoints: endpoints.collect() }
     }
 }
 
 impl Endpoint {
-    fn from_api(endpoint: &ApiEndpoint) -> Option<Self> {
+    fn from_api(endpoint: &ApiEndpoint, names_pod: bool) -> Option<Self> {
         let is = |state: fn(&corten_api::api::discovery::v1::EndpointConditions) -> Option<bool>| {
             endpoint.conditions.as_ref().and_then(state)
         };
@@ -537,6 +613,7 @@ impl Endpoint {
         Some(Self {
             address: endpoint.addresses.first()?.parse().ok()?,
             hostname: endpoint.hostname.clone().filter(|name| !name.is_empty()),
+            pod: endpoint.target_ref.as_ref().filter(|_| names_pod).and_then(|pod| Some(pod.name.as_deref()?.into())),
             node: endpoint.node_name.clone(),
             ready,
             last_resort: is(|c| c.serving).unwrap_or(ready) && is(|c| c.terminating).unwrap_or(false),

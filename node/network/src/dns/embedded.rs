@@ -26,7 +26,7 @@ use crate::nftables::expressions::{Meta, REGISTER, Rule};
 use crate::nftables::{IP, NEW_TABLE, Transaction};
 
 /// The address of the server in a container.
-pub const EMBEDDED_DNS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+pub const EMBEDDED_DNS: Ipv4Addr = corten_api::networks::RESOLVER_ADDRESS;
 /// As with Docker.
 const TTL: u32 = 600;
 
@@ -70,7 +70,8 @@ impl EmbeddedDns {
         let upstreams = (!servers.is_empty()).then(|| Upstreams {
             servers: servers.iter().filter(|it| **it != EMBEDDED_DNS).map(|it| SocketAddr::new(*it, PORT)).collect(),
             tcp_only: false,
-            loopback: servers.iter().any(IpAddr::is_loopback).then(|| Arc::new(netns)),
+            netns: servers.iter().any(IpAddr::is_loopback).then(|| Arc::new(netns)),
+            all_in_netns: false,
         });
         let handler = Arc::new(Handler { names, forwarder, upstreams });
         let task = tokio::spawn(async move {
@@ -131,7 +132,7 @@ impl Respond for Handler {
     const MAX_UDP_TASKS: usize = 128;
     const MAX_CONNECTIONS: usize = 32;
 
-    async fn respond(&self, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+    async fn respond(&self, _client: IpAddr, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
         let request = match parse(bytes) {
             Ok(request) => request,
             Err(response) => return response,

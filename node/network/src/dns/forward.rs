@@ -54,13 +54,14 @@ impl Forwarder {
     /// Like [`Self::forward`], to other servers than the host's.
     pub(super) async fn forward_to(&self, upstreams: Upstreams, query: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
         let _permit = self.in_flight.try_acquire().ok()?;
-        let Upstreams { servers, tcp_only, loopback } = upstreams;
+        let Upstreams { servers, tcp_only, netns, all_in_netns } = upstreams;
         self.slow_since.lock().retain(|_, since| since.elapsed() < SLOW_PERIOD);
         let (query, mut attempts, mut failure) = (Arc::<[u8]>::from(query), JoinSet::new(), None);
         let mut servers = servers.into_iter();
         loop {
             let finished = if let Some(server) = servers.next() {
-                let (query, netns) = (Arc::clone(&query), loopback.clone().filter(|_| server.ip().is_loopback()));
+                let (query, netns) =
+                    (Arc::clone(&query), netns.clone().filter(|_| all_in_netns || server.ip().is_loopback()));
                 attempts.spawn(async move {
                     (server, timeout(TIMEOUT, exchange(server, netns.as_deref(), &query, over_tcp || tcp_only)).await)
                 });
@@ -128,7 +129,9 @@ pub(super) struct Upstreams {
     pub(super) servers: Vec<SocketAddr>,
     pub(super) tcp_only: bool,
     /// The network namespace of the servers with loopback addresses; `None` for the host's.
-    pub(super) loopback: Option<Arc<File>>,
+    pub(super) netns: Option<Arc<File>>,
+    /// The other servers are queried from there too.
+    pub(super) all_in_netns: bool,
 }
 
 impl Upstreams {
@@ -137,7 +140,7 @@ impl Upstreams {
         let mut upstreams = Self {
             servers: config.nameservers.iter().filter_map(|server| server_address(server)).collect(),
             tcp_only: config.options.iter().any(|option| option == "use-vc"),
-            loopback: None,
+            ..Self::default()
         };
         if upstreams.servers.is_empty() {
             // The C library's default, then systemd-resolved, which the host can use through NSS without the file.

@@ -1,6 +1,8 @@
 //! Turns a query into a response.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, CNAME, NS, PTR, SOA, SRV, TXT};
@@ -8,10 +10,13 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::BinDecodable;
 use parking_lot::Mutex;
 
+use super::clients::{Client, Clients};
 use super::encode::fit;
-use super::forward::Forwarder;
+use super::forward::{Forwarder, Upstreams};
+use super::members::{self, Meaning};
 use super::records::{Answer, Data, Type, Zone};
 use super::server::Respond;
+use super::{EMBEDDED_DNS, PORT};
 use crate::service_cache::{Entry, ServiceCache};
 
 /// TTL of all records, in seconds.
@@ -22,12 +27,13 @@ const MAX_PAYLOAD: u16 = 1232;
 pub(super) struct Handler {
     zone: Zone,
     cache: Mutex<ServiceCache>,
+    clients: Clients,
     forwarder: Forwarder,
 }
 
 impl Handler {
-    pub(super) fn new(zone: Zone, resolv_conf: PathBuf) -> Self {
-        Self { forwarder: Forwarder::new(resolv_conf, zone.dns_address), zone, cache: Mutex::default() }
+    pub(super) fn new(zone: Zone, resolv_conf: PathBuf, clients: Clients) -> Self {
+        Self { forwarder: Forwarder::new(resolv_conf, zone.dns_address), zone, cache: Mutex::default(), clients }
     }
 
     pub(super) fn update(&self, entry: Entry) {
@@ -40,21 +46,31 @@ impl Respond for Handler {
     const MAX_UDP_TASKS: usize = 1024;
     const MAX_CONNECTIONS: usize = 512;
 
-    async fn respond(&self, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+    async fn respond(&self, address: IpAddr, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
         let request = match parse(bytes) {
             Ok(request) => request,
             Err(response) => return response,
         };
         let (header, limit) = (request.metadata, size_limit(&request, over_tcp));
         let (question, mut reply) = (&request.queries[0], empty_response(&request));
-        reply.metadata.response_code = match self.zone.containing(&normalize(question.name())) {
+        let name = normalize(question.name());
+        let kind = type_of(question.query_type());
+        let client = self.clients.get(address);
+        let meaning = client.as_ref().and_then(|it| members::resolve(&self.zone, &self.cache.lock(), it, &name, kind));
+        let zone = self.zone.containing(&name).or(meaning.as_ref().map(|_| self.zone.domain.as_str()));
+        reply.metadata.response_code = match zone {
             _ if header.op_code != OpCode::Query => ResponseCode::NotImp,
             _ if request.version() > 0 => ResponseCode::BADVERS,
             Some(zone) if question.query_class() == DNSClass::IN => {
-                self.answer(&mut reply, zone, question, over_tcp).await
+                let answer = match meaning {
+                    Some(Meaning::Records(answer)) => answer,
+                    Some(Meaning::Alias(name)) => self.look_up(&name, kind),
+                    None => self.look_up(&name, kind),
+                };
+                self.answer(&mut reply, zone, question, answer, over_tcp).await
             }
             Some(_) => ResponseCode::Refused,
-            None => match self.forwarder.forward(bytes, over_tcp).await.and_then(|it| fit_forwarded(it, limit)) {
+            None => match self.forward(client, bytes, over_tcp).await.and_then(|it| fit_forwarded(it, limit)) {
                 Some(response) => return Some(response),
                 None => ResponseCode::ServFail,
             },
@@ -66,8 +82,14 @@ impl Respond for Handler {
 
 impl Handler {
     /// Fills in the records for a name in the cluster's zones.
-    async fn answer(&self, reply: &mut Message, zone: &str, question: &Query, over_tcp: bool) -> ResponseCode {
-        let answer = self.look_up(&normalize(question.name()), type_of(question.query_type()));
+    async fn answer(
+        &self,
+        reply: &mut Message,
+        zone: &str,
+        question: &Query,
+        answer: Answer,
+        over_tcp: bool,
+    ) -> ResponseCode {
         reply.metadata.authoritative = true;
         let alias =
             answer.records.iter().find_map(|data| if let Data::Cname(to) = data { Some(to.clone()) } else { None });
@@ -75,12 +97,30 @@ impl Handler {
         let additional = |(name, data): &(String, Data)| self.record(absolute(name)?, data);
         reply.additionals.extend(answer.additional.iter().filter_map(additional));
         if reply.answers.is_empty() {
-            reply.authorities.extend(absolute(zone).and_then(|zone| self.record(zone, &Data::Soa)));
+            let zone = Some(zone).filter(|_| self.zone.containing(&normalize(question.name())).is_some());
+            reply.authorities.extend(zone.and_then(absolute).and_then(|zone| self.record(zone, &Data::Soa)));
         }
         if let Some(alias) = alias.filter(|_| question.query_type() != RecordType::CNAME) {
             self.follow_cname(reply, &alias, question.query_type(), over_tcp).await;
         }
         if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain }
+    }
+
+    /// Asks the client's servers, or else the node's.
+    async fn forward(&self, client: Option<Client>, query: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+        let Some(client) = client else { return self.forwarder.forward(query, over_tcp).await };
+        let is_other = |server: &&IpAddr| ![EMBEDDED_DNS, self.zone.dns_address].map(IpAddr::V4).contains(server);
+        let servers: Vec<SocketAddr> = client.servers.iter().filter(is_other).map(|it| (*it, PORT).into()).collect();
+        match servers[..] {
+            [] if client.is_internal => None,
+            [] => self.forwarder.forward(query, over_tcp).await,
+            // From the pod, so that its policies and the addresses of its networks apply.
+            _ => {
+                let netns = Some(Arc::new(client.open_netns()?));
+                let upstreams = Upstreams { servers, tcp_only: false, netns, all_in_netns: true };
+                self.forwarder.forward_to(upstreams, query, over_tcp).await
+            }
+        }
     }
 
     fn look_up(&self, name: &str, kind: Type) -> Answer {

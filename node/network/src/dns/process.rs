@@ -11,6 +11,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, UdpSocket, UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 
+use super::clients::Clients;
 use super::handler::Handler;
 use super::protocol::{READY, Setup, Sockets, Update, lock_file, retire};
 use super::server;
@@ -42,7 +43,7 @@ async fn run(feed: &mut Feed) -> io::Result<()> {
     let sockets = Arc::new(Sockets::receive(feed.get_mut()).await?);
     let (udp, tcp) = (UdpSocket::from_std(sockets.udp.try_clone()?)?, TcpListener::from_std(sockets.tcp.try_clone()?)?);
     let Setup { zone, resolv_conf, control_socket } = read(feed).await?;
-    let handler = Arc::new(Handler::new(zone, resolv_conf));
+    let handler = Arc::new(Handler::new(zone, resolv_conf, Clients::beside(&control_socket)));
     apply_updates(feed, &handler).await?;
     let control = take_over(&control_socket)
         .await

@@ -51,7 +51,7 @@ impl Answer {
     }
 
     /// Returns the answer for an existing name, keeping only the records of type `kind`.
-    fn filtered(kind: Type, records: Vec<Data>) -> Self {
+    pub(super) fn filtered(kind: Type, records: Vec<Data>) -> Self {
         let records = records.into_iter().filter(|record| record.matches_type(kind)).collect();
         Self { exists: true, records, additional: Vec::new() }
     }
@@ -119,6 +119,10 @@ impl Zone {
         format!("ns.dns.{}", self.domain)
     }
 
+    pub(super) fn service_name(&self, key: &Key) -> String {
+        format!("{}.{}.svc.{}", key.name, key.namespace, self.domain)
+    }
+
     fn service(&self, cache: &ServiceCache, rest: &[&str], namespace: &str, kind: Type) -> Answer {
         let Some((name, rest)) = rest.split_last() else {
             return if cache.has_namespace(namespace) {
@@ -148,7 +152,7 @@ impl Zone {
     }
 
     fn reverse(&self, cache: &ServiceCache, address: Ipv4Addr, kind: Type) -> Answer {
-        let service = |key: &Key| format!("{}.{}.svc.{}", key.name, key.namespace, self.domain);
+        let service = |key: &Key| self.service_name(key);
         if let Some(key) = cache.by_address(address) {
             return Answer::filtered(kind, vec![Data::Ptr(service(key))]);
         }
@@ -175,7 +179,7 @@ struct ServiceRecords<'a> {
 
 impl ServiceRecords<'_> {
     fn name(&self) -> String {
-        format!("{}.{}.svc.{}", self.key.name, self.key.namespace, self.zone.domain)
+        self.zone.service_name(self.key)
     }
 
     /// Returns the published endpoints that pass `filter`, each with its slice. Those on nodes that do not respond are
@@ -248,7 +252,7 @@ fn host_name(endpoint: &Endpoint) -> String {
 }
 
 /// Parses the address from a reverse name such as `10.0.43.10.in-addr.arpa`.
-fn reverse_address(name: &str) -> Option<Ipv4Addr> {
+pub(super) fn reverse_address(name: &str) -> Option<Ipv4Addr> {
     let address: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
     let [a, b, c, d] = address.octets();
     Some(Ipv4Addr::new(d, c, b, a))

@@ -1,6 +1,7 @@
 //! DNS over UDP and TCP.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub(super) trait Respond: Send + Sync + 'static {
     const MAX_CONNECTIONS: usize;
 
     /// `None` if the bytes are not a query.
-    fn respond(&self, bytes: &[u8], over_tcp: bool) -> impl Future<Output = Option<Vec<u8>>> + Send;
+    fn respond(&self, client: IpAddr, bytes: &[u8], over_tcp: bool) -> impl Future<Output = Option<Vec<u8>>> + Send;
 }
 
 /// Serves until `stop` fires, then finishes the queries that it has read.
@@ -29,7 +30,9 @@ pub(super) async fn udp<H: Respond>(socket: UdpSocket, handler: &Arc<H>, stop: &
     while let Some(received) = stop.run_until_cancelled(socket.recv_from(&mut buffer)).await {
         let Ok((len, client)) = received else { continue };
         let (socket, handler, query) = (Arc::clone(&socket), Arc::clone(handler), buffer[..len].to_vec());
-        tasks.spawn(async move { socket.send_to(&handler.respond(&query, false).await?, client).await.ok() });
+        tasks.spawn(
+            async move { socket.send_to(&handler.respond(client.ip(), &query, false).await?, client).await.ok() },
+        );
         while tasks.try_join_next().is_some() {}
         if tasks.len() >= H::MAX_UDP_TASKS {
             tasks.join_next().await;
@@ -53,9 +56,10 @@ pub(super) async fn tcp<H: Respond>(listener: TcpListener, handler: &Arc<H>, sto
 
 async fn connection(mut stream: TcpStream, handler: Arc<impl Respond>, stop: CancellationToken) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    let client = stream.peer_addr()?.ip();
     loop {
         let query = timeout(TCP_TIMEOUT, read_frame(&mut stream)).await??;
-        let response = handler.respond(&query, true).await.ok_or(io::ErrorKind::InvalidData)?;
+        let response = handler.respond(client, &query, true).await.ok_or(io::ErrorKind::InvalidData)?;
         timeout(TCP_TIMEOUT, write_frame(&mut stream, &response)).await??;
         if stop.is_cancelled() {
             return Ok(());

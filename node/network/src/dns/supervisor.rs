@@ -14,6 +14,7 @@ use tokio::net::UnixStream;
 use tokio::time::Instant;
 
 use super::DNS_PROGRAM;
+use super::clients::{Clients, ignore_missing};
 use super::protocol::{PORTS, READY, Setup, Sockets, Update, close, fetch_sockets, lock_file};
 use super::records::Zone;
 use crate::Problem;
@@ -50,10 +51,10 @@ pub async fn stop_dns(control_socket: &Path) -> io::Result<()> {
         server.kill();
         close(server).await;
     }
-    [control_socket, &lock_file(control_socket)].into_iter().try_for_each(|file| match std::fs::remove_file(file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    })
+    Clients::beside(control_socket).remove_all()?;
+    [control_socket, &lock_file(control_socket)]
+        .into_iter()
+        .try_for_each(|file| ignore_missing(std::fs::remove_file(file)))
 }
 
 pub(crate) struct Supervisor<'a> {
@@ -145,12 +146,12 @@ impl<'a> Supervisor<'a> {
                 return Ok(replacement);
             }
             tokio::select! {
-                            () = self.state.names_changed.notified() => {}
-                            () = server.disconnected() => {
-             server.kill();
-             return Err(io::Error::other("it exited"));
+                () = self.state.names_changed.notified() => {}
+                () = server.disconnected() => {
+                    server.kill();
+                    return Err(io::Error::other("it exited"));
+                }
             }
-                        }
             let changed = self.cache.write().take_changed();
             self.send(server, changed).await?;
         }

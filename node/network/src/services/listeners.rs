@@ -37,8 +37,10 @@ pub(super) fn listening_on(ports: &Ports) -> BTreeSet<Frontend> {
 
 /// Whether a socket accepts IPv4 connections on one of these TCP ports.
 pub(crate) fn has_tcp_listener(ports: &[u16]) -> io::Result<bool> {
+    let is_awaited =
+        |socket: &Frontend| ports.contains(&socket.port) || (ports.is_empty() && !socket.address.is_loopback());
     let v6 = list(libc::AF_INET6, Protocol::Tcp, LISTENING).unwrap_or_default();
-    Ok(list(libc::AF_INET, Protocol::Tcp, LISTENING)?.iter().chain(&v6).any(|socket| ports.contains(&socket.port)))
+    Ok(list(libc::AF_INET, Protocol::Tcp, LISTENING)?.iter().chain(&v6).any(is_awaited))
 }
 
 fn list(family: i32, protocol: Protocol, states: u32) -> io::Result<Vec<Frontend>> {

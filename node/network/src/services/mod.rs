@@ -8,6 +8,7 @@ mod claim;
 mod conntrack;
 mod encode;
 pub(crate) mod forwarded;
+mod hold;
 pub(crate) mod host_ports;
 pub(crate) mod listeners;
 mod local;
@@ -280,6 +281,7 @@ fn commit_all(socket: &Socket, ranges: &mut RuleConfig, table: impl Fn(&RuleConf
 pub(crate) fn purge() -> io::Result<()> {
     announce::purge()?;
     let socket = Socket::netfilter()?;
+    hold::delete(&socket)?;
     delete(&socket, STAND_IN)?;
     delete(&socket, TABLE)
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use corten_api::api::core::v1::{Node as ApiNode, Service};
 use corten_api::api::discovery::v1::EndpointSlice;
+use corten_api::networks;
 use corten_api::well_known::BALANCER_PORTS_ANNOTATION;
 use corten_base::blocking;
 use corten_client::{Informers, Key};
@@ -15,14 +16,15 @@ use tokio::time::{Instant, sleep_until};
 
 use super::announce::{self, Candidacies};
 use super::forwarded;
+use super::hold::{Holds, Queue};
 use super::listeners::POLL_INTERVAL;
-use crate::dns;
 use crate::health::{HealthCheckListeners, NodeHealth};
 use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
 use crate::service_cache::ServiceCache;
 use crate::services::{self, ServiceProxy};
+use crate::{dns, resolvers};
 
 /// Fills `cache` from the API, and reconciles the rules and the DNS server once it is complete.
 pub(crate) async fn run(
@@ -38,6 +40,13 @@ pub(crate) async fn run(
     services.on_change(move |before, after| {
         for_services.0.write().set_service(before, after);
         for_services.1.services_changed();
+        if [before, after]
+            .into_iter()
+            .flatten()
+            .any(|it| it.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(networks::ANNOTATION)))
+        {
+            for_services.1.resolvers.changed.notify_one();
+        }
     });
     slices.on_change(move |before, after| {
         for_slices.0.write().set_slice(before, after);
@@ -50,12 +59,14 @@ pub(crate) async fn run(
         }
     });
     tokio::join!(services.synced(), slices.synced(), nodes.synced());
+    let has_namespaces = resolvers::watch_namespaces(state, informers).await;
     let dns = dns::Supervisor::open(state, cache).await;
     let (candidacies, addresses) = Candidacies::new();
     tokio::select! {
         result = reconcile_service_rules(state, table, cache, candidacies) => result,
         never = announce::run(state, addresses) => match never {},
         never = dns.run() => match never {},
+        never = resolvers::run(state, informers, has_namespaces) => match never {},
     }
 }
 
@@ -70,7 +81,11 @@ async fn reconcile_service_rules(
     // The Services whose rules have been planned, but not yet their health checks and announcements.
     let mut changed = BTreeSet::new();
     let mut next_poll = Instant::now() + POLL_INTERVAL;
+    let mut holds = Holds::default();
+    let mut queue = Queue::default();
     loop {
+        // Before the rules are planned, so that they have every endpoint that ends a hold.
+        let held = holds.plan(&cache.read(), Instant::now());
         let refresh_listeners = Instant::now() >= next_poll;
         if refresh_listeners {
             next_poll = Instant::now() + POLL_INTERVAL;
@@ -82,11 +97,15 @@ async fn reconcile_service_rules(
         let sync = move || {
             let _guard = guard;
             let _entered = sync_span.enter();
-            (sync_rules(&shared, &mut table, &shared_cache, refresh_listeners), table)
+            let synced = sync_rules(&shared, &mut table, &shared_cache, refresh_listeners);
+            if let Err(error) = queue.set(held) {
+                tracing::warn!(%error, "cannot hold connections during an update; the kernel may lack nfnetlink_queue");
+            }
+            (synced, table, queue)
         };
         let (planned, result);
         let started = Instant::now();
-        ((planned, result), table) = blocking(sync).await?;
+        ((planned, result), table, queue) = blocking(sync).await?;
         span.in_scope(|| log_sync(&planned, &result, started));
         changed.extend(planned);
         health_checks.set_node(NodeHealth { is_current: result.is_ok(), is_leaving: cache.read().is_leaving() });
@@ -107,6 +126,7 @@ async fn reconcile_service_rules(
                 table.invalidate();
             }
             () = state.changed.notified() => {}
+            () = sleep_until(holds.next_end().unwrap_or(next_poll)), if holds.next_end().is_some() => {}
             () = sleep_until(next_poll), if table.needs_listeners() => {}
         }
     }
