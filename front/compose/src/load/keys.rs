@@ -3,8 +3,8 @@
 //! A few values of honoured keys cannot be translated either; `translate` reports those.
 
 use Rule::{
-    Any, Boolean, Bytes, Choice, Count, Dictionary, Duration, Ignored, List, Mode, Named, Number, Object, Text, Texts,
-    Unsupported,
+    Any, Boolean, Bytes, Choice, Count, Dictionary, Duration, Entries, Ignored, Integer, Items, List, Mode, Named,
+    Number, Object, Text, Texts, Unsupported,
 };
 
 pub(super) type Keys = &'static [(&'static str, Rule)];
@@ -17,6 +17,8 @@ pub(super) enum Rule {
     Texts,
     Boolean,
     Count,
+    /// A whole number that may be negative.
+    Integer,
     Number,
     Bytes,
     Duration,
@@ -24,6 +26,10 @@ pub(super) enum Rule {
     Choice(&'static [&'static str]),
     /// A mapping of strings.
     Dictionary,
+    /// A list whose items the translation checks.
+    Items,
+    /// A mapping whose values the translation checks.
+    Entries,
     Object(Keys),
     List(Keys),
     /// A mapping from names to objects.
@@ -35,9 +41,11 @@ pub(super) enum Rule {
 }
 
 const NO_POD_SETTING: &str = "pods have no such setting";
-const CLUSTER_ADDRESSES: &str = "the cluster assigns addresses; use service names";
+const IPV4_ONLY: &str = "the pod network is IPv4 only";
+const NO_SWAP: &str = "the node decides whether pods swap";
+const SPREAD: &str = "replicas spread evenly over the nodes";
 const ONE_INTERFACE: &str = "a pod has one interface, on the cluster's network";
-const NO_DEVICES: &str = "pods get devices only from device plugins";
+const NO_GPUS: &str = "name the device's files in `devices`";
 const WINDOWS: &str = "it applies only to Windows";
 const ROLLOUT: &str = "Kubernetes paces rollouts";
 const NO_DRIVERS: &str = "there are no Docker plugins";
@@ -65,38 +73,38 @@ const SERVICE: Keys = &[
     ("build", Object(BUILD)),
     ("cap_add", Texts),
     ("cap_drop", Texts),
-    ("cgroup", Ignored(NO_POD_SETTING)),
+    ("cgroup", Choice(&["host", "private"])),
     ("cgroup_parent", Ignored(NO_POD_SETTING)),
     ("command", Texts),
     ("configs", List(FILE_MOUNT)),
     ("container_name", Text),
     ("cpu_count", Ignored(WINDOWS)),
     ("cpu_percent", Ignored(WINDOWS)),
-    ("cpu_period", Ignored("use `cpus`")),
-    ("cpu_quota", Ignored("use `cpus`")),
+    ("cpu_period", Count),
+    ("cpu_quota", Integer),
     ("cpu_rt_period", Ignored(NO_POD_SETTING)),
     ("cpu_rt_runtime", Ignored(NO_POD_SETTING)),
-    ("cpu_shares", Ignored("use `deploy.resources.reservations.cpus`")),
+    ("cpu_shares", Count),
     ("cpus", Number),
-    ("cpuset", Ignored(NO_POD_SETTING)),
+    ("cpuset", Text),
     ("credential_spec", Unsupported(WINDOWS)),
     ("depends_on", Named(DEPENDENCY)),
     ("deploy", Object(DEPLOY)),
     ("develop", Ignored("there is no `watch` command")),
-    ("device_cgroup_rules", Unsupported(NO_DEVICES)),
-    ("devices", Unsupported(NO_DEVICES)),
-    ("dns", Ignored("the cluster's DNS server resolves service names, and forwards the others")),
+    ("device_cgroup_rules", Texts),
+    ("devices", Items),
+    ("dns", Texts),
     ("dns_opt", Texts),
     ("dns_search", Texts),
-    ("domainname", Ignored(NO_POD_SETTING)),
+    ("domainname", Text),
     ("entrypoint", Texts),
     ("env_file", List(&[("path", Text), ("format", Choice(&["raw"])), ("required", Boolean)])),
     ("environment", Dictionary),
     ("expose", Texts),
     ("extends", Object(&[("service", Text), ("file", Text)])),
-    ("external_links", Unsupported("use the name SERVICE.NAMESPACE and a NetworkPolicy")),
+    ("external_links", Ignored("the containers on a shared network find each other by name, but get no aliases")),
     ("extra_hosts", Texts),
-    ("gpus", Unsupported(NO_DEVICES)),
+    ("gpus", Unsupported(NO_GPUS)),
     ("group_add", Texts),
     ("healthcheck", Object(HEALTHCHECK)),
     ("hostname", Text),
@@ -111,15 +119,15 @@ const SERVICE: Keys = &[
     ("mac_address", Ignored(ONE_INTERFACE)),
     ("mem_limit", Bytes),
     ("mem_reservation", Bytes),
-    ("mem_swappiness", Ignored(NO_POD_SETTING)),
-    ("memswap_limit", Ignored(NO_POD_SETTING)),
+    ("mem_swappiness", Ignored(NO_SWAP)),
+    ("memswap_limit", Ignored(NO_SWAP)),
     ("models", Unsupported(NO_MODELS)),
     ("network_mode", Text),
     ("networks", Named(ATTACHMENT)),
     ("oom_kill_disable", Ignored(NO_POD_SETTING)),
-    ("oom_score_adj", Ignored(NO_POD_SETTING)),
+    ("oom_score_adj", Integer),
     ("pid", Text),
-    ("pids_limit", Ignored(NO_POD_SETTING)),
+    ("pids_limit", Integer),
     ("platform", Text),
     ("ports", List(PORT)),
     ("post_start", List(SERVICE_HOOK)),
@@ -131,7 +139,7 @@ const SERVICE: Keys = &[
     ("pull_refresh_after", Ignored("use `pull_policy: always`")),
     ("read_only", Boolean),
     ("restart", Text),
-    ("runtime", Unsupported("each node has one container runtime")),
+    ("runtime", Choice(&["runc"])),
     ("scale", Count),
     ("secrets", List(FILE_MOUNT)),
     ("security_opt", Texts),
@@ -143,13 +151,13 @@ const SERVICE: Keys = &[
     ("sysctls", Dictionary),
     ("tmpfs", Texts),
     ("tty", Boolean),
-    ("ulimits", Ignored("the node sets process limits")),
+    ("ulimits", Entries),
     ("use_api_socket", Unsupported("mount the Docker socket instead")),
     ("user", Text),
     ("userns_mode", Choice(&["host"])),
-    ("uts", Unsupported(NO_POD_SETTING)),
+    ("uts", Choice(&["host"])),
     ("volumes", List(MOUNT)),
-    ("volumes_from", Unsupported("list the named volumes in both services")),
+    ("volumes_from", Texts),
     ("working_dir", Text),
     ("x-corten-ingress", Text),
 ];
@@ -190,8 +198,8 @@ const DEPENDENCY: Keys = &[
 const DEPLOY: Keys = &[
     ("endpoint_mode", Choice(&["dnsrr", "vip"])),
     ("labels", Dictionary),
-    ("mode", Choice(&["replicated", "replicated-job"])),
-    ("placement", Ignored("it applies only to Swarm")),
+    ("mode", Choice(&["replicated", "replicated-job", "global"])),
+    ("placement", Object(PLACEMENT)),
     ("replicas", Count),
     ("resources", Object(&[("limits", Object(LIMITS)), ("reservations", Object(RESERVATIONS))])),
     ("restart_policy", Object(RESTART_POLICY)),
@@ -199,12 +207,15 @@ const DEPLOY: Keys = &[
     ("update_config", Object(UPDATE_CONFIG)),
 ];
 
-const LIMITS: Keys = &[("cpus", Number), ("memory", Bytes), ("pids", Ignored(NO_POD_SETTING))];
+const PLACEMENT: Keys =
+    &[("constraints", Texts), ("max_replicas_per_node", Ignored(SPREAD)), ("preferences", Ignored(SPREAD))];
+
+const LIMITS: Keys = &[("cpus", Number), ("memory", Bytes), ("pids", Integer)];
 
 const RESERVATIONS: Keys = &[
     ("cpus", Number),
-    ("devices", Unsupported(NO_DEVICES)),
-    ("generic_resources", Unsupported(NO_DEVICES)),
+    ("devices", Unsupported(NO_GPUS)),
+    ("generic_resources", Unsupported(NO_GPUS)),
     ("memory", Bytes),
 ];
 
@@ -247,9 +258,9 @@ const ATTACHMENT: Keys = &[
     ("driver_opts", Ignored(ONE_INTERFACE)),
     ("gw_priority", Ignored(ONE_INTERFACE)),
     ("interface_name", Ignored(ONE_INTERFACE)),
-    ("ipv4_address", Unsupported(CLUSTER_ADDRESSES)),
-    ("ipv6_address", Unsupported(CLUSTER_ADDRESSES)),
-    ("link_local_ips", Unsupported(CLUSTER_ADDRESSES)),
+    ("ipv4_address", Text),
+    ("ipv6_address", Ignored(IPV4_ONLY)),
+    ("link_local_ips", Ignored(ONE_INTERFACE)),
     ("mac_address", Ignored(ONE_INTERFACE)),
     ("priority", Ignored(ONE_INTERFACE)),
 ];
@@ -271,7 +282,7 @@ const MOUNT: Keys = &[
     ("read_only", Boolean),
     ("source", Text),
     ("target", Text),
-    ("tmpfs", Object(&[("size", Bytes), ("mode", Ignored("a tmpfs is writable by all users"))])),
+    ("tmpfs", Object(&[("size", Bytes), ("mode", Any)])),
     ("type", Choice(&["bind", "volume", "tmpfs", "image"])),
     ("volume", Object(&[("labels", Ignored("label the top-level volume")), ("nocopy", Boolean), ("subpath", Text)])),
 ];
@@ -296,17 +307,17 @@ const NETWORK: Keys = &[
     ("driver", Choice(&["bridge", "overlay"])),
     ("driver_opts", Ignored(ONE_INTERFACE)),
     ("enable_ipv4", Choice(&["true"])),
-    ("enable_ipv6", Ignored("the pod network is IPv4 only")),
-    ("external", Unsupported("a network cannot span projects")),
+    ("enable_ipv6", Ignored(IPV4_ONLY)),
+    ("external", Boolean),
     ("internal", Boolean),
-    ("ipam", Ignored(CLUSTER_ADDRESSES)),
+    ("ipam", Ignored("connections between containers come from the cluster's pod range, not from this subnet")),
     ("labels", Dictionary),
-    ("name", Ignored("a network is private to its project")),
+    ("name", Text),
 ];
 
 const VOLUME: Keys = &[
     ("driver", Choice(&["local"])),
-    ("driver_opts", Unsupported("use a bind mount, or create a PersistentVolumeClaim and set `external: true`")),
+    ("driver_opts", Dictionary),
     ("external", Boolean),
     ("labels", Dictionary),
     ("name", Text),

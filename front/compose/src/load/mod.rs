@@ -13,6 +13,7 @@ mod merge;
 mod node;
 mod normalize;
 mod project;
+mod references;
 mod short_syntax;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -31,6 +32,7 @@ pub(crate) use interpolate::Variables;
 pub(crate) use node::Node;
 use node::Source;
 pub(crate) use project::Project;
+pub(crate) use references::{IS_VOLUME, MOUNT_OWNER, network_owner, volume_sources};
 pub(crate) use short_syntax::{MAX_RANGE, port_range};
 pub(crate) use units::bytes as parse_bytes;
 

@@ -118,6 +118,11 @@ impl Node {
         Self { value, location: self.location.clone(), tag: Tag::Merge }
     }
 
+    /// Returns a null node at the same location.
+    pub(crate) fn location_only(&self) -> Self {
+        self.with(Value::Null)
+    }
+
     pub(super) fn with_text(&self, text: impl Into<String>) -> Self {
         self.with(Value::Text(text.into()))
     }

@@ -8,7 +8,7 @@ use anyhow::Context;
 
 use super::interpolate::Variables;
 use super::node::{Node, Value};
-use super::{dotenv, files, validate};
+use super::{dotenv, files, references, validate};
 
 /// Size limit for a secret or config, which is that of a Kubernetes Secret.
 const MAX_CONTENT_BYTES: usize = 1 << 20;
@@ -43,6 +43,7 @@ impl Project {
         anyhow::ensure!(!defined.is_empty(), "the Compose file has no services");
         anyhow::ensure!(defined.len() <= MAX_SERVICES, "the project has more than {MAX_SERVICES} services");
         defined.values_mut().for_each(add_defaults);
+        references::add_dependencies(&mut defined)?;
         let order = select(&defined, profiles, selection)?;
         let mut services = root.with_fields(&[]);
         for (name, service) in defined.iter().filter(|(name, _)| order.contains(name)) {
@@ -69,6 +70,7 @@ impl Project {
     /// Reports the keys that cannot be honoured, and reads the secrets and configs.
     pub(crate) fn prepare(mut self) -> anyhow::Result<Self> {
         validate::support(&self.root, &mut self.warnings)?;
+        self.resolve_mounts()?;
         for section in ["secrets", "configs"] {
             for (name, resource) in self.root.entries(section).into_iter().filter(|(_, node)| !node.flag("external")) {
                 let content = content(resource, &self.variables)?;
@@ -77,6 +79,21 @@ impl Project {
             }
         }
         Ok(self)
+    }
+
+    /// Gives each service the mounts that it takes from other services and from the options of volumes.
+    fn resolve_mounts(&mut self) -> anyhow::Result<()> {
+        let volumes = self.root.get("volumes").cloned().unwrap_or_else(|| self.root.with_fields(&[]));
+        self.defined.values_mut().for_each(|service| references::bind_volumes(service, &volumes));
+        for name in &self.order {
+            let Some(service) = self.root.child_mut("services").and_then(|all| all.child_mut(name)) else { continue };
+            references::bind_volumes(service, &volumes);
+            references::inherit_volumes(service, &self.defined)?;
+            if let Some((defined, mounts)) = self.defined.get_mut(name).zip(service.get("volumes")) {
+                defined.insert("volumes", mounts.clone());
+            }
+        }
+        Ok(())
     }
 
     /// Returns the selected services, each after its dependencies.
@@ -100,7 +117,7 @@ impl Project {
     }
 }
 
-/// Adds the default network, and the dependencies that `links` imply.
+/// Adds the default network.
 fn add_defaults(service: &mut Node) {
     if service.text("network_mode") == Some("") {
         service.remove("network_mode");
@@ -109,16 +126,6 @@ fn add_defaults(service: &mut Node) {
         let mut networks = service.with_fields(&[]);
         networks.insert("default", service.with(Value::Null));
         service.insert("networks", networks);
-    }
-    for link in service.items("links").to_vec() {
-        let name = link.text("").unwrap_or_default().split(':').next().unwrap_or_default();
-        let mut dependencies = service.remove("depends_on").unwrap_or_else(|| link.with_fields(&[]));
-        if dependencies.child(name).is_none() {
-            let mut dependency = link.with_fields(&[("condition", "service_started")]);
-            dependency.insert("restart", link.with(Value::Literal("true".to_owned())));
-            dependencies.insert(name, dependency);
-        }
-        service.insert("depends_on", dependencies);
     }
 }
 

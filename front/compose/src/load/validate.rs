@@ -63,6 +63,9 @@ fn value(node: &mut Node, rule: Rule, path: &str) -> anyhow::Result<()> {
                 .flatten()
                 .try_for_each(|(name, item)| value(item, Rule::Text, &join(path, name)));
         }
+        Rule::Items => (is_list, "a list"),
+        Rule::Entries => (is_map, "a mapping"),
+        Rule::Integer => (node.text("").is_some_and(|text| text.parse::<i32>().is_ok()), "a whole number"),
         Rule::List(_) => (false, "a list"),
         Rule::Named(_) | Rule::Dictionary => (false, "a mapping"),
         Rule::Texts => (is_list && node.texts("").len() == node.items("").len(), "a list of strings"),

@@ -2,8 +2,13 @@
 
 use serde_json::{Value, json};
 
+use super::options::Need;
 use super::{Service, Translator};
+use crate::json::{items, text};
 use crate::load::Node;
+
+/// The period of `cpu_quota`, in microseconds.
+const DEFAULT_CPU_PERIOD: u64 = 100_000;
 
 impl Translator<'_> {
     /// Returns the container without ports, mounts and probes. It keeps running for `drain` seconds when told to stop.
@@ -27,6 +32,9 @@ impl Translator<'_> {
         if node.get("entrypoint").is_some() && command.iter().all(String::is_empty) {
             // An empty entrypoint removes the image's.
             command = std::mem::take(&mut args);
+            if command.is_empty() {
+                command.extend(items(&self.image_config(service)["Cmd"]).iter().map(text).map(escape));
+            }
             if command.is_empty() {
                 return Err(service.error("entrypoint", "an empty entrypoint needs a `command`"));
             }
@@ -94,14 +102,25 @@ impl Translator<'_> {
         });
         if let Some(text) = node.text("user").filter(|text| !text.is_empty()) {
             let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
-            context["runAsUser"] = json!(self.id(service, "user", "/etc/passwd", user)?);
-            context["runAsGroup"] =
-                json!(group.map(|group| self.id(service, "user", "/etc/group", group)).transpose()?);
+            let is_name = |name: &str| name != "root" && name.parse::<u32>().is_err();
+            if (is_name(user) || group.is_some_and(is_name)) && !self.can_read_image(service) {
+                self.set_option(service, "user", Need::Essential, |it| it.user = Some(text.to_owned()))?;
+            } else {
+                context["runAsUser"] = json!(self.id(service, "user", "/etc/passwd", user)?);
+                context["runAsGroup"] =
+                    json!(group.map(|group| self.id(service, "user", "/etc/group", group)).transpose()?);
+            }
+        }
+        if self.target.has_extensions && !node.flag("privileged") {
+            context["seccompProfile"] = json!({"type": "RuntimeDefault"});
         }
         for option in node.texts("security_opt") {
             match option.split_once([':', '=']).unwrap_or((option, "true")) {
                 ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
                 ("no-new-privileges", "false") | ("label", "disable") => {}
+                ("label", _) => {
+                    self.warn(service, "security_opt", &format!("`{option}` is ignored: SELinux labels are not set"))
+                }
                 ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
                 ("apparmor", "unconfined") => context["appArmorProfile"] = json!({"type": "Unconfined"}),
                 ("apparmor", name) => {
@@ -111,6 +130,11 @@ impl Translator<'_> {
             }
         }
         Ok(context)
+    }
+
+    /// Whether the files of a service's image are here, or are about to be.
+    fn can_read_image(&self, service: &Service<'_>) -> bool {
+        self.target.images_pending || self.target.images.get(service.name).is_some_and(|image| !image.layers.is_empty())
     }
 
     pub(super) fn groups(&self, service: &Service<'_>) -> anyhow::Result<Vec<u32>> {
@@ -146,7 +170,10 @@ fn resources(service: &Node) -> Value {
         Some(format!("{}m", (cores * 1000.0).round().max(1.0)))
     };
     let memory = |path: &str| service.bytes(path).filter(|bytes| *bytes > 0).map(quantity);
-    let cpu_limit = cpu("deploy.resources.limits.cpus").or_else(|| cpu("cpus"));
+    let cpu_limit = cpu("deploy.resources.limits.cpus").or_else(|| cpu("cpus")).or_else(|| {
+        let period = service.count("cpu_period").filter(|period| *period > 0).unwrap_or(DEFAULT_CPU_PERIOD);
+        Some(format!("{}m", (service.count("cpu_quota").filter(|quota| *quota > 0)? * 1000).div_ceil(period)))
+    });
     let memory_limit = memory("deploy.resources.limits.memory").or_else(|| memory("mem_limit"));
     // A limit without a request would reserve all of it.
     let request =

@@ -97,7 +97,11 @@ impl Translator<'_> {
             if let Some(reason) = service.node.get("healthcheck").and(self.missing_health_check(service.name)) {
                 self.warn(service, "healthcheck", &format!("ignored: {reason}"));
             }
-            if let Some((port, _)) = ports.declared.iter().find(|(_, protocol)| protocol == "TCP") {
+            // In a shared network namespace, the port may be that of another service.
+            let is_listener = !self.lends_network(service) && self.network_owner(service.node).is_none();
+            if let Some((port, _)) =
+                ports.declared.iter().find(|(_, protocol)| protocol == "TCP").filter(|_| is_listener)
+            {
                 container["startupProbe"] =
                     json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": unlimited});
             }

@@ -1,28 +1,35 @@
 //! Translates a project into Kubernetes objects. Pure, except that it reads user names from local images.
 
 pub(crate) mod availability;
+mod constraints;
 mod container;
 mod health;
+mod image_volumes;
 mod ingress;
 mod mounts;
 pub(crate) mod names;
 mod network;
+mod options;
 mod placement;
 mod ports;
+mod resolver;
 #[cfg(test)]
 pub(crate) mod tests;
 mod workload;
 
 use std::collections::BTreeMap;
 
+use corten_api::pod_options;
+use corten_api::well_known::HOSTNAME_LABEL;
 use serde_json::{Value, json};
 
 use crate::cluster::Kind;
 use crate::images::LocalImage;
-use crate::json::clean;
+use crate::json::{annotation, clean, name};
 use crate::load::{Node, Project};
 pub(crate) use mounts::claim_name;
 pub(crate) use placement::Placement;
+pub(crate) use resolver::Network;
 pub(crate) use workload::{Condition, Workload};
 
 /// The inputs of a translation that do not come from the files.
@@ -34,6 +41,10 @@ pub(crate) struct Target {
     pub(crate) address: Option<String>,
     /// The cluster has several nodes.
     pub(crate) has_other_nodes: bool,
+    /// The labels of each node; none if they are unknown.
+    pub(crate) nodes: Vec<Value>,
+    /// The `VOLUME`s that the live workloads keep, by workload.
+    pub(crate) image_volumes: BTreeMap<String, Vec<String>>,
     /// The cluster is Corten, so the manifests may depend on its extensions.
     pub(crate) has_extensions: bool,
     /// Local images, by service.
@@ -44,6 +55,21 @@ pub(crate) struct Target {
     pub(crate) scale: BTreeMap<String, u64>,
 }
 
+impl Target {
+    /// Records the cluster's nodes and the project's live workloads.
+    pub(crate) fn observe(&mut self, nodes: &[Value], workloads: &[Value]) {
+        self.nodes = nodes.iter().map(|node| node["metadata"]["labels"].clone()).collect();
+        let paths =
+            |workload: &Value| serde_json::from_str(annotation(&workload["spec"]["template"], names::IMAGE_VOLUMES));
+        self.image_volumes = workloads.iter().filter_map(|it| Some((name(it).to_owned(), paths(it).ok()?))).collect();
+    }
+
+    /// Whether every node is known to implement pod options.
+    pub(crate) fn has_pod_options(&self) -> bool {
+        !self.nodes.is_empty() && self.nodes.iter().all(|labels| labels[pod_options::NODE_LABEL] == "true")
+    }
+}
+
 pub(crate) struct Manifests {
     pub(crate) namespace: Value,
     /// Claims, Secrets, ConfigMaps and the policies of networks.
@@ -51,6 +77,7 @@ pub(crate) struct Manifests {
     /// One for each service, after those of its dependencies.
     pub(crate) workloads: Vec<Workload>,
     pub(crate) external: Vec<External>,
+    pub(crate) networks: Vec<Network>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -78,9 +105,17 @@ pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Ma
         shared: Vec::new(),
         workloads: Vec::new(),
         external: Vec::new(),
+        networks: Vec::new(),
         warnings: project.warnings.clone(),
     };
-    let mut translator = Translator { project, target, namespace, manifests, owners: BTreeMap::new() };
+    let mut translator = Translator {
+        project,
+        target,
+        namespace,
+        manifests,
+        owners: BTreeMap::new(),
+        options: options::Options::default(),
+    };
     for (name, node) in project.services() {
         translator.reserve(format!("Service {}", names::dns_label(name)), &format!("service {name}"), node)?;
     }
@@ -88,6 +123,14 @@ pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Ma
     for (name, node) in project.services() {
         let workload = translator.workload(&Service { name, id: names::dns_label(name), node })?;
         translator.manifests.workloads.push(workload);
+    }
+    let lacking = target.nodes.iter().filter(|labels| labels[pod_options::NODE_LABEL] != "true");
+    let lacking: Vec<&str> = lacking.filter_map(|labels| labels[HOSTNAME_LABEL].as_str()).collect();
+    if !lacking.is_empty() {
+        translator.manifests.warnings.push(format!(
+            "containers on {} lack settings such as ulimits and tmpfs options: upgrade Corten there, and use its own runtime",
+            lacking.join(", ")
+        ));
     }
     Ok(translator.manifests)
 }
@@ -99,6 +142,7 @@ struct Translator<'a> {
     manifests: Manifests,
     /// The owners of object names and of published ports.
     owners: BTreeMap<String, String>,
+    options: options::Options,
 }
 
 /// A service of the Compose file.
@@ -117,10 +161,6 @@ impl Service<'_> {
 
     fn selector(&self) -> Value {
         json!({names::SERVICE: self.id})
-    }
-
-    fn uses_host_network(&self) -> bool {
-        self.node.text("network_mode") == Some("host")
     }
 }
 

@@ -1,14 +1,13 @@
 //! Volumes, bind mounts, tmpfs, secrets and configs.
 
-use std::path::Path;
-
 use base64::prelude::{BASE64_STANDARD, Engine};
+use corten_api::pod_options;
 use serde_json::{Value, json};
 
 use super::container::quantity;
 use super::{External, Service, Translator, names};
 use crate::cluster::Kind;
-use crate::load::{Node, parse_bytes};
+use crate::load::{IS_VOLUME, MOUNT_OWNER, Node, parse_bytes, volume_sources};
 
 /// Requested size of a claim. The local-path provisioner does not enforce it.
 const CLAIM_SIZE: &str = "1Gi";
@@ -19,6 +18,10 @@ pub(super) struct Mounts {
     pub(super) volumes: Vec<Value>,
     pub(super) mounts: Vec<Value>,
     pub(super) fills: Vec<Fill>,
+    /// The mount paths of all volumes that start as a copy of the image.
+    filled: Vec<String>,
+    /// The `VOLUME`s of the image that have a claim.
+    pub(super) image_volumes: Vec<String>,
     /// There is a writable volume or bind mount.
     pub(super) has_data: bool,
 }
@@ -56,54 +59,66 @@ impl Mounts {
         self.mounts.push(mount);
     }
 
-    fn add_tmpfs(&mut self, path: &str, size: Option<u64>, read_only: bool) {
-        let source = json!({"medium": "Memory", "sizeLimit": size.filter(|size| *size > 0).map(quantity)});
-        self.add("emptyDir", source, json!({"mountPath": path, "readOnly": read_only.then_some(true)}));
+    pub(super) fn add_claim(&mut self, claim: &str, mount: Value, is_filled: bool) {
+        let path = crate::json::text(&mount["mountPath"]).to_owned();
+        self.has_data |= mount["readOnly"] != true;
+        self.filled.extend(is_filled.then(|| path.clone()));
+        self.fills.extend((is_filled && mount["subPath"].is_null()).then(|| Fill { claim: claim.to_owned(), path }));
+        self.add("persistentVolumeClaim", json!({"claimName": claim}), mount);
     }
 }
 
 impl Translator<'_> {
-    pub(super) fn mounts(&mut self, service: &Service<'_>, replicas: u64) -> anyhow::Result<Mounts> {
+    pub(super) fn mounts(&mut self, service: &Service<'_>, replicas: u64, is_job: bool) -> anyhow::Result<Mounts> {
         let mut mounts = Mounts::default();
         for entry in service.node.items("volumes") {
             self.add_volume(service, entry, replicas, &mut mounts)?;
         }
         for entry in service.node.texts("tmpfs") {
             let (path, options) = entry.split_once(':').unwrap_or((entry, ""));
-            let mut size = None;
-            for option in
-                options.split(',').filter(|option| !matches!(*option, "" | "rw" | "ro" | "exec" | "mode=1777"))
-            {
-                match option.strip_prefix("size=").and_then(parse_bytes) {
-                    Some(bytes) => size = Some(bytes),
-                    None => self.warn(service, "tmpfs", &format!("the option `{option}` is ignored")),
-                }
-            }
-            mounts.add_tmpfs(path, size, options.split(',').any(|option| option == "ro"));
+            self.add_tmpfs(service, path, options.split(',').map(str::to_owned).collect(), &mut mounts);
         }
-        if let Some(size) = service.node.bytes("shm_size") {
-            mounts.add_tmpfs("/dev/shm", Some(size), false);
+        if let Some(size) = service.node.bytes("shm_size").filter(|size| *size > 0) {
+            self.add_tmpfs(service, "/dev/shm", vec![format!("size={size}"), "mode=1777".to_owned()], &mut mounts);
         }
         for section in ["secrets", "configs"] {
             for entry in service.node.items(section) {
                 self.add_file(section, entry, &mut mounts)?;
             }
         }
-        self.report_image_volumes(service, &mounts);
+        let is_source = |other: &Node| {
+            volume_sources(other, &self.project.defined)
+                .is_ok_and(|all| all.iter().any(|(name, _)| *name == service.name))
+        };
+        let keeps_own = self.project.defined.values().any(is_source) || (!is_job && replicas <= 1);
+        self.add_image_volumes(service, keeps_own, &mut mounts)?;
+        for path in self.unmounted_volumes(service.name, &mounts).into_iter().filter(|_| !is_job) {
+            let message = format!("each replica loses the data in the image's VOLUME {path} when it restarts");
+            self.warn(service, "volumes", &message);
+        }
+        if self.target.has_extensions {
+            self.options.values.fill = mounts.filled.iter().filter(|path| path.starts_with('/')).cloned().collect();
+        }
         Ok(mounts)
     }
 
-    /// Warns of each `VOLUME` of the image without a mount. Compose would keep its data in an anonymous volume.
-    fn report_image_volumes(&mut self, service: &Service<'_>, mounts: &Mounts) {
-        let is_mounted =
-            |path: &Path| mounts.mounts.iter().any(|mount| path == Path::new(crate::json::text(&mount["mountPath"])));
-        let paths = self.image_config(service)["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys());
-        let lost: Vec<String> = paths.filter(|path| *path != "/tmp" && !is_mounted(Path::new(path))).cloned().collect();
-        for path in lost {
-            let message = format!(
-                "the data in the image's VOLUME {path} is lost when the container restarts: mount a volume there to keep it"
-            );
-            self.warn(service, "volumes", &message);
+    /// Adds a tmpfs. On Corten, a node replaces the volume with one that has all the options, for each start.
+    fn add_tmpfs(&mut self, service: &Service<'_>, path: &str, mut options: Vec<String>, mounts: &mut Mounts) {
+        let is_portable =
+            |option: &str| matches!(option, "rw" | "ro" | "exec" | "mode=1777") || option.starts_with("size=");
+        let is_honoured = if self.target.has_extensions { pod_options::is_tmpfs_option } else { is_portable };
+        for option in options.extract_if(.., |option| !is_honoured(option)).filter(|option| !option.is_empty()) {
+            self.warn(service, "tmpfs", &format!("the option `{option}` is ignored"));
+        }
+        let size = options.iter().rev().find_map(|option| parse_bytes(option.strip_prefix("size=")?));
+        let source = json!({"medium": "Memory", "sizeLimit": size.filter(|size| *size > 0).map(quantity)});
+        let read_only = options.iter().any(|option| option == "ro");
+        mounts.add("emptyDir", source, json!({"mountPath": path, "readOnly": read_only.then_some(true)}));
+        if self.target.has_extensions && path.starts_with('/') {
+            options.retain(|option| !option.starts_with("size=") || option.ends_with('%'));
+            options.insert(0, "noexec".to_owned());
+            options.extend(size.map(|size| format!("size={size}")));
+            self.options.values.tmpfs.insert(path.to_owned(), options);
         }
     }
 
@@ -116,9 +131,17 @@ impl Translator<'_> {
     ) -> anyhow::Result<()> {
         let (path, read_only) = (entry.require("target")?, entry.flag("read_only"));
         let mut mount = json!({"mountPath": path, "readOnly": read_only.then_some(true)});
-        match entry.require("type")? {
-            "tmpfs" => mounts.add_tmpfs(path, entry.bytes("tmpfs.size"), read_only),
-            "image" => {
+        let is_filled = !entry.flag("volume.nocopy") && entry.get("volume.subpath").is_none();
+        let project = self.project;
+        let named = entry.text("source").and_then(|key| Some((key, project.resource("volumes", key)?)));
+        match (entry.require("type")?, named) {
+            ("tmpfs", _) => {
+                let size = entry.bytes("tmpfs.size").map(|size| format!("size={size}"));
+                let mode = entry.mode("tmpfs.mode").map(|mode| format!("mode={mode:o}"));
+                let options = [size, mode, read_only.then(|| "ro".to_owned())];
+                self.add_tmpfs(service, path, options.into_iter().flatten().collect(), mounts);
+            }
+            ("image", _) => {
                 mount["subPath"] = json!(entry.text("image.subpath"));
                 mounts.add(
                     "image",
@@ -126,7 +149,7 @@ impl Translator<'_> {
                     mount,
                 );
             }
-            "bind" => {
+            ("bind", _) => {
                 mount["mountPropagation"] = json!(match entry.text("bind.propagation") {
                     Some("slave" | "rslave") => Some("HostToContainer"),
                     Some("shared" | "rshared") => Some("Bidirectional"),
@@ -136,31 +159,84 @@ impl Translator<'_> {
                     json!((read_only && entry.text("bind.recursive") == Some("readonly")).then_some("Enabled"));
                 mounts.add("hostPath", json!({"path": entry.require("source")?}), mount);
                 mounts.has_data |= !read_only;
+                mounts.filled.extend((is_filled && entry.flag(IS_VOLUME)).then(|| path.to_owned()));
+            }
+            (_, Some((key, definition))) if !definition.entries("driver_opts").is_empty() => {
+                mount["subPath"] = json!(entry.text("volume.subpath"));
+                self.add_driver_volume(service, key, definition, mount, mounts)?;
             }
             _ => {
-                if entry.get("source").is_none() && replicas > 1 {
+                if named.is_none() && replicas > 1 {
                     self.warn(service, "volumes", &format!("the replicas share the anonymous volume {path}"));
                 }
-                let claim = self.claim(service, entry, path)?;
-                if !entry.flag("volume.nocopy") && entry.get("volume.subpath").is_none() {
-                    mounts.fills.push(Fill { claim: claim.clone(), path: path.to_owned() });
-                }
+                let claim = match named {
+                    Some((key, definition)) => self.claim(volume_name(key, definition), definition)?,
+                    None => self.anonymous_claim(entry.text(MOUNT_OWNER).unwrap_or(service.name), path, entry)?,
+                };
                 mount["subPath"] = json!(entry.text("volume.subpath"));
-                mounts.add("persistentVolumeClaim", json!({"claimName": claim}), mount);
-                mounts.has_data |= !read_only;
+                mounts.add_claim(&claim, mount, is_filled);
             }
         }
         Ok(())
     }
 
-    /// Adds the claim of a named or anonymous volume, and returns its name.
-    fn claim(&mut self, service: &Service<'_>, entry: &Node, path: &str) -> anyhow::Result<String> {
-        let named = entry.text("source").and_then(|key| Some((key, self.project.resource("volumes", key)?)));
-        let (name, definition) = match named {
-            Some((key, definition)) => (volume_name(key, definition).to_owned(), definition),
-            None => (format!("{}-{}", service.id, names::hash(path.as_bytes())), entry),
-        };
-        let claim = names::dns_label(&name);
+    /// Mounts a volume whose `driver_opts` name a file system. `load` has replaced those that name a directory.
+    fn add_driver_volume(
+        &mut self,
+        service: &Service<'_>,
+        key: &str,
+        definition: &Node,
+        mut mount: Value,
+        mounts: &mut Mounts,
+    ) -> anyhow::Result<()> {
+        let options = definition.get("driver_opts").unwrap_or(definition);
+        let flags: Vec<&str> = options.text("o").unwrap_or_default().split(',').map(str::trim).collect();
+        let device = options.text("device").unwrap_or_default();
+        match (options.text("type").unwrap_or_default(), device.split_once(":/")) {
+            ("tmpfs", _) => {
+                if !self.reserve(format!("the tmpfs volume {key}"), &format!("service {}", service.name), options)? {
+                    return Err(options.error(format!("the tmpfs volume {key} can be mounted only once")));
+                }
+                let flags = ["exec"].into_iter().chain(flags).chain((mount["readOnly"] == true).then_some("ro"));
+                self.add_tmpfs(
+                    service,
+                    crate::json::text(&mount["mountPath"]),
+                    flags.map(str::to_owned).collect(),
+                    mounts,
+                );
+            }
+            ("nfs" | "nfs4", Some((host, path))) => {
+                let server = flags.iter().find_map(|flag| flag.strip_prefix("addr=")).unwrap_or(host);
+                for flag in flags.iter().filter(|it| !matches!(**it, "" | "ro" | "rw") && !it.starts_with("addr=")) {
+                    let message =
+                        format!("volumes.{key}: the option `{flag}` is ignored: set it in the nodes' nfsmount.conf");
+                    self.manifests.warnings.push(options.location.describe(message));
+                }
+                if flags.contains(&"ro") {
+                    mount["readOnly"] = json!(true);
+                }
+                mounts.has_data |= mount["readOnly"] != true;
+                mounts.add("nfs", json!({"server": server, "path": format!("/{path}")}), mount);
+            }
+            _ => {
+                return Err(options.error(format!(
+                    "volumes.{key}.driver_opts must name an absolute directory with `o: bind`, an NFS export or a tmpfs: \
+                     mount other file systems on the node, and use a bind mount"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the claim of the anonymous volume of a service, and returns its name.
+    pub(super) fn anonymous_claim(&mut self, service: &str, path: &str, source: &Node) -> anyhow::Result<String> {
+        let name = format!("{}-{}", names::dns_label(service), names::hash(path.as_bytes()));
+        self.claim(&name, &source.location_only())
+    }
+
+    /// Adds the claim of a volume, and returns its name.
+    fn claim(&mut self, name: &str, definition: &Node) -> anyhow::Result<String> {
+        let claim = names::dns_label(name);
         if !self.reserve(format!("PersistentVolumeClaim {claim}"), &format!("volume {name}"), definition)? {
             return Ok(claim);
         }

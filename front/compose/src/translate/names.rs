@@ -21,6 +21,8 @@ pub(crate) const IMAGE: &str = "compose.corten.dev/image";
 pub(super) const IMAGE_ID: &str = "compose.corten.dev/image-id";
 /// Pod annotation that changes with the dependencies that have `restart: true`.
 pub(super) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
+/// Pod annotation with the image's `VOLUME`s that have a claim, as a JSON list.
+pub(super) const IMAGE_VOLUMES: &str = "compose.corten.dev/image-volumes";
 /// Pod annotation with the hash of the translated template.
 pub(crate) const REVISION: &str = "compose.corten.dev/revision";
 
@@ -34,6 +36,11 @@ pub(crate) fn dns_label(name: &str) -> String {
         label if label.len() > MAX_LABEL => format!("{}-{}", &label[..MAX_LABEL - 11], hash(name.as_bytes())),
         label => label.to_owned(),
     }
+}
+
+/// Returns the name of a network's policy.
+pub(crate) fn network_policy(network: &str) -> String {
+    dns_label(&format!("{network}-network"))
 }
 
 /// Returns a name unchanged if it is a valid label value.

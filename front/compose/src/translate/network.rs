@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use corten_api::networks;
 use corten_api::well_known::{ALL_PORTS_ANNOTATION, OWN_NAMES_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::ports::Ports;
+use super::resolver::address;
 use super::{Service, Translator, names};
 use crate::cluster::Kind;
 use crate::json::items;
@@ -30,18 +32,42 @@ fn members(network: &str) -> Value {
     json!({"matchLabels": {network_label(network): "true"}})
 }
 
-impl Translator<'_> {
+impl<'p> Translator<'p> {
     /// Adds a policy for each network, which admits connections among its members.
     pub(super) fn network_policies(&mut self) -> anyhow::Result<()> {
         for (network, definition) in self.project.root.entries("networks") {
-            let name = names::dns_label(&format!("{network}-network"));
+            let name = names::network_policy(network);
+            let shared = self.network(network);
+            if shared.is_external && matches!(&*shared.id, "host" | "bridge" | "none") {
+                return Err(definition.error(format!("use `network_mode: {}` in place of this network", shared.id)));
+            }
+            if shared.is_named && !self.target.has_extensions {
+                let message =
+                    format!("networks.{network}: not portable: the manifests do not share it with other projects");
+                self.manifests.warnings.push(definition.location.describe(message));
+            }
+            self.manifests.networks.push(shared);
             self.reserve(format!("NetworkPolicy {name}"), &format!("network {network}"), definition)?;
-            let ingress = json!([{"from": [{"podSelector": members(network)}]}]);
+            let ingress = json!([{"from": self.peers(network)}]);
             let spec = json!({"podSelector": members(network), "policyTypes": ["Ingress"], "ingress": ingress});
             let policy = self.object(Kind::Policy, &name, None, definition.pairs("labels"), json!({"spec": spec}));
             self.manifests.shared.push(policy);
         }
         Ok(())
+    }
+
+    /// Returns the members of a network, in this project and in those that share it.
+    fn peers(&self, network: &str) -> Vec<Value> {
+        let shared = json!({"matchLabels": {networks::label(&self.network(network).id): "true"}});
+        let others = self.target.has_extensions.then(|| json!({"namespaceSelector": shared, "podSelector": shared}));
+        [json!({"podSelector": members(network)})].into_iter().chain(others).collect()
+    }
+
+    /// Whether a service has networks, and all of them are internal.
+    pub(super) fn is_internal(&self, service: &Service<'_>) -> bool {
+        let is_internal = |name: &&str| self.project.resource("networks", name).is_some_and(|it| it.flag("internal"));
+        let networks = networks(service.node);
+        !networks.is_empty() && networks.iter().all(is_internal)
     }
 
     /// Returns the policies that open a service's published ports, and that confine it to internal networks.
@@ -63,10 +89,8 @@ impl Translator<'_> {
                 .collect();
             policies.push(policy("published", json!({"policyTypes": ["Ingress"], "ingress": [{"ports": open}]})));
         }
-        let is_internal =
-            |name: &&str| self.project.resource("networks", name).is_some_and(|network| network.flag("internal"));
-        if !networks.is_empty() && networks.iter().all(is_internal) {
-            let peers: Vec<Value> = networks.iter().map(|network| json!({"podSelector": members(network)})).collect();
+        if self.is_internal(service) {
+            let peers: Vec<Value> = networks.iter().flat_map(|network| self.peers(network)).collect();
             let dns = json!({
                 "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
                 "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}},
@@ -85,10 +109,16 @@ impl Translator<'_> {
         &mut self,
         service: &Service<'_>,
         ports: &Ports,
+        replicas: u64,
         pod: &mut Value,
     ) -> anyhow::Result<Vec<Value>> {
+        if !self.options.values.network_of.is_empty() {
+            return Ok(Vec::new());
+        }
         let mode = service.node.text("deploy.endpoint_mode");
-        let has_all_ports = self.target.has_extensions && mode != Some("dnsrr");
+        let has_address = service.node.entries("networks").iter().any(|(_, it)| matches!(address(it), Ok(Some(_))));
+        let has_all_ports = self.target.has_extensions && (mode != Some("dnsrr") || has_address);
+        let members = if self.target.has_extensions { self.members(service, replicas)? } else { None };
         let mut spec = json!({"clusterIP": "None"});
         if has_all_ports || mode == Some("vip") {
             let mut listed = ports.declared.clone();
@@ -108,7 +138,7 @@ impl Translator<'_> {
         for name in self.dns_names(service) {
             let label = names::dns_label(name);
             // The cluster's DNS server reads `_` as `-`.
-            if !label.eq_ignore_ascii_case(&name.replace('_', "-")) {
+            if members.is_none() && !label.eq_ignore_ascii_case(&name.replace('_', "-")) {
                 let message =
                     format!("the name {name} does not resolve, because it is not a DNS label: connect to {label}");
                 self.manifests.warnings.push(service.node.location.describe(message));
@@ -132,18 +162,31 @@ impl Translator<'_> {
             if has_all_ports {
                 object["metadata"]["annotations"][ALL_PORTS_ANNOTATION] = json!("true");
             }
+            if let Some(members) = members.as_ref().filter(|_| label == service.id) {
+                object["metadata"]["annotations"][networks::ANNOTATION] = json!(members);
+            }
             services.push(object);
         }
         Ok(services)
     }
 
-    fn dns_names<'a>(&self, service: &Service<'a>) -> Vec<&'a str>
+    fn dns_names<'s>(&self, service: &Service<'s>) -> Vec<&'s str>
     where
-        Self: 'a,
+        'p: 's,
+    {
+        let mut found = self.own_names(service);
+        found.extend(service.node.entries("networks").into_iter().flat_map(|(_, network)| network.texts("aliases")));
+        found.retain(|name| !name.is_empty());
+        found
+    }
+
+    /// Returns the names that a service has on all of its networks.
+    pub(super) fn own_names<'s>(&self, service: &Service<'s>) -> Vec<&'s str>
+    where
+        'p: 's,
     {
         let mut found = vec![service.name];
         found.extend(["container_name", "hostname"].iter().filter_map(|key| service.node.text(key)));
-        found.extend(service.node.entries("networks").into_iter().flat_map(|(_, network)| network.texts("aliases")));
         let links = self
             .project
             .defined
@@ -158,34 +201,39 @@ impl Translator<'_> {
     /// Adds the network mode, host name, resolver settings and `extra_hosts` to a pod.
     pub(super) fn add_network_settings(&mut self, service: &Service<'_>, spec: &mut Value) -> anyhow::Result<()> {
         let node = service.node;
-        match node.text("network_mode") {
-            Some(_) if !node.entries("networks").is_empty() => {
+        let owner = self.network_owner(node).map(|(name, _)| name.to_owned());
+        let mut servers = Vec::new();
+        match (node.text("network_mode"), owner) {
+            (Some(_), _) if !node.entries("networks").is_empty() => {
                 return Err(service.error("network_mode", "cannot be combined with `networks`"));
             }
-            None | Some("none") => {}
-            Some("bridge" | "default") => {
-                self.warn(service, "network_mode", "the service is on no network, so any pod can reach it");
-            }
-            Some("host") => {
+            _ if self.uses_host_network(service) => {
+                servers = super::resolver::servers(service)?;
                 spec["hostNetwork"] = json!(true);
-                spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
+                spec["dnsPolicy"] = json!(if servers.is_empty() { "ClusterFirstWithHostNet" } else { "None" });
             }
-            Some(other) => {
-                return Err(
-                    service.error("network_mode", &format!("`{other}` is not supported: use host, bridge or none"))
-                );
+            (_, Some(owner)) => self.join_network(service, &owner, spec)?,
+            (None | Some("none"), _) => self.add_resolver(service)?,
+            (Some("bridge" | "default"), _) => {
+                self.warn(service, "network_mode", "the service is on no network, so any pod can reach it");
+                self.add_resolver(service)?;
+            }
+            (Some(other), _) => {
+                let message = format!("`{other}` is not supported: use host, bridge, none or service:NAME");
+                return Err(service.error("network_mode", &message));
             }
         }
-        spec["hostname"] = json!(node.text("hostname").filter(|name| !name.is_empty()).map(names::dns_label));
+        self.add_host_name(service, spec)?;
         let option = |option: &str| {
             let (name, value) = option.split_once(':').map_or((option, None), |(name, value)| (name, Some(value)));
             json!({"name": name, "value": value})
         };
         let options: Vec<Value> = node.texts("dns_opt").into_iter().map(option).collect();
-        spec["dnsConfig"] = json!({"searches": node.texts("dns_search"), "options": options});
+        spec["dnsConfig"] = json!({"nameservers": servers, "searches": node.texts("dns_search"), "options": options});
         // The address is the key of `hostAliases`.
         let mut aliases = BTreeMap::<IpAddr, Vec<String>>::new();
-        for entry in node.items("extra_hosts") {
+        let inherited = self.network_owner(node).map_or(Vec::new(), |(_, owner)| owner.items("extra_hosts").to_vec());
+        for entry in node.items("extra_hosts").iter().chain(&inherited) {
             let (host, address) = entry
                 .text("")
                 .and_then(|text| text.split_once('='))

@@ -6,7 +6,7 @@ use corten_api::well_known::HOSTNAME_LABEL;
 use serde_json::{Value, json};
 
 use super::{Service, Translator, names};
-use crate::load::Node;
+use crate::load::{Node, network_owner, volume_sources};
 
 /// How much a service needs the node that is this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,7 +14,7 @@ pub(crate) enum Placement {
     Anywhere,
     /// It publishes ports, and localhost reaches only the pods of this node.
     Preferred,
-    /// It has a bind mount or a port on localhost.
+    /// It has a bind mount, a device or a port on localhost.
     Required,
 }
 
@@ -23,6 +23,7 @@ impl Placement {
         let ports = if service.text("network_mode") == Some("host") { &[] } else { service.items("ports") };
         let addresses = || ports.iter().filter_map(|port| port.text("host_ip").unwrap_or("0.0.0.0").parse().ok());
         if service.items("volumes").iter().any(|mount| mount.text("type") == Some("bind"))
+            || !service.items("devices").is_empty()
             || addresses().any(|address: IpAddr| address.is_ipv4() && address.is_loopback())
         {
             Self::Required
@@ -48,7 +49,7 @@ impl Placement {
     }
 }
 
-/// The services that share named volumes, directly or through others. They need not be selected.
+/// The services that share volumes or a network namespace, directly or through others. They need not be selected.
 pub(crate) struct VolumeGroup {
     pub(crate) services: Vec<String>,
     /// The strictest of their placements.
@@ -58,25 +59,49 @@ pub(crate) struct VolumeGroup {
 impl Translator<'_> {
     pub(super) fn volume_group(&self, service: &Service<'_>) -> VolumeGroup {
         let mut group = VolumeGroup { services: vec![service.name.to_owned()], placement: Placement::Anywhere };
-        let mut unvisited = vec![service.node];
-        while let Some(member) = unvisited.pop() {
+        let defined = &self.project.defined;
+        let refers_to = |service: &Node, other: &str| {
+            let sources = volume_sources(service, defined).unwrap_or_default();
+            network_owner(service, defined) == Some(other) || sources.iter().any(|(source, _)| *source == other)
+        };
+        let mut unvisited = vec![(service.name, service.node)];
+        while let Some((name, member)) = unvisited.pop() {
             group.placement = group.placement.max(Placement::of(member));
-            for volume in named_volumes(member) {
-                for (name, other) in &self.project.defined {
-                    if named_volumes(other).any(|source| source == volume) && !group.services.contains(name) {
-                        group.services.push(name.clone());
-                        unvisited.push(other);
-                    }
+            for (other_name, other) in defined.iter().filter(|(other, _)| *other != name) {
+                let shares = named_volumes(member).any(|volume| named_volumes(other).any(|source| source == volume));
+                let is_tied = shares || refers_to(member, other_name) || refers_to(other, name);
+                if is_tied && !group.services.contains(other_name) {
+                    group.services.push(other_name.clone());
+                    unvisited.push((other_name, other));
                 }
             }
         }
         group
+    }
+
+    /// Returns how much a service needs this machine, for itself or for those that use its network.
+    pub(super) fn placement(&self, service: &Service<'_>) -> Placement {
+        let followers = self
+            .project
+            .defined
+            .values()
+            .filter(|it| self.network_owner(it).is_some_and(|(name, _)| name == service.name));
+        followers.map(Placement::of).fold(Placement::of(service.node), Ord::max)
     }
 }
 
 fn named_volumes(service: &Node) -> impl Iterator<Item = &str> {
     let volumes = service.items("volumes").iter().filter(|mount| mount.text("type") == Some("volume"));
     volumes.filter_map(|mount| mount.text("source"))
+}
+
+/// Returns Kubernetes' name of a CPU architecture.
+pub(super) fn architecture(name: &str) -> &str {
+    match name {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        name => name,
+    }
 }
 
 /// Keeps a pod off the node of its predecessor, and so off their volumes, until that has stopped. A ReplicaSet or Job

@@ -34,7 +34,7 @@ impl Translator<'_> {
     pub(super) fn ports(&mut self, service: &Service<'_>) -> anyhow::Result<Ports> {
         let mut ports = Ports::default();
         let mut entries = service.node.items("ports");
-        if service.uses_host_network() && !entries.is_empty() {
+        if self.uses_host_network(service) && !entries.is_empty() {
             self.warn(service, "ports", "ignored with `network_mode: host`");
             entries = &[];
         }

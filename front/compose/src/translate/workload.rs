@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use corten_api::well_known::NOT_READY_FALLBACK_ANNOTATION;
+use corten_api::networks;
+use corten_api::pod_options::{Finish, NODE_LABEL};
+use corten_api::well_known::{HOSTNAME_LABEL, NOT_READY_FALLBACK_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::health::Health;
@@ -14,6 +16,7 @@ use crate::json::clean;
 
 /// How long a pod keeps serving after it is told to stop, while the nodes remove it from their rules and from DNS.
 pub(super) const DRAIN_SECONDS: u64 = 3;
+const MAX_AWAITED_PORTS: usize = 64;
 const DEFAULT_GRACE_SECONDS: u64 = 10;
 /// Retries of a Job with `restart: on-failure` and no limit.
 const DEFAULT_JOB_RETRIES: u64 = 6;
@@ -81,15 +84,21 @@ impl Translator<'_> {
         let (must_complete, health) = (self.must_complete(service), self.health(service)?);
         let is_job = must_complete || (restart == Restart::Never && !self.is_server(service, health.is_some()));
         let health = health.filter(|_| !is_job);
-        if !is_job && matches!(restart, Restart::Never | Restart::OnFailure(_)) {
-            self.warn(service, "restart", "the service runs as a Deployment, which restarts it whenever it exits");
+        if !is_job {
+            self.add_restart_policy(service, restart);
         }
-        let (mounts, mut ports) = (self.mounts(service, replicas)?, self.ports(service)?);
+        let mounts = self.mounts(service, replicas, is_job)?;
+        let mut ports = self.ports(service)?;
         let ingress = self.ingress(service, &mut ports)?;
         let stops_first = match node.text("deploy.update_config.order") {
-            _ if service.uses_host_network() => Some("it uses the host's network"),
+            _ if self.uses_host_network(service) => Some("it uses the host's network"),
+            _ if self.network_owner(node).is_some() || self.lends_network(service) => {
+                Some("it shares its network namespace")
+            }
             Some("stop-first") => Some("its update order is stop-first"),
             Some(_) => None,
+            None if !mounts.image_volumes.is_empty() => Some("its image has a VOLUME"),
+            None if !node.items("devices").is_empty() => Some("it has a device"),
             None => mounts.has_data.then_some("it has a writable volume"),
         };
         let drain = if is_job || stops_first.is_some() { 0 } else { DRAIN_SECONDS };
@@ -107,15 +116,25 @@ impl Translator<'_> {
         spec["containers"] = json!([container]);
         spec["volumes"] = json!(mounts.volumes);
         let mut metadata = self.pod_metadata(service);
+        metadata["annotations"][names::IMAGE_VOLUMES] =
+            json!((!mounts.image_volumes.is_empty()).then(|| json!(mounts.image_volumes).to_string()));
         if mounts.has_data && stops_first.is_some() && replicas == 1 {
             placement::exclude_predecessor(service, &mut metadata, &mut spec);
         }
-        let mut network = self.name_services(service, &ports, &mut metadata)?;
+        let mut network = self.name_services(service, &ports, replicas, &mut metadata)?;
         network.extend(ports.services.iter().cloned().chain(self.service_policies(service, &ports)).chain(ingress));
         for object in network.iter_mut().filter(|object| self.target.has_extensions && object["kind"] == "Service") {
             // As under Compose, a name can be used before its container is healthy.
             object["metadata"]["annotations"][NOT_READY_FALLBACK_ANNOTATION] = json!("true");
         }
+        if stops_first.is_some() && !is_job && self.options.values.resolver.is_some() {
+            let tcp = ports.declared.iter().filter(|(_, protocol)| protocol == "TCP");
+            let has_other_ports_only = !ports.declared.is_empty() && tcp.clone().count() == 0;
+            self.options.values.await_listener =
+                (!has_other_ports_only).then(|| tcp.map(|(port, _)| *port).take(MAX_AWAITED_PORTS).collect());
+        }
+        let essential = self.finish_options(&mut metadata, &mut spec);
+        self.require_pod_options(service, &essential, &spec)?;
         let mut template = clean(json!({"metadata": metadata, "spec": spec}));
         let revision = names::hash(template.to_string().as_bytes());
         let is_stateless = !is_job && stops_first.is_none() && !mounts.has_data && pods::claims(&template).count() == 0;
@@ -168,6 +187,33 @@ impl Translator<'_> {
         })
     }
 
+    /// Keeps a service that ends by itself from being restarted, unless its policy says so.
+    fn add_restart_policy(&mut self, service: &Service<'_>, restart: Restart) {
+        if !self.target.has_extensions {
+            if matches!(restart, Restart::Never | Restart::OnFailure(_)) {
+                self.warn(service, "restart", "the service runs as a Deployment, which restarts it whenever it exits");
+            }
+            return;
+        }
+        if restart == Restart::Never {
+            self.warn(service, "restart", "the service is a server, so it is restarted if it fails");
+        }
+        let limit = if let Restart::OnFailure(limit) = restart { limit.filter(|limit| *limit > 0) } else { None };
+        let max_restarts = limit.and_then(|limit| limit.try_into().ok());
+        self.options.values.finish = (restart != Restart::Always).then_some(Finish { max_restarts });
+    }
+
+    /// Fails if no node that a pod can have implements the options of these keys.
+    fn require_pod_options(&self, service: &Service<'_>, keys: &[String], spec: &Value) -> anyhow::Result<()> {
+        let pinned = spec["nodeSelector"][HOSTNAME_LABEL].as_str();
+        let fits =
+            |labels: &Value| labels[NODE_LABEL] == "true" && pinned.is_none_or(|node| labels[HOSTNAME_LABEL] == node);
+        match keys.first().filter(|_| !self.target.nodes.is_empty() && !self.target.nodes.iter().any(fits)) {
+            Some(key) => Err(service.error(key, "needs a node with this release of Corten and its own runtime")),
+            None => Ok(()),
+        }
+    }
+
     fn must_complete(&self, service: &Service<'_>) -> bool {
         let conditions = self.project.defined.values().filter_map(|other| other.get("depends_on")?.child(service.name));
         let is_awaited =
@@ -186,7 +232,10 @@ impl Translator<'_> {
             || (!has("command") && !has("entrypoint") && (has_health_check || exposes))
     }
 
-    fn replicas(&self, service: &Service<'_>) -> anyhow::Result<u64> {
+    fn replicas(&mut self, service: &Service<'_>) -> anyhow::Result<u64> {
+        if service.node.text("deploy.mode") == Some("global") {
+            self.warn(service, "deploy.mode", "as under Docker Compose, the service does not run on every node");
+        }
         match (service.node.count("scale"), service.node.count("deploy.replicas")) {
             (Some(scale), Some(replicas)) if scale != replicas => {
                 Err(service.error("scale", "differs from `deploy.replicas`"))
@@ -224,6 +273,8 @@ impl Translator<'_> {
         self.add_labels(&mut metadata, Some(service), service.node.pairs("labels"));
         for network in super::network::networks(service.node) {
             metadata["labels"][super::network::network_label(network)] = json!("true");
+            metadata["labels"][networks::label(&self.network(network).id)] =
+                json!(self.target.has_extensions.then_some("true"));
         }
         let annotations = &mut metadata["annotations"];
         for (key, value) in service.node.pairs("annotations") {
@@ -241,6 +292,8 @@ impl Translator<'_> {
                 .and_then(|all| all.child(&other.name))
                 .is_some_and(|entry| entry.flag("restart"))
         };
+        let owner = self.network_owner(service.node).map(|(name, _)| name);
+        let follows = |other: &&Workload| follows(other) || owner == Some(&other.name);
         let revisions: Vec<&str> =
             self.manifests.workloads.iter().filter(follows).map(|other| other.revision.as_str()).collect();
         annotations[names::DEPENDENCIES] = json!((!revisions.is_empty()).then(|| revisions.join(",")));
@@ -251,22 +304,22 @@ impl Translator<'_> {
     fn pod_spec(&mut self, service: &Service<'_>) -> anyhow::Result<Value> {
         let node = service.node;
         let mut spec = json!({"automountServiceAccountToken": false, "enableServiceLinks": false});
-        match (&self.target.node, Placement::of(node)) {
+        match (&self.target.node, self.placement(service)) {
             (Some(name), placement) => placement.apply(name, &mut spec),
             (None, Placement::Required) => {
                 return Err(node.error(format!(
-                    "service {} has a bind mount or a port on localhost, but this machine is not a node of the cluster",
+                    "service {} has a bind mount, a device or a port on localhost, but this machine is not a node of the cluster",
                     service.name
                 )));
             }
             (None, _) => {}
         }
-        if let Some(platform) = node.text("platform") {
+        if let Some(platform) = node.text("platform").filter(|platform| !platform.is_empty()) {
             let architecture = match platform.split('/').collect::<Vec<_>>()[..] {
                 ["linux"] => None,
-                ["linux", "x86_64", ..] => Some("amd64"),
-                ["linux", "aarch64", ..] => Some("arm64"),
-                ["linux", architecture, ..] => Some(architecture),
+                ["linux", name, ..] | [name @ ("amd64" | "arm64" | "x86_64" | "aarch64")] => {
+                    Some(placement::architecture(name))
+                }
                 _ => return Err(service.error("platform", "only Linux images are supported")),
             };
             spec["nodeSelector"]["kubernetes.io/arch"] = json!(architecture);
@@ -281,10 +334,11 @@ impl Translator<'_> {
         // The pod's own first process reaps children, as an init process would.
         spec["shareProcessNamespace"] = json!((node.flag("init") && spec["hostPID"].is_null()).then_some(true));
         spec["os"]["name"] = json!(node.get("stop_signal").map(|_| "linux"));
-        let sysctls: Vec<Value> =
-            node.pairs("sysctls").into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+        let sysctls = self.sysctls(service, spec["hostIPC"] == true)?;
         spec["securityContext"] = json!({"supplementalGroups": self.groups(service)?, "sysctls": sysctls});
         self.add_network_settings(service, &mut spec)?;
+        self.add_constraints(service, &mut spec);
+        self.add_process_options(service)?;
         Ok(spec)
     }
 }

@@ -1,6 +1,6 @@
-//! Fills empty volumes from the image, as Docker does, by running the image's `sh` and `cp` in a temporary pod.
+//! A temporary pod that chooses the node of new volumes, by mounting all that must be on the same one.
 //!
-//! That pod also chooses the node of new volumes, so it mounts all that must be on the same one.
+//! Unless the nodes are known to fill empty volumes from the image, it does that too, with the image's `sh` and `cp`.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +39,7 @@ pub(super) async fn fill(
     let fills: Vec<_> = workload
         .fills
         .iter()
+        .filter(|_| !target.has_pod_options())
         .filter(|fill| is_new(&fill.claim) && image.is_none_or(|image| image.may_contain(&fill.path)))
         .collect();
     let (template, group) = (&workload.object["spec"]["template"], &workload.volume_group);
@@ -99,7 +100,7 @@ pub(super) async fn fill(
     if code == 127 || state["reason"] == "StartError" {
         let paths: Vec<&str> = fills.iter().map(|fill| fill.path.as_str()).collect();
         eprintln!(
-            "warning: {}: cannot copy {} from the image to its volume: the image lacks sh, ls or cp",
+            "warning: {}: the image lacks sh, ls or cp, so only a node with Corten's own runtime copies {} to its volume",
             workload.name,
             paths.join(", ")
         );

@@ -3,6 +3,7 @@
 pub(super) mod binds;
 mod build;
 mod fill;
+mod networks;
 mod preflight;
 mod progress;
 mod prune;
@@ -79,11 +80,12 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         images_pending: true,
         ..Target::default()
     };
+    let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+    target.observe(&nodes, &live);
     let draft = translate(&project, &target)?;
     warn(&draft.warnings);
 
     let remove_orphans = arguments.remove_orphans || is_enabled(&project.variables, "COMPOSE_REMOVE_ORPHANS");
-    let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
     let is_defined =
         |workload: &&Value| project.defined.keys().any(|service| names::dns_label(service) == name(workload));
     let orphans: Vec<&Value> = live.iter().filter(|workload| !is_defined(workload)).collect();

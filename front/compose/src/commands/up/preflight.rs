@@ -19,13 +19,22 @@ use crate::translate::{Manifests, names};
 pub(super) const PENDING: &str = "corten.dev/LoadBalancerPending";
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Checks that bind mounts have a source, and that no orphan uses a volume of a service.
+/// Checks that bind mounts and devices have a source, and that no orphan uses a volume of a service.
 pub(super) fn check_mounts(project: &Project, manifests: &Manifests, orphans: &[&Value]) -> anyhow::Result<()> {
     for mount in project.services().flat_map(|(_, service)| service.items("volumes")) {
         let source =
             mount.text("source").filter(|_| mount.text("type") == Some("bind") && !mount.flag("bind.create_host_path"));
         if let Some(source) = source.filter(|source| matches!(Path::new(source).try_exists(), Ok(false))) {
             return Err(mount.error(format!("bind source path does not exist: {source}")));
+        }
+    }
+    for (name, service) in project.services() {
+        for entry in service.items("devices") {
+            let source =
+                entry.text("source").or(entry.text("").and_then(|text| text.split(':').next())).unwrap_or_default();
+            if matches!(Path::new(source).try_exists(), Ok(false)) {
+                return Err(entry.error(format!("the device {source} of {name} does not exist on this machine")));
+            }
         }
     }
     for orphan in orphans.iter().filter(|orphan| number(&orphan["spec"]["replicas"]) > 0) {
@@ -174,6 +183,7 @@ pub(super) async fn admit(cluster: &Cluster, manifests: &Manifests, removed: &[&
     }
     let result = async {
         validate(cluster, manifests).await?;
+        super::networks::join(cluster, manifests).await?;
         super::prune::remove_orphans(cluster, removed).await?;
         acquire_ports(cluster, manifests).await
     };
@@ -203,6 +213,21 @@ async fn validate(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()
             }
         }
         cluster.dry_run(&object).await?;
+    }
+    for workload in &manifests.workloads {
+        let template = &workload.object["spec"]["template"];
+        let mut pod =
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": template["metadata"], "spec": template["spec"]});
+        pod["metadata"]["name"] = json!(format!("check-{}", workload.revision));
+        // Other refusals may not apply to the controller, or not once the old pod has stopped.
+        let is_policy = |text: &str| {
+            ["violates PodSecurity", "denied the request", "denied request"].iter().any(|it| text.contains(it))
+        };
+        if let Err(error) = cluster.dry_run(&pod).await
+            && is_policy(&error.root_cause().to_string())
+        {
+            bail!("the cluster refuses the pods of {}: {}", workload.name, error.root_cause());
+        }
     }
     Ok(())
 }

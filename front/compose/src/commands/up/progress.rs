@@ -11,6 +11,14 @@ use crate::translate::{Workload, names};
 
 /// How long a pod may be unschedulable.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node may fail to create a pod's namespaces and network.
+const SANDBOX_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it may fail to mount a volume, which may have to be detached elsewhere first.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long it may take to report on a pod at all.
+const NODE_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a Job may be without a pod. Its status does not say why it has none.
+const POD_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a new service without a health check is given to open its first port. Then it counts as running.
 const FIRST_LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an update without a health check may take to open its first port. Then it has failed.
@@ -94,6 +102,15 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
     {
         return Progress::Failed(Failure { reason: text(&failed["message"]).to_owned(), pod: None });
     }
+    let created = text(&view.object["metadata"]["creationTimestamp"]).parse::<Timestamp>();
+    if workload.is_job() && view.pods.is_empty() && created.is_ok_and(|created| created + POD_TIMEOUT < view.now) {
+        let reason = format!(
+            "has no pod: see `kubectl describe job {} -n {}`",
+            workload.id,
+            text(&view.object["metadata"]["namespace"])
+        );
+        return Progress::Failed(Failure { reason, pod: None });
+    }
     if current.is_empty()
         && view.object["spec"]["strategy"]["type"] == "Recreate"
         && let Some(reason) = view.pods.iter().find_map(|(pod, age)| stop_failure(pod, *age))
@@ -136,7 +153,9 @@ fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> O
         let is_final = if workload.is_job() {
             code != 0 && condition(object, "Failed").is_some()
         } else {
-            !workload.restarts || restarts >= MAX_RESTARTS
+            !workload.restarts
+                || restarts >= MAX_RESTARTS
+                || matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
         };
         return match text(&state["reason"]) {
             _ if !is_final => None,
@@ -155,12 +174,25 @@ fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> O
 /// Returns why a pod's container will not start, if waiting is unlikely to help.
 pub(super) fn start_failure(pod: &Value, age: Duration) -> Option<String> {
     let is_stuck = match text(&pods::status(pod)["state"]["waiting"]["reason"]) {
-        "" => pod["status"]["phase"] == "Failed" || (pod["spec"]["nodeName"].is_null() && age > SCHEDULING_TIMEOUT),
-        "ContainerCreating" | "PodInitializing" => age > 2 * LISTEN_TIMEOUT,
+        _ if pod["status"]["phase"] == "Failed" => true,
+        "" => age > if pod["spec"]["nodeName"].is_null() { SCHEDULING_TIMEOUT } else { NODE_TIMEOUT },
+        "ContainerCreating" | "PodInitializing" => match text(&sandbox(pod)["reason"]) {
+            "" => age > 2 * LISTEN_TIMEOUT,
+            "FailedMount" => age > MOUNT_TIMEOUT,
+            _ => age > SANDBOX_TIMEOUT,
+        },
         "CrashLoopBackOff" => false,
         _ => true,
     };
     is_stuck.then(|| format!("cannot start: {}", waiting_reason(pod)))
+}
+
+/// Returns the condition in which the node says why it cannot set up the pod's network or volumes.
+fn sandbox(pod: &Value) -> &Value {
+    items(&pod["status"]["conditions"])
+        .iter()
+        .find(|it| it["type"] == "PodReadyToStartContainers")
+        .unwrap_or(&Value::Null)
 }
 
 fn waiting_reason(pod: &Value) -> String {
@@ -178,7 +210,13 @@ fn waiting_reason(pod: &Value) -> String {
         .iter()
         .find(|found| found["type"] == "PodScheduled")
         .unwrap_or(&Value::Null);
-    let candidates = [&pod["status"]["message"], &waiting["message"], &waiting["reason"], &scheduling["message"]];
+    let candidates = [
+        &pod["status"]["message"],
+        &sandbox(pod)["message"],
+        &waiting["message"],
+        &waiting["reason"],
+        &scheduling["message"],
+    ];
     candidates.into_iter().map(text).find(|reason| !reason.is_empty()).unwrap_or("the pod is pending").to_owned()
 }
 

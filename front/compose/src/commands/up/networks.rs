@@ -1,0 +1,63 @@
+//! Joins the networks that projects share, by labelling their namespaces.
+
+use anyhow::bail;
+use corten_api::networks;
+use kube::api::ListParams;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Kind};
+use crate::json::{label, name};
+use crate::translate::{Manifests, Network, names};
+
+/// Labels the project's namespace for each shared network, and that of the project that owns an external one.
+pub(super) async fn join(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
+    let Some(own) = cluster.get(Kind::Namespace, &cluster.namespace).await? else { return Ok(()) };
+    // A user who is confined to a namespace sees no others.
+    let listed = cluster.search(Kind::Namespace, None, &ListParams::default()).await.ok();
+    let others: Vec<&Value> =
+        listed.iter().flat_map(|(all, _)| all).filter(|it| name(it) != cluster.namespace).collect();
+    for network in &manifests.networks {
+        let key = networks::label(&network.id);
+        let is_member = |namespace: &Value| label(namespace, &key) == "true";
+        let mut is_shared = others.iter().any(|other| is_member(other));
+        if !network.is_named && !is_shared {
+            continue;
+        }
+        let patch = json!({"metadata": {"labels": {&key: "true"}}});
+        if !is_member(&own)
+            && let Err(error) = cluster.merge(&own, &patch).await
+        {
+            let message = format!(
+                "cannot share the network {}: ask an administrator to run `kubectl label namespace {} {key}=true` ({error:#})",
+                network.id, cluster.namespace
+            );
+            if network.is_external {
+                bail!(message);
+            }
+            eprintln!("warning: {message}");
+        }
+        for other in others.iter().filter(|other| network.is_external && !is_member(other)) {
+            if owns(cluster, other, network).await? {
+                cluster.merge(other, &patch).await?;
+                is_shared = true;
+            }
+        }
+        if network.is_external && !is_shared && listed.is_some() {
+            eprintln!(
+                "warning: no other project is on the external network {} yet; `docker` containers cannot join it",
+                network.id
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Whether a network has the default name of one of a namespace's project. Only an administrator can give a namespace
+/// a project, so its users cannot claim other networks.
+async fn owns(cluster: &Cluster, namespace: &Value, network: &Network) -> anyhow::Result<bool> {
+    let project = label(namespace, names::PROJECT);
+    let Some(key) = network.id.strip_prefix(&format!("{project}_")).filter(|_| !project.is_empty()) else {
+        return Ok(false);
+    };
+    Ok(Cluster::new(cluster.client.clone(), project).get(Kind::Policy, &names::network_policy(key)).await?.is_some())
+}
