@@ -20,7 +20,7 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_DOCKERD",
         description: "dockerd",
-        tests: &[(DOCKER, "comparison::"), (DOCKER, "networks::links_")],
+        tests: &[(DOCKER, "comparison::"), (DOCKER, "compose_comparison::"), (DOCKER, "networks::links_")],
         fetch: dockerd,
     },
     Client {

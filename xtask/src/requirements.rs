@@ -58,6 +58,7 @@ const REFERENCE_TESTS: &[Test] = &[
     ("corten-apiserver", "public_samples_get_upstream_responses"),
     ("corten-cel", "cel_conformance_cases_have_the_documented_score"),
     ("corten-compose", "the_key_table_matches_the_compose_schema"),
+    ("corten-e2e", "every_key_of_the_schema_has_a_case"),
     ("corten-e2e", "public_compose_files_convert_or_name_the_unsupported_key"),
     ("corten-kinds", "defaulting_preserves_set_fields"),
 ];

@@ -54,7 +54,21 @@ impl Host {
 
     /// Starts the dockerd in `$CORTEN_DOCKERD`. Returns `None` as [`Sandbox::new`] does.
     pub fn start_dockerd() -> Result<Option<Self>> {
-        let Some((_, mut host)) = Sandbox::tool("CORTEN_DOCKERD").zip(Self::create()?) else { return Ok(None) };
+        Sandbox::tool("CORTEN_DOCKERD").zip(Self::create()?).map(|(_, host)| Self::run_dockerd(host)).transpose()
+    }
+
+    /// Like [`Self::start_with_worker`], with dockerd on a third machine of the LAN, which is the second result.
+    pub fn start_beside_dockerd() -> Result<Option<(Self, Self, Lan)>> {
+        let tools = Sandbox::tool("CORTEN_DOCKERD").and(Sandbox::tool("CORTEN_DOCKER"));
+        let Some((tools, mut lan)) = tools.zip(Lan::new(3)) else { return Ok(None) };
+        let dockerd = Self::run_dockerd(Self::on(lan.hosts.remove(2), tools.clone())?)?;
+        lan.start(&[])?;
+        let host = Self::on(lan.hosts.remove(0), tools)?;
+        host.import_images()?;
+        Ok(Some((host, dockerd, lan)))
+    }
+
+    fn run_dockerd(mut host: Self) -> Result<Self> {
         let (dir, log) = (host.sandbox.dir().join("dockerd"), host.sandbox.dir().join("dockerd.log"));
         [&dir, &host.sandbox.run_dir()].into_iter().try_for_each(fs::create_dir_all)?;
         let private = ["unshare", "--mount", "--propagation", "private", "sh", "-ec", START_DOCKERD, "sh"];
@@ -65,7 +79,7 @@ impl Host {
         for image in [host.tools.join("busybox.tar"), host.sandbox.image("v1")] {
             host.docker(["load", "--input"]).args([image]).run()?;
         }
-        Ok(Some(host))
+        Ok(host)
     }
 
     fn create() -> Result<Option<Self>> {

@@ -9,16 +9,22 @@ use corten_testkit::{Program, Sandbox};
 
 use crate::common::Host;
 
-const TIMEOUT: Duration = Duration::from_secs(400);
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
+const TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
 
 /// Compares the output of a program that prints `done` last.
 fn compare(program: impl Fn(&Host) -> Result<Program>) -> Result<()> {
     let Some((corten, dockerd)) = Host::start()?.zip(Host::start_dockerd()?) else { return Ok(()) };
+    compare_on(&corten, &dockerd, program)
+}
+
+/// Like [`compare`], on these hosts. A line with `timed out` or `broken:` is a failure on either.
+pub(crate) fn compare_on(corten: &Host, dockerd: &Host, program: impl Fn(&Host) -> Result<Program>) -> Result<()> {
     let mut files = Vec::new();
-    for host in [&dockerd, &corten] {
+    for host in [dockerd, corten] {
         let output = program(host)?.timeout(TIMEOUT).output()?;
-        ensure!(output.stdout.ends_with("done\n") && !output.stdout.contains("timed out"), "{}", output.all());
+        let has_failed = ["timed out", "broken:"].iter().any(|text| output.stdout.contains(text));
+        ensure!(output.stdout.ends_with("done\n") && !has_failed, "{}", output.all());
         files.push(host.sandbox.dir().join("output"));
         fs::write(host.sandbox.dir().join("output"), output.stdout)?;
     }

@@ -6,6 +6,7 @@ mod cli;
 mod common;
 mod comparison;
 mod compose_cluster;
+mod compose_comparison;
 mod compose_files;
 mod examples;
 mod images;
