@@ -19,7 +19,8 @@ const SUITE: &str = "bookworm";
 /// The image of PostgreSQL has this database too.
 const SQLITE: &str = "sqlite3";
 const COMMON_PACKAGES: [&str; 3] = ["base-passwd", "coreutils", "dash"];
-/// The name of a public image, the Debian package with the same major version, and the default command.
+/// The name of a public image, the Debian packages with the same major version, and the default command. The archive is
+/// named after the first package.
 type Image = (&'static str, &'static str, &'static [&'static str]);
 const NGINX: Image = ("nginx:1.22", "nginx", &["nginx", "-g", "daemon off;"]);
 const IMAGES: [Image; 4] = [
@@ -31,6 +32,11 @@ const IMAGES: [Image; 4] = [
 /// Debian lacks this version of Node.js, so conda-forge's is added.
 const NODE_22: Image = ("node:22", "libc6", &["node"]);
 const POSTGRES: Image = ("postgres:15", "postgresql-15", &["sh", "-euc", POSTGRES_COMMAND]);
+/// What the applications of the compose tests are built from.
+const APPLICATIONS: [Image; 2] = [
+    ("localhost/wordpress-packages", "wordpress php-fpm php-mysql nginx mariadb-server grep hostname sed", &["sh"]),
+    ("localhost/prometheus-packages", "prometheus prometheus-node-exporter", &["sh"]),
+];
 /// The part of the public image's entry point that the shop uses.
 const POSTGRES_COMMAND: &str = r#"PATH=/usr/lib/postgresql/15/bin:$PATH
 if [ ! -e "$PGDATA/PG_VERSION" ]; then
@@ -63,6 +69,11 @@ pub(crate) fn build_for_shop() -> Result<PathBuf> {
     build_in("shop-images", &[NGINX, NODE_22, POSTGRES])
 }
 
+/// Like [`build`], for the applications of the compose tests.
+pub(crate) fn build_for_compose() -> Result<PathBuf> {
+    build_in("application-images", &APPLICATIONS)
+}
+
 /// Returns the image `localhost/postgres:15`, as an unpacked docker archive.
 pub(crate) fn postgres() -> Result<PathBuf> {
     let (_, package, command) = POSTGRES;
@@ -75,11 +86,12 @@ fn build_in(name: &str, list: &[Image]) -> Result<PathBuf> {
     Ok(cached(name, &recipe, fill)?.join("images"))
 }
 
-fn make(&(name, package, command): &Image, directory: &Path) -> Result<()> {
+fn make(&(name, packages, command): &Image, directory: &Path) -> Result<()> {
     step(format!("make the base image {name}"));
     let root = directory.join("root");
-    let with_sqlite = [package, SQLITE];
-    unpack_packages(if package == POSTGRES.1 { &with_sqlite } else { &with_sqlite[..1] }, &root)?;
+    let packages: Vec<&str> = packages.split(' ').chain((packages == POSTGRES.1).then_some(SQLITE)).collect();
+    let package = packages[0];
+    unpack_packages(&packages, &root)?;
     if name == NODE_22.0 {
         let node = conda::program("node")?;
         let prefix = node.ancestors().nth(2).context("a program is in a bin directory")?;

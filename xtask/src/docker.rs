@@ -32,12 +32,20 @@ pub(crate) const CLIENTS: &[Client] = &[
 ];
 
 /// The clients that only the long tests need.
-pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
-    variable: base_images::VARIABLE,
-    description: "the base images of the examples",
-    tests: &[(DOCKER, "examples::")],
-    fetch: base_images::build,
-}];
+pub(crate) const LONG_CLIENTS: &[Client] = &[
+    Client {
+        variable: base_images::VARIABLE,
+        description: "the base images of the examples",
+        tests: &[(DOCKER, "examples::")],
+        fetch: base_images::build,
+    },
+    Client {
+        variable: "CORTEN_APPLICATION_IMAGES",
+        description: "the packages of WordPress and Prometheus",
+        tests: &[(DOCKER, "compose_applications::")],
+        fetch: base_images::build_for_compose,
+    },
+];
 
 /// Fetches the clients, dockerd and a registry, and returns their environment variables.
 pub(crate) fn programs() -> Result<[(&'static str, PathBuf); 3]> {

@@ -113,6 +113,7 @@ pub fn docker(runs: usize) -> Result<String> {
                 figures.add(Figure::at_most(row + 2, "Corten's time, of that", "%", case.goal), ours / theirs * 100.0);
             }
         }
+        super::compose::measure(corten, dockerd, 3 * CASES.len(), &mut figures)?;
         eprintln!("run {run} of {runs} is done");
     }
     Ok(figures.table())

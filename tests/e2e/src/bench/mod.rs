@@ -4,6 +4,7 @@ mod api;
 mod backup;
 mod clients;
 mod comparison;
+mod compose;
 mod control_plane;
 mod dashboard;
 mod docker;

@@ -5,6 +5,7 @@ mod build;
 mod cli;
 mod common;
 mod comparison;
+mod compose_applications;
 mod compose_cluster;
 mod compose_comparison;
 mod compose_files;
