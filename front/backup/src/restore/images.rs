@@ -20,18 +20,25 @@ const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
 pub(super) fn named_by(
     objects: &[Prepared],
     reader: &Reader,
-    backup: &Stored,
-    parts: Vec<Part>,
+    backups: &[Stored],
+    id: &str,
+    mut parts: Vec<Part>,
 ) -> anyhow::Result<Vec<Source>> {
     let mut keys = BTreeSet::new();
     for prepared in objects {
         keys.extend(image_keys_in(prepared.object.to_string().as_bytes()));
     }
     let mut sources = Vec::new();
-    for part in parts.into_iter().filter(|part| part.place == Place::Images && part.state == State::Complete) {
-        if !keys.is_empty() {
-            let failed = format!("cannot read the {part}, so nothing was changed");
-            sources.extend(select(reader, backup, part, &mut keys).context(failed)?);
+    parts.retain(|part| part.place == Place::Images && !keys.is_empty());
+    for Source { part, backup, .. } in super::sources(reader, backups, id, parts)? {
+        match backup.filter(|_| part.state == State::Complete) {
+            _ if keys.is_empty() => break,
+            Some(backup) => {
+                let failed = format!("cannot read the {part}, so nothing was changed");
+                sources.extend(select(reader, &backup, part, &mut keys).context(failed)?);
+            }
+            None if part.is_whole() => {}
+            None => eprintln!("warning: the backup lacks the {part}; pods that need one of them will not start"),
         }
     }
     Ok(sources)

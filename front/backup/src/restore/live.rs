@@ -81,7 +81,7 @@ pub fn restore(
     let (objects, notes) = restore.objects(&targets);
     let volumes = targets.iter().filter(|target| target.place != Place::Images).count();
     all.sort_by_key(|part| restore.ready(&part.node).is_none());
-    for source in images::named_by(&objects, &reader, &backups[0], all)? {
+    for source in images::named_by(&objects, &reader, &backups, id, all)? {
         let node = restore.node(&source.part.node, true)?;
         targets.push(Target { source, node, place: Place::Images, new_volume: None, claim: None });
     }

@@ -1,6 +1,6 @@
 //! Chooses and prepares the objects that return to a namespace.
 
-use corten_api::well_known::COMPOSE_PROJECT_LABEL;
+use corten_api::well_known::{COMPOSE_PROJECT_LABEL, FINISHED_PODS_ANNOTATION};
 use serde_json::{Value, json};
 
 use crate::json::{self, annotation, controller, has_condition, items, name, text};
@@ -51,6 +51,9 @@ pub(super) fn prepare(objects: &[Value], from: &str, to: &str) -> (Vec<Prepared>
             Some(why) => notes.push(format!("{} {}: {why}", text(&object["kind"]), name(object))),
             None => {
                 let mut new = Prepared::new(object, from, to);
+                if let Some(replicas) = unfinished_replicas(object, objects) {
+                    new.object["spec"]["replicas"] = json!(replicas);
+                }
                 if from != to && unpublish(&mut new.object) {
                     notes.push(format!(
                         "the public ports of {} {}: the original needs them",
@@ -194,6 +197,18 @@ fn is_derived(object: &Value, all: &[Value]) -> bool {
         }
 }
 
+/// Returns the replicas that a Deployment still needs, if some have finished and must not run again.
+fn unfinished_replicas(object: &Value, all: &[Value]) -> Option<u64> {
+    let is_own = |set: &&Value| {
+        let mut owners = items(&set["metadata"]["ownerReferences"]).iter();
+        set["kind"] == "ReplicaSet" && owners.any(|owner| owner["uid"] == object["metadata"]["uid"])
+    };
+    let replicas = object["spec"]["replicas"].as_u64().filter(|_| object["kind"] == "Deployment")?;
+    let finished =
+        all.iter().filter(is_own).flat_map(|set| annotation(set, FINISHED_PODS_ANNOTATION).split_terminator(','));
+    Some(finished.count() as u64).filter(|count| *count > 0).map(|count| replicas.saturating_sub(count))
+}
+
 /// Says why a copy of an object cannot be beside the original.
 fn conflict(object: &Value) -> Option<&'static str> {
     let mut specs = POD_SPECS.iter().filter_map(|spec| object.pointer(spec));
@@ -255,5 +270,15 @@ mod tests {
         assert_eq!(notes.len(), 6);
         let (in_place, notes) = prepare(&objects, "a", "a");
         assert_eq!((in_place.len(), notes.len()), (7, 0));
+    }
+
+    #[test]
+    fn a_finished_service_returns_stopped() {
+        let deployment =
+            json!({"kind": "Deployment", "metadata": {"name": "seed", "uid": "1"}, "spec": {"replicas": 1}});
+        let owners = json!([{"kind": "Deployment", "uid": "1", "controller": true}]);
+        let metadata = json!({"ownerReferences": owners, "annotations": {FINISHED_PODS_ANNOTATION: "seed-1"}});
+        let (prepared, _) = prepare(&[deployment, json!({"kind": "ReplicaSet", "metadata": metadata})], "a", "a");
+        assert_eq!(Vec::from_iter(prepared.iter().map(|it| it.object["spec"]["replicas"].as_u64())), [Some(0)]);
     }
 }
