@@ -19,7 +19,7 @@ pub use progress::Progress;
 use progress::{Display, Location, Message};
 use serde_json::{Value, json};
 
-use crate::Client;
+use crate::{Client, credentials};
 
 /// Limit for a Dockerfile, an ignore file or a secret.
 const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -70,11 +70,13 @@ pub enum Dockerfile {
     Inline(Vec<u8>),
 }
 
-/// Builds an image and returns its ID. Dropping the future cancels the build.
+/// Builds an image and returns its ID. Images are pulled with the credentials of `docker login`. Dropping the future
+/// cancels the build.
 pub async fn build(client: &Client, options: &Options) -> Result<String> {
     let context = directory(&options.context)?;
     let source = Source::read(options)?;
-    let mut response = client.post("/corten/build").json(&request(options, &context, &source)?).send().await?;
+    let body = request(options, &context, &source)?;
+    let mut response = client.post("/corten/build").query("logins", true).json(&body).send().await?;
     let (mut display, start) = (Display::new(options.progress), Instant::now());
     let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
     redraw.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -88,6 +90,16 @@ pub async fn build(client: &Client, options: &Options) -> Result<String> {
         };
         print(&display.update(&message, start.elapsed()));
         match message {
+            Message::Login { id, registry } => {
+                let login = tokio::task::spawn_blocking(move || credentials::find(&registry)).await?;
+                let login = login.unwrap_or_else(|error| {
+                    let message = format!("pulling without Docker's credentials: {error:#}");
+                    print(&display.update(&Message::Warning { message }, start.elapsed()));
+                    None
+                });
+                let request = client.post("/corten/build/login").query("id", id);
+                request.json(&login.unwrap_or_else(|| json!({}))).send().await?;
+            }
             Message::Built { id } => return Ok(id),
             Message::Failed { message, location: None } => bail!(message),
             Message::Failed { message, location: Some(location) } => {

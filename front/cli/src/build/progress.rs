@@ -38,6 +38,7 @@ pub(super) enum Message {
     Log { step: String, data: String },
     Finished { step: String, cached: bool, error: Option<String> },
     Warning { message: String },
+    Login { id: String, registry: String },
     Built { id: String },
     Failed { message: String, location: Option<Location> },
 }
@@ -144,6 +145,7 @@ impl Display {
                 self.warnings += &format!("warning: {message}\n");
                 if self.is_live() { String::new() } else { std::mem::take(&mut self.warnings) }
             }
+            Message::Login { .. } => String::new(),
             Message::Built { .. } if matches!(self.format, Format::Quiet) => String::new(),
             Message::Built { id } => format!("{}{}Built {id}\n", self.draw("Finished", now), self.warnings),
             Message::Failed { .. } => format!("{}{}{}", self.draw("Failed", now), self.warnings, self.failed_output()),

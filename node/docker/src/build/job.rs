@@ -17,9 +17,10 @@ use super::progress::{Reporter, Update};
 use super::remote::Remote;
 use super::session::Session;
 use super::workspaces::Workspace;
-use super::{Builds, backend};
+use super::{Builds, backend, logins};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
+use crate::http::response;
 
 const KEEP_GIT_DIR_ARG: &str = "BUILDKIT_CONTEXT_KEEP_GIT_DIR";
 
@@ -31,6 +32,8 @@ pub(super) struct Job {
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
     /// Credentials by [`registry_host`].
     pub(super) logins: BTreeMap<String, Login>,
+    /// The response to a `corten build` that provides credentials on request.
+    pub(super) login_client: Option<response::Sender>,
     /// Provides all other contexts, secrets and credentials.
     pub(super) session: Option<Session>,
     /// Sessions that several builds share, by the name of their context.
@@ -47,6 +50,7 @@ impl Job {
             directories: BTreeMap::new(),
             secrets: BTreeMap::new(),
             logins: BTreeMap::new(),
+            login_client: None,
             session: None,
             shared_sessions: BTreeMap::new(),
             workspaces: Mutex::default(),
@@ -103,6 +107,17 @@ impl Job {
         self.workspaces.lock().push(workspace);
         Ok(directory)
     }
+
+    /// Returns the client's credentials for the registry of an image, which may be empty.
+    async fn login(&self, image: &ImageRef) -> Result<Login> {
+        let host = registry_host(image.registry());
+        match (self.logins.get(host), &self.session, &self.login_client) {
+            (Some(login), ..) => Ok(login.clone()),
+            (None, Some(session), _) => session.login(host).await,
+            (None, None, Some(client)) => logins::ask(&self.builds, client, image.registry()).await,
+            (None, None, None) => Ok(Login::default()),
+        }
+    }
 }
 
 #[async_trait]
@@ -132,11 +147,7 @@ impl corten_build::Client for Job {
     }
 
     async fn pull(&self, image: &ImageRef) -> Result<(), String> {
-        let name = image.to_string();
-        let login = match (self.logins.get(registry_host(&name)), &self.session) {
-            (None, Some(session)) => session.login(registry_host(&name)).await.map_err(|error| error.message)?,
-            (login, _) => login.cloned().unwrap_or_default(),
-        };
+        let login = self.login(image).await.map_err(|error| error.message)?;
         Box::pin(self.builds.images.pull(image, &login)).await.map(drop).map_err(|error| error.message)
     }
 

@@ -7,6 +7,7 @@ mod buildkit;
 mod cache;
 mod classic;
 mod job;
+mod logins;
 mod native;
 mod network;
 mod options;
@@ -22,10 +23,11 @@ use std::sync::Arc;
 pub(crate) use cache::disk_usage;
 use corten_base::try_blocking;
 use corten_build::{Builder, ErrorKind};
+use corten_image::Login;
 use futures::FutureExt;
 use http::{Method, StatusCode};
 use table::Table;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, mpsc};
 use tokio_util::sync::CancellationToken;
 use workspaces::Workspaces;
 
@@ -53,6 +55,8 @@ pub(crate) struct Builds {
     solves: Table<Arc<buildkit::Solve>>,
     /// The builds of `POST /build` that have a `buildid`.
     cancellable: Table<CancellationToken>,
+    /// The pulls that wait for credentials from `corten build`.
+    logins: Table<mpsc::Sender<Login>>,
 }
 
 struct Backend {
@@ -78,6 +82,7 @@ impl Builds {
             sessions: Table::default(),
             solves: Table::default(),
             cancellable: Table::default(),
+            logins: Table::default(),
         }
     }
 }
@@ -92,6 +97,7 @@ pub(crate) async fn handle(builds: &Arc<Builds>, request: Request) -> Result<Res
             Ok(response::empty(StatusCode::OK))
         }
         (&Method::POST, "corten/build") => native::build(builds, request).boxed().await,
+        (&Method::POST, "corten/build/login") => logins::receive(builds, request).boxed().await,
         (&Method::POST, "grpc") => buildkit::serve(builds, request),
         (&Method::POST, "session") => session::accept(builds, request),
         _ => Err(Error::no_route()),

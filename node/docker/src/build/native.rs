@@ -48,8 +48,10 @@ pub(super) async fn build(builds: &Arc<Builds>, mut request: Request) -> Result<
     let secrets = body.secrets.into_iter().map(|(id, data)| Ok((id, decode(&data)?))).collect::<Result<_>>()?;
     let done = CancellationToken::new();
     let (reporter, updates) = progress::channel(done.clone());
-    let job = Job { directories: body.directories, secrets, ..Job::new(builds, reporter) };
     let ((response, sender), shutdown) = (response::stream(response::JSON), builds.cancel.clone());
+    // Clients of earlier releases do not know the message that asks for credentials.
+    let login_client = request.flag("logins").then(|| sender.clone());
+    let job = Job { directories: body.directories, secrets, login_client, ..Job::new(builds, reporter) };
     tokio::spawn(async move {
         let built = Box::pin(async {
             let _done = done.drop_guard();

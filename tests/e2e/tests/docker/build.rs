@@ -470,6 +470,24 @@ fn base_images_are_pulled_with_the_credentials_of_the_client() -> Result<()> {
     for builder in ["DOCKER_BUILDKIT=0", "DOCKER_BUILDKIT=1"] {
         log(&host, &format!("{builder} docker build --pull app"))?;
     }
+    corten_build(&host, "--pull app").run()?;
+    host.write("helper/config.json", r#"{"credsStore": "missing", "credHelpers": {"localhost:5000": "test"}}"#)?;
+    host.write(
+        "helper/docker-credential-test",
+        &format!("#!/bin/sh\nread server; echo $server >> asked; echo '{{\"Username\": \"jane\", \"Secret\": \"{PASSWORD}\"}}'\n"),
+    )?;
+    host.sh("chmod +x helper/docker-credential-test")?;
+    let helper = host.work_dir().join("helper");
+    for arguments in ["--pull app", "app"] {
+        let build = corten_build(&host, arguments).env("DOCKER_CONFIG", &helper);
+        build.env("PATH", format!("{}:/usr/bin:/bin", helper.display())).run()?;
+    }
+    assert_eq!(host.sh("cat asked")?, "localhost:5000", "the helper runs only for a pull");
+    let error = corten_build(&host, "--pull app").env("DOCKER_CONFIG", &helper).fail()?;
+    assert_contains(
+        &error,
+        &["warning: pulling without Docker's credentials: cannot run docker-credential-test", "401"],
+    );
     log(&host, "docker build --push -t localhost:5000/built app")?;
     assert_eq!(host.sh("crane export localhost:5000/built | tar -xO f")?, "pushed");
     host.sh("crane auth logout localhost:5000")?;
