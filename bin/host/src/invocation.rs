@@ -7,7 +7,7 @@ use clap::Parser;
 use crate::commands::oci;
 use crate::{allocator, descriptors};
 
-/// Runs the CNI plugin, the DNS server, the ingress proxy, the OCI runtime or a process of a backup.
+/// Runs the CNI plugin, the DNS server, the ingress proxy, the socket keeper, the OCI runtime or a process of a backup.
 /// Returns `None` for `corten` itself.
 #[must_use]
 pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
@@ -23,6 +23,7 @@ pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
             allocator::release_in_background();
             Some(Ok(corten_ingress::proxy_main()))
         }
+        Some(name) if name == corten_supervisor::KEEPER_PROGRAM => Some(Ok(corten_supervisor::keeper_main())),
         Some(name) if name == corten_transfer::PROGRAM => {
             descriptors::raise_limit();
             Some(corten_transfer::server_main().map(|()| ExitCode::SUCCESS))

@@ -12,6 +12,7 @@ mod allocator;
 mod cluster_files;
 mod control;
 mod descriptors;
+mod docker_link;
 mod known_servers;
 mod kubeconfig;
 mod listeners;

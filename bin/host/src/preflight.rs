@@ -10,7 +10,7 @@ use corten_config::identity::check_node_name;
 use corten_config::{Configuration, Settings, files, registries};
 use rustix::thread::CapabilitySet;
 
-use crate::kubeconfig;
+use crate::{docker_link, kubeconfig};
 
 /// The store preallocates its log, and images need space as well.
 const MIN_FREE_BYTES: u64 = 64 << 20;
@@ -117,6 +117,7 @@ pub(crate) fn create_run_dir(settings: &Settings) -> anyhow::Result<()> {
 /// Checks the socket paths and the free disk space, then creates the data directory. A failed check creates nothing.
 pub(crate) fn create_data_dir(settings: &Settings) -> anyhow::Result<()> {
     let dir = &settings.paths.data_dir;
+    docker_link::make_way(&settings.paths);
     for (option, socket) in settings.paths.custom_sockets() {
         let option = || format!("{option} {} cannot be used", socket.display());
         let will_be_created = |dir: &Path| dir == settings.paths.run_dir || dir == settings.paths.data_dir;

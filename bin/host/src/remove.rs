@@ -11,7 +11,7 @@ use corten_config::paths::KEY_FILE;
 
 use crate::instance::{ClusterProcess, Lock};
 use crate::orphans::Orphans;
-use crate::{cluster_files, instance, known_servers, kubeconfig, mounts, network_namespace};
+use crate::{cluster_files, docker_link, instance, known_servers, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
 const DATA_DIR_ENTRIES: [&str; 22] = [
@@ -198,6 +198,7 @@ impl StoppedCluster {
             mounts::undo_make_shared(&settings.paths.agent_dir())?;
         }
         stop_auxiliary_processes(settings)?;
+        docker_link::remove(&settings.paths);
         if self.namespace.is_some() {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(corten_network::purge()).context("cannot remove the links and rules")?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use corten_runtime::Engine;
 use tokio_util::sync::CancellationToken;
 
+use crate::api_socket::ApiSocket;
 use crate::build::{self, Builds};
 use crate::config::Config;
 use crate::containers::{self, Containers};
@@ -28,7 +29,11 @@ pub(crate) struct Daemon {
 
 impl Daemon {
     /// Loads the state on disk, and adopts the running containers.
-    pub(crate) async fn open(config: Arc<Config>, cancel: CancellationToken) -> Result<Self> {
+    pub(crate) async fn open(
+        config: Arc<Config>,
+        api_socket: Arc<ApiSocket>,
+        cancel: CancellationToken,
+    ) -> Result<Self> {
         // Only root may enter: writable layers and volumes may contain set-user-ID programs.
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
         created.map_err(Error::io(format_args!("create {}", config.data_dir.display())))?;
@@ -37,15 +42,16 @@ impl Daemon {
         let images = Arc::new(Images::new(Arc::clone(&config), Arc::clone(&events)));
         let networks = Networks::open(Arc::clone(&config), Arc::clone(&events), cancel.clone()).await?;
         let volumes = Arc::new(Volumes::open(Arc::clone(&config), Arc::clone(&events))?);
-        let containers = Arc::new(Containers::open(
-            Arc::clone(&config),
-            cancel.clone(),
-            Arc::clone(&events),
-            Arc::clone(&images),
-            Arc::clone(&networks),
-            Arc::clone(&volumes),
+        api_socket.recover().await;
+        let services = containers::Services {
+            events: Arc::clone(&events),
+            images: Arc::clone(&images),
+            networks: Arc::clone(&networks),
+            volumes: Arc::clone(&volumes),
+            api_socket,
             engine,
-        )?);
+        };
+        let containers = Arc::new(Containers::open(Arc::clone(&config), cancel.clone(), services)?);
         let builds = Arc::new(Builds::new(
             Arc::clone(&config),
             cancel,

@@ -19,6 +19,7 @@ mod error;
 mod ids;
 mod platform;
 
+mod api_socket;
 mod records;
 mod time;
 
@@ -45,5 +46,6 @@ mod router;
 
 mod server;
 
+pub use api_socket::DEFAULT_SOCKET;
 pub use config::Config;
 pub use server::Server;

@@ -10,6 +10,7 @@ use tokio::net::UnixListener;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
+use crate::api_socket::ApiSocket;
 use crate::config::Config;
 use crate::daemon::Daemon;
 use crate::error::Result;
@@ -19,6 +20,7 @@ use crate::{containers, router, system};
 /// The Docker API of a node.
 pub struct Server {
     config: Arc<Config>,
+    api_socket: Arc<ApiSocket>,
     daemon: OnceCell<Daemon>,
     cancel: CancellationToken,
 }
@@ -27,32 +29,43 @@ impl Server {
     /// Creates the server. Its background tasks end when `cancel` fires; containers keep running.
     #[must_use]
     pub fn new(config: Config, cancel: CancellationToken) -> Arc<Self> {
-        Arc::new(Self { config: Arc::new(config), daemon: OnceCell::new(), cancel })
+        let api_socket = Arc::new(ApiSocket::new(&config));
+        let server = Arc::new(Self { config: Arc::new(config), api_socket, daemon: OnceCell::new(), cancel });
+        let for_containers = Arc::clone(&server);
+        tokio::spawn(server.cancel.clone().run_until_cancelled_owned(async move {
+            for_containers.accept(for_containers.api_socket.listener().await).await;
+        }));
+        server
     }
 
     /// Adopts or restarts the existing containers, and serves requests until cancelled.
     pub fn serve(self: Arc<Self>, listener: UnixListener) -> futures::future::BoxFuture<'static, ()> {
+        self.api_socket.add_host_socket(&listener);
         Box::pin(async move {
             if (containers::any_exist(&self.config) || crate::build::was_interrupted(&self.config))
                 && let Err(error) = self.daemon().await
             {
                 tracing::error!(%error, "cannot load the Docker containers");
             }
-            corten_base::accept(&listener, "the Docker socket", &self.cancel, |stream| {
-                let (server, cancel) = (Arc::clone(&self), self.cancel.clone());
-                let service = service_fn(move |request| {
-                    let server = Arc::clone(&server);
-                    async move { Ok::<_, Infallible>(server.respond(request).await) }
-                });
-                let connection = async move {
-                    let stream = TokioIo::new(Connection::new(stream).await.ok()?);
-                    let mut http = hyper::server::conn::http1::Builder::new();
-                    http.title_case_headers(true).serve_connection(stream, service).with_upgrades().await.ok()
-                };
-                tokio::spawn(cancel.run_until_cancelled_owned(connection));
-            })
-            .await;
+            self.accept(&listener).await;
         })
+    }
+
+    async fn accept(self: &Arc<Self>, listener: &UnixListener) {
+        corten_base::accept(listener, "the Docker socket", &self.cancel, |stream| {
+            let (server, cancel) = (Arc::clone(self), self.cancel.clone());
+            let service = service_fn(move |request| {
+                let server = Arc::clone(&server);
+                async move { Ok::<_, Infallible>(server.respond(request).await) }
+            });
+            let connection = async move {
+                let stream = TokioIo::new(Connection::new(stream).await.ok()?);
+                let mut http = hyper::server::conn::http1::Builder::new();
+                http.title_case_headers(true).serve_connection(stream, service).with_upgrades().await.ok()
+            };
+            tokio::spawn(cancel.run_until_cancelled_owned(connection));
+        })
+        .await;
     }
 
     /// Stops all containers gracefully. Their restart policies apply at the next start.
@@ -76,7 +89,8 @@ impl Server {
     }
 
     async fn daemon(&self) -> Result<&Daemon> {
-        self.daemon.get_or_try_init(|| Box::pin(Daemon::open(Arc::clone(&self.config), self.cancel.clone()))).await
+        let open = || Daemon::open(Arc::clone(&self.config), Arc::clone(&self.api_socket), self.cancel.clone());
+        self.daemon.get_or_try_init(|| Box::pin(open())).await
     }
 
     async fn respond(self: Arc<Self>, request: http::Request<hyper::body::Incoming>) -> Response {

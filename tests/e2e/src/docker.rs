@@ -82,7 +82,8 @@ impl Host {
         Ok(host)
     }
 
-    fn create() -> Result<Option<Self>> {
+    /// Returns a machine without a daemon or images, or `None` as [`Sandbox::new`] does.
+    pub fn create() -> Result<Option<Self>> {
         let Some((tools, sandbox)) = Sandbox::tool("CORTEN_DOCKER").zip(Sandbox::new()) else { return Ok(None) };
         Self::on(sandbox, tools).map(Some)
     }

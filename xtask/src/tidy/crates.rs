@@ -79,7 +79,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-hollow", &["corten-agent", "corten-api", "corten-client"]),
     ("corten-build", &["corten-http", "corten-image", "corten-runtime"]),
     ("corten-registry", &["corten-admin-api", "corten-image", "corten-store"]),
-    ("corten-docker", &["corten-build", "corten-image", "corten-network", "corten-runtime", "corten-streams"]),
+    (
+        "corten-docker",
+        &["corten-build", "corten-image", "corten-network", "corten-runtime", "corten-streams", "corten-supervisor"],
+    ),
     (
         "corten-cli",
         &[

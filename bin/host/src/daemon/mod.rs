@@ -70,6 +70,7 @@ pub(crate) fn run(layers: &Layers, mode: Mode) -> anyhow::Result<()> {
     }
     std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     logging::start(&layers.options.log, mode.background.then(|| logging::file(&settings.paths.run_dir)))?;
+    crate::docker_link::create(&settings.paths);
     descriptors::raise_limit();
     crate::allocator::release_in_background();
     // Registry clients use the process's default provider. Installing it fails only the second time.

@@ -45,6 +45,7 @@ use corten_runtime::Engine;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use crate::api_socket::ApiSocket;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::events::Events;
@@ -70,12 +71,23 @@ pub(crate) struct Containers {
     images: Arc<Images>,
     networks: Arc<Networks>,
     volumes: Arc<Volumes>,
+    api_socket: Arc<ApiSocket>,
     pub(crate) engine: Arc<Engine>,
     dir: PathBuf,
     index: Mutex<Index>,
     execs: exec::Execs,
     /// Set when the node stops its containers, which must then not restart.
     is_stopping: AtomicBool,
+}
+
+/// What containers use.
+pub(crate) struct Services {
+    pub(crate) events: Arc<Events>,
+    pub(crate) images: Arc<Images>,
+    pub(crate) networks: Arc<Networks>,
+    pub(crate) volumes: Arc<Volumes>,
+    pub(crate) api_socket: Arc<ApiSocket>,
+    pub(crate) engine: Arc<Engine>,
 }
 
 #[derive(Default)]
@@ -87,15 +99,8 @@ struct Index {
 
 impl Containers {
     /// Creates an empty index, which [`recover`] fills.
-    pub(crate) fn open(
-        config: Arc<Config>,
-        cancel: CancellationToken,
-        events: Arc<Events>,
-        images: Arc<Images>,
-        networks: Arc<Networks>,
-        volumes: Arc<Volumes>,
-        engine: Arc<Engine>,
-    ) -> Result<Self> {
+    pub(crate) fn open(config: Arc<Config>, cancel: CancellationToken, services: Services) -> Result<Self> {
+        let Services { events, images, networks, volumes, api_socket, engine } = services;
         let dir = directory(&config);
         std::fs::create_dir_all(&dir).map_err(Error::io(format_args!("create {}", dir.display())))?;
         Ok(Self {
@@ -105,6 +110,7 @@ impl Containers {
             images,
             networks,
             volumes,
+            api_socket,
             engine,
             dir,
             index: Mutex::default(),

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::config::{Config, HostConfig, MountSpec, items};
+use crate::api_socket::{ApiSocket, is_unclaimed_default};
 use crate::error::{Error, Result};
 use crate::volumes::{self, NewVolume, Volumes};
 
@@ -200,7 +201,7 @@ fn bind_source(spec: &MountSpec) -> Result<Source, String> {
         Err("field Source must not be empty".to_owned())
     } else if !source.starts_with('/') {
         Err(format!("invalid mount path: '{source}' mount path must be absolute"))
-    } else if !options.create_mountpoint && !Path::new(source).exists() {
+    } else if !options.create_mountpoint && !Path::new(source).exists() && !is_unclaimed_default(Path::new(source)) {
         Err(format!("bind source path does not exist: {source}"))
     } else if parse_propagation(&propagation).is_none() {
         Err(format!("invalid propagation mode: {propagation}"))
@@ -241,6 +242,18 @@ pub(super) fn find_subpath(root: &Path, subpath: &Path) -> Result<PathBuf> {
 impl MountPoint {
     pub(super) fn is_non_recursive(&self) -> bool {
         matches!(self.source, Source::Bind { non_recursive: true, .. })
+    }
+
+    /// Whether it mounts a socket of this API.
+    pub(super) fn is_api_socket(&self, api_socket: &ApiSocket) -> bool {
+        matches!(&self.source, Source::Bind { path, .. } if api_socket.replaces(path))
+    }
+
+    /// Makes a bind mount use another host path.
+    pub(super) fn redirect(&mut self, source: &Path) {
+        if let Source::Bind { path, .. } = &mut self.source {
+            source.clone_into(path);
+        }
     }
 
     /// Whether `text` is its volume, its host path or its destination.

@@ -69,7 +69,7 @@ pub(super) fn mount(containers: &Containers, record: &Record, dir: &Path) -> Res
 fn mount_stopped(containers: &Containers, record: &Record, dir: &Path) -> Result<OwnedFd> {
     let mut mounts = system_files(record, dir, dir);
     mounts.retain(|mount| mount.source.exists());
-    for mount in &record.mounts {
+    for mount in record.mounts.iter().filter(|mount| !mount.is_api_socket(&containers.api_socket)) {
         mounts.extend(mount.bind(&containers.volumes, &record.id)?);
     }
     mounts.sort_by_key(|mount| mount.target.components().count());

@@ -101,7 +101,12 @@ async fn launch(containers: &Arc<Containers>, container: &Arc<Container>, run: &
     let (pid_namespace_of, ipc_peer) =
         (peer_pid(&record.host_config.pid_mode, "PID")?, peer_pid(&record.host_config.ipc_mode, "IPC")?);
     pod_options.ipc_namespace = ipc_peer.map(|pid| format!("/proc/{pid}/ns/ipc").into());
-    let (shared, copy, dir, id) = (Arc::clone(containers), record.clone(), container.dir.clone(), run.to_owned());
+    let (shared, mut copy, dir, id) = (Arc::clone(containers), record.clone(), container.dir.clone(), run.to_owned());
+    for mount in &mut copy.mounts {
+        if mount.is_api_socket(&containers.api_socket) {
+            mount.redirect(containers.api_socket.open().await?);
+        }
+    }
     let translated = try_blocking(move || translate(&shared, &copy, &id, &dir, &network_dir));
     let (translated, pod) = tokio::join!(translated, engine.create_pod_with(pod, pod_options));
     let ((spec, mut options, layers), netns) = (translated?, pod?.netns);

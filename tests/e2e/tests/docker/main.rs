@@ -16,3 +16,4 @@ mod recovery;
 mod registry;
 mod server;
 mod smoke;
+mod socket;
