@@ -116,7 +116,7 @@ pub(super) struct HostConfig {
     pub(super) cpu_shares: i64,
     pub(super) memory: i64,
     pub(super) nano_cpus: i64,
-    cgroup_parent: String,
+    pub(super) cgroup_parent: String,
     pub(super) blkio_weight: u16,
     blkio_weight_device: Value,
     pub(super) blkio_device_read_bps: Option<Vec<Throttle>>,
@@ -159,10 +159,9 @@ pub(super) struct HostConfig {
 }
 
 /// The fields of [`HostConfig`] that must be unset.
-pub(super) const UNSUPPORTED_FIELDS: [&str; 13] = [
+pub(super) const UNSUPPORTED_FIELDS: [&str; 12] = [
     "BlkioWeightDevice",
     "Cgroup",
-    "CgroupParent",
     "CpuCount",
     "CpuPercent",
     "CpuRealtimePeriod",

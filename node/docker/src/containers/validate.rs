@@ -10,6 +10,8 @@ use crate::error::{Error, Result};
 pub(super) const DEFAULT_SHM_BYTES: i64 = 64 << 20;
 const MIN_MEMORY_BYTES: i64 = 6 << 20;
 const MAX_HOSTNAME_BYTES: usize = 64;
+/// buildx sets this for its builders without being asked to. Any other parent is a request for its limits.
+const BUILDX_CGROUP_PARENT: &str = "/docker/buildx";
 /// The least time in a health check, in nanoseconds.
 const MIN_HEALTH_TIME: i64 = 1_000_000;
 
@@ -93,6 +95,11 @@ pub(super) fn host_config(host: &mut HostConfig, has_cgroup_v2: bool) -> Result<
         "invalid Annotations: the empty string is not permitted as an annotation key",
     )?;
     let mut warnings = log_options::check(&mut host.log_config)?;
+    if host.cgroup_parent == BUILDX_CGROUP_PARENT {
+        warnings.push(format!(
+            "The cgroup parent {BUILDX_CGROUP_PARENT} is not used: containers stay below Corten's --cgroup-root."
+        ));
+    }
     if host.memory_swap > 0 && !resources::has_swap_accounting() {
         warnings.push("Your kernel does not support swap limit capabilities. Memory limited without swap.".to_owned());
     }
@@ -130,6 +137,9 @@ pub(super) fn resources(host: &mut HostConfig, has_cgroup_v2: bool) -> Result<()
     let document = json!(host);
     if let Some(name) = UNSUPPORTED_FIELDS.into_iter().find(|name| is_set(&document[name])) {
         return Err(Error::unsupported(format_args!("HostConfig.{name} ({})", document[name])));
+    }
+    if !["", BUILDX_CGROUP_PARENT].contains(&host.cgroup_parent.as_str()) {
+        return Err(Error::unsupported(format_args!("HostConfig.CgroupParent ({:?})", host.cgroup_parent)));
     }
     restart_policy(&mut host.restart_policy, host.auto_remove)?;
     host.memory_swappiness = host.memory_swappiness.filter(|value| *value != -1);
@@ -274,6 +284,12 @@ mod tests {
             let message = host_config(&mut from_value(host).unwrap(), true).unwrap_err().message;
             assert!(message.contains(expected), "{message}");
         }
+    }
+
+    #[test]
+    fn the_cgroup_parent_of_buildx_causes_a_warning() {
+        let warnings = host_config(&mut from_value(json!({"CgroupParent": "/docker/buildx"})).unwrap(), true).unwrap();
+        assert!(matches!(&warnings[..], [warning] if warning.contains("/docker/buildx is not used")), "{warnings:?}");
     }
 
     #[test]

@@ -37,27 +37,27 @@ http.server.ThreadingHTTPServer(("127.0.0.1", 8000), Handler).serve_forever()
 "#;
 
 #[track_caller]
-fn assert_contains(text: &str, parts: &[&str]) {
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is missing in:\n{text}");
     }
 }
 
 /// Runs a script that must succeed, and returns both of its output streams.
-fn log(host: &Host, script: &str) -> Result<String> {
+pub(crate) fn log(host: &Host, script: &str) -> Result<String> {
     host.program(["bash", "-euo", "pipefail", "-c", &format!("exec 2>&1\n{script}")]).timeout(TIMEOUT).run()
 }
 
-fn failure(host: &Host, script: &str) -> Result<String> {
+pub(crate) fn failure(host: &Host, script: &str) -> Result<String> {
     host.program(["bash", "-euo", "pipefail", "-c", script]).timeout(TIMEOUT).fail()
 }
 
 /// Returns the output of a command in an image.
-fn run_in(host: &Host, image: &str, command: &str) -> Result<String> {
+pub(crate) fn run_in(host: &Host, image: &str, command: &str) -> Result<String> {
     host.docker(["run", "--rm", "--network", "none", image, "sh", "-c", command]).run()
 }
 
-fn corten_build(host: &Host, arguments: &str) -> Program {
+pub(crate) fn corten_build(host: &Host, arguments: &str) -> Program {
     let data_dir = host.sandbox.data_dir();
     host.program([host.sandbox.program(), "build".as_ref(), "--data-dir".as_ref(), &data_dir])
         .args(arguments.split(' '))

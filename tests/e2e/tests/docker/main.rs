@@ -2,6 +2,7 @@
 //! runs them all; `cargo xtask test` runs the modules `smoke` and `compose_files`.
 
 mod build;
+mod ci_builds;
 mod cli;
 mod common;
 mod comparison;
