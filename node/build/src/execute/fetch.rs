@@ -28,7 +28,8 @@ impl Build {
         repository: &Repository,
         checksum: Option<&str>,
     ) -> Result<(Root, String)> {
-        let (commit, directory) = self.or_cancel(repository.check_out(&self.new_directory().await?)).await??;
+        let directory = self.new_directory().await?;
+        let (commit, directory) = self.or_cancel(repository.check_out(&directory, &*self.client)).await??;
         if let Some(expected) = checksum.filter(|expected| !commit.starts_with(expected)) {
             return Err(Error::failed(format!("expected checksum to match {expected}, got {commit}")));
         }

@@ -20,16 +20,20 @@ use tokio::process::{Child, Command};
 
 use super::http::STALL_TIMEOUT;
 use super::{is_http, without_credentials};
-use crate::{Error, Result};
+use crate::{Client, Error, Result};
 
 const MAX_OUTPUT_BYTES: u64 = 16 << 10;
+/// The secret with the whole value of the `Authorization` header.
+const HEADER_SECRET: &str = "GIT_AUTH_HEADER";
+/// The secret with an access token.
+const TOKEN_SECRET: &str = "GIT_AUTH_TOKEN";
 
 /// A revision of a repository: `URL[#REF[:DIRECTORY]]`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Repository {
     /// Without credentials.
     url: String,
-    /// The `Authorization` header for the credentials in the URL.
+    /// The `Authorization` header, from the URL or a secret.
     #[serde(skip)]
     authorization: Option<String>,
     reference: String,
@@ -70,14 +74,41 @@ impl Repository {
     }
 
     /// Checks the revision and its submodules out into an empty directory. Returns the commit ID, and the path of the
-    /// selected subdirectory.
-    pub async fn check_out(&self, directory: &Path) -> Result<(String, PathBuf)> {
+    /// selected subdirectory. Without credentials in the URL, it uses the client's secrets.
+    pub async fn check_out(&self, directory: &Path, client: &dyn Client) -> Result<(String, PathBuf)> {
         let failed = || Error::context(format!("cannot fetch {}#{}", self.url, self.reference));
-        let commit = Box::pin(self.fetch(directory)).await.map_err(failed())?;
-        let (directory, repository) = (directory.to_owned(), self.clone());
+        let mut repository = self.clone();
+        if repository.authorization.is_none() && is_http(&self.url) {
+            repository.authorization = self.authorization_from_secrets(client).await.map_err(failed())?;
+        }
+        let commit = Box::pin(repository.fetch(directory)).await.map_err(with_login_hint).map_err(failed())?;
+        let directory = directory.to_owned();
         let root =
             try_blocking(move || repository.finish(&directory).map_err(Error::context("cannot use the checkout")));
         Ok((commit, root.await?))
+    }
+
+    /// A secret for the repository's host, such as `GIT_AUTH_TOKEN.example.com`, precedes one for all hosts.
+    async fn authorization_from_secrets(&self, client: &dyn Client) -> Result<Option<String>, String> {
+        let host = self.url.split('/').nth(2).unwrap_or_default();
+        for suffix in [format!(".{host}"), String::new()] {
+            for kind in [HEADER_SECRET, TOKEN_SECRET] {
+                let id = format!("{kind}{suffix}");
+                let secret = client.secret(&id).await?.unwrap_or_default();
+                let value = match secret.trim_ascii() {
+                    [] => continue,
+                    value if value.iter().any(u8::is_ascii_control) => {
+                        return Err(format!("the secret {id} must be a single line"));
+                    }
+                    token if kind == TOKEN_SECRET => {
+                        format!("basic {}", BASE64_STANDARD.encode([b"x-access-token:", token].concat()))
+                    }
+                    header => String::from_utf8_lossy(header).into_owned(),
+                };
+                return Ok(Some(format!("Authorization: {value}")));
+            }
+        }
+        Ok(None)
     }
 
     async fn fetch(&self, directory: &Path) -> Result<String, String> {
@@ -157,6 +188,14 @@ impl Repository {
             Err(io::Error::other(format!("it has no directory {}", self.subdirectory)))
         }
     }
+}
+
+/// Git asks for a user name when the server has responded with 401.
+fn with_login_hint(message: String) -> String {
+    if message.contains("could not read Username") {
+        return format!("{message}; the server needs a valid secret {TOKEN_SECRET} or {HEADER_SECRET}");
+    }
+    message
 }
 
 /// Kills `git` and its helpers when a transfer is cancelled.

@@ -84,7 +84,7 @@ impl Job {
     pub(super) async fn fetch(&mut self, name: &str, remote: Remote, request: &Request) -> Result<bool> {
         let keeps_git_dir =
             request.build_args.get(KEEP_GIT_DIR_ARG).is_some_and(|value| ["1", "true"].contains(&value.as_str()));
-        let fetched = Box::pin(remote.fetch(&backend(&self.builds).await?.workspaces, keeps_git_dir)).await?;
+        let fetched = Box::pin(remote.fetch(&backend(&self.builds).await?.workspaces, keeps_git_dir, &*self)).await?;
         self.directories.insert(name.to_owned(), fetched.root);
         self.workspaces.lock().push(fetched.workspace);
         Ok(fetched.is_file)

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use corten_base::try_blocking;
+use corten_build::Client;
 use corten_build::remote::{Repository, download, is_http, without_credentials};
 
 use super::workspaces::{MAX_CONTEXT_BYTES, Workspace, Workspaces};
@@ -47,13 +48,18 @@ impl Remote {
         }
     }
 
-    pub(super) async fn fetch(self, workspaces: &Arc<Workspaces>, keeps_git_dir: bool) -> Result<Fetched> {
+    pub(super) async fn fetch(
+        self,
+        workspaces: &Arc<Workspaces>,
+        keeps_git_dir: bool,
+        client: &dyn Client,
+    ) -> Result<Fetched> {
         let workspace = workspaces.temporary()?;
         let url = match self {
             Self::Http(url) => url,
             Self::Git(mut repository) => {
                 repository.keeps_git_dir = keeps_git_dir;
-                let (_, root) = Box::pin(repository.check_out(workspace.path())).await?;
+                let (_, root) = Box::pin(repository.check_out(workspace.path(), client)).await?;
                 return Ok(Fetched { workspace, root, is_file: false });
             }
         };

@@ -17,14 +17,15 @@ const HTPASSWD: &str = "jane:$2b$04$lhY3YtwlvViPvh3nJCYo3eaK/h1YbtyLwitVu7CRQzon
 const PASSWORD: &str = "secret";
 /// Serves the working directory, with a login for `/private`, and a registry that only asks for a token.
 const SERVER: &str = r#"
-import http.server
+import base64, http.server
+LOGINS = ["Basic amFuZTpzZWNyZXQ=", "basic " + base64.b64encode(b"x-access-token:secret").decode()]
 class Handler(http.server.SimpleHTTPRequestHandler):
     def do_GET(self):
         if self.path.startswith("/v2"):
             self.send_response(401)
             self.send_header("WWW-Authenticate", 'Bearer realm="http://127.0.0.1:8000/token",service="test"')
             self.end_headers()
-        elif self.path.startswith("/private") and self.headers["Authorization"] != "Basic amFuZTpzZWNyZXQ=":
+        elif self.path.startswith("/private") and self.headers["Authorization"] not in LOGINS:
             self.send_error(401)
         else:
             super().do_GET()
@@ -72,7 +73,7 @@ fn post(host: &Host, archive: &str, query: &str) -> Result<(String, Vec<Value>)>
 }
 
 /// Starts [`SERVER`].
-fn serve(host: &Host) -> Result<Option<Background>> {
+pub(crate) fn serve(host: &Host) -> Result<Option<Background>> {
     let Some(python) = Sandbox::tool("CORTEN_DOCKER_PYTHON") else { return Ok(None) };
     let program = host.program([python]).args(["-c", SERVER]);
     let server = host.sandbox.in_background(&program, &host.work_dir().join("server.log"))?;

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use corten_testkit::Sandbox;
 
-use crate::build::{assert_contains, corten_build, failure, log, run_in};
+use crate::build::{assert_contains, corten_build, failure, log, run_in, serve};
 use crate::common::Host;
 use crate::images::with_registry;
 
@@ -43,5 +43,31 @@ ENTRYPOINT ["sh", "-c", "rm -rf /var/run/docker*; exec dockerd -H tcp://127.0.0.
     )?;
     assert_eq!(run_in(&host, "localhost/app", "cat /f")?, "built\n");
     assert_eq!(host.sh("docker buildx rm ci 2> /dev/null; docker ps -q; docker volume ls -q")?, "");
+    Ok(())
+}
+
+#[test]
+fn secrets_open_private_repositories() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let Some(_server) = serve(&host)? else { return Ok(()) };
+    let url = "http://127.0.0.1:8000/private.git#main";
+    host.write("app/Dockerfile", "FROM busybox\nCOPY Dockerfile /\n")?;
+    host.write("add/Dockerfile", &format!("FROM busybox\nADD --keep-git-dir {url} /a\n"))?;
+    host.sh("cd app; git init -qb main; git add .; git -c user.name=a -c user.email=a@example.test commit -qm one
+             git clone -q --bare . ../private.git; git -C ../private.git update-server-info")?;
+    let build = |secrets: &str| {
+        format!("T=secret BAD=other H='Basic amFuZTpzZWNyZXQ=' LINES=$'a\\nb' docker build {secrets} '{url}'")
+    };
+    log(&host, &build("--secret id=GIT_AUTH_TOKEN,env=T"))?;
+    log(&host, &build("--secret id=GIT_AUTH_TOKEN,env=BAD --secret id=GIT_AUTH_HEADER,env=H"))?;
+    log(&host, &build("--secret id=GIT_AUTH_HEADER,env=BAD --secret id=GIT_AUTH_TOKEN.127.0.0.1:8000,env=T"))?;
+    for (secrets, message) in [
+        ("--secret id=GIT_AUTH_TOKEN.example.test,env=T", "needs a valid secret GIT_AUTH_TOKEN"),
+        ("--secret id=GIT_AUTH_HEADER,env=LINES", "must be a single line"),
+    ] {
+        assert_contains(&failure(&host, &build(secrets))?, &[message]);
+    }
+    corten_build(&host, "-t add --secret id=GIT_AUTH_TOKEN add").env("GIT_AUTH_TOKEN", "secret\n").run()?;
+    assert_eq!(run_in(&host, "add", "ls -A /a; ! grep -ri authorization /a")?, ".git\nDockerfile\n");
     Ok(())
 }
