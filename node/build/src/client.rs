@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
-use corten_image::ImageRef;
+use corten_image::{ImageRef, Platform};
 use tokio::net::UnixStream;
 
 use crate::Location;
@@ -27,8 +27,8 @@ pub trait Client: Send + Sync {
     /// Relays a step's connection to an SSH agent, until either side closes it.
     async fn forward_ssh_agent(&self, id: &str, connection: UnixStream);
 
-    /// Pulls an image into the builder's store.
-    async fn pull(&self, image: &ImageRef) -> Result<(), String>;
+    /// Pulls an image into the builder's store, and returns its ID.
+    async fn pull(&self, request: PullRequest) -> Result<String, String>;
 
     /// Reports progress. The step waits until this returns, so a slow client slows the build and nothing is queued.
     async fn progress(&self, event: Event);
@@ -42,6 +42,17 @@ pub trait BuildNetwork: Send + Sync {
 
     /// Releases a sandbox's link and address. It is also called for sandboxes that are not connected.
     async fn disconnect(&self, sandbox: &str);
+}
+
+/// An image that a build needs.
+#[derive(Clone, Debug)]
+pub struct PullRequest {
+    /// Its name.
+    pub image: ImageRef,
+    /// `None` for the host's platform.
+    pub platform: Option<Platform>,
+    /// The name must keep its present image, which containers may use.
+    pub by_digest_only: bool,
 }
 
 /// The files that a build needs from a context.

@@ -1,4 +1,6 @@
-//! The host's platform, which is the only one that can be built for.
+//! The platforms of a build. It can be for any platform, but `RUN` needs the host's.
+
+use corten_image::Platform;
 
 use crate::{Error, Result};
 
@@ -9,16 +11,13 @@ pub const ARCHITECTURE: &str = match std::env::consts::ARCH.as_bytes() {
     _ => std::env::consts::ARCH,
 };
 
-/// Accepts the spellings of the host's platform, such as `linux/amd64`, `linux/x86_64/v2` and `amd64`.
-pub(crate) fn check_platform(platform: &str) -> Result<()> {
-    let lower = platform.to_ascii_lowercase();
-    let mut parts = lower.strip_prefix("linux/").unwrap_or(&lower).split('/');
-    let is_host = parts.next().is_some_and(|name| ["", "linux", ARCHITECTURE, std::env::consts::ARCH].contains(&name));
-    if is_host && parts.count() <= 1 && !platform.contains(',') {
-        return Ok(());
-    }
-    let why = "unsupported or unknown operating system or architecture";
-    Err(Error::invalid(format!(
-        "cannot build for platform {platform:?}: {why}; this host builds only linux/{ARCHITECTURE}"
-    )))
+/// Parses the value of `--platform`. An empty one names no platform.
+pub(crate) fn parse(text: &str) -> Result<Option<Platform>> {
+    let parsed = (!text.is_empty()).then(|| text.parse::<Platform>()).transpose();
+    Ok(parsed.map_err(|error| Error::invalid(error.to_string()))?.as_ref().map(Platform::canonical))
+}
+
+/// Whether the host can run programs for a platform. Variants are not compared, because the CPU's is unknown.
+pub(crate) fn is_runnable(platform: &Platform) -> bool {
+    platform.runs_on(&Platform::native()) || platform.parts()[..2] == ["linux", ARCHITECTURE]
 }

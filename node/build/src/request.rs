@@ -46,7 +46,7 @@ pub struct Request {
     pub ulimits: Vec<Ulimit>,
     /// Memory and CPU limits of each `RUN` step.
     pub resources: Resources,
-    /// Target platform, such as `linux/amd64`. Any other than the host's is an error.
+    /// Target platform, such as `linux/arm64`; the host's by default.
     pub platform: Option<String>,
     /// Named contexts, which replace images and stages of the same name.
     pub contexts: BTreeMap<String, NamedContext>,

@@ -58,9 +58,30 @@ impl Platform {
         Self { os: next(), architecture: next(), variant: next() }
     }
 
-    /// Whether an image for this platform runs on this machine. An image without an architecture is assumed to.
+    /// Whether an image for this platform runs on `host`. An image without an architecture is assumed to.
+    #[must_use]
+    pub fn runs_on(&self, host: &Self) -> bool {
+        self.architecture.is_empty() || self.rank(host).is_some()
+    }
+
+    /// Whether an image for this platform runs on this machine.
     pub(crate) fn runs_here(&self) -> bool {
-        self.architecture.is_empty() || self.rank(&Self::native()).is_some()
+        self.runs_on(&Self::native())
+    }
+
+    /// Returns the platform without aliases, and with the variant only where the architecture has no default one.
+    #[must_use]
+    pub fn canonical(&self) -> Self {
+        let normalized = self.normalized();
+        let (architecture, variant) = normalized.split_once('/').unwrap_or_default();
+        let variant = if variant.is_empty() { String::new() } else { format!("v{variant}") };
+        Self { os: self.os.clone(), architecture: architecture.to_owned(), variant }
+    }
+
+    /// Returns the operating system, the architecture and the variant.
+    #[must_use]
+    pub fn parts(&self) -> [&str; 3] {
+        [&self.os, &self.architecture, &self.variant]
     }
 
     /// Returns the architecture of the nodes that run an image for this platform: this machine's, if it does.
@@ -111,20 +132,15 @@ impl std::str::FromStr for Platform {
         };
         let invalid = |why: &str| Err(Error::invalid(format!("platform {text:?}"), why));
         let lowercase = text.to_ascii_lowercase();
-        let mut platform = match lowercase.split('/').collect::<Vec<_>>()[..] {
+        let platform = match lowercase.split('/').collect::<Vec<_>>()[..] {
             [os, ..] if !is_word(os) => return invalid(&format!("{os:?} is an invalid OS component")),
             [os] if OPERATING_SYSTEMS.contains(&os) => Self { os: os.to_owned(), ..Self::native() },
             [name] if ARCHITECTURES.contains(&name) => Self { architecture: name.to_owned(), ..Self::native() },
             ref parts @ ([_, _] | [_, _, _]) if parts.iter().copied().all(is_word) => Self::parse(&lowercase),
             _ => return invalid("unknown operating system or architecture"),
         };
-        if let Some((architecture, variant)) = platform.normalized().split_once('/')
-            && architecture != platform.architecture
-        {
-            architecture.clone_into(&mut platform.architecture);
-            platform.variant = if variant.is_empty() { String::new() } else { format!("v{variant}") };
-        }
-        Ok(platform)
+        let canonical = platform.canonical();
+        Ok(if canonical.architecture == platform.architecture { platform } else { canonical })
     }
 }
 

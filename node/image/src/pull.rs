@@ -42,6 +42,8 @@ pub struct PullOptions<'a> {
     /// Leaves the name with an image that was built or imported here and is yet to be pushed. The pulled image is then
     /// found with [`crate::Catalog::find_superseding`].
     pub keeps_unpushed: bool,
+    /// Stores the image only under the digest of its manifest, so that its name and index keep the image that they have.
+    pub by_digest_only: bool,
     /// Time without data after which a request is retried.
     pub stall_timeout: Duration,
     /// Receives progress updates.
@@ -55,6 +57,7 @@ impl Default for PullOptions<'_> {
             login: None,
             platform: None,
             keeps_unpushed: false,
+            by_digest_only: false,
             stall_timeout: STALL_TIMEOUT,
             progress: &|_| {},
         }
@@ -151,9 +154,12 @@ impl<'a> Pull<'a> {
         if let Some(image) = self.pushed_image(&root.digest, &manifest).await? {
             return Ok(image);
         }
-        let remote = self.copy.is_none().then(|| root.digest.clone());
+        let mut remote = self.copy.is_none().then(|| root.digest.clone());
         let mut names = vec![(self.reference.clone(), digest.clone())];
-        if digest != root.digest {
+        if self.options.by_digest_only {
+            names[0].0 = self.reference.with_digest(&digest).parse()?;
+            remote = Some(digest.clone());
+        } else if digest != root.digest {
             names.insert(0, (by_digest.parse()?, digest.clone()));
         }
         let source = match &self.copy {

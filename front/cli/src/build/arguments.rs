@@ -57,7 +57,7 @@ pub struct Arguments {
     /// Entry for /etc/hosts in RUN steps
     #[arg(long, value_name = "HOST=ADDRESS")]
     add_host: Vec<String>,
-    /// Target platform, which must be this machine's
+    /// Target platform; stages with RUN steps must be for this machine's
     #[arg(long, value_name = "OS/ARCH")]
     platform: Option<String>,
     /// Progress format

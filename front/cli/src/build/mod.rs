@@ -48,7 +48,7 @@ pub struct Options {
     pub extra_hosts: Vec<String>,
     /// Network of `RUN` steps: `default`, `host` or `none`.
     pub network: Option<String>,
-    /// Target platform, which must be this machine's.
+    /// Target platform; this machine's by default.
     pub platform: Option<String>,
     /// Ignores the build cache.
     pub no_cache: bool,

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use corten_image::{ImageDetails, Tree};
+use corten_image::{ImageDetails, Platform, Tree};
 use futures::future::join_all;
 use serde_json::Value;
 use tokio::sync::{OnceCell, SetOnce};
@@ -13,8 +13,8 @@ use tokio::sync::{OnceCell, SetOnce};
 use super::{Build, Graph, Snapshot};
 use crate::dockerfile::{Budget, Dockerfile};
 use crate::files::{Root, open_file};
-use crate::plan::{Planned, Source, built_key, is_image_id, plan};
-use crate::{ContextRequest, Error, Location, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, Patterns, Result};
+use crate::plan::{NeededImage, Planned, Source, built_key, is_image_id, plan};
+use crate::{ContextRequest, Error, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, Patterns, PullRequest, Result};
 
 const IGNORE_FILE: &str = ".dockerignore";
 
@@ -40,7 +40,7 @@ impl Build {
                     return Ok(Graph { plan, images, contexts, stages });
                 }
             };
-            let loaded = join_all(missing.iter().map(|(name, location)| self.load_image(name, location))).await;
+            let loaded = join_all(missing.iter().map(|(key, needed)| self.load_image(key, needed))).await;
             for (name, image) in missing.into_keys().zip(loaded) {
                 let ImageDetails { id, config, layers, .. } = image?;
                 let snapshot = Snapshot::of_image(&config, layers);
@@ -50,25 +50,30 @@ impl Build {
         }
     }
 
-    async fn load_image(self: &Arc<Self>, name: &str, location: &Location) -> Result<ImageDetails> {
+    async fn load_image(self: &Arc<Self>, key: &str, needed: &NeededImage) -> Result<ImageDetails> {
+        let NeededImage { name, platform, location } = needed;
         let failed = |why: String| Error::failed(format!("failed to resolve source metadata for {name}: {why}"));
         let load = async {
             let is_id = is_image_id(name);
             if (is_id || !self.request.pull)
                 && let Some(image) = self.find_image(name).await?
+                && platform.as_ref().is_none_or(|wanted| Platform::of_config(&image.config).runs_on(wanted))
             {
                 return Ok(image);
             }
-            if !is_id {
-                self.or_cancel(self.client.pull(&name.parse()?)).await?.map_err(failed)?;
+            if is_id {
+                return Err(failed("not found".to_owned()));
             }
-            self.find_image(name).await?.ok_or_else(|| failed("not found".to_owned()))
+            let by_digest_only = platform.as_ref().is_some_and(|platform| *platform != Platform::native());
+            let request = PullRequest { image: name.parse()?, platform: platform.clone(), by_digest_only };
+            let id = self.or_cancel(self.client.pull(request)).await?.map_err(failed)?;
+            self.find_image(&id).await?.ok_or_else(|| failed("it was removed after the pull".to_owned()))
         };
-        let step = format!("[internal] load metadata for {name}");
+        let step = format!("[internal] load metadata for {key}");
         self.internal_step(step, async { load.await.map_err(|error: Error| error.at(location)) }).await
     }
 
-    async fn find_image(self: &Arc<Self>, name: &str) -> Result<Option<ImageDetails>> {
+    pub(super) async fn find_image(self: &Arc<Self>, name: &str) -> Result<Option<ImageDetails>> {
         let name = name.to_owned();
         self.blocking(move |build| match build.shared.config.store.catalog().resolve(&name)? {
             Some(id) => Ok(build.lease.add_image(&id)?),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use corten_image::Platform;
 use serde_json::{Map, Value, json};
 
 use crate::dockerfile::{self, Budget, Command, CommandLine, Expander, Instruction, Variables};
@@ -163,6 +164,18 @@ pub(super) fn inherit(base: &Value) -> Value {
     let is_empty = |value: &Value| [json!(""), json!([]), json!({}), json!(false)].contains(value);
     let fields = FIELDS.iter().filter(|(field, has_type)| has_type(&base[field]) && !is_empty(&base[field]));
     Value::Object(fields.map(|(field, _)| ((*field).to_owned(), base[field].clone())).collect())
+}
+
+/// Sets the platform of an image config. Its variant stays if the platform has none and the same architecture.
+pub(super) fn set_platform(image: &mut Value, platform: &Platform) {
+    let [os, architecture, variant] = platform.parts();
+    if !variant.is_empty() {
+        image["variant"] = variant.into();
+    } else if image["architecture"] != architecture {
+        remove(image, "variant");
+    }
+    image["architecture"] = architecture.into();
+    image["os"] = os.into();
 }
 
 pub(super) fn strings(list: &Value) -> Vec<String> {

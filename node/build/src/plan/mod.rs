@@ -12,13 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use config::apply_changes;
 pub(crate) use copy::{Copy, CopySource};
-use corten_image::ImageRef;
+use corten_image::{ImageRef, Platform};
 pub(crate) use run::{Access, MountKind, Run, RunMount, Sharing};
 use serde_json::Value;
 
 use crate::dockerfile::{Budget, Command, Dockerfile, Expander, Instruction, Variables};
-use crate::platform::{ARCHITECTURE, check_platform};
-use crate::{Error, Location, NamedContext, Request, Result};
+use crate::{Error, Location, NamedContext, Request, Result, platform};
 
 const EPOCH_ARG: &str = "SOURCE_DATE_EPOCH";
 /// Build arguments that every `RUN` gets, in both cases, and that are not part of cache keys or history.
@@ -29,8 +28,17 @@ const MAX_STAGE_DEPTH: usize = 100;
 /// The result of planning.
 pub(crate) enum Planned {
     Done(Plan),
-    /// Planning must be repeated with the configs of these images, which these instructions name.
-    NeedsImages(BTreeMap<String, Location>),
+    /// Planning must be repeated with the configs of these images, by their key in [`Source::Image`].
+    NeedsImages(BTreeMap<String, NeededImage>),
+}
+
+pub(crate) struct NeededImage {
+    /// A normalized name or an ID.
+    pub(crate) name: String,
+    /// `None` unless the build or the stage names a platform.
+    pub(crate) platform: Option<Platform>,
+    /// The first instruction that names it.
+    pub(crate) location: Location,
 }
 
 #[derive(Default)]
@@ -52,6 +60,8 @@ pub(crate) struct Stage {
     /// The environment and the names of the `ARG`s at the end, which derived stages inherit.
     variables: Variables,
     args: Vec<String>,
+    /// The platform that the build or a `FROM` names.
+    platform: Option<Platform>,
 }
 
 pub(crate) struct PlannedStep {
@@ -79,7 +89,7 @@ pub(crate) enum Source {
     Scratch,
     /// By position in [`Plan::stages`].
     Stage(usize),
-    /// By normalized name, by ID, or by [`built_key`].
+    /// By normalized name or ID, followed by a platform other than the host's, or by [`built_key`].
     Image(String),
     /// A directory of the client.
     Context(String),
@@ -102,13 +112,13 @@ pub(crate) fn plan(
     images: &BTreeMap<String, Value>,
     budget: &Budget,
 ) -> Result<Planned> {
-    request.platform.as_deref().map(check_platform).transpose()?;
     let first = dockerfile.instructions.iter().position(is_from).unwrap_or(dockerfile.instructions.len());
     let (preamble, rest) = dockerfile.instructions.split_at(first);
     let mut planner = Planner {
         request,
         budget,
         images,
+        platform: platform::parse(request.platform.as_deref().unwrap_or_default())?,
         escape: dockerfile.escape,
         definitions: rest.chunk_by(|_, next| !is_from(next)).collect(),
         globals: Variables::default(),
@@ -150,6 +160,8 @@ fn is_from(instruction: &Instruction) -> bool {
 struct Planner<'a> {
     request: &'a Request,
     images: &'a BTreeMap<String, Value>,
+    /// The target platform, if the request names one.
+    platform: Option<Platform>,
     escape: char,
     budget: &'a Budget,
     /// The instructions of each stage, starting with its `FROM`.
@@ -157,7 +169,7 @@ struct Planner<'a> {
     globals: Variables,
     /// The position in the plan of each definition that was reached; `None` while it is being planned.
     positions: BTreeMap<usize, Option<usize>>,
-    missing: BTreeMap<String, Location>,
+    missing: BTreeMap<String, NeededImage>,
     /// The names of `ARG`s in the planned stages, including those of `ONBUILD` triggers.
     declared: BTreeSet<String>,
     plan: Plan,
@@ -200,11 +212,13 @@ impl<'a> Planner<'a> {
     }
 
     fn declare_globals(&mut self, preamble: &[Instruction], target: usize) -> Result<()> {
-        let platform = format!("linux/{ARCHITECTURE}");
-        let values =
-            [("PLATFORM", &*platform), ("OS", "linux"), ("OSVERSION", ""), ("ARCH", ARCHITECTURE), ("VARIANT", "")];
-        for (suffix, value) in values {
-            for name in [format!("BUILD{suffix}"), format!("TARGET{suffix}")] {
+        let host = Platform::native();
+        for (prefix, platform) in [("BUILD", &host), ("TARGET", self.platform.as_ref().unwrap_or(&host))] {
+            let ([os, architecture, variant], text) = (platform.parts(), platform.to_string());
+            for (suffix, value) in
+                [("PLATFORM", &*text), ("OS", os), ("OSVERSION", ""), ("ARCH", architecture), ("VARIANT", variant)]
+            {
+                let name = format!("{prefix}{suffix}");
                 self.globals.set(&name, self.request.build_args.get(&name).map_or(value, String::as_str));
             }
         }
@@ -270,42 +284,56 @@ impl<'a> Planner<'a> {
                 "variable expansion is not supported for --from, define a new stage with FROM using ARG from global \
                  scope as a workaround",
             )),
-            Err(_) => self.named_source(name, count, location),
+            Err(_) => self.named_source(name, count, self.platform.clone(), location),
         }
     }
 
     /// Resolves a name to a named context, one of the first `count` stages, or an image.
-    fn named_source(&mut self, name: &str, count: usize, location: &Location) -> Result<Source> {
+    fn named_source(
+        &mut self,
+        name: &str,
+        count: usize,
+        platform: Option<Platform>,
+        location: &Location,
+    ) -> Result<Source> {
         if let Some(index) = self.find(name, count).filter(|_| !self.request.contexts.contains_key(name)) {
             return self.stage(index).map(Source::Stage);
         }
-        if let Some(source) = self.named_context(name, location) {
+        if let Some(source) = self.named_context(name, platform.clone(), location) {
             return Ok(source);
         }
         match name {
             "scratch" => Ok(Source::Scratch),
-            _ if is_image_id(name) => Ok(self.image(name.to_owned(), location)),
+            _ if is_image_id(name) => Ok(self.image(name.to_owned(), None, location)),
             _ => match name.parse::<ImageRef>() {
-                Ok(image) => Ok(self.image(image.to_string(), location)),
+                Ok(image) => Ok(self.image(image.to_string(), platform, location)),
                 Err(error) => Err(Error::invalid(format!("failed to parse stage name {name:?}: {error}"))),
             },
         }
     }
 
-    fn named_context(&mut self, name: &str, location: &Location) -> Option<Source> {
+    fn named_context(&mut self, name: &str, platform: Option<Platform>, location: &Location) -> Option<Source> {
         let (contexts, image) = (&self.request.contexts, name.parse::<ImageRef>().ok());
         let by_image = || contexts.iter().find(|(key, _)| image.is_some() && key.parse().ok() == image);
         let (key, context) = contexts.get_key_value(name).or_else(by_image)?;
         Some(match context {
             NamedContext::Local(name) => Source::Context(name.clone()),
-            NamedContext::Image(image) => self.image(image.to_string(), location),
-            NamedContext::Built(_) => self.image(built_key(key), location),
+            NamedContext::Image(image) => self.image(image.to_string(), platform, location),
+            NamedContext::Built(_) => self.image(built_key(key), None, location),
         })
     }
 
-    fn image(&mut self, key: String, location: &Location) -> Source {
+    fn image(&mut self, name: String, platform: Option<Platform>, location: &Location) -> Source {
+        let key = match platform.as_ref().filter(|platform| **platform != Platform::native()) {
+            Some(platform) => format!("{name} for {platform}"),
+            None => name.clone(),
+        };
         if !self.images.contains_key(&key) {
-            self.missing.entry(key.clone()).or_insert_with(|| location.clone());
+            self.missing.entry(key.clone()).or_insert_with(|| NeededImage {
+                name,
+                platform,
+                location: location.clone(),
+            });
         }
         Source::Image(key)
     }
@@ -354,6 +382,9 @@ impl<'a> Planner<'a> {
             first.steps.splice(..0, preamble.iter().map(step));
         }
         if let Some(target) = self.plan.stages.last_mut() {
+            if let Some(platform) = &self.platform {
+                config::set_platform(&mut target.image, platform);
+            }
             for (name, value) in &self.request.labels {
                 target.image["config"]["Labels"][name] = value.as_str().into();
             }

@@ -1,11 +1,12 @@
 //! Plans the instructions of one stage.
 
+use corten_image::Platform;
 use serde_json::{Value, json};
 
 use super::config::{self, Editor, strings};
 use super::{Action, PlannedStep, Planner, Source, Stage, classic, copy, run};
 use crate::dockerfile::{self, Command, Expander, Instruction, Variables};
-use crate::platform::{ARCHITECTURE, check_platform};
+use crate::platform::{self, ARCHITECTURE};
 use crate::remote::redact;
 use crate::{Error, Location, NoCache, Result};
 
@@ -34,16 +35,17 @@ pub(super) fn plan(planner: &mut Planner<'_>, index: usize) -> Result<Stage> {
     let definition = planner.definitions[index];
     let (from, mut instructions) = (&definition[0], &definition[1..]);
     let name = planner.name(index);
+    let platform = platform_of(planner, from).map_err(|error| error.at(&from.location))?;
     // A named context replaces the whole stage.
     let replacement = name.filter(|name| planner.request.contexts.contains_key(*name));
-    let base = match replacement.and_then(|name| planner.named_context(name, &from.location)) {
+    let base = match replacement.and_then(|name| planner.named_context(name, platform.clone(), &from.location)) {
         Some(source) => {
             instructions = &[];
             source
         }
-        None => base(planner, index, from).map_err(|error| error.at(&from.location))?,
+        None => base(planner, index, from, platform.clone()).map_err(|error| error.at(&from.location))?,
     };
-    let mut stage = start(planner, base, from).map_err(|error| error.at(&from.location))?;
+    let mut stage = start(planner, base, from, platform).map_err(|error| error.at(&from.location))?;
     stage.ignores_cache = match &planner.request.no_cache {
         NoCache::None => false,
         NoCache::All => true,
@@ -82,42 +84,47 @@ pub(super) fn plan(planner: &mut Planner<'_>, index: usize) -> Result<Stage> {
     Ok(stage)
 }
 
-fn base(planner: &mut Planner<'_>, index: usize, from: &Instruction) -> Result<Source> {
+/// Returns the platform that a `FROM` or else the request names.
+fn platform_of(planner: &Planner<'_>, from: &Instruction) -> Result<Option<Platform>> {
+    let flag = planner.expander(&planner.globals).word(from.flag("platform").unwrap_or_default())?;
+    Ok(platform::parse(&flag)?.or_else(|| planner.platform.clone()))
+}
+
+fn base(planner: &mut Planner<'_>, index: usize, from: &Instruction, platform: Option<Platform>) -> Result<Source> {
     let Command::From { image, .. } = &from.command else { return Ok(Source::Scratch) };
-    let expander = planner.expander(&planner.globals);
-    if let Some(platform) = from.flag("platform") {
-        check_platform(&expander.word(platform)?)?;
-    }
-    let name = expander.word(image)?;
+    let name = planner.expander(&planner.globals).word(image)?;
     if name.is_empty() {
         return Err(Error::invalid(format!("base name ({image}) should not be blank")));
     }
-    planner.named_source(&name, index, &from.location)
+    planner.named_source(&name, index, platform, &from.location)
 }
 
 /// Returns a stage with the settings of its base and the step for its `FROM`.
-fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Result<Stage> {
+fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction, mut platform: Option<Platform>) -> Result<Stage> {
     planner.need(&base, String::new());
     let (mut variables, mut args) = (Variables::default(), Vec::new());
     let mut image = json!({"architecture": ARCHITECTURE, "config": {}, "os": "linux"});
+    let wanted = platform.clone().unwrap_or_else(Platform::native);
+    config::set_platform(&mut image, &wanted);
     let mut name = from.arguments().to_owned();
     match &base {
         Source::Stage(position) => {
             let parent = &planner.plan.stages[*position];
             (image, variables, args) = (parent.image.clone(), parent.variables.clone(), parent.args.clone());
+            platform.clone_from(&parent.platform);
         }
         Source::Image(key) => {
             key.clone_into(&mut name);
             let inherited = planner.images.get(key).unwrap_or(&Value::Null);
+            config::remove(&mut image, "variant");
             for field in ["architecture", "author", "os", "variant"] {
                 if inherited[field].as_str().is_some_and(|text| !text.is_empty()) {
                     image[field] = inherited[field].clone();
                 }
             }
             image["config"] = config::inherit(&inherited["config"]);
-            if image["architecture"] != ARCHITECTURE {
-                let message =
-                    format!("base image {key} is for {}, but this host is {ARCHITECTURE}", image["architecture"]);
+            if image["architecture"] != wanted.parts()[1] {
+                let message = format!("base image {key} is for {}, not for {wanted}", Platform::of_config(&image));
                 planner.plan.warnings.push((message, Some(from.location.clone())));
             }
             let count = image["config"]["Env"].as_array().map_or(0, Vec::len);
@@ -142,7 +149,7 @@ fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction) -> Result<
     planner
         .budget
         .charge(variables.bytes() + args.iter().map(|name| size_of::<String>() + name.len()).sum::<usize>())?;
-    Ok(Stage { steps: vec![step], image, ignores_cache: false, variables, args })
+    Ok(Stage { steps: vec![step], image, ignores_cache: false, variables, args, platform })
 }
 
 fn step(
@@ -156,6 +163,7 @@ fn step(
     let mut name = format!("{} {}", instruction.keyword, expander.display(instruction.arguments()));
     let (action, history) = match &instruction.command {
         Command::Run(line) => {
+            check_runnable(stage)?;
             if let Some(summary) = run::summary(instruction, line) {
                 name = format!("{name} ({})", expander.display(&summary));
             }
@@ -198,6 +206,19 @@ fn step(
         _ => Some(history),
     };
     Ok(PlannedStep { name, location: instruction.location.clone(), history, action, is_trigger: false })
+}
+
+/// Refuses a stage that was asked to be for another architecture. A foreign base image alone causes only a warning,
+/// because the host may have an emulator.
+fn check_runnable(stage: &Stage) -> Result<()> {
+    let platform = Platform::of_config(&stage.image);
+    if stage.platform.as_ref().is_none_or(platform::is_runnable) || platform::is_runnable(&platform) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "cannot run a command for {platform} on linux/{ARCHITECTURE}, because emulation is not supported: \
+         cross-compile in a stage with FROM --platform=$BUILDPLATFORM, or build on a {platform} machine"
+    )))
 }
 
 /// Applies `ARG`. Returns its history entry.

@@ -265,8 +265,32 @@ fn errors_name_the_line_and_the_text() {
     let latin1 = try_plan(b"FROM a\nCOPY <<A /\ncaf\xe9\nA", &Request::default()).err().unwrap();
     assert_eq!(latin1.message, "the instruction is not valid UTF-8; save the file as UTF-8");
     assert_eq!(message(&"FROM a\n".repeat(5001)), "a Dockerfile has at most 5000 instructions\n");
-    let other = Request { platform: Some("windows/amd64".to_owned()), ..Request::default() };
-    assert!(try_plan(b"FROM a", &other).err().unwrap().message.starts_with("cannot build for platform"));
+}
+
+#[test]
+fn only_commands_need_the_platform_of_the_host() {
+    let request = |platform: &str| Request { platform: Some(platform.to_owned()), ..Request::default() };
+    let text = b"FROM --platform=$BUILDPLATFORM tools AS a\nARG TARGETPLATFORM TARGETVARIANT\nFROM a AS b\n\
+        RUN make $TARGETPLATFORM $TARGETVARIANT\nFROM base\nCOPY --from=b /a /\nCOPY --from=data /b /";
+    let plan = try_plan(text, &request("linux/arm")).unwrap();
+    let steps = plan.stages.iter().flat_map(|stage| &stage.steps).filter(|step| step.action.is_shown());
+    let describe = |step: &PlannedStep| format!("{} {:?}\n", step.name, step.action.sources());
+    expect![[r#"
+        [a 1/1] FROM docker.io/library/tools:latest [Image("docker.io/library/tools:latest")]
+        [b 1/1] RUN make linux/arm/v7 v7 []
+        [stage-2 1/3] FROM docker.io/library/base:latest for linux/arm/v7 [Image("docker.io/library/base:latest for linux/arm/v7")]
+        [stage-2 2/3] COPY --from=b /a / [Stage(1)]
+        [stage-2 3/3] COPY --from=data /b / [Image("docker.io/library/data:latest for linux/arm/v7")]
+    "#]].assert_eq(&steps.map(describe).collect::<String>());
+    assert_eq!(Platform::of_config(&plan.stages[2].image).to_string(), "linux/arm/v7");
+    for (text, platform, expected) in [
+        ("FROM a\nRUN b", "linux/s390x", "cannot run a command for linux/s390x"),
+        ("FROM --platform=windows/amd64 a AS b\nFROM b\nRUN c", "", "cannot run a command for windows/amd64"),
+        ("FROM a", "console", "unknown operating system or architecture"),
+    ] {
+        let message = try_plan(text.as_bytes(), &request(platform)).err().unwrap().message;
+        assert!(message.contains(expected), "{message}");
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_build::{BuildNetwork, Builder, Built, Client, Config, ContextRequest, Error, Event, Outcome, Request};
-use corten_image::{ImageRef, ImageStore};
+use corten_image::ImageStore;
 use corten_runtime::{Engine, EngineConfig, LogLimits, purge};
 use parking_lot::Mutex;
 
@@ -240,7 +240,7 @@ impl Client for Recorder {
 
     async fn forward_ssh_agent(&self, _id: &str, _connection: tokio::net::UnixStream) {}
 
-    async fn pull(&self, _image: &ImageRef) -> Result<(), String> {
+    async fn pull(&self, _request: corten_build::PullRequest) -> Result<String, String> {
         Err("no registry".to_owned())
     }
 

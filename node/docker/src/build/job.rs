@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_base::blocking;
-use corten_build::{Built, ContextRequest, Event, MAX_DOCKERFILE_BYTES, Output, Request};
+use corten_build::{Built, ContextRequest, Event, MAX_DOCKERFILE_BYTES, Output, PullRequest, Request};
 use corten_image::{ImageRef, Login, Origin, Tree};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -146,9 +146,9 @@ impl corten_build::Client for Job {
         }
     }
 
-    async fn pull(&self, image: &ImageRef) -> Result<(), String> {
-        let login = self.login(image).await.map_err(|error| error.message)?;
-        Box::pin(self.builds.images.pull(image, &login)).await.map(drop).map_err(|error| error.message)
+    async fn pull(&self, request: PullRequest) -> Result<String, String> {
+        let login = self.login(&request.image).await.map_err(|error| error.message)?;
+        Box::pin(self.builds.images.pull(&request, &login)).await.map_err(|error| error.message)
     }
 
     async fn progress(&self, event: Event) {

@@ -16,7 +16,8 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use corten_base::Timestamp;
-use corten_image::{ImageRef, ImageStore, NamedImage};
+use corten_build::PullRequest;
+use corten_image::{ImageStore, NamedImage};
 use http::StatusCode;
 
 use crate::config::Config;
@@ -61,10 +62,13 @@ impl Images {
     }
 
     /// Pulls an image without reporting progress, and returns its ID. An empty `login` keeps the configured credentials.
-    pub(crate) async fn pull(&self, reference: &ImageRef, login: &corten_image::Login) -> Result<String> {
+    pub(crate) async fn pull(&self, request: &PullRequest, login: &corten_image::Login) -> Result<String> {
+        let PullRequest { image: reference, platform, by_digest_only } = request.clone();
+        let reference = &reference;
         let registries =
             registry::configured(&self.config, reference.registry()).await?.with_login(reference.registry(), login);
-        let options = corten_image::PullOptions { registries, ..corten_image::PullOptions::default() };
+        let options =
+            corten_image::PullOptions { registries, platform, by_digest_only, ..corten_image::PullOptions::default() };
         let image = self.config.store.pull(reference, options).await.map_err(|error| pull::error(reference, &error))?;
         self.emit("pull", &reference.familiar(), &reference.familiar_repository(), Labels::new());
         Ok(image.id)

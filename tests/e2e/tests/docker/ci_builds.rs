@@ -71,3 +71,33 @@ fn secrets_open_private_repositories() -> Result<()> {
     assert_eq!(run_in(&host, "add", "ls -A /a; ! grep -ri authorization /a")?, ".git\nDockerfile\n");
     Ok(())
 }
+
+#[test]
+fn another_platform_is_built_without_touching_the_names_of_base_images() -> Result<()> {
+    let Some((host, _registry)) = with_registry(false)? else { return Ok(()) };
+    host.sh("R=localhost:5000/base; docker tag busybox $R:native; docker push $R:native
+             echo foreign > origin; tar c origin | docker import --platform linux/s390x - $R:s390x; docker push $R:s390x
+             crane index append -t $R:both -m $R:native -m $R:s390x; docker rmi $R:s390x; docker pull $R:both")?;
+    host.write(
+        "app/Dockerfile",
+        "FROM --platform=$BUILDPLATFORM localhost:5000/base:both AS compile\nARG TARGETARCH\nRUN echo $TARGETARCH > /program\n\
+         FROM localhost:5000/base:both AS result\nCOPY --from=compile /program /\nFROM result\nRUN true\n",
+    )?;
+    log(&host, "docker build --platform linux/s390x --target result -t app -o out -o type=image app")?;
+    assert_eq!(
+        host.sh("cat out/origin out/program; docker inspect -f '{{.Architecture}}' app")?,
+        "foreign\ns390x\ns390x"
+    );
+    let id = corten_build(&host, "-q --pull --platform linux/s390x --target result app").run()?;
+    assert_eq!(host.sh("docker inspect -f '{{.Id}}' app")?, id.trim());
+    for name in ["localhost:5000/base:both", "localhost:5000/base@$(crane digest localhost:5000/base:both)"] {
+        assert_eq!(host.sh(&format!("docker run --rm --pull never {name} echo native"))?, "native");
+    }
+    let error = failure(&host, "docker build --platform linux/s390x app")?;
+    assert_contains(&error, &["Dockerfile:7", "cannot run a command for linux/s390x"]);
+    assert_contains(
+        &failure(&host, "docker build --platform linux/riscv64 --target result app")?,
+        &["no match for platform"],
+    );
+    Ok(())
+}
