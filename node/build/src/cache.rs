@@ -150,13 +150,21 @@ impl Cache {
     }
 
     /// Records the last of `layers` as the result of a step, in place of an earlier one. The caller holds the layers.
-    pub(crate) fn insert(self: &Arc<Self>, key: &str, description: &str, layers: &[Layer]) -> Result<Use> {
+    /// `created` is the time of a step that ran elsewhere.
+    pub(crate) fn insert(
+        self: &Arc<Self>,
+        key: &str,
+        description: &str,
+        layers: &[Layer],
+        created: Option<Timestamp>,
+    ) -> Result<Use> {
         let _disk = self.disk.lock();
         if self.slots.lock().contains_key(key) {
             self.store.leases().release(&lease_name(key))?;
         }
         self.store.leases().persistent(&lease_name(key))?.add_layers(layers)?;
-        self.record_use(key, Some(self.new_record(description, layers.last().cloned())))
+        let record = self.new_record(description, layers.last().cloned());
+        self.record_use(key, Some(Record { created: created.unwrap_or(record.created), ..record }))
     }
 
     /// Returns a cache mount, whose directory may not exist yet. A private one has no other user.

@@ -32,6 +32,10 @@ pub struct Request {
     pub labels: BTreeMap<String, String>,
     /// Stages that ignore the cache.
     pub no_cache: NoCache,
+    /// Names of images whose inline cache is used.
+    pub cache_from: Vec<String>,
+    /// Writes an inline cache into the image, as the build argument `BUILDKIT_INLINE_CACHE=1` also does.
+    pub inline_cache: bool,
     /// Pulls base images even if they are in the store.
     pub pull: bool,
     /// Network of `RUN` steps without `--network`.

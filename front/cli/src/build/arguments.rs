@@ -42,6 +42,9 @@ pub struct Arguments {
     /// Run all steps, even those whose result is cached
     #[arg(long)]
     no_cache: bool,
+    /// Image whose layers to reuse, built with --build-arg BUILDKIT_INLINE_CACHE=1
+    #[arg(long, value_name = "IMAGE")]
+    cache_from: Vec<String>,
     /// Pull base images even if they are present
     #[arg(long)]
     pull: bool,
@@ -125,6 +128,7 @@ impl Arguments {
             extra_hosts: self.add_host.clone(),
             network: self.network.clone(),
             platform: self.platform.clone(),
+            cache_from: self.cache_from.clone(),
             no_cache: self.no_cache,
             pull: self.pull,
             progress: if self.quiet { Progress::Quiet } else { self.progress },

@@ -50,6 +50,8 @@ pub struct Options {
     pub network: Option<String>,
     /// Target platform; this machine's by default.
     pub platform: Option<String>,
+    /// Images whose inline cache is used.
+    pub cache_from: Vec<String>,
     /// Ignores the build cache.
     pub no_cache: bool,
     /// Pulls base images even if they are present.
@@ -174,6 +176,7 @@ fn request(options: &Options, context: &str, source: &Source) -> Result<Value> {
         ("platform", options.platform.clone()),
         ("force-network-mode", options.network.clone()),
         ("add-hosts", Some(options.extra_hosts.join(","))),
+        ("cache-from", Some(options.cache_from.join(","))),
         ("no-cache", options.no_cache.then(String::new)),
         ("image-resolve-mode", options.pull.then(|| "pull".to_owned())),
     ];

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::inline_cache::{self, InlineCache, InlineStep};
 use super::stages::{Produced, Task};
 use super::{Build, Graph, cancelled, digest};
 use crate::{Built, Error, Event, Output, Result};
@@ -27,6 +28,8 @@ pub(super) struct Snapshot {
     base_id: Option<String>,
     /// The later history entries.
     history: Vec<HistoryEntry>,
+    /// The steps that made the later layers.
+    steps: Vec<InlineStep>,
 }
 
 #[derive(Clone)]
@@ -72,8 +75,12 @@ impl Snapshot {
 
     /// The key covers the content too, because a step that runs again may produce another layer.
     pub(super) fn with_step(&self, produced: &Produced, instruction: &str, has_layer: bool) -> Self {
-        let mut next = Self { key: digest(&[&self.key, &produced.key, &produced.layer.diff_id]), ..self.clone() };
-        next.layers.extend(has_layer.then(|| produced.layer.clone()));
+        let mut next = Self { key: digest(&[&self.key, &produced.key, &produced.content]), ..self.clone() };
+        if has_layer {
+            let (key, content) = (produced.key.clone(), produced.content.clone());
+            next.steps.push(InlineStep { key, layer: self.layers.len(), content, created: produced.created });
+            next.layers.push(produced.layer.clone());
+        }
         next.history.push(HistoryEntry { instruction: instruction.into(), created: Some(produced.created), has_layer });
         next
     }
@@ -138,7 +145,10 @@ impl Build {
             snapshot.layers = self.clamp_times(graph, &snapshot, epoch).await?;
         }
         let comment = (!self.request.is_classic).then_some(HISTORY_COMMENT);
-        let config = snapshot.config(&graph.plan.stages[position].image, graph.plan.epoch, comment);
+        let mut config = snapshot.config(&graph.plan.stages[position].image, graph.plan.epoch, comment);
+        if self.writes_inline_cache() {
+            config[inline_cache::FIELD] = json!(InlineCache { epoch: graph.plan.epoch, steps: snapshot.steps });
+        }
         let config: Arc<[u8]> = config.to_string().into_bytes().into();
         let id = format!("sha256:{}", hex::encode(Sha256::digest(&config)));
         let mut built =

@@ -6,6 +6,7 @@
 mod copy;
 mod fetch;
 mod image;
+mod inline_cache;
 mod mounts;
 mod run;
 mod sandbox;
@@ -49,6 +50,7 @@ struct Build {
     failure: Mutex<Option<Error>>,
     /// The cache entries of finished steps, which are protected until the build ends.
     used: Mutex<Vec<cache::Use>>,
+    imported: OnceCell<inline_cache::Imported>,
     /// The cache mounts that this build has emptied.
     emptied: Mutex<BTreeSet<String>>,
     sandboxes: Mutex<sandbox::Sandboxes>,
@@ -88,6 +90,7 @@ pub(crate) async fn build(
         counter: AtomicU64::new(0),
         failure: Mutex::default(),
         used: Mutex::default(),
+        imported: OnceCell::new(),
         emptied: Mutex::default(),
         sandboxes: Mutex::default(),
         removals: TaskTracker::new(),

@@ -8,6 +8,7 @@ use corten_image::Layer;
 use futures::future::join_all;
 use jiff::Timestamp;
 
+use super::inline_cache::InlineStep;
 use super::{Build, Graph, Snapshot, digest};
 use crate::files::{Cancellable, Layout, resolve_owner};
 use crate::plan::{Action, Copy, PlannedStep, Source};
@@ -22,7 +23,7 @@ const EMPTY_TAR: [u8; 1024] = [0; 1024];
 #[derive(Clone, Copy)]
 pub(super) struct Task<'a> {
     pub(super) graph: &'a Graph,
-    /// [`Step::id`].
+    /// [`Step::id`]; empty for a conversion of a finished layer.
     pub(super) id: &'a str,
     pub(super) description: &'a str,
     pub(super) parent: &'a Snapshot,
@@ -33,6 +34,8 @@ pub(super) struct Task<'a> {
 pub(super) struct Produced {
     pub(super) key: String,
     pub(super) layer: Layer,
+    /// The layer's diff ID, or for an imported one that of the step's original result.
+    pub(super) content: String,
     pub(super) created: Timestamp,
     pub(super) outcome: Outcome,
 }
@@ -108,7 +111,8 @@ impl Build {
         {
             history = format!("{history} multi:{} in {} ", produced.key, copy.destination);
         }
-        let is_kept = !self.request.is_classic || produced.layer.size > EMPTY_TAR.len() as u64;
+        let Layer { digest, diff_id, size, .. } = &produced.layer;
+        let is_kept = !self.request.is_classic || *size > EMPTY_TAR.len() as u64 || digest != diff_id;
         Ok((task.parent.with_step(&produced, &history, is_kept), produced.outcome))
     }
 
@@ -138,7 +142,7 @@ impl Build {
         self.cached(task, &inputs, make).await
     }
 
-    /// Returns the cached layer for these inputs, or else awaits `make` and caches its layer. A concurrent step with
+    /// Returns the cached or imported layer for these inputs, or else awaits `make` and caches its layer. A concurrent step with
     /// the same inputs waits, and then finds the layer in the cache.
     pub(super) async fn cached(
         self: &Arc<Self>,
@@ -154,19 +158,29 @@ impl Build {
         let (layer, used, outcome) = match found.await? {
             Some((layer, used)) => (layer, used, Outcome::Cached),
             None => {
-                let layer = make.await?;
+                let may_import = !ignores_cache && !task.id.is_empty();
+                let imported =
+                    if may_import { Box::pin(self.find_imported(&key, task.graph.plan.epoch)).await? } else { None };
+                let (layer, created, outcome) = match imported {
+                    // The local cache has only layers with their real times.
+                    Some((InlineStep { content, created, .. }, layer)) if content != layer.diff_id => {
+                        return Ok(Produced { key, layer, content, created, outcome: Outcome::Cached });
+                    }
+                    Some((step, layer)) => (layer, Some(step.created), Outcome::Cached),
+                    None => (make.await?, None, Outcome::Done),
+                };
                 let layers = [&task.parent.layers[..], std::slice::from_ref(&layer)].concat();
                 let (id, description) = (key.clone(), redact(task.description));
                 let used = self.blocking(move |build| {
                     build.lease.add_layers(&layers)?;
-                    build.shared.cache.insert(&id, &description, &layers)
+                    build.shared.cache.insert(&id, &description, &layers, created)
                 });
-                (layer, used.await?, Outcome::Done)
+                (layer, used.await?, outcome)
             }
         };
         let created = used.created;
         self.used.lock().push(used);
-        Ok(Produced { key, layer, created, outcome })
+        Ok(Produced { key, content: layer.diff_id.clone(), layer, created, outcome })
     }
 
     /// Stores the tar that `write` produces. Blocks.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use corten_build::{Built, NamedContext, NetworkMode, NoCache, Request, Ulimit};
 use corten_image::ImageRef;
+use serde::Deserialize;
 
 use crate::error::{Error, Result};
 
@@ -13,6 +14,7 @@ pub(super) type Options = HashMap<String, String>;
 /// Options that say where the client's files are, or that only describe the build.
 const TRANSPORT: [&str; 4] = ["context", "dockerfilekey", "frontend.caps", "multi-platform"];
 const TRANSPORT_PREFIXES: [&str; 4] = ["local-sessionid", "sharedkey", "input-metadata", "vcs"];
+const REGISTRY_CACHE: &str = "registry";
 
 /// Returns a request without its Dockerfile and tags. `inputs` are the builds that `input:NAME` contexts refer to.
 pub(super) fn parse(options: &Options, inputs: &BTreeMap<String, Built>) -> Result<Request> {
@@ -54,14 +56,35 @@ pub(super) fn parse(options: &Options, inputs: &BTreeMap<String, Built>) -> Resu
             _ => return Err(Error::unsupported(format_args!("the build option {key}"))),
         }
     }
+    let names = options.get("cache-from").into_iter().flat_map(|names| names.split(',')).map(str::to_owned);
+    let imports = cache_imports(options)?.into_iter().filter(|import| import.kind == REGISTRY_CACHE);
+    for name in names.chain(imports.filter_map(|import| import.attrs?.remove("ref"))) {
+        if !name.is_empty() && !request.cache_from.contains(&name) {
+            request.cache_from.push(name);
+        }
+    }
     Ok(request)
 }
 
 /// Returns a warning about the options that cannot change the result and have no effect.
 pub(super) fn warning(options: &Options) -> Option<String> {
-    let is_set = |key: &str| options.get(key).is_some_and(|value| !["", "[]", "null"].contains(&value.as_str()));
-    (is_set("cache-from") || is_set("cache-imports"))
-        .then(|| "cache-from has no effect: Corten uses only its local build cache".to_owned())
+    let import = cache_imports(options).ok()?.into_iter().find(|import| import.kind != REGISTRY_CACHE)?;
+    Some(format!("--cache-from type={} has no effect: Corten imports only the inline cache of images", import.kind))
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct CacheImport {
+    #[serde(rename = "Type")]
+    kind: String,
+    attrs: Option<Options>,
+}
+
+fn cache_imports(options: &Options) -> Result<Vec<CacheImport>> {
+    let text = options.get("cache-imports").map(String::as_str).filter(|text| !text.is_empty());
+    let imports: Option<_> = serde_json::from_str(text.unwrap_or("null"))
+        .map_err(|error| Error::bad_request(format!("invalid value for cache-imports: {error}")))?;
+    Ok(imports.unwrap_or_default())
 }
 
 /// Parses the names of the image.
@@ -154,6 +177,14 @@ mod tests {
             [(1, 2), (-1, -1)]
         );
         assert!(matches!(request.contexts["alpine:3"], NamedContext::Image(_)));
+    }
+
+    #[test]
+    fn only_images_are_cache_sources() {
+        let imports = r#"[{"Type": "registry", "Attrs": {"ref": "b"}}, {"Type": "gha", "Attrs": null}]"#;
+        assert_eq!(parsed(&[("cache-from", "a,b"), ("cache-imports", imports)]).unwrap().cache_from, ["a", "b"]);
+        let warning = warning(&[("cache-imports".to_owned(), imports.to_owned())].into()).unwrap();
+        assert!(warning.starts_with("--cache-from type=gha has no effect"), "{warning}");
     }
 
     #[test]

@@ -101,3 +101,44 @@ fn another_platform_is_built_without_touching_the_names_of_base_images() -> Resu
     );
     Ok(())
 }
+
+#[test]
+fn an_inline_cache_moves_through_a_registry() -> Result<()> {
+    let Some((host, _registry)) = with_registry(false)? else { return Ok(()) };
+    host.write(
+        "app/Dockerfile",
+        "FROM busybox\nWORKDIR /app\nCOPY a .\nRUN cat /proc/sys/kernel/random/uuid > run\nCOPY b .\n",
+    )?;
+    host.sh("echo 1 > app/a; echo 1 > app/b")?;
+    let name = "localhost:5000/app:cache";
+    let forget = "docker image prune -f; docker builder prune -f";
+    let build = |options: &str| log(&host, &format!("docker build --iidfile id -t {name} {options} app; cat id"));
+    let id = |output: &str| output.lines().last().map(str::to_owned);
+    for (write, read) in [
+        ("--cache-to type=inline", format!("--cache-to type=inline --cache-from {name}")),
+        (
+            "--build-arg BUILDKIT_INLINE_CACHE=1 --build-arg SOURCE_DATE_EPOCH=1",
+            format!("--cache-to type=inline --cache-from type=registry,ref={name} --build-arg SOURCE_DATE_EPOCH=1"),
+        ),
+    ] {
+        let first = build(&format!("{write} --push"))?;
+        host.sh(&format!("docker rmi {name}; {forget}"))?;
+        let second = build(&read)?;
+        assert_eq!((second.matches("CACHED").count(), id(&second)), (4, id(&first)), "{second}");
+    }
+    let value = run_in(&host, name, "cat run")?;
+    host.sh(&format!("echo 2 > app/b; {forget}"))?;
+    let from = format!("-t changed --cache-from {name} app");
+    corten_build(&host, &from).env("SOURCE_DATE_EPOCH", "1").run()?;
+    assert_eq!(run_in(&host, "changed", "cat run b")?, format!("{value}2\n"));
+
+    host.sh(forget)?;
+    let output =
+        build(&format!("--cache-from {name} --cache-from localhost:5000/none --cache-from localhost/testbox:v1"))?;
+    assert_contains(
+        &output,
+        &["another SOURCE_DATE_EPOCH", "cache of localhost:5000/none is not used", "type=inline or"],
+    );
+    assert!(!output.contains("CACHED"), "{output}");
+    Ok(())
+}

@@ -67,9 +67,6 @@ pub(super) async fn solve(builds: Arc<Builds>, request: SolveRequest) -> Result<
     }
     register(&builds, &solve)?;
     exports?;
-    if request.cache.is_some_and(|cache| !cache.exports.is_empty()) {
-        solve.reporter.warn("the inline cache is not written: Corten uses only its local build cache".to_owned()).await;
-    }
     if request.frontend.is_empty() {
         returned.await.map_err(|_| Status::cancelled("context canceled"))??;
     } else {
@@ -96,9 +93,11 @@ fn exports(request: &SolveRequest) -> Result<Exports> {
     }
     let old = (request.exporters.is_empty() && !request.exporter_deprecated.is_empty())
         .then(|| (request.exporter_deprecated.clone(), request.exporter_attrs_deprecated.clone()));
-    Exports::parse(
+    let mut exports = Exports::parse(
         request.exporters.iter().map(|exporter| (exporter.r#type.clone(), exporter.attrs.clone())).chain(old),
-    )
+    )?;
+    exports.inline_cache = request.cache.as_ref().is_some_and(|cache| !cache.exports.is_empty());
+    Ok(exports)
 }
 
 /// Keeps a build registered until it has ended and `Control/Status`, which may come after a short build, has arrived.

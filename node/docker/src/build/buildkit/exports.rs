@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 pub(in crate::build) struct Exports {
     pub(in crate::build) output: Output,
     pub(in crate::build) tags: Vec<ImageRef>,
+    pub(super) inline_cache: bool,
     /// Exporters that write on the client, with their positions in its list.
     files: Vec<(usize, Files)>,
 }
@@ -25,7 +26,7 @@ enum Files {
 
 impl Default for Exports {
     fn default() -> Self {
-        Self { output: Output::None, tags: Vec::new(), files: Vec::new() }
+        Self { output: Output::None, tags: Vec::new(), inline_cache: false, files: Vec::new() }
     }
 }
 
@@ -66,7 +67,7 @@ impl Exports {
     /// Makes the builder store and tag the image, if that is an output.
     pub(in crate::build) fn apply(&self, request: Request) -> Request {
         let tags = if self.output == Output::Image { self.tags.clone() } else { Vec::new() };
-        Request { output: self.output, tags, ..request }
+        Request { output: self.output, tags, inline_cache: self.inline_cache, ..request }
     }
 
     /// Sends the result to the exporters on the client.

@@ -142,9 +142,6 @@ async fn run(
         build.dockerignore = Some(leftovers(context, &build.dockerfile_name).await?);
     }
     job.workspaces.lock().push(workspace);
-    if let Some(warning) = query.warning {
-        reporter.warn(warning).await;
-    }
     if !query.cache_from.is_empty() && !has_any_image(builds, query.cache_from).await? {
         reporter.warn("the cache is not used, because none of the cache-from images is present".to_owned()).await;
         build.no_cache = NoCache::All;

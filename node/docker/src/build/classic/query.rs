@@ -22,7 +22,6 @@ const CPU_PERIOD: i64 = 100_000;
 
 pub(super) struct Query {
     pub(super) build: corten_build::Request,
-    pub(super) warning: Option<String>,
     /// The images of `cachefrom`, for the classic builder.
     pub(super) cache_from: Vec<String>,
     pub(super) exports: Exports,
@@ -71,10 +70,13 @@ impl Query {
         let mut exports = exports(request, is_buildkit)?;
         exports.tags.extend(options::tags(request.params("t").filter(|name| !name.is_empty()))?);
         (build.resources, build.is_classic) = (resources(request)?, !is_buildkit);
+        let mut cache_from = json(request, "cachefrom", "cache-from")?;
+        if is_buildkit {
+            build.cache_from = std::mem::take(&mut cache_from);
+        }
         Ok(Self {
             build,
-            warning: options::warning(&options).filter(|_| is_buildkit),
-            cache_from: if is_buildkit { Vec::new() } else { json(request, "cachefrom", "cache-from")? },
+            cache_from,
             exports,
             is_buildkit,
             is_quiet: request.flag("q"),
@@ -113,7 +115,6 @@ fn frontend_options(request: &Request) -> Result<Options> {
         ("platform", "platform"),
         ("networkmode", "force-network-mode"),
         ("shmsize", "shm-size"),
-        ("cachefrom", "cache-from"),
     ];
     let mut options: Options =
         renamed.iter().filter_map(|&(name, key)| Some((key.to_owned(), request.param(name)?.to_owned()))).collect();
