@@ -43,7 +43,7 @@ pub(super) async fn build(builds: &Arc<Builds>, mut request: Request) -> Result<
         dockerfile: decode(&body.dockerfile)?,
         dockerignore: body.dockerignore.as_deref().map(decode).transpose()?,
         tags: options::tags(body.tags.iter().map(String::as_str))?,
-        ..options::parse(&body.options, &BTreeMap::new())?
+        ..options::parse(&body.options, &BTreeMap::new(), builds.networks.host_gateway())?
     };
     let secrets = body.secrets.into_iter().map(|(id, data)| Ok((id, decode(&data)?))).collect::<Result<_>>()?;
     let done = CancellationToken::new();

@@ -1,13 +1,14 @@
 //! Parses the options of BuildKit's Dockerfile frontend.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use corten_build::{Built, NamedContext, NetworkMode, NoCache, Request, Ulimit};
 use corten_image::ImageRef;
 use serde::Deserialize;
 
 use crate::error::{Error, Result};
+use crate::networks::HOST_GATEWAY;
 
 pub(super) type Options = HashMap<String, String>;
 
@@ -17,7 +18,11 @@ const TRANSPORT_PREFIXES: [&str; 4] = ["local-sessionid", "sharedkey", "input-me
 const REGISTRY_CACHE: &str = "registry";
 
 /// Returns a request without its Dockerfile and tags. `inputs` are the builds that `input:NAME` contexts refer to.
-pub(super) fn parse(options: &Options, inputs: &BTreeMap<String, Built>) -> Result<Request> {
+pub(super) fn parse(
+    options: &Options,
+    inputs: &BTreeMap<String, Built>,
+    host_gateway: Option<Ipv4Addr>,
+) -> Result<Request> {
     let mut request = Request { dockerfile_name: "Dockerfile".to_owned(), ..Request::default() };
     for (key, value) in options {
         let list = || value.split(',').filter(|item| !item.is_empty());
@@ -44,7 +49,9 @@ pub(super) fn parse(options: &Options, inputs: &BTreeMap<String, Built>) -> Resu
                 _ => return Err(invalid()),
             },
             ("force-network-mode", "") => (request.network, request.network_name) = network(value)?,
-            ("add-hosts", "") => request.extra_hosts = list().map(host).collect::<Result<_>>()?,
+            ("add-hosts", "") => {
+                request.extra_hosts = list().map(|entry| host(entry, host_gateway)).collect::<Result<_>>()?;
+            }
             ("shm-size", "") => request.shm_size = Some(value.parse().map_err(|_| invalid())?).filter(|size| *size > 0),
             ("ulimit", "") => request.ulimits = list().map(ulimit).collect::<Option<_>>().ok_or_else(invalid)?,
             ("cache-from" | "cache-imports", "") => {}
@@ -134,10 +141,11 @@ fn network(mode: &str) -> Result<(NetworkMode, Option<String>)> {
 }
 
 /// Parses `HOST=ADDRESS` or `HOST:ADDRESS`.
-fn host(entry: &str) -> Result<(String, IpAddr)> {
+fn host(entry: &str, gateway: Option<Ipv4Addr>) -> Result<(String, IpAddr)> {
     let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
     let (name, address) = entry.split_once('=').or_else(|| entry.split_once(':')).unwrap_or_default();
-    let address = address.trim_matches(['[', ']']).parse().ok().filter(|_| is_name(name));
+    let gateway = gateway.filter(|_| address == HOST_GATEWAY).map(IpAddr::V4);
+    let address = gateway.or(address.trim_matches(['[', ']']).parse().ok()).filter(|_| is_name(name));
     let invalid = || Error::bad_request(format!("invalid extra host {entry:?}: use HOST=ADDRESS"));
     Ok((name.to_owned(), address.ok_or_else(invalid)?))
 }
@@ -154,7 +162,11 @@ mod tests {
     use super::*;
 
     fn parsed(options: &[(&str, &str)]) -> Result<Request> {
-        parse(&options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect(), &BTreeMap::new())
+        parse(
+            &options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect(),
+            &BTreeMap::new(),
+            Some([10, 0, 0, 9].into()),
+        )
     }
 
     #[test]
@@ -162,7 +174,7 @@ mod tests {
         let request = parsed(&[
             ("label:a:b", "c"),
             ("no-cache", "x,y"),
-            ("add-hosts", "a=10.0.0.1,b:[::1],c:::2"),
+            ("add-hosts", "a=10.0.0.1,b:[::1],c:::2,d:host-gateway"),
             ("ulimit", "nofile=1:2,core=-1"),
             ("context:alpine:3", "docker-image://busybox"),
             ("attest:provenance", "type=provenance,disabled=true"),
@@ -171,7 +183,10 @@ mod tests {
         .unwrap();
         assert_eq!(request.labels["a:b"], "c");
         assert_eq!(request.no_cache, NoCache::Stages(vec!["x".into(), "y".into()]));
-        assert_eq!(format!("{:?}", request.extra_hosts), r#"[("a", 10.0.0.1), ("b", ::1), ("c", ::2)]"#);
+        assert_eq!(
+            format!("{:?}", request.extra_hosts),
+            r#"[("a", 10.0.0.1), ("b", ::1), ("c", ::2), ("d", 10.0.0.9)]"#
+        );
         assert_eq!(
             request.ulimits.iter().map(|limit| (limit.soft, limit.hard)).collect::<Vec<_>>(),
             [(1, 2), (-1, -1)]

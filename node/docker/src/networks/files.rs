@@ -10,7 +10,7 @@ use super::attachments::{Attachments, Interface};
 use super::links::on_default_network;
 
 /// The address of an extra host that stands for this machine.
-pub(super) const HOST_GATEWAY: &str = "host-gateway";
+pub(crate) const HOST_GATEWAY: &str = "host-gateway";
 /// The start of the hosts file in a private network namespace.
 pub(super) const STANDARD_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
     fe00::\tip6-localnet\nff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";

@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::api::handle;
 pub(crate) use self::attachments::{Attachments, add_implicit_aliases};
+pub(crate) use self::files::HOST_GATEWAY;
 pub(crate) use self::links::Link;
 use self::registry::Registry;
 use self::sandbox::Sandbox;
@@ -161,6 +162,11 @@ impl Networks {
         let mut sandbox = Sandbox::new(&self.0, member, attachments);
         sandbox.rename();
         *attachments = sandbox.attachments;
+    }
+
+    /// Returns the host's address on the default network.
+    pub(crate) fn host_gateway(&self) -> Option<std::net::Ipv4Addr> {
+        Some(self.0.registry.lock().find(definition::BRIDGE).ok()?.pool.as_ref()?.gateway)
     }
 
     /// Connects a build step to the default network, and returns the content of its resolv.conf.

@@ -142,3 +142,19 @@ fn an_inline_cache_moves_through_a_registry() -> Result<()> {
     assert!(!output.contains("CACHED"), "{output}");
     Ok(())
 }
+
+#[test]
+fn steps_reach_the_host_by_its_gateway_name() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write("app/Dockerfile", "FROM busybox\nRUN ping -c 1 machine\n")?;
+    let gateway = host.sh("docker network inspect bridge -f '{{(index .IPAM.Config 0).Gateway}}'")?;
+    let options = "--no-cache --add-host machine:host-gateway app";
+    for output in [
+        log(&host, &format!("docker build {options}"))?,
+        log(&host, &format!("DOCKER_BUILDKIT=0 docker build {options}"))?,
+        corten_build(&host, options).output()?.all(),
+    ] {
+        assert_contains(&output, &[&format!("64 bytes from {gateway}:")]);
+    }
+    Ok(())
+}

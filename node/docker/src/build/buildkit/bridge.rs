@@ -30,12 +30,12 @@ const LLB_CAPABILITIES: [&str; 2] = ["exporter.multiple", "gc.freespacefilter"];
 /// A source with this prefix stands for the result of the build whose ID follows.
 const RESULT_PREFIX: &str = "corten-build://";
 
-pub(super) fn ping() -> PongResponse {
+pub(super) fn ping(builds: &Builds) -> PongResponse {
     let enabled = |id: &str| ApiCap { id: id.to_owned(), enabled: true, ..ApiCap::default() };
     PongResponse {
         frontend_api_caps: GATEWAY_CAPABILITIES.map(enabled).into(),
         llb_caps: LLB_CAPABILITIES.map(enabled).into(),
-        workers: control::workers().record,
+        workers: control::workers(builds).record,
     }
 }
 

@@ -28,6 +28,8 @@ use crate::build::{Builds, session};
 use crate::error::{Error, Result};
 
 const TUNNEL_BUFFER_BYTES: usize = 64 << 10;
+/// buildx replaces `host-gateway` in `--add-host` with this label of the worker.
+const HOST_GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
 
 /// An open call of `Control/Solve`.
 pub(in crate::build) struct Solve {
@@ -142,11 +144,17 @@ pub(super) fn session(
     ReaderStream::new(sent).map_ok(|chunk| BytesMessage { data: chunk.into() }).map_err(Status::from).boxed()
 }
 
-pub(super) fn workers() -> ListWorkersResponse {
+pub(super) fn workers(builds: &Builds) -> ListWorkersResponse {
     let architecture = crate::platform::architecture().to_owned();
     let worker = WorkerRecord {
         id: "corten".to_owned(),
         platforms: vec![Platform { os: "linux".to_owned(), architecture, ..Platform::default() }],
+        labels: builds
+            .networks
+            .host_gateway()
+            .map(|it| (HOST_GATEWAY_LABEL.to_owned(), it.to_string()))
+            .into_iter()
+            .collect(),
         buildkit_version: info().buildkit_version,
         ..WorkerRecord::default()
     };

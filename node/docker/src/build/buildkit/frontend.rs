@@ -30,7 +30,7 @@ pub(super) async fn run(
         let name = options.get("source").map_or(frontend, String::as_str);
         return Err(Error::unsupported(format_args!("the frontend {name}")).into());
     }
-    let mut request = solve.exports.apply(options::parse(options, inputs)?);
+    let mut request = solve.exports.apply(options::parse(options, inputs, builds.networks.host_gateway())?);
     let mut job = Job::new(builds, solve.reporter.clone());
     job.session = Some(session::find(builds, &solve.session).await?);
     for (key, id) in options {

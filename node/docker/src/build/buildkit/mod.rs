@@ -56,7 +56,7 @@ fn route(builds: Arc<Builds>, request: http::Request<Incoming>) -> Reply {
     let id = request.headers().get(BUILD_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     let method = request.uri().path().to_owned();
     match method.trim_start_matches("/moby.buildkit.v1.") {
-        "Control/ListWorkers" => unary(request, |_: ()| async { Ok(control::workers()) }),
+        "Control/ListWorkers" => unary(request, |_: ()| async move { Ok(control::workers(&builds)) }),
         "Control/Info" => unary(request, |_: ()| async { Ok(control::info()) }),
         "Control/Solve" => unary(request, |message| control::solve(builds, message)),
         "Control/Status" => server_stream(request, |message| control::status(builds, message)),
@@ -66,7 +66,7 @@ fn route(builds: Arc<Builds>, request: http::Request<Incoming>) -> Reply {
             let names = super::session::Names::parse(request.headers());
             streams(request, |messages| async { Ok(control::session(builds, names?, messages)) })
         }
-        "frontend.LLBBridge/Ping" => unary(request, |_: ()| async { Ok(bridge::ping()) }),
+        "frontend.LLBBridge/Ping" => unary(request, |_: ()| async move { Ok(bridge::ping(&builds)) }),
         "frontend.LLBBridge/Solve" => unary(request, |message| bridge::solve(builds, id, message)),
         // A reference is already built.
         "frontend.LLBBridge/Evaluate" => unary(request, |_: ()| async { Ok(()) }),

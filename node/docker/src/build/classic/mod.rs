@@ -31,7 +31,8 @@ const MAX_WITHHELD_BYTES: usize = 1 << 20;
 const MAX_HEAD_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) async fn build(builds: &Arc<Builds>, request: Request) -> Result<Response> {
-    let (query, workspace) = (Query::parse(&request), backend(builds).await?.workspaces.temporary()?);
+    let query = Query::parse(&request, builds.networks.host_gateway());
+    let workspace = backend(builds).await?.workspaces.temporary()?;
     let mut body = request.into_reader();
     let received = blocking(move || {
         let extracted = query.and_then(|query| {

@@ -1,6 +1,7 @@
 //! The query parameters and headers of `POST /build`.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::{Component, Path};
 
 use base64::Engine;
@@ -43,7 +44,7 @@ pub(super) enum Context {
 
 impl Query {
     /// `rm` and `forcerm` have nothing to select, because the containers of steps are always removed.
-    pub(super) fn parse(request: &Request) -> Result<Self> {
+    pub(super) fn parse(request: &Request, host_gateway: Option<Ipv4Addr>) -> Result<Self> {
         let is_buildkit = match request.param("version") {
             None | Some("1") => false,
             Some("2") => true,
@@ -62,7 +63,7 @@ impl Query {
         };
         refuse_unsupported(request)?;
         let options = frontend_options(request)?;
-        let mut build = options::parse(&options, &BTreeMap::new())?;
+        let mut build = options::parse(&options, &BTreeMap::new(), host_gateway)?;
         if leaves_its_root(Path::new(&build.dockerfile_name)) {
             let name = &build.dockerfile_name;
             return Err(Error::bad_request(format!("forbidden path outside the build context: {name}")));
