@@ -28,9 +28,11 @@ mod request;
 pub use builder::{Builder, Config};
 pub use built::Built;
 pub use cache::{CacheEntry, CacheKind, Prune};
-pub use client::{BuildNetwork, Client, ContextRequest, Event, Outcome, Step, StepInstruction};
+pub use client::{BuildNetwork, Client, ContextRequest, Event, Outcome, PullRequest, Step, StepInstruction};
 pub use error::{Error, ErrorKind, Location, Result};
 pub use patterns::Patterns;
 pub use plan::{apply_changes, check_dockerfile};
 pub use platform::ARCHITECTURE;
-pub use request::{MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, NetworkMode, NoCache, Output, Request, Ulimit};
+pub use request::{
+    MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, NetworkMode, NoCache, Output, Request, Ulimit, Zstd,
+};

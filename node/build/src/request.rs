@@ -56,9 +56,20 @@ pub struct Request {
     pub contexts: BTreeMap<String, NamedContext>,
     /// Whether the result becomes an image.
     pub output: Output,
+    /// Compresses the image's layers. Otherwise new layers are stored as plain tars, and pushed with gzip.
+    pub zstd: Option<Zstd>,
     /// Behaves like Docker's classic builder: every stage up to the target is built, one step at a time, and becomes
     /// an image; every instruction is cached, with the time at which it first ran.
     pub is_classic: bool,
+}
+
+/// The zstd compression of layers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Zstd {
+    /// From 1 to 22, or 0 for the default.
+    pub level: i32,
+    /// Also converts the layers that have gzip compression.
+    pub force: bool,
 }
 
 /// The stages that ignore the cache.

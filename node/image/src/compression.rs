@@ -2,7 +2,7 @@
 //!
 //! Archives may have gzip, zstd, bzip2 or xz compression. OCI has media types only for layers with the first two.
 
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
 
 use bzip2::bufread::MultiBzDecoder;
 use flate2::bufread::MultiGzDecoder;
@@ -10,6 +10,8 @@ use xz4rust::{XzDecoder, XzError, XzNextBlockResult};
 
 use crate::limits::max_window_log;
 
+/// OCI media type of a layer with zstd compression.
+pub const ZSTD_LAYER: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
 const BUFFER_BYTES: usize = 128 << 10;
 const MAX_XZ_DICTIONARY_BYTES: usize = 512 << 20;
 
@@ -26,6 +28,11 @@ enum Compression {
 pub fn decompress<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let (compression, input) = detect(input)?;
     compression.decoder(Box::new(input), max_window_log())
+}
+
+/// Writes the content of a stream, which may be compressed, with zstd at a level from 1 to 22, or 0 for the default.
+pub fn recompress_zstd(input: impl Read, output: &mut dyn Write, level: i32) -> io::Result<()> {
+    zstd::stream::copy_encode(decompress(input)?, output, level)
 }
 
 /// Like [`decompress`], but fails unless a layer may have this compression. `window_log` limits zstd's window.
@@ -69,7 +76,7 @@ impl Compression {
         match self {
             Self::None => Ok("application/vnd.oci.image.layer.v1.tar"),
             Self::Gzip => Ok("application/vnd.oci.image.layer.v1.tar+gzip"),
-            Self::Zstd => Ok("application/vnd.oci.image.layer.v1.tar+zstd"),
+            Self::Zstd => Ok(ZSTD_LAYER),
             Self::Bzip2 | Self::Xz => Err(io::Error::other("xz and bzip2 layers are not supported: use gzip or zstd")),
         }
     }

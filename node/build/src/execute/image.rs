@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::sync::Arc;
 
-use corten_image::{DiffOptions, ImageDetails, ImageRef, Layer, write_diff};
+use corten_image::{DiffOptions, ImageDetails, ImageRef, Layer, ZSTD_LAYER, recompress_zstd, write_diff};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::inline_cache::{self, InlineCache, InlineStep};
 use super::stages::{Produced, Task};
 use super::{Build, Graph, cancelled, digest};
-use crate::{Built, Error, Event, Output, Result};
+use crate::{Built, Error, Event, Output, Result, Zstd};
 
 /// The comment of BuildKit's history entries, by which tools recognize their format.
 const HISTORY_COMMENT: &str = "buildkit.dockerfile.v0";
@@ -144,6 +144,9 @@ impl Build {
         if let Some(epoch) = graph.plan.epoch {
             snapshot.layers = self.clamp_times(graph, &snapshot, epoch).await?;
         }
+        if let Some(zstd) = self.request.zstd {
+            snapshot.layers = self.compress(graph, &snapshot.layers, zstd).await?;
+        }
         let comment = (!self.request.is_classic).then_some(HISTORY_COMMENT);
         let mut config = snapshot.config(&graph.plan.stages[position].image, graph.plan.epoch, comment);
         if self.writes_inline_cache() {
@@ -183,6 +186,30 @@ impl Build {
             .read_to_end(&mut config)
             .map_err(Error::context("cannot read the base image's config"))?;
         Ok(Built { id, manifest_digest: Some(manifest), config: config.into(), layers, lease: Arc::clone(&self.lease) })
+    }
+
+    /// Compresses layers with zstd, which leaves their diff IDs as they are.
+    async fn compress(self: &Arc<Self>, graph: &Graph, layers: &[Layer], zstd: Zstd) -> Result<Vec<Layer>> {
+        let mut compressed = Snapshot::default();
+        let description = &format!("layer compressed with zstd at level {}", zstd.level);
+        for layer in layers {
+            if layer.media_type == ZSTD_LAYER || layer.digest != layer.diff_id && !zstd.force {
+                compressed.layers.push(layer.clone());
+                continue;
+            }
+            let Layer { digest, diff_id, .. } = layer.clone();
+            let make = self.blocking(move |build| {
+                let input = build.shared.config.store.catalog().open_blob(&digest)?;
+                let blob = build.write_layer(|output| {
+                    recompress_zstd(input, output, zstd.level).map_err(Error::context("cannot compress a layer"))
+                })?;
+                Ok(Layer { diff_id, media_type: ZSTD_LAYER.to_owned(), ..blob })
+            });
+            let task = Task { graph, id: "", description, parent: &compressed, ignores_cache: false };
+            let produced = self.cached(task, &[description, &layer.diff_id], make).await?;
+            compressed.layers.push(produced.layer);
+        }
+        Ok(compressed.layers)
     }
 
     /// Rewrites the built layers with no time after `epoch`. Steps see the real times, which `make` and compilers with

@@ -422,7 +422,8 @@ RUN false
         ("--check small", "--check or --call (frontend.lint) is not supported"),
         ("--cgroup-parent a small", "the build option cgroup-parent is not supported"),
         ("--build-arg BUILDKIT_SYNTAX=example/frontend small", "the frontend example/frontend is not supported"),
-        ("-o type=image,compression=zstd small", "the option compression=zstd of the exporter moby is not supported"),
+        ("-o type=image,compression=estargz small", "compression=estargz of the exporter moby is not supported"),
+        ("-o type=image,compression=zstd,compression-level=23 small", "use 0 to 22"),
     ] {
         assert_contains(&failure(&host, &format!("docker build {arguments}"))?, &[message]);
     }

@@ -158,3 +158,19 @@ fn steps_reach_the_host_by_its_gateway_name() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn layers_are_pushed_with_zstd() -> Result<()> {
+    let Some((host, _registry)) = with_registry(false)? else { return Ok(()) };
+    host.sh("docker tag busybox localhost:5000/base; docker push localhost:5000/base; docker rmi localhost:5000/base busybox")?;
+    host.write("app/Dockerfile", "FROM localhost:5000/base\nRUN seq 3 > /f\n")?;
+    let name = "localhost:5000/app";
+    for (options, expected) in [("", "gzip zstd"), (",compression-level=9,force-compression=true", "zstd zstd")] {
+        log(&host, &format!("docker build -t {name} -o type=image,push=true,compression=zstd{options} app"))?;
+        assert_eq!(host.sh(&format!("crane manifest {name} | grep -o 'tar+[a-z]*' | cut -c 5- | xargs"))?, expected);
+        assert_eq!(host.sh(&format!("crane export {name} | tar -xO f"))?, "1\n2\n3");
+    }
+    host.sh(&format!("docker image prune -af; docker builder prune -f; docker pull {name}"))?;
+    assert_eq!(run_in(&host, name, "cat /f")?, "1\n2\n3\n");
+    Ok(())
+}

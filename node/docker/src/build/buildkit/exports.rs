@@ -1,6 +1,6 @@
 //! Exporters: the destinations of a build's result.
 
-use corten_build::{Built, Output, Request};
+use corten_build::{Built, Output, Request, Zstd};
 use corten_image::ImageRef;
 
 use crate::build::options::{self, Options};
@@ -9,11 +9,14 @@ use crate::build::session::Session;
 use crate::build::{Builds, backend};
 use crate::error::{Error, Result};
 
+const MAX_ZSTD_LEVEL: i32 = 22;
+
 #[derive(Clone)]
 pub(in crate::build) struct Exports {
     pub(in crate::build) output: Output,
     pub(in crate::build) tags: Vec<ImageRef>,
     pub(super) inline_cache: bool,
+    zstd: Option<Zstd>,
     /// Exporters that write on the client, with their positions in its list.
     files: Vec<(usize, Files)>,
 }
@@ -26,7 +29,7 @@ enum Files {
 
 impl Default for Exports {
     fn default() -> Self {
-        Self { output: Output::None, tags: Vec::new(), inline_cache: false, files: Vec::new() }
+        Self { output: Output::None, tags: Vec::new(), inline_cache: false, zstd: None, files: Vec::new() }
     }
 }
 
@@ -34,9 +37,12 @@ impl Exports {
     /// Parses exporters, each a type and its attributes.
     pub(in crate::build) fn parse(exporters: impl IntoIterator<Item = (String, Options)>) -> Result<Self> {
         let mut exports = Self::default();
-        for (index, (kind, attributes)) in exporters.into_iter().enumerate() {
+        for (index, (kind, mut attributes)) in exporters.into_iter().enumerate() {
             match kind.as_str() {
-                "moby" | "image" => exports.output = Output::Image,
+                "moby" | "image" => {
+                    exports.output = Output::Image;
+                    exports.zstd = take_zstd(&mut attributes)?.or(exports.zstd);
+                }
                 "local" => exports.files.push((index, Files::Directory)),
                 "tar" => exports.files.push((index, Files::Tar)),
                 "cacheonly" => {}
@@ -53,6 +59,10 @@ impl Exports {
                     (_, "push" | "platform-split" | "rewrite-timestamp", "false") => {}
                     // With SOURCE_DATE_EPOCH the times of files are always rewritten.
                     ("moby" | "image", "rewrite-timestamp", "true") | ("local" | "tar", "dest", _) => {}
+                    // These are the defaults.
+                    ("moby" | "image", "compression", "gzip")
+                    | ("moby" | "image", "oci-mediatypes", "true")
+                    | ("moby" | "image", "force-compression", "false") => {}
                     _ => {
                         return Err(Error::unsupported(format_args!(
                             "the option {key}={value} of the exporter {kind}"
@@ -67,7 +77,7 @@ impl Exports {
     /// Makes the builder store and tag the image, if that is an output.
     pub(in crate::build) fn apply(&self, request: Request) -> Request {
         let tags = if self.output == Output::Image { self.tags.clone() } else { Vec::new() };
-        Request { output: self.output, tags, inline_cache: self.inline_cache, ..request }
+        Request { output: self.output, tags, inline_cache: self.inline_cache, zstd: self.zstd, ..request }
     }
 
     /// Sends the result to the exporters on the client.
@@ -102,4 +112,22 @@ impl Exports {
         }
         response
     }
+}
+
+/// Removes the attributes of zstd compression, if that is selected.
+fn take_zstd(attributes: &mut Options) -> Result<Option<Zstd>> {
+    if attributes.get("compression").is_none_or(|name| name != "zstd") {
+        return Ok(None);
+    }
+    attributes.remove("compression");
+    let level = attributes.remove("compression-level").map_or(Ok(0), |text| {
+        let level = text.parse().ok().filter(|level| (0..=MAX_ZSTD_LEVEL).contains(level));
+        level
+            .ok_or_else(|| Error::bad_request(format!("invalid compression-level {text:?}: use 0 to {MAX_ZSTD_LEVEL}")))
+    })?;
+    let force = attributes.get("force-compression").is_some_and(|value| ["", "true"].contains(&value.as_str()));
+    if force {
+        attributes.remove("force-compression");
+    }
+    Ok(Some(Zstd { level, force }))
 }
