@@ -53,6 +53,7 @@ pub(crate) struct Builds {
     backend: OnceCell<Backend>,
     sessions: Table<session::Session>,
     solves: Table<Arc<buildkit::Solve>>,
+    history: buildkit::History,
     /// The builds of `POST /build` that have a `buildid`.
     cancellable: Table<CancellationToken>,
     /// The pulls that wait for credentials from `corten build`.
@@ -73,6 +74,7 @@ impl Builds {
         networks: Arc<Networks>,
     ) -> Self {
         Self {
+            history: buildkit::History::new(config.clock.clone()),
             config,
             cancel,
             events,

@@ -174,3 +174,20 @@ fn layers_are_pushed_with_zstd() -> Result<()> {
     assert_eq!(run_in(&host, name, "cat /f")?, "1\n2\n3\n");
     Ok(())
 }
+
+#[test]
+fn builds_are_listed_in_the_history() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    host.write("app/Dockerfile", "FROM busybox AS good\nRUN true\nFROM good\nRUN false\n")?;
+    let list =
+        |filter: &str| host.sh(&format!("docker buildx history ls {filter} --format '{{{{.Name}}}} {{{{.Status}}}}'"));
+    assert_eq!(list("")?, "");
+    log(&host, "docker build --target good --metadata-file metadata app")?;
+    failure(&host, "docker build app")?;
+    assert_eq!(list("")?, "app Error\napp (good) Completed");
+    assert_eq!(list("--filter status=error")?, "app Error");
+    assert_contains(&host.sh("docker buildx history ls --format json | head -1")?, &["\"cached_steps\":1,"]);
+    assert_contains(&failure(&host, "docker buildx history logs")?, &["keeps no logs"]);
+    assert_eq!(host.sh("docker buildx history rm --all").and_then(|_| list(""))?, "");
+    Ok(())
+}

@@ -68,15 +68,31 @@ pub(super) async fn solve(builds: Arc<Builds>, request: SolveRequest) -> Result<
         solve.done.cancel();
     }
     register(&builds, &solve)?;
-    exports?;
+    let mut recording = builds.history.start(&request);
+    let result = async {
+        exports?;
+        Box::pin(run(&builds, &solve, &request, returned)).await
+    };
+    let result = result.await;
+    recording.error = result.as_ref().err().cloned();
+    result
+}
+
+/// Waits for the result of a build, or runs its frontend, and then exports the result.
+async fn run(
+    builds: &Arc<Builds>,
+    solve: &Solve,
+    request: &SolveRequest,
+    returned: oneshot::Receiver<Result<(), Status>>,
+) -> Result<SolveResponse, Status> {
     if request.frontend.is_empty() {
         returned.await.map_err(|_| Status::cancelled("context canceled"))??;
     } else {
-        Box::pin(frontend::run(&builds, &solve, &request.frontend, &request.frontend_attrs, &BTreeMap::new())).await?;
+        Box::pin(frontend::run(builds, solve, &request.frontend, &request.frontend_attrs, &BTreeMap::new())).await?;
     }
     let Some(built) = solve.built.lock().clone() else { return Ok(SolveResponse::default()) };
     let session = builds.sessions.get(&solve.session);
-    Box::pin(solve.exports.send(&builds, session.as_ref(), &built, &solve.reporter)).await?;
+    Box::pin(solve.exports.send(builds, session.as_ref(), &built, &solve.reporter)).await?;
     Ok(SolveResponse { exporter_response: solve.exports.response(&built) })
 }
 
@@ -122,14 +138,18 @@ pub(super) async fn find(builds: &Builds, id: &str) -> Result<Arc<Solve>, Status
 }
 
 pub(super) async fn status(builds: Arc<Builds>, request: StatusRequest) -> Result<Messages<StatusResponse>, Status> {
+    let no_log = || Status::failed_precondition("Corten keeps no logs of builds: their progress can be read only once");
+    if builds.solves.get(&request.r#ref).is_none() && builds.history.is_complete(&request.r#ref) {
+        return Err(no_log());
+    }
     let solve = find(&builds, &request.r#ref).await?;
     let updates = solve.updates.lock().take();
     solve.followed.cancel();
-    let updates =
-        updates.ok_or_else(|| Status::failed_precondition("the progress of a build can be read only once"))?;
+    let updates = updates.ok_or_else(no_log)?;
     let updates = stream::unfold(updates, |mut updates| async { updates.next().await.map(|update| (update, updates)) });
     let mut trace = Trace::new(&builds.config);
-    Ok(updates.filter_map(move |update| std::future::ready(trace.update(update).map(Ok))).boxed())
+    let responses = updates.filter_map(move |update| std::future::ready(trace.update(update)));
+    Ok(responses.inspect(move |response| builds.history.count(&request.r#ref, response)).map(Ok).boxed())
 }
 
 /// Serves a session whose connection is tunnelled in the messages of this call.

@@ -8,6 +8,7 @@ mod bridge;
 mod control;
 mod exports;
 mod frontend;
+mod history;
 mod status;
 mod trace;
 
@@ -20,6 +21,7 @@ pub(super) use frontend::{DOCKERFILE_CONTEXT, load_dockerfile};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
+pub(super) use history::History;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioExecutor;
 use prost::Message;
@@ -62,6 +64,10 @@ fn route(builds: Arc<Builds>, request: http::Request<Incoming>) -> Reply {
         "Control/Status" => server_stream(request, |message| control::status(builds, message)),
         "Control/DiskUsage" => unary(request, |message| control::disk_usage(builds, message)),
         "Control/Prune" => server_stream(request, |message| control::prune(builds, message)),
+        "Control/ListenBuildHistory" => server_stream(request, |message| async move {
+            Ok(futures::stream::iter(builds.history.list(&message)?).map(Ok).boxed())
+        }),
+        "Control/UpdateBuildHistory" => unary(request, |message| async move { builds.history.update(&message) }),
         "Control/Session" => {
             let names = super::session::Names::parse(request.headers());
             streams(request, |messages| async { Ok(control::session(builds, names?, messages)) })
