@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cache::Cache;
 use crate::files::{Hashes, recreate_directory};
-use crate::{BuildNetwork, Built, CacheEntry, Client, Prune, Request, Result, execute};
+use crate::{BuildNetwork, Built, CacheEntry, Client, Finding, Output, Prune, Request, Result, execute};
 
 /// Builder configuration.
 pub struct Config {
@@ -80,13 +80,28 @@ impl Builder {
 
     /// Runs a build. Dropping the future cancels it; its containers and files are then removed in the background.
     pub fn build(&self, request: Request, client: Arc<dyn Client>) -> BoxFuture<'static, Result<Built>> {
+        self.run(request, client, execute::BUILD)
+    }
+
+    /// Plans the target, or without one all stages, and returns the findings of the build checks. It loads the base
+    /// images, and runs no step.
+    pub fn check(&self, request: Request, client: Arc<dyn Client>) -> BoxFuture<'static, Result<Vec<Finding>>> {
+        self.run(Request { output: Output::Findings, ..request }, client, execute::CHECK)
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        request: Request,
+        client: Arc<dyn Client>,
+        goal: execute::Goal<T>,
+    ) -> BoxFuture<'static, Result<T>> {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
             let cancel = CancellationToken::new();
             let _guard = cancel.clone().drop_guard();
             let task = tokio::spawn(async move {
                 let cache = Arc::clone(&shared.cache);
-                let result = execute::build(shared, request, client, cancel).await;
+                let result = execute::run(shared, request, client, cancel, goal).await;
                 // Measuring cache mounts can take seconds, which the client need not wait for.
                 tokio::spawn(blocking(move || cache.enforce_limit()));
                 result

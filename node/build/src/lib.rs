@@ -31,7 +31,7 @@ pub use cache::{CacheEntry, CacheKind, Prune};
 pub use client::{BuildNetwork, Client, ContextRequest, Event, Outcome, PullRequest, Step, StepInstruction};
 pub use error::{Error, ErrorKind, Location, Result};
 pub use patterns::Patterns;
-pub use plan::{apply_changes, check_dockerfile};
+pub use plan::{Finding, apply_changes, check_dockerfile};
 pub use platform::ARCHITECTURE;
 pub use request::{
     MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, NetworkMode, NoCache, Output, Request, Ulimit, Zstd,

@@ -126,4 +126,6 @@ pub enum Output {
     Image,
     /// Only the returned [`Built`], which can export its files or serve as a named context.
     None,
+    /// Only the findings of [`crate::Builder::check`], which sets this.
+    Findings,
 }

@@ -2,6 +2,7 @@
 //!
 //! Spec: <https://docs.docker.com/reference/dockerfile/#environment-replacement>
 
+use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::str::Chars;
 
@@ -68,8 +69,16 @@ impl Expander<'_> {
         self.run(text, Mode::Display).unwrap_or_else(|_| text.to_owned())
     }
 
+    /// Returns the names of the variables that a text refers to and that are not set, up to its first error.
+    pub(crate) fn unset(self, text: &str) -> Vec<String> {
+        let unset = Some(BTreeSet::new());
+        let mut lexer = Lexer { chars: text.chars().peekable(), expander: self, mode: Mode::Word, depth: 0, unset };
+        let _ = lexer.until(None, false);
+        lexer.unset.into_iter().flatten().collect()
+    }
+
     fn run(self, text: &str, mode: Mode) -> Result<String> {
-        let mut lexer = Lexer { chars: text.chars().peekable(), expander: self, mode, depth: 0 };
+        let mut lexer = Lexer { chars: text.chars().peekable(), expander: self, mode, depth: 0, unset: None };
         let result =
             lexer.until(None, false).map_err(|why| Error::invalid(format!("failed to process {text:?}: {why}")))?;
         self.budget.charge(result.len()).map(|()| result)
@@ -88,13 +97,19 @@ struct Lexer<'a> {
     expander: Expander<'a>,
     mode: Mode,
     depth: usize,
+    /// Collects the names that were looked up in vain.
+    unset: Option<BTreeSet<String>>,
 }
 
 impl<'a> Lexer<'a> {
-    fn look_up(&self, name: &str) -> Result<Option<&'a str>, String> {
+    fn look_up(&mut self, name: &str) -> Result<Option<&'a str>, String> {
         let Expander { variables, budget, .. } = self.expander;
         budget.charge_comparisons(variables.count()).map_err(|error| error.message)?;
-        Ok(variables.get(name))
+        let value = variables.get(name);
+        if let Some(unset) = self.unset.as_mut().filter(|_| value.is_none() && !name.is_empty()) {
+            unset.insert(name.to_owned());
+        }
+        Ok(value)
     }
 
     /// Reads up to and including `stop`. Patterns keep their escapes.

@@ -23,7 +23,34 @@ const MAX_WORDS: usize = 100_000;
 pub(crate) struct Dockerfile {
     pub(crate) escape: char,
     pub(crate) instructions: Vec<Instruction>,
-    pub(crate) warnings: Vec<(String, Option<Location>)>,
+    pub(crate) check: CheckOptions,
+    /// The last lines of the instructions that continue after an empty line.
+    pub(crate) empty_continuations: Vec<usize>,
+}
+
+/// The value of the directive `check`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CheckOptions {
+    /// Names of rules, or `all`.
+    pub(crate) skip: Vec<String>,
+    /// A finding fails the build.
+    pub(crate) is_error: bool,
+}
+
+impl CheckOptions {
+    /// `experimental` is accepted, although none of those rules exists here.
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let mut options = Self::default();
+        for option in text.split(';').map(str::trim).filter(|option| !option.is_empty()) {
+            match option.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
+                Some(("skip", names)) => options.skip.extend(names.split(',').map(|name| name.trim().to_owned())),
+                Some(("error", value)) => options.is_error = ["1", "t", "true"].contains(&&*value.to_ascii_lowercase()),
+                Some(("experimental", _)) => {}
+                _ => return Err(Error::syntax(format!("invalid check option {option:?}"))),
+            }
+        }
+        Ok(options)
+    }
 }
 
 /// Parses instructions. The first need not be `FROM`.
@@ -31,7 +58,12 @@ pub(crate) fn parse(file: &str, content: &[u8]) -> Result<Dockerfile> {
     let (text, is_lossy) = (decode(file, content)?, str::from_utf8(content).is_err());
     let locate = |line, end_line, text: &str| Location { file: file.to_owned(), line, end_line, text: text.to_owned() };
     let mut lines = (1..).zip(text.lines()).peekable();
-    let mut dockerfile = Dockerfile { escape: '\\', instructions: Vec::new(), warnings: Vec::new() };
+    let mut dockerfile = Dockerfile {
+        escape: '\\',
+        instructions: Vec::new(),
+        check: CheckOptions::default(),
+        empty_continuations: Vec::new(),
+    };
     let mut seen = Vec::new();
     while let Some(&(number, line)) = lines.peek()
         && let Some((name, value)) = directive(line)
@@ -40,17 +72,20 @@ pub(crate) fn parse(file: &str, content: &[u8]) -> Result<Dockerfile> {
         if seen.contains(&name) {
             return Err(Error::syntax(format!("only one {name} parser directive can be used")).at(&location));
         }
-        dockerfile.apply_directive(&name, value, &location).map_err(|error| error.at(&location))?;
+        dockerfile.apply_directive(&name, value).map_err(|error| error.at(&location))?;
         seen.push(name);
         lines.next();
     }
     let mut words = 0;
     while let Some((first, line)) = lines.find(|(_, line)| !is_blank_or_comment(line)) {
         let (mut joined, mut last, mut line) = (String::new(), first, line.trim_start());
+        let mut has_empty_line = false;
         while let Some(head) = continued(line, dockerfile.escape) {
             joined.push_str(head);
-            (last, line) = lines.find(|(_, line)| !is_blank_or_comment(line)).unwrap_or((last, ""));
+            let mut rest = lines.by_ref().inspect(|(_, line)| has_empty_line |= line.trim().is_empty());
+            (last, line) = rest.find(|(_, line)| !is_blank_or_comment(line)).unwrap_or((last, ""));
         }
+        dockerfile.empty_continuations.extend(has_empty_line.then_some(last));
         joined.push_str(line);
         let mut location = locate(first, last, joined.trim());
         if location.text.is_empty() {
@@ -101,7 +136,7 @@ pub(crate) fn decode(file: &str, content: &[u8]) -> Result<String> {
 }
 
 impl Dockerfile {
-    fn apply_directive(&mut self, name: &str, value: &str, location: &Location) -> Result<()> {
+    fn apply_directive(&mut self, name: &str, value: &str) -> Result<()> {
         match (name, value) {
             ("escape", "`") => self.escape = '`',
             ("escape", "\\") => {}
@@ -116,18 +151,7 @@ impl Dockerfile {
                     return Err(Error::invalid(message));
                 }
             }
-            _ => {
-                for option in value.split(';').map(str::trim).filter(|option| !option.is_empty()) {
-                    match option.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
-                        Some(("error", "true")) => {
-                            let message = "build checks are not run, so check=error=true has no effect";
-                            self.warnings.push((message.to_owned(), Some(location.clone())));
-                        }
-                        Some(("skip" | "experimental" | "error", _)) => {}
-                        _ => return Err(Error::syntax(format!("invalid check option {option:?}"))),
-                    }
-                }
-            }
+            _ => self.check = CheckOptions::parse(value)?,
         }
         Ok(())
     }

@@ -122,7 +122,7 @@ impl Build {
         });
         match self.request.output {
             Output::Image => self.internal_step("exporting to image".to_owned(), work).await,
-            Output::None => work.await,
+            Output::None | Output::Findings => work.await,
         }
     }
 

@@ -24,6 +24,7 @@ use tracing::{Instrument, Span};
 
 use corten_base::{blocking, try_blocking};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use image::Snapshot;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -35,10 +36,10 @@ use crate::builder::Shared;
 use crate::built::BuildLease;
 use crate::files::{Root, remove_directory};
 use crate::plan::Plan;
-use crate::{Built, Client, Error, Event, Outcome, Request, Result, Step, cache, dockerfile};
+use crate::{Built, Client, Error, Event, Finding, Outcome, Request, Result, Step, cache, dockerfile};
 
 /// The state of one build.
-struct Build {
+pub(crate) struct Build {
     shared: Arc<Shared>,
     request: Request,
     client: Arc<dyn Client>,
@@ -59,7 +60,7 @@ struct Build {
 }
 
 /// The plan of a build, and the file systems that its steps read.
-struct Graph {
+pub(crate) struct Graph {
     plan: Plan,
     images: BTreeMap<String, Snapshot>,
     contexts: BTreeMap<String, OnceCell<Result<Root>>>,
@@ -67,12 +68,19 @@ struct Graph {
     stages: Vec<SetOnce<Snapshot>>,
 }
 
-pub(crate) async fn build(
+/// What to do with the plan of a build.
+pub(crate) type Goal<T> = for<'a> fn(&'a Arc<Build>, &'a Graph) -> BoxFuture<'a, Result<T>>;
+
+pub(crate) const BUILD: Goal<Built> = |build, graph| Box::pin(build.execute(graph));
+pub(crate) const CHECK: Goal<Vec<Finding>> = |_, graph| Box::pin(std::future::ready(Ok(graph.plan.findings.clone())));
+
+pub(crate) async fn run<T>(
     shared: Arc<Shared>,
     request: Request,
     client: Arc<dyn Client>,
     cancel: CancellationToken,
-) -> Result<Built> {
+    goal: Goal<T>,
+) -> Result<T> {
     static BUILDS: AtomicU64 = AtomicU64::new(0);
     let store = shared.config.store.clone();
     let lease = Arc::new(BuildLease::new(blocking(move || store.leases().temporary()).await??));
@@ -95,11 +103,12 @@ pub(crate) async fn build(
         sandboxes: Mutex::default(),
         removals: TaskTracker::new(),
     });
-    let result = AssertUnwindSafe(Box::pin(build.execute())).catch_unwind().instrument(span.clone()).await;
+    let work = Box::pin(async { goal(&build, &build.plan().await?).await });
+    let result = AssertUnwindSafe(work).catch_unwind().instrument(span.clone()).await;
     build.clean_up().instrument(span.clone()).await;
     let result = result.unwrap_or_else(|_| Err(Error::failed("internal error: the build panicked")));
     match &result {
-        Ok(built) => tracing::debug!(parent: &span, image = built.id, "build finished"),
+        Ok(_) => tracing::debug!(parent: &span, "build finished"),
         // Not the message, which may quote a command.
         Err(_) => tracing::debug!(parent: &span, "build failed"),
     }
@@ -107,7 +116,7 @@ pub(crate) async fn build(
 }
 
 impl Build {
-    async fn execute(self: &Arc<Self>) -> Result<Built> {
+    async fn plan(self: &Arc<Self>) -> Result<Graph> {
         self.rlimits()?;
         if self.request.dockerfile.is_empty() {
             return Err(Error::invalid("the Dockerfile cannot be empty"));
@@ -118,11 +127,15 @@ impl Build {
         };
         let graph = self.resolve(Arc::new(self.blocking(parse).await?)).await?;
         tracing::debug!(stages = graph.plan.stages.len(), "planned build");
+        Ok(graph)
+    }
+
+    async fn execute(self: &Arc<Self>, graph: &Graph) -> Result<Built> {
         for (message, location) in graph.plan.warnings.clone() {
             self.report(Event::Warning { message, location }).await;
         }
-        self.run_stages(&graph).await?;
-        tokio::join!(self.export(&graph), self.remove_sandboxes()).0
+        self.run_stages(graph).await?;
+        tokio::join!(self.export(graph), self.remove_sandboxes()).0
     }
 
     async fn clean_up(&self) {

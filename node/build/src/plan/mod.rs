@@ -1,5 +1,6 @@
 //! Turns a Dockerfile and a request into the steps to execute. Does no I/O.
 
+mod checks;
 mod classic;
 mod config;
 mod copy;
@@ -10,16 +11,20 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use checks::Checks;
+pub use checks::Finding;
 pub use config::apply_changes;
 pub(crate) use copy::{Copy, CopySource};
 use corten_image::{ImageRef, Platform};
 pub(crate) use run::{Access, MountKind, Run, RunMount, Sharing};
 use serde_json::Value;
 
-use crate::dockerfile::{Budget, Command, Dockerfile, Expander, Instruction, Variables};
-use crate::{Error, Location, NamedContext, Request, Result, platform};
+use crate::dockerfile::{Budget, CheckOptions, Command, Dockerfile, Expander, Instruction, Variables};
+use crate::{Error, Location, NamedContext, Output, Request, Result, platform};
 
 const EPOCH_ARG: &str = "SOURCE_DATE_EPOCH";
+/// Replaces the directive `check`.
+const CHECK_ARG: &str = "BUILDKIT_DOCKERFILE_CHECK";
 /// Build arguments that every `RUN` gets, in both cases, and that are not part of cache keys or history.
 const PROXY_ARGS: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
 /// Longest chain of stages that depend on each other.
@@ -50,6 +55,8 @@ pub(crate) struct Plan {
     /// `SOURCE_DATE_EPOCH`.
     pub(crate) epoch: Option<jiff::Timestamp>,
     pub(crate) warnings: Vec<(String, Option<Location>)>,
+    /// Empty unless the checks were asked for.
+    pub(crate) findings: Vec<Finding>,
 }
 
 pub(crate) struct Stage {
@@ -60,6 +67,8 @@ pub(crate) struct Stage {
     /// The environment and the names of the `ARG`s at the end, which derived stages inherit.
     variables: Variables,
     args: Vec<String>,
+    /// It or a stage that it derives from has a `WORKDIR`.
+    has_workdir: bool,
     /// The platform that the build or a `FROM` names.
     platform: Option<Platform>,
 }
@@ -114,7 +123,12 @@ pub(crate) fn plan(
 ) -> Result<Planned> {
     let first = dockerfile.instructions.iter().position(is_from).unwrap_or(dockerfile.instructions.len());
     let (preamble, rest) = dockerfile.instructions.split_at(first);
+    let check =
+        request.build_args.get(CHECK_ARG).map_or(Ok(dockerfile.check.clone()), |text| CheckOptions::parse(text))?;
+    let only_checks = request.output == Output::Findings;
     let mut planner = Planner {
+        checks: (only_checks || check.is_error && !request.is_classic).then(|| Checks::new(check)),
+        predefined: Variables::default(),
         request,
         budget,
         images,
@@ -125,7 +139,7 @@ pub(crate) fn plan(
         positions: BTreeMap::new(),
         missing: BTreeMap::new(),
         declared: BTreeSet::new(),
-        plan: Plan { warnings: dockerfile.warnings.clone(), ..Plan::default() },
+        plan: Plan::default(),
     };
     let target = planner.target()?;
     planner.declare_globals(preamble, target)?;
@@ -133,13 +147,25 @@ pub(crate) fn plan(
         let message = if preamble.is_empty() { "file with no instructions" } else { "no FROM instruction" };
         return Err(Error::syntax(message));
     }
-    let first = if request.is_classic { 0 } else { target };
+    let first = if request.is_classic || only_checks && request.target.is_none() { 0 } else { target };
     let result = (first..=target).try_for_each(|index| planner.stage(index).map(drop));
     // Without an image's environment, an error may be spurious.
     if !planner.missing.is_empty() {
         return Ok(Planned::NeedsImages(planner.missing));
     }
     result?;
+    if let Some(mut checks) = planner.checks.take() {
+        checks.file(&planner, dockerfile)?;
+        checks.findings.sort_by_key(|finding| finding.lines);
+        if !only_checks && !checks.findings.is_empty() {
+            let lines = checks.findings.iter().map(|it| format!("\n  line {}: {}: {}", it.lines.0, it.rule, it.detail));
+            return Err(Error::invalid(format!(
+                "the build checks failed (check=error=true):{}",
+                String::from_iter(lines)
+            )));
+        }
+        planner.plan.findings = checks.findings;
+    }
     planner.finish(dockerfile, preamble).map(Planned::Done)
 }
 
@@ -166,7 +192,11 @@ struct Planner<'a> {
     budget: &'a Budget,
     /// The instructions of each stage, starting with its `FROM`.
     definitions: Vec<&'a [Instruction]>,
+    /// `TARGETARCH` and the like.
+    predefined: Variables,
     globals: Variables,
+    /// `None` unless the checks run.
+    checks: Option<Checks>,
     /// The position in the plan of each definition that was reached; `None` while it is being planned.
     positions: BTreeMap<usize, Option<usize>>,
     missing: BTreeMap<String, NeededImage>,
@@ -223,6 +253,7 @@ impl<'a> Planner<'a> {
             }
         }
         self.globals.set("TARGETSTAGE", self.name(target).unwrap_or("default"));
+        self.predefined = self.globals.clone();
         for instruction in preamble {
             let Command::Arg(args) = &instruction.command else {
                 let message = "no build stage in current context: only ARG can come before the first FROM";

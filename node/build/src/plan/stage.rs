@@ -67,7 +67,12 @@ pub(super) fn plan(planner: &mut Planner<'_>, index: usize) -> Result<Stage> {
             stage.steps.push(PlannedStep { location: location.clone(), is_trigger: true, ..step });
         }
     }
-    for instruction in instructions {
+    for (index, instruction) in instructions.iter().enumerate() {
+        if let Some(mut checks) = planner.checks.take() {
+            checks.instruction(planner, &stage, instruction, &instructions[index + 1..]);
+            planner.checks = Some(checks);
+        }
+        stage.has_workdir |= instruction.keyword == "WORKDIR";
         let step =
             step(planner, &mut stage, instruction, &mut has_cmd).map_err(|error| error.at(&instruction.location))?;
         stage.steps.push(step);
@@ -102,6 +107,7 @@ fn base(planner: &mut Planner<'_>, index: usize, from: &Instruction, platform: O
 /// Returns a stage with the settings of its base and the step for its `FROM`.
 fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction, mut platform: Option<Platform>) -> Result<Stage> {
     planner.need(&base, String::new());
+    let has_workdir = matches!(base, Source::Stage(position) if planner.plan.stages[position].has_workdir);
     let (mut variables, mut args) = (Variables::default(), Vec::new());
     let mut image = json!({"architecture": ARCHITECTURE, "config": {}, "os": "linux"});
     let wanted = platform.clone().unwrap_or_else(Platform::native);
@@ -125,6 +131,9 @@ fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction, mut platfo
             image["config"] = config::inherit(&inherited["config"]);
             if image["architecture"] != wanted.parts()[1] {
                 let message = format!("base image {key} is for {}, not for {wanted}", Platform::of_config(&image));
+                if let Some(checks) = &mut planner.checks {
+                    checks.report("InvalidBaseImagePlatform", &from.location, &message);
+                }
                 planner.plan.warnings.push((message, Some(from.location.clone())));
             }
             let count = image["config"]["Env"].as_array().map_or(0, Vec::len);
@@ -149,7 +158,7 @@ fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction, mut platfo
     planner
         .budget
         .charge(variables.bytes() + args.iter().map(|name| size_of::<String>() + name.len()).sum::<usize>())?;
-    Ok(Stage { steps: vec![step], image, ignores_cache: false, variables, args, platform })
+    Ok(Stage { steps: vec![step], image, ignores_cache: false, variables, args, has_workdir, platform })
 }
 
 fn step(

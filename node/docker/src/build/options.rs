@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 
-use corten_build::{Built, NamedContext, NetworkMode, NoCache, Request, Ulimit};
+use corten_build::{Built, NamedContext, NetworkMode, NoCache, Output, Request, Ulimit};
 use corten_image::ImageRef;
 use serde::Deserialize;
 
@@ -57,7 +57,8 @@ pub(super) fn parse(
             ("cache-from" | "cache-imports", "") => {}
             ("attest", _) if list().any(|field| field == "disabled=true") => {}
             ("attest", kind) => return Err(Error::unsupported(format_args!("the attestation {kind}"))),
-            ("requestid", "") => return Err(Error::unsupported(format_args!("--check or --call ({value})"))),
+            ("requestid", "") if value == "frontend.lint" => request.output = Output::Findings,
+            ("requestid", "") => return Err(Error::unsupported(format_args!("--call ({value})"))),
             (name, "") if TRANSPORT.contains(&name) => {}
             (prefix, _) if TRANSPORT_PREFIXES.contains(&prefix) => {}
             _ => return Err(Error::unsupported(format_args!("the build option {key}"))),

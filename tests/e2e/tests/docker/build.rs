@@ -419,7 +419,7 @@ RUN false
     );
     for (arguments, message) in [
         ("-f missing small", "failed to read dockerfile: open missing: no such file or directory"),
-        ("--check small", "--check or --call (frontend.lint) is not supported"),
+        ("--call outline small", "--call (frontend.outline) is not supported"),
         ("--cgroup-parent a small", "the build option cgroup-parent is not supported"),
         ("--build-arg BUILDKIT_SYNTAX=example/frontend small", "the frontend example/frontend is not supported"),
         ("-o type=image,compression=estargz small", "compression=estargz of the exporter moby is not supported"),

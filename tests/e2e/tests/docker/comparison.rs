@@ -58,6 +58,11 @@ fn builds_and_compose_without_buildx() -> Result<()> {
 }
 
 #[test]
+fn build_checks() -> Result<()> {
+    compare(|host| Ok(script(host, "checks.sh")))
+}
+
+#[test]
 fn python_sdk_and_testcontainers() -> Result<()> {
     let Some(python) = Sandbox::tool("CORTEN_DOCKER_PYTHON") else { return Ok(()) };
     // The image of testcontainers' cleanup service is in a registry.

@@ -13,6 +13,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use tonic::Status;
 
+use super::frontend::Solved;
 use super::{control, frontend, status};
 use crate::build::Builds;
 
@@ -50,10 +51,13 @@ pub(super) async fn solve(builds: Arc<Builds>, id: String, request: SolveRequest
         inputs.filter_map(|(name, input)| Some((name.clone(), result_of(&builds, input)?))).collect();
     let built = Box::pin(frontend::run(&builds, &solve, &request.frontend, &request.frontend_opt, &inputs));
     let built = solve.done.run_until_cancelled(built).await.ok_or_else(|| Status::cancelled("context canceled"))??;
-    let result = gateway::Result {
-        metadata: [("containerimage.config".to_owned(), built.config.to_vec())].into(),
-        result: Some(gateway::result::Result::Ref(Ref { def: Some(definition(&id)), id })),
-        ..gateway::Result::default()
+    let result = match built {
+        Solved::Built(built) => gateway::Result {
+            metadata: [("containerimage.config".to_owned(), built.config.to_vec())].into(),
+            result: Some(gateway::result::Result::Ref(Ref { def: Some(definition(&id)), id })),
+            ..gateway::Result::default()
+        },
+        Solved::Checked(metadata) => gateway::Result { metadata, ..gateway::Result::default() },
     };
     Ok(SolveResponse { result: Some(result), ..SolveResponse::default() })
 }

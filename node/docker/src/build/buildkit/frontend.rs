@@ -1,12 +1,12 @@
 //! The frontend `dockerfile.v0`: finds a build's Dockerfile and context in its sessions, and runs it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use corten_build::{Built, ContextRequest, MAIN_CONTEXT, Request};
+use corten_build::{Built, ContextRequest, MAIN_CONTEXT, Output, Request};
 use tonic::Status;
 
-use super::{Solve, status};
+use super::{Solve, check, status};
 use crate::build::job::{self, Job};
 use crate::build::options::{self, Options};
 use crate::build::remote::{self, Remote};
@@ -18,6 +18,13 @@ pub(in crate::build) const DOCKERFILE_CONTEXT: &str = "dockerfile";
 /// Prefix of a context that the client reads from its standard input.
 const UPLOAD_PREFIX: &str = "http://buildkit-session/";
 
+/// The result of a frontend.
+pub(super) enum Solved {
+    Built(Built),
+    /// The metadata with the findings of the build checks.
+    Checked(HashMap<String, Vec<u8>>),
+}
+
 /// Runs a frontend, and records its result in `solve`.
 pub(super) async fn run(
     builds: &Arc<Builds>,
@@ -25,12 +32,12 @@ pub(super) async fn run(
     frontend: &str,
     options: &Options,
     inputs: &BTreeMap<String, Built>,
-) -> Result<Built, Status> {
+) -> Result<Solved, Status> {
     if frontend != "dockerfile.v0" {
         let name = options.get("source").map_or(frontend, String::as_str);
         return Err(Error::unsupported(format_args!("the frontend {name}")).into());
     }
-    let mut request = solve.exports.apply(options::parse(options, inputs, builds.networks.host_gateway())?);
+    let mut request = options::parse(options, inputs, builds.networks.host_gateway())?;
     let mut job = Job::new(builds, solve.reporter.clone());
     job.session = Some(session::find(builds, &solve.session).await?);
     for (key, id) in options {
@@ -57,10 +64,13 @@ pub(super) async fn run(
     if let Some(warning) = options::warning(options) {
         solve.reporter.warn(warning).await;
     }
-    let dockerfile = request.dockerfile.clone();
+    if request.output == Output::Findings {
+        return Ok(Solved::Checked(Box::pin(check::run(job, request)).await?));
+    }
+    let (dockerfile, request) = (request.dockerfile.clone(), solve.exports.apply(request));
     let built = Box::pin(job.run(request)).await.map_err(|error| status::from_build_error(&error, &dockerfile))?;
     *solve.built.lock() = Some(built.clone());
-    Ok(built)
+    Ok(Solved::Built(built))
 }
 
 /// Reads the Dockerfile and its ignore file from a context into the request.

@@ -5,6 +5,7 @@
 //! first call exports it and ends. There is no solver for LLB, so other frontends cannot run.
 
 mod bridge;
+mod check;
 mod control;
 mod exports;
 mod frontend;
