@@ -36,8 +36,13 @@ pub(crate) async fn handle<F: Future<Output = Result<()>>>(
         ("POST", "create") => {
             let id = ids::generate(&shared.config.random);
             let network = Definition::from_request(request.json().await?, id.clone(), shared.config.clock.now())?;
+            let warning = network.bridge_name().map(|name| {
+                format!(
+                    "Corten does not open the host's firewall for {name}: if it denies traffic, allow that interface"
+                )
+            });
             try_blocking(move || shared.create(network)).await?;
-            Ok(response::created(&json!({"Id": id, "Warning": ""})))
+            Ok(response::created(&json!({"Id": id, "Warning": warning.unwrap_or_default()})))
         }
         ("POST", "prune") => prune(shared, &request).await,
         ("POST", path) => {

@@ -17,6 +17,7 @@ pub(super) const HOST: &str = "host";
 pub(super) const NONE: &str = "none";
 pub(super) const PREDEFINED: [&str; 3] = [BRIDGE, HOST, NONE];
 
+const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 const ICC: &str = "com.docker.network.bridge.enable_icc";
 const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
@@ -82,7 +83,7 @@ impl Definition {
     pub(super) fn predefined(name: &str, id: String, created: Timestamp) -> Self {
         let options = [
             ("com.docker.network.bridge.default_bridge", "true"),
-            ("com.docker.network.bridge.name", DEFAULT_BRIDGE),
+            (BRIDGE_NAME, DEFAULT_BRIDGE),
             (ICC, "true"),
             (MASQUERADE, "true"),
             (HOST_BINDING, "0.0.0.0"),
@@ -138,11 +139,16 @@ impl Definition {
         }
     }
 
+    /// The name of its bridge, unless that derives from its ID.
+    pub(super) fn bridge_name(&self) -> Option<&str> {
+        self.options.get(BRIDGE_NAME).map(String::as_str).filter(|name| !name.is_empty())
+    }
+
     /// `None` for a network without addresses.
     pub(super) fn bridge(&self) -> Option<Bridge> {
         let (pool, is_on) = (self.pool.as_ref()?, |key| self.options.get(key).is_none_or(|it| flag(it) == Some(true)));
         Some(Bridge {
-            name: if self.name == BRIDGE { DEFAULT_BRIDGE.to_owned() } else { bridge_name(&self.id) },
+            name: self.bridge_name().map_or_else(|| bridge_name(&self.id), str::to_owned),
             subnet: pool.as_range(),
             gateway: pool.gateway,
             ipv6_gateway: self.ipv6_pool.as_ref().map(|pool| (pool.gateway, pool.subnet.prefix_len())),
@@ -238,6 +244,8 @@ fn check_features(request: &CreateRequest) -> Result<()> {
 fn check_option(key: &str, value: &str) -> Result<()> {
     let is_valid = match key {
         ICC | MASQUERADE | IPV6 => flag(value).is_some(),
+        // It is checked against the host's interfaces.
+        BRIDGE_NAME => true,
         HOST_BINDING => value.parse::<Ipv4Addr>().is_ok(),
         MTU => value.parse::<u16>().is_ok_and(|mtu| mtu == 0 || mtu >= 68),
         "com.docker.network.enable_ipv4" if flag(value) == Some(true) => true,

@@ -182,6 +182,12 @@ impl Shared {
         if self.registry.lock().by_name(&network.name).is_some() {
             return Err(Error::conflict(format!("network with name {} already exists", network.name)));
         }
+        if let Some(name) = network.bridge_name() {
+            self.bridges.check_name(name).map_err(|error| Error::bad_request(error.to_string()))?;
+            if let Some(other) = self.registry.lock().networks.values().find(|it| it.bridge_name() == Some(name)) {
+                return Err(Error::conflict(format!("the network {} already has the bridge {name}", other.name)));
+            }
+        }
         let overlapping = "invalid pool request: Pool overlaps with other one on this address space";
         if network.subnets().any(|subnet| self.registry.lock().overlaps(subnet)) {
             return Err(Error::forbidden(overlapping));

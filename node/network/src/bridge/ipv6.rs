@@ -8,7 +8,7 @@ use std::net::Ipv6Addr;
 
 use rustix::io::Errno;
 
-use super::table::{ESTABLISHED_OR_RELATED, NAME, is_bridge};
+use super::table::{ESTABLISHED_OR_RELATED, NAME};
 use super::{Bridge, Endpoint};
 use crate::links::{disable_ipv6_autoconf, in_namespace};
 use crate::netlink::{Batch, Socket, first_error};
@@ -87,8 +87,7 @@ fn isolation(table: &mut Transaction, bridges: &[Bridge]) {
         let mut forward = |sides: &[Meta], verdict| {
             table.rule("forward", |rule| {
                 for side in sides {
-                    rule.meta(*side, REGISTER);
-                    rule.compare(REGISTER, true, &interface_name(&bridge.name));
+                    is_bridge(rule, *side, bridge, true);
                 }
                 rule.verdict(verdict);
             });
@@ -106,17 +105,26 @@ fn isolation(table: &mut Transaction, bridges: &[Bridge]) {
         rule.has_state(ESTABLISHED_OR_RELATED);
         rule.verdict(Verdict::Accept);
     });
-    table.rule("forward", |rule| {
-        is_bridge(rule, Meta::OutputName, true);
-        rule.verdict(Verdict::Drop);
-    });
+    for bridge in bridges {
+        table.rule("forward", |rule| {
+            is_bridge(rule, Meta::OutputName, bridge, true);
+            rule.verdict(Verdict::Drop);
+        });
+    }
+}
+
+/// Ends the rule unless the input or output interface is (or is not) a bridge.
+fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, bridge: &Bridge, is: bool) {
+    rule.meta(side, REGISTER);
+    rule.compare(REGISTER, is, &interface_name(&bridge.name));
 }
 
 fn source_nat(table: &mut Transaction, bridges: &[Bridge]) {
     table.chain("postrouting", "nat", libc::NF_INET_POST_ROUTING, 102);
-    for subnet in bridges.iter().filter(|it| it.masquerade && !it.internal).filter_map(|it| it.ipv6_gateway) {
+    for bridge in bridges.iter().filter(|it| it.masquerade && !it.internal) {
+        let Some(subnet) = bridge.ipv6_gateway else { continue };
         table.rule("postrouting", |rule| {
-            is_bridge(rule, Meta::OutputName, false);
+            is_bridge(rule, Meta::OutputName, bridge, false);
             source_in(rule, subnet);
             rule.masquerade();
         });

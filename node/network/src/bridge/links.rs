@@ -1,6 +1,6 @@
 //! Bridges and the veth pairs of their endpoints.
 //!
-//! The name of a link records its kind. The alias of a host end is the name of its bridge and the endpoint's ID.
+//! The name of a link records its kind, except that a bridge with a name of the user's choice has a fixed alias. The alias of a host end is the name of its bridge and the endpoint's ID.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -23,6 +23,7 @@ pub(super) const ENDPOINT_PREFIX: &str = "corten-e";
 /// The bridge of the default network.
 pub const DEFAULT_BRIDGE: &str = "corten-bridge";
 
+const NAMED_BRIDGE_ALIAS: &str = "corten bridge";
 const LOOPBACK_INDEX: u32 = 1;
 const LINK_LOCAL_PREFIX: u8 = 16;
 const MAX_DEFAULT_MTU: u32 = 1500;
@@ -38,6 +39,26 @@ const PORT_ISOLATED: u16 = 33;
 #[must_use]
 pub fn bridge_name(network_id: &str) -> String {
     BRIDGE_PREFIX.chars().chain(network_id.chars()).take(libc::IFNAMSIZ - 1).collect()
+}
+
+/// Whether a link is one of our bridges.
+pub(super) fn is_bridge(link: &Link) -> bool {
+    link.name.starts_with(BRIDGE_PREFIX) || link.alias == NAMED_BRIDGE_ALIAS
+}
+
+/// Whether the user has chosen a bridge's name.
+pub(super) fn is_named(name: &str) -> bool {
+    !name.starts_with(BRIDGE_PREFIX)
+}
+
+/// Returns the bridge with this name. Fails if another link has the name.
+pub(super) fn find_bridge(socket: &Socket, name: &str) -> io::Result<Option<Link>> {
+    match routing::find_link(socket, name)? {
+        Some(link) if !is_bridge(&link) => Err(io::Error::other(format!(
+            "the host already has an interface {name}; remove it, or choose another name"
+        ))),
+        found => Ok(found),
+    }
 }
 
 pub(super) fn endpoint_name(id: &str) -> String {
@@ -59,7 +80,7 @@ impl BridgeLink {
     pub(super) fn ensure(socket: &Socket, bridge: &Bridge, config: &Config) -> io::Result<Self> {
         let uplink_mtu = Uplink::find(socket, config)?.pod_mtu + config.overlay.overhead();
         let mtu = bridge.mtu.unwrap_or(uplink_mtu.min(MAX_DEFAULT_MTU));
-        let link = match routing::find_link(socket, &bridge.name)? {
+        let link = match find_bridge(socket, &bridge.name)? {
             Some(link) => link,
             None => create_bridge(socket, bridge, mtu)?,
         };
@@ -100,7 +121,13 @@ fn create_bridge(socket: &Socket, bridge: &Bridge, mtu: u32) -> io::Result<Link>
         });
     });
     first_error(socket.call(&batch)?, &[])?;
-    find(socket, &bridge.name)
+    let link = find(socket, &bridge.name)?;
+    if is_named(&bridge.name) {
+        let mut batch = Batch::default();
+        routing::set_alias(&mut batch, link.index, NAMED_BRIDGE_ALIAS);
+        first_error(socket.call(&batch)?, &[])?;
+    }
+    Ok(link)
 }
 
 /// Creates and configures a veth pair. Returns once it carries traffic.
@@ -262,11 +289,16 @@ pub(super) fn delete(name: &str) -> io::Result<()> {
     first_error(Socket::route()?.call(&batch)?, &[Errno::NODEV])
 }
 
+/// Deletes a bridge if it exists, but no other link of that name.
+pub(super) fn delete_bridge(name: &str) -> io::Result<()> {
+    if routing::find_link(&Socket::route()?, name)?.as_ref().is_some_and(is_bridge) { delete(name) } else { Ok(()) }
+}
+
 /// Deletes the bridges and endpoints that are not named in `keep`. Returns whether there were any, kept or not.
 pub(super) fn retain(keep: &BTreeSet<String>) -> io::Result<bool> {
     let socket = Socket::route()?;
     let mut links = routing::links(&socket)?;
-    links.retain(|link| link.name.starts_with(BRIDGE_PREFIX) || link.name.starts_with(ENDPOINT_PREFIX));
+    links.retain(|link| is_bridge(link) || link.name.starts_with(ENDPOINT_PREFIX));
     let found_any = !links.is_empty();
     links.retain(|link| !keep.contains(&link.name));
     crate::links::remove(&socket, &links).map(|()| found_any)

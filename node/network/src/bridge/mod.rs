@@ -1,8 +1,8 @@
 //! Bridge networks for Docker containers: links, NAT and isolation rules, and published ports.
 //!
 //! The caller owns the definitions and addresses, and passes them to [`Bridges::restore`] after a restart. Nothing is
-//! created before the first endpoint. All link names start with `corten-`, so the firewall rules for pod links cover
-//! them, and no name can be that of a pod's link.
+//! created before the first endpoint. Link names start with `corten-`, so the firewall rules for pod links cover
+//! them, and no name can be that of a pod's link. The exception is a bridge that the user has named.
 //!
 //! Methods block, usually for about a millisecond, and need a Tokio runtime.
 
@@ -35,7 +35,7 @@ use crate::{EmbeddedDns, Error, Names, Range, dns, routing};
 /// The bridge of a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bridge {
-    /// Link name, from [`bridge_name`], or [`DEFAULT_BRIDGE`].
+    /// Link name: from [`bridge_name`], [`DEFAULT_BRIDGE`], or one that [`Bridges::check_name`] accepts.
     pub name: String,
     /// The network's addresses.
     pub subnet: Range,
@@ -126,6 +126,28 @@ impl Bridges {
         Ok(subnets::conflict(subnet, &self.0.node.config, &routes))
     }
 
+    /// Checks a name that the user has chosen for a bridge.
+    pub fn check_name(&self, name: &str) -> Result<(), Error> {
+        let what = || format!("name a bridge {name:?}");
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if name.len() >= libc::IFNAMSIZ
+            || !name.bytes().all(is_allowed)
+            || ["", ".", "..", "all", "default"].contains(&name)
+        {
+            return Err(Error::cannot(what(), "use at most 15 letters, digits, dashes, underscores and dots"));
+        }
+        if name.starts_with(crate::links::PREFIX) {
+            return Err(Error::cannot(
+                what(),
+                format_args!("names that start with {} are reserved", crate::links::PREFIX),
+            ));
+        }
+        Socket::route()
+            .and_then(|socket| links::find_bridge(&socket, name))
+            .map(drop)
+            .map_err(|error| Error::cannot(what(), error))
+    }
+
     /// Connects a network namespace, and creates the bridge if necessary. A failure leaves no veth pair.
     pub fn connect(&self, endpoint: &Endpoint, netns: &Path, default_route: bool) -> Result<(), Error> {
         let bridge = self.ensure_bridge(&endpoint.bridge)?;
@@ -177,11 +199,17 @@ impl Bridges {
         let mut desired = self.0.desired.lock();
         let Some(link) = desired.bridges.remove(name) else { return Ok(()) };
         let result = link.remove_address().and_then(|()| self.write(&mut desired));
-        tokio::task::spawn_blocking(move || {
-            if let Err(error) = links::delete(&link.bridge.name) {
+        let delete = move || {
+            if let Err(error) = links::delete_bridge(&link.bridge.name) {
                 tracing::warn!(%error, bridge = link.bridge.name, "cannot delete a bridge");
             }
-        });
+        };
+        // The next network may have the same name.
+        if links::is_named(name) {
+            delete();
+        } else {
+            tokio::task::spawn_blocking(delete);
+        }
         result.map_err(|error| Error::cannot(format_args!("remove bridge {name}"), error))
     }
 
@@ -284,7 +312,7 @@ impl Bridges {
         };
         create().map_err(|error| {
             desired.bridges.remove(&bridge.name);
-            let _ = links::delete(&bridge.name); // the first error is reported
+            let _ = links::delete_bridge(&bridge.name); // the first error is reported
             Error::cannot(what, error)
         })
     }

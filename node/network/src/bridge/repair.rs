@@ -44,11 +44,14 @@ fn damages_bridge(message: &Message) -> bool {
     match message.kind {
         libc::RTM_NEWLINK | libc::RTM_DELLINK => {
             let link = routing::read_link(message);
-            link.name.starts_with(BRIDGE_PREFIX) && (!link.is_up || message.kind == libc::RTM_DELLINK)
+            links::is_bridge(&link) && (!link.is_up || message.kind == libc::RTM_DELLINK)
         }
         libc::RTM_DELADDR => {
             let label = message.body.get(8..).and_then(|body| attribute(body, libc::IFA_LABEL));
-            label.is_some_and(|label| text(label).starts_with(BRIDGE_PREFIX))
+            // The message has no alias, so any foreign name may be that of a bridge.
+            label
+                .map(text)
+                .is_some_and(|name| name.starts_with(BRIDGE_PREFIX) || !name.starts_with(crate::links::PREFIX))
         }
         _ => false,
     }

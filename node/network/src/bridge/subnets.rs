@@ -3,7 +3,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use super::links::BRIDGE_PREFIX;
+use super::links::is_bridge;
 use crate::netlink::Socket;
 use crate::routing::{self, Route};
 use crate::{Config, Range, in_range};
@@ -19,7 +19,7 @@ const MIN_LAN_PREFIX: u8 = 16;
 pub(super) fn host_routes() -> io::Result<Vec<Route>> {
     let socket = Socket::route()?;
     let mut bridges = routing::links(&socket)?;
-    bridges.retain(|link| link.name.starts_with(BRIDGE_PREFIX));
+    bridges.retain(is_bridge);
     let mut routes = routing::routes(&socket)?;
     routes.retain(|route| route.to.1 >= MIN_PREFIX && bridges.iter().all(|link| link.index != route.link));
     Ok(routes)

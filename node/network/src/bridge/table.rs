@@ -23,6 +23,7 @@ const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Set {
+    Bridges,
     /// Input and output interface of the traffic within a network.
     Local,
     /// The bridges of internal networks.
@@ -34,10 +35,11 @@ enum Set {
 }
 
 impl Set {
-    const ALL: [Self; 5] = [Self::Local, Self::Internal, Self::Subnets, Self::Masqueraded, Self::Ports];
+    const ALL: [Self; 6] = [Self::Bridges, Self::Local, Self::Internal, Self::Subnets, Self::Masqueraded, Self::Ports];
 
     fn name(self) -> &'static str {
         match self {
+            Self::Bridges => "bridges",
             Self::Local => "local",
             Self::Internal => "internal",
             Self::Subnets => "subnets",
@@ -71,6 +73,7 @@ impl Contents {
     pub(super) fn new(desired: &Desired) -> Self {
         let mut all = BTreeSet::new();
         for bridge in desired.bridges.values().map(|link| &link.bridge) {
+            all.insert((Set::Bridges, Element::Interface(bridge.name.clone())));
             all.insert((Set::Subnets, Element::Subnet(bridge.subnet)));
             all.extend((!bridge.isolated).then(|| (Set::Local, Element::SameInterface(bridge.name.clone()))));
             all.extend(bridge.internal.then(|| (Set::Internal, Element::Interface(bridge.name.clone()))));
@@ -249,6 +252,15 @@ fn source_nat(table: &mut Transaction) {
 }
 
 fn isolation(table: &mut Transaction, pods: Range) {
+    // The overlay recognizes forged packets of containers by the name of their link, which a named bridge lacks.
+    table.chain("input", "filter", libc::NF_INET_LOCAL_IN, 0);
+    table.rule("input", |rule| {
+        is_bridge(rule, Meta::InputName, true);
+        rule.compare(REGISTER, false, BRIDGE_PREFIX.as_bytes());
+        rule.source_address(REGISTER);
+        rule.not_in_set(Set::Subnets.name(), REGISTER);
+        rule.verdict(Verdict::Drop);
+    });
     table.chain("forward", "filter", libc::NF_INET_FORWARD, 0);
     let mut forward = |verdict, matches: &dyn Fn(&mut Rule<'_, '_>)| {
         table.rule("forward", |rule| {
@@ -278,9 +290,13 @@ fn isolation(table: &mut Transaction, pods: Range) {
 }
 
 /// Ends the rule unless the input or output interface is (or is not) one of our bridges.
-pub(super) fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, is: bool) {
+fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, is: bool) {
     rule.meta(side, REGISTER);
-    rule.compare(REGISTER, is, BRIDGE_PREFIX.as_bytes());
+    if is {
+        rule.in_set(Set::Bridges.name(), REGISTER);
+    } else {
+        rule.not_in_set(Set::Bridges.name(), REGISTER);
+    }
 }
 
 /// Creates a set if it is missing, and deletes its elements.
@@ -292,7 +308,7 @@ fn empty_set(table: &mut Transaction, set: Set) {
     const INTERFACE: u32 = 41;
     let (flags, key, length) = match set {
         Set::Local => (0, INTERFACE << 6 | INTERFACE, 32),
-        Set::Internal => (0, INTERFACE, 16),
+        Set::Bridges | Set::Internal => (0, INTERFACE, 16),
         Set::Subnets | Set::Masqueraded => (libc::NFT_SET_INTERVAL, ADDRESS, 4),
         Set::Ports => (libc::NFT_SET_MAP, (ADDRESS << 6 | PROTOCOL) << 6 | PORT, 12),
     };
@@ -306,7 +322,7 @@ fn empty_set(table: &mut Transaction, set: Set) {
             a.number_be(6, ADDRESS << 6 | PORT);
             a.number_be(7, 8);
         }
-        if set == Set::Internal {
+        if key == INTERFACE {
             // User data that tells `nft` that the key is in host byte order.
             a.put(13, &[&[0, 4][..], &1_u32.to_ne_bytes()].concat());
         }

@@ -61,7 +61,10 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
         ("network create --ipv6 --ipv4=false missing", "not supported"),
         ("network create --subnet fd00:9::/64 missing", "needs IPv6"),
         ("network create -d macvlan missing", "not supported"),
-        ("network create -o com.docker.network.bridge.name=x missing", "not supported"),
+        ("network create -o com.docker.network.bridge.inhibit_ipv4=true missing", "not supported"),
+        ("network create -o com.docker.network.bridge.name=eth0 missing", "already has an interface eth0"),
+        ("network create -o com.docker.network.bridge.name=corten-x missing", "are reserved"),
+        ("network create -o com.docker.network.bridge.name=0123456789abcdef missing", "at most 15 letters"),
         ("network rm bridge", "pre-defined network"),
         ("network inspect missing", "network missing not found"),
         ("run --rm --network missing busybox true", "network missing not found"),
@@ -88,6 +91,45 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
     )?;
     assert_eq!(events, "create connect disconnect destroy");
     eventually("the links are gone", TIMEOUT, || host.sh("! ip -o link | grep ': corten-[be]'")).map(drop)
+}
+
+#[test]
+fn a_named_bridge_is_isolated_repaired_and_removed_like_others() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let create = "network create --subnet 10.9.0.0/24 -o com.docker.network.bridge.name=br-x named";
+    host.sh(&format!("docker {create}"))?;
+    assert_fails(
+        &host,
+        "network create -o com.docker.network.bridge.name=br-x b",
+        "named already has the bridge br-x",
+    )?;
+    serve(&host, "web", "--network named --ip 10.9.0.7 -p 8080:80 --cap-add NET_ADMIN")?;
+    serve(&host, "other", "")?;
+    let check = || {
+        ensure!(host.sh("ip -o -4 address show br-x")?.contains(" 10.9.0.1/24 "), "the bridge has no address");
+        ensure!(get_from_host(&host, "127.0.0.1:8080")? == "web-host");
+        ensure!(get(&host, "other", "10.9.0.1:8080")? == "web-host");
+        Ok(())
+    };
+    check()?;
+    host.sh("! docker exec other ping -c 1 -W 1 10.9.0.7")?;
+    host.sh("docker exec web ping -c 1 10.9.0.1
+             docker exec web ip address add 192.0.2.99/32 dev eth0; ip route add 192.0.2.99 dev br-x
+             ! docker exec web ping -c 1 -W 1 -I 192.0.2.99 10.9.0.1")?;
+    for damage in ["ip address flush br-x", "ip link delete br-x"] {
+        host.sh(damage)?;
+        eventually(damage, TIMEOUT, check)?;
+    }
+    host.sandbox.kill()?;
+    host.sandbox.start()?;
+    host.sh("docker exec web true")?;
+    check()?;
+    host.sh(&format!(
+        "docker rm -f web; docker network rm named; docker {create}; docker run --rm --network named busybox ping -c 1 10.9.0.1"
+    ))?;
+    host.sandbox.corten("reset", ["--yes"]).run()?;
+    assert_eq!(host.sandbox.leftovers(), [""; 0]);
+    Ok(())
 }
 
 #[test]
