@@ -194,7 +194,10 @@ impl Shared {
         }
         if let Some(pool) = &network.pool {
             if let Some(conflict) = self.bridges.conflict(pool.as_range())? {
-                return Err(Error::forbidden(format!("{overlapping}: {conflict}")));
+                let example = self.free_pool().map(|free| format!(", such as {}", free.subnet)).unwrap_or_default();
+                return Err(Error::forbidden(format!(
+                    "{overlapping}: {conflict}; omit the subnet, or choose another one{example}"
+                )));
             }
         } else {
             network.pool = Some(self.free_pool()?);

@@ -37,12 +37,13 @@ pub(super) fn conflict(subnet: Range, config: &Config, routes: &[Route]) -> Opti
     let is_lan = |route: &Route| route.gateway.is_none() && route.to.1 >= MIN_LAN_PREFIX;
     let has_host_address = |route: &Route| route.source.is_some_and(|address| in_range(subnet, address));
     let routes = routes.iter().filter(|route| route.to.1 >= subnet.1 || is_lan(route) || has_host_address(route));
-    let (what, (network, prefix)) =
-        [("the cluster's pod range", config.cluster_range), ("the cluster's service range", config.service_range)]
-            .into_iter()
-            .chain(routes.map(|route| ("the host's route to", route.to)))
-            .find(|(_, range)| overlap(subnet, *range))?;
-    Some(format!("{}/{} overlaps {what} {network}/{prefix}", subnet.0, subnet.1))
+    let cluster = [
+        ("the cluster's pod range", config.cluster_range, " (--cluster-cidr), from which any node may get its subnet"),
+        ("the cluster's service range", config.service_range, " (--service-cidr)"),
+    ];
+    let mut ranges = cluster.into_iter().chain(routes.map(|route| ("the host's route to", route.to, "")));
+    let (what, (network, prefix), origin) = ranges.find(|(_, range, _)| overlap(subnet, *range))?;
+    Some(format!("{}/{} overlaps {what} {network}/{prefix}{origin}", subnet.0, subnet.1))
 }
 
 fn overlap(one: Range, other: Range) -> bool {

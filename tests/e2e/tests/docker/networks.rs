@@ -58,6 +58,7 @@ fn networks_are_created_listed_and_removed() -> Result<()> {
         ("network create a", "network with name a already exists"),
         ("network create --subnet 10.9.0.0/16 missing", "Pool overlaps with other one"),
         ("network create --subnet 10.42.7.0/24 missing", "overlaps the cluster's pod range"),
+        ("network create --subnet 10.42.42.0/24 missing", "or choose another one, such as 10.208.32.0/20"),
         ("network create --ipv6 --ipv4=false missing", "not supported"),
         ("network create --subnet fd00:9::/64 missing", "needs IPv6"),
         ("network create -d macvlan missing", "not supported"),
