@@ -47,9 +47,10 @@ fn strip_leading_zeros(text: &str) -> String {
     text.split_inclusive(['.', '/']).map(strip).collect()
 }
 
-/// Ratchets strict IP validation: drops errors that the old object also has. `validate_old` validates the old object.
+/// Ratchets strict IP validation, and that of the names in `secretKeyRef` and `configMapKeyRef`, which earlier releases
+/// stored unchecked: drops errors that the old object also has. `validate_old` validates the old object.
 pub(crate) fn ratchet(errs: &mut FieldErrors, validate_old: impl FnOnce(&mut FieldErrors)) {
-    let is_strict = |error: &FieldError| matches!(&error.problem, Problem::Invalid(_, why) if STRICT.contains(&&**why));
+    let is_strict = |error: &FieldError| matches!(&error.problem, Problem::Invalid(_, why) if STRICT.contains(&&**why) || error.field.ends_with("KeyRef.name"));
     if errs.0.iter().any(is_strict) {
         let mut before = FieldErrors::default();
         validate_old(&mut before);

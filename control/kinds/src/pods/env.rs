@@ -183,6 +183,8 @@ pub(super) fn validate_resource_ref(
 fn validate_key_ref(name: &str, key: &str, path: &str, errs: &mut FieldErrors) {
     if name.is_empty() {
         errs.required(format!("{path}.name"), "");
+    } else {
+        label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(format!("{path}.name"), name, why));
     }
     if key.is_empty() {
         errs.required(format!("{path}.key"), "");

@@ -31,6 +31,24 @@ fn pod_with_container(fields: Value) -> Value {
 }
 
 #[test]
+fn names_of_key_references_are_checked_unless_they_are_stored() {
+    for source in ["secretKeyRef", "configMapKeyRef"] {
+        let with_name = |name: &str| {
+            pod_with_container(json!({"env": [{"name": "A", "valueFrom": {source: {"name": name, "key": "k"}}}]}))
+        };
+        let found = causes("Pod", with_name("b/x"));
+        let expected =
+            format!("spec.containers[0].env[0].valueFrom.{source}.name: Invalid value: \"b/x\": a lowercase RFC 1123");
+        assert!(found.starts_with(&expected), "{found}");
+        let mut old = create("Pod", with_name("b"));
+        old["spec"]["containers"][0]["env"][0]["valueFrom"][source]["name"] = "b/x".into();
+        let mut new = old.clone();
+        new["metadata"]["labels"] = json!({"a": "b"});
+        process("Pod", new, Operation::Update { old: &old }).expect("the stored pod can be updated");
+    }
+}
+
+#[test]
 fn invalid_containers_are_rejected() {
     let resources = json!({"limits": {"cpu": "1", "example.com/gpu": "1500m", "power": "1"}, "requests": {"cpu": "2", "hugepages-2Mi": "2Mi"}});
     expect![[r#"
