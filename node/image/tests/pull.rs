@@ -20,6 +20,9 @@ fn digest(bytes: &[u8]) -> String {
 /// Content type and body, by request path.
 type Content = HashMap<String, (&'static str, Vec<u8>)>;
 
+/// In place of a content type: the path has the status 412.
+const REFUSED: &str = "refused";
+
 /// Serves GET and HEAD for these paths until the test ends. Returns the port.
 fn serve(content: Content) -> u16 {
     serve_after(content, |_| {})
@@ -50,6 +53,7 @@ fn serve_after(content: Content, before: impl Fn(&str) + Send + Sync + 'static) 
                     let (content, before) = &*content;
                     before(path);
                     let (status, (kind, body)) = match content.get(path) {
+                        Some((REFUSED, body)) => ("412 Precondition Failed", ("application/json", body.clone())),
                         Some(found) => ("200 OK", found.clone()),
                         None => ("404 Not Found", ("application/json", b"{\"errors\":[]}".to_vec())),
                     };
@@ -120,6 +124,14 @@ async fn pull(port: u16, name: &str) -> (tempfile::TempDir, ImageStore, Result<c
     let reference: ImageRef = format!("127.0.0.1:{port}/{name}").parse().expect("a reference");
     let result = store.pull(&reference, PullOptions::default()).await;
     (dir, store, result)
+}
+
+#[tokio::test]
+async fn the_reason_for_a_refusal_is_shown() {
+    let body = json!({"errors": [{"code": "PROJECTPOLICYVIOLATION", "message": "the image is not signed"}]});
+    let port = serve(Content::from([("/v2/app/manifests/v1".to_owned(), (REFUSED, body.to_string().into_bytes()))]));
+    let error = pull(port, "app:v1").await.2.expect_err("refused").to_string();
+    assert!(error.contains("412 precondition failed (projectpolicyviolation: the image is not signed)"), "{error}");
 }
 
 #[tokio::test]

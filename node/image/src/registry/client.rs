@@ -101,8 +101,10 @@ impl Client {
     /// Resolves a tag, or confirms access to a digest. Uses HEAD, which Docker Hub does not count as a pull.
     pub(crate) async fn resolve(&self, version: &str) -> Result<Resolved, Failure> {
         let response = self.head_manifest(version).await?;
-        // Some servers reject HEAD, and only a GET explains a 403.
-        if !matches!(response.status().as_u16(), 400 | 403 | 405 | 501) {
+        // Some servers reject HEAD, and only the body of a GET explains a refusal, such as a 412 for a vulnerable image.
+        let status = response.status();
+        let needs_get = status.is_client_error() && !matches!(status.as_u16(), 401 | 404 | 408 | 429);
+        if !needs_get && status != StatusCode::NOT_IMPLEMENTED {
             let response = self.require_success(response).await?;
             check_manifest_type(&response)?;
             let header = response.headers().get("docker-content-digest").and_then(|value| value.to_str().ok());

@@ -10,7 +10,7 @@ use rustls::{AlertDescription, InvalidMessage};
 use url::Url;
 
 const MAX_ERROR_BYTES: u64 = 64 << 10;
-const MAX_DETAIL_CHARS: usize = 300;
+const MAX_DETAIL_CHARS: usize = 500;
 
 /// A request that failed at one endpoint.
 #[derive(Debug)]
