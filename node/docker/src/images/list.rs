@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use corten_base::Timestamp;
-use corten_image::ImageRef;
+use corten_image::{ImageRef, ImageStore, Platform};
 use regex::Regex;
 use serde_json::{Value, json};
 
@@ -23,7 +23,8 @@ pub(super) async fn list(images: &Images, uses: ListImageUses<'_>, request: &Req
     let patterns = patterns.map(glob).collect::<Result<Vec<_>>>()?;
     let until = filters.values("until").iter().map(|text| time::parse(text, images.now()));
     let until = until.collect::<Result<Vec<_>>>()?;
-    let (containers, with_shared_size) = (container_counts(uses()), request.flag("shared-size"));
+    let (containers, with_shared_size) = (containers_by_image(uses()), request.flag("shared-size"));
+    let with_manifests = request.flag("manifests") && version >= Version(1, 47);
     let list = images.with_store(move |store| {
         let created = |name: &String| Ok(Described::read(store, find(store, name)?)?.created());
         let times = |filter| filters.values(filter).iter().map(created).collect::<Result<Vec<_>>>();
@@ -39,8 +40,12 @@ pub(super) async fn list(images: &Images, uses: ListImageUses<'_>, request: &Req
         stored.retain_mut(|image| selection.apply(image));
         let entry = |image: &Described| {
             let mut entry = summary(image, version);
+            let users = containers.get(&image.names.id).map_or(&[][..], Vec::as_slice);
             if version >= Version(1, 51) {
-                entry["Containers"] = json!(containers.get(&image.names.id).unwrap_or(&0));
+                entry["Containers"] = json!(users.len());
+            }
+            if with_manifests {
+                entry["Manifests"] = manifest_summary(store, image, users).into_iter().collect();
             }
             if with_shared_size {
                 entry["SharedSize"] = json!(usage.shared_size(image));
@@ -54,11 +59,11 @@ pub(super) async fn list(images: &Images, uses: ListImageUses<'_>, request: &Req
 
 /// Returns the total size of the layers, and the entries for `GET /system/df`.
 pub(crate) async fn disk_usage(images: &Images, uses: ListImageUses<'_>) -> Result<(u64, Vec<Value>)> {
-    let (containers, stored) = (container_counts(uses()), images.with_store(Described::read_all).await?);
+    let (containers, stored) = (containers_by_image(uses()), images.with_store(Described::read_all).await?);
     let usage = LayerUsage::of(&stored);
     let entry = |image: &Described| {
         let mut entry = summary(image, Version::MAX);
-        entry["Containers"] = json!(containers.get(&image.names.id).unwrap_or(&0));
+        entry["Containers"] = json!(containers.get(&image.names.id).map_or(0, Vec::len));
         entry["SharedSize"] = json!(usage.shared_size(image));
         entry
     };
@@ -149,12 +154,30 @@ fn summary(image: &Described, version: Version) -> Value {
     entry
 }
 
-fn container_counts(uses: Vec<ImageUse>) -> HashMap<String, usize> {
-    let mut counts = HashMap::new();
+/// Returns the entry of `Manifests`, from which the CLI takes the content size; `None` if the image was just removed.
+fn manifest_summary(store: &ImageStore, image: &Described, containers: &[String]) -> Option<Value> {
+    let (descriptor, content) = store.catalog().manifest_descriptor(&image.details.manifest).ok()?;
+    Some(json!({
+        "ID": image.details.manifest,
+        "Descriptor": descriptor,
+        "Available": true,
+        "Kind": "image",
+        "Size": {"Content": content, "Total": content.saturating_add(image.size())},
+        "ImageData": {
+            "Platform": Platform::of_config(&image.details.config).to_config(),
+            "Containers": containers,
+            "Size": {"Unpacked": image.size()},
+        },
+    }))
+}
+
+/// Returns the IDs of containers by image ID.
+fn containers_by_image(uses: Vec<ImageUse>) -> HashMap<String, Vec<String>> {
+    let mut containers: HashMap<_, Vec<_>> = HashMap::new();
     for used in uses {
-        *counts.entry(used.image_id).or_default() += 1;
+        containers.entry(used.image_id).or_default().push(used.container_id);
     }
-    counts
+    containers
 }
 
 /// Translates a pattern of Go's `path.Match`.

@@ -118,6 +118,16 @@ impl Catalog {
         Ok(ImageDetails { id, manifest: manifest_digest.to_owned(), config, layers })
     }
 
+    /// Returns the OCI descriptor of a manifest, and the size of the manifest with all its blobs.
+    pub fn manifest_descriptor(&self, digest: &str) -> Result<(Value, u64)> {
+        let content = self.blobs.read(digest)?;
+        let document = manifest::parse(&format!("manifest {digest}"), &content)?;
+        let descriptor =
+            serde_json::json!({"mediaType": manifest::media_type(&document), "digest": digest, "size": content.len()});
+        let blobs = self.blobs.manifest(digest)?;
+        Ok((descriptor, blobs.blobs().map(|blob| blob.size).fold(content.len() as u64, u64::saturating_add)))
+    }
+
     /// Opens a blob. The file stays readable if the blob is removed.
     pub fn open_blob(&self, digest: &str) -> Result<File> {
         self.blobs.open_blob(digest)

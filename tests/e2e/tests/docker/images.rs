@@ -58,6 +58,8 @@ fn images_are_listed_tagged_imported_and_removed() -> Result<()> {
     assert_eq!(id(&host, &busybox[7..19])?, busybox);
     let fields = "{{.RepoTags}} {{.RepoDigests}} {{.Config.Cmd}} {{.Os}} {{len .RootFS.Layers}}";
     assert_eq!(host.sh(&format!("docker image inspect -f '{fields}' busybox"))?, "[busybox:latest] [] [sh] linux 1");
+    let row = host.sh("docker images --tree busybox | grep ^busybox")?;
+    assert!(row.split_whitespace().nth(3).is_some_and(|content_size| content_size.ends_with("MB")), "{row}");
     fails(&host, "docker image inspect absent", "No such image: absent:latest")?;
 
     host.write("files/a", "12345")?;
