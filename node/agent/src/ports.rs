@@ -77,8 +77,17 @@ pub trait Runtime: Send + Sync + 'static {
     fn events(&self) -> mpsc::UnboundedReceiver<RuntimeEvent>;
     /// Runs a command in a container.
     async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session, PortError>;
+    /// Runs a command in a container as another user.
+    async fn exec_as(&self, _pod_uid: &str, _id: &str, _spec: ExecSpec, _user: User) -> Result<Session, PortError> {
+        let message = "this node's container runtime cannot run a command as another user".to_owned();
+        Err(PortError { reason: "StartError", message })
+    }
     /// Attaches to a container's stdio.
     async fn attach(&self, pod_uid: &str, id: &str) -> Result<Session, PortError>;
+    /// Takes the streams that were kept for [`ContainerSpec::awaits_attach`]. The container may have exited.
+    fn take_streams(&self, _id: &str) -> Option<Session> {
+        None
+    }
     /// Connects to a TCP port on the pod's loopback interface.
     async fn connect(&self, pod_uid: &str, port: u16) -> Result<tokio::net::TcpStream, PortError>;
     /// Starts a fresh log file after rotation.

@@ -280,6 +280,7 @@ pub(crate) mod tests {
             tty: true,
             stdin: true,
             stdin_once: false,
+            awaits_attach: false,
             stop_signal: 15,
             oom_score_adj: 500,
             target: None,

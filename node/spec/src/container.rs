@@ -61,6 +61,9 @@ pub struct ContainerSpec {
     pub stdin: bool,
     /// Close stdin after the first attach session ends.
     pub stdin_once: bool,
+    /// Keep the streams for a client that is about to attach, so that it misses no output.
+    #[serde(default)]
+    pub awaits_attach: bool,
     /// Stop signal, used when the runtime is shut down without an agent.
     pub stop_signal: i32,
     /// OOM score adjustment, applied on a best-effort basis.
@@ -101,6 +104,7 @@ impl Default for ContainerSpec {
             tty: false,
             stdin: false,
             stdin_once: false,
+            awaits_attach: false,
             stop_signal: SIGTERM,
             oom_score_adj: 0,
             target: None,

@@ -39,6 +39,7 @@ use crate::storage;
 pub(crate) use chain::Admission;
 pub(crate) use dynamic::type_checking;
 pub use guards::SystemWrite;
+pub(crate) use pod_security::is_restricted;
 pub(crate) use request::{AdmissionOperation, AdmissionRequest, Origin};
 
 /// The built-in admission plugins, in execution order.

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::Metrics;
 use crate::ports::{
     ContainerSpec, ContainerState, ExecSpec, MachineUsage, PodSpec, PodState, PodUsage, PortError, Resources, Runtime,
-    RuntimeEvent, Session,
+    RuntimeEvent, Session, User,
 };
 
 pub(crate) struct InstrumentedRuntime {
@@ -54,6 +54,14 @@ impl Runtime for InstrumentedRuntime {
 
     async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session, PortError> {
         self.metrics.measure("exec", self.inner.exec(pod_uid, id, spec)).await
+    }
+
+    async fn exec_as(&self, pod_uid: &str, id: &str, spec: ExecSpec, user: User) -> Result<Session, PortError> {
+        self.metrics.measure("exec", self.inner.exec_as(pod_uid, id, spec, user)).await
+    }
+
+    fn take_streams(&self, id: &str) -> Option<Session> {
+        self.inner.take_streams(id)
     }
 
     async fn attach(&self, pod_uid: &str, id: &str) -> Result<Session, PortError> {

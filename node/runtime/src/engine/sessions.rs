@@ -3,18 +3,31 @@
 use std::os::fd::OwnedFd;
 
 use corten_shim::{ExecOptions, Reply, Request};
-use corten_spec::{ExecSpec, Exit};
+use corten_spec::{ExecSpec, Exit, User};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Engine;
 use crate::shim::{self, Connection};
 use crate::types::{Error, Result, Session};
 
+/// The first version of the shim that reads [`ExecOptions`].
+const EXEC_OPTIONS_VERSION: u32 = 5;
+
 impl Engine {
     /// Runs a command in a container. It is killed when the exit code receiver is dropped, so that timed-out commands
     /// do not linger. It keeps running if this process dies.
     pub async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session> {
         self.exec_with(pod_uid, id, spec, ExecOptions::default()).await
+    }
+
+    /// [`Self::exec`] as another user. Fails if the pod's shim would ignore the user.
+    pub async fn exec_as(&self, pod_uid: &str, id: &str, spec: ExecSpec, user: User) -> Result<Session> {
+        if self.dirs.shim_version(pod_uid)? < EXEC_OPTIONS_VERSION {
+            let message = "the pod was created by an older corten, which cannot run a command as another user: \
+                delete the pod to recreate it";
+            return Err(Error::new("StartError", message));
+        }
+        self.exec_with(pod_uid, id, spec, ExecOptions { user: Some(user), ..ExecOptions::default() }).await
     }
 
     /// [`Self::exec`] with settings that differ from the container's.

@@ -2,6 +2,7 @@
 
 mod cluster_images;
 mod images;
+mod kept_streams;
 mod machine;
 mod network;
 mod runtime;

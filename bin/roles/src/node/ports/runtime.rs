@@ -6,17 +6,18 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use corten_agent::ports::{
     self, ContainerSpec, ContainerState, ExecSpec, MachineUsage, PodSpec, PodState, PodUsage, PortError, RuntimeEvent,
-    Session,
+    Session, User,
 };
 use corten_base::Timestamp;
 use corten_image::ImageStore;
 use corten_runtime as runtime;
-use corten_runtime::{Engine, ImageLayers};
+use corten_runtime::{ContainerOptions, Engine, ImageLayers};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use super::images::store_call;
+use super::kept_streams::KeptStreams;
 
 /// Error reasons of the runtime that appear in statuses and events.
 const REASONS: [&str; 13] = [
@@ -41,11 +42,12 @@ pub(crate) struct Runtime {
     images: ImageStore,
     /// Cache of layer paths.
     layers: Mutex<ImageLayers>,
+    kept: Arc<KeptStreams>,
 }
 
 impl Runtime {
     pub(crate) fn new(engine: Arc<Engine>, images: ImageStore) -> Self {
-        Self { engine, images, layers: Mutex::default() }
+        Self { engine, images, layers: Mutex::default(), kept: Arc::default() }
     }
 
     async fn layers(&self, image: &str) -> Result<Vec<PathBuf>, PortError> {
@@ -81,6 +83,7 @@ impl ports::Runtime for Runtime {
     }
 
     async fn remove_pod(&self, uid: &str) -> Result<(), PortError> {
+        self.kept.flush(uid).await;
         self.engine.remove_pod(uid).await.map_err(port_error)
     }
 
@@ -93,7 +96,14 @@ impl ports::Runtime for Runtime {
                 images.insert(image.id.clone(), self.layers(&image.id).await?);
             }
         }
-        self.engine.start_container(spec, &images).await.map(|state| state.map_time(timestamp)).map_err(port_error)
+        let pod_uid = spec.pod_uid.clone();
+        let attach = spec.awaits_attach;
+        let options = ContainerOptions { attach, exact_output: attach, ..ContainerOptions::default() };
+        let (state, streams) = self.engine.start_with(spec, &images, options).await.map_err(port_error)?;
+        if let Some(streams) = streams {
+            self.kept.insert(&pod_uid, &state.id, session(streams));
+        }
+        Ok(state.map_time(timestamp))
     }
 
     async fn update(&self, pod_uid: &str, id: Option<&str>, limits: ports::Resources) -> Result<(), PortError> {
@@ -131,6 +141,14 @@ impl ports::Runtime for Runtime {
 
     async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session, PortError> {
         self.engine.exec(pod_uid, id, spec).await.map(session).map_err(port_error)
+    }
+
+    async fn exec_as(&self, pod_uid: &str, id: &str, spec: ExecSpec, user: User) -> Result<Session, PortError> {
+        self.engine.exec_as(pod_uid, id, spec, user).await.map(session).map_err(port_error)
+    }
+
+    fn take_streams(&self, id: &str) -> Option<Session> {
+        self.kept.take(id)
     }
 
     async fn attach(&self, pod_uid: &str, id: &str) -> Result<Session, PortError> {

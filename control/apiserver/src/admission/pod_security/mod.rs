@@ -103,6 +103,11 @@ impl LevelVersion {
     }
 }
 
+/// Whether a namespace enforces the level `restricted`.
+pub(crate) fn is_restricted(namespace: &Value) -> bool {
+    LevelVersion::from_namespace(namespace, "enforce").level == Level::Restricted
+}
+
 pub(super) struct PodSecurity;
 
 impl Plugin for PodSecurity {

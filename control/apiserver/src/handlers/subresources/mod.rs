@@ -3,6 +3,7 @@
 pub(super) mod binding;
 mod connect_options;
 mod eviction;
+mod exec_user;
 mod scale;
 mod streams;
 mod token;

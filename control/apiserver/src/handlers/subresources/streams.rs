@@ -11,6 +11,7 @@ use http::header::UPGRADE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt;
 
+use super::exec_user;
 use crate::handlers::proxy::splice_upgraded;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
@@ -78,8 +79,11 @@ pub(crate) async fn stream(
         _ => {
             let container = select_container(&pod, request.query.get("container"))?;
             let verb = if subresource == Subresource::Exec { "exec" } else { "attach" };
-            if subresource == Subresource::Exec && request.query.all("command").is_empty() {
-                return Err(Status::bad_request("you must specify at least 1 command for the container"));
+            if subresource == Subresource::Exec {
+                if request.query.all(exec_user::command_parameter(&request.query)).is_empty() {
+                    return Err(Status::bad_request("you must specify at least 1 command for the container"));
+                }
+                exec_user::check(storage, &request.query, &pod, &container)?;
             }
             format!("/{verb}/{}/{container}", pod_path(&pod))
         }

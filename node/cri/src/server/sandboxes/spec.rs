@@ -228,6 +228,7 @@ pub(super) fn container(
         tty: config.tty,
         stdin: config.stdin,
         stdin_once: config.stdin_once,
+        awaits_attach: false,
         stop_signal: image.signal(),
         oom_score_adj: i32::try_from(resources.oom_score_adj).unwrap_or_default(),
         target: (namespaces.pid() == NamespaceMode::Target).then_some(namespaces.target_id),
