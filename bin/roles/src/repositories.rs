@@ -1,4 +1,5 @@
 //! `/corten/v1/repositories`: GET measures this server's registry, and POST prunes it. RBAC applies to each repository.
+//! A GET with the parameter `image` resolves that name instead.
 
 use std::sync::Arc;
 
@@ -11,17 +12,28 @@ use futures::FutureExt;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::registry::ClusterUser;
+use crate::registry::resolve::resolve;
+use crate::registry::{ClusterUser, Names};
 
-pub(crate) fn serve(server: &Arc<Server>, registry: Arc<Registry>, server_name: String) {
+pub(crate) fn serve(server: &Arc<Server>, registry: Arc<Registry>, names: Arc<Names>, server_name: String) {
     let weak = Arc::downgrade(server);
     server.add_route(REPOSITORIES, move |request| {
         let user = weak.upgrade().map(|server| ClusterUser(server.caller(request.user.clone())));
         let registry = Arc::clone(&registry);
+        let names = Arc::clone(&names);
         let server_name = server_name.clone();
         async move {
             let user = user.filter(|_| request.path.is_empty()).ok_or_else(Status::no_such_path)?;
-            let mut document = handle(&registry, &user, &request).await?;
+            let parameter = |name: &str| {
+                let mut pairs = url::form_urlencoded::parse(request.query.as_bytes());
+                pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+            };
+            let mut document = match parameter("image").filter(|_| request.method == Method::GET) {
+                Some(image) => {
+                    resolve(&registry, &names, user, &image, &parameter("namespace").unwrap_or_default()).await?
+                }
+                None => handle(&registry, &user, &request).await?,
+            };
             document["server"] = server_name.into();
             Ok(request.respond(&document))
         }

@@ -1,6 +1,7 @@
 //! Serves the image registry on the API server's port, with the cluster's users and RBAC.
 
 mod names;
+pub(crate) mod resolve;
 mod servers;
 
 use std::sync::Arc;
@@ -68,7 +69,7 @@ pub(crate) fn start(
     let record = Arc::clone(&names).record_once_used(Arc::clone(&registry));
     tokio::spawn(tasks.cancelled().run_until_cancelled_owned(Box::pin(record)));
     image_users::serve(server, store.clone(), Arc::clone(&names));
-    repositories::serve(server, Arc::clone(&registry), name);
+    repositories::serve(server, Arc::clone(&registry), Arc::clone(&names), name);
     server.add_extension("/v2", Arc::new(RegistryExtension(registry)));
     Ok(names)
 }

@@ -111,7 +111,7 @@ impl Names {
     }
 
     /// Parses an image name if it is in the registry.
-    fn parse(&self, name: &str) -> Option<ImageRef> {
+    pub(crate) fn parse(&self, name: &str) -> Option<ImageRef> {
         // Most names are ruled out without a look at the store.
         if self.port != 443 && !name.split_once('/')?.0.contains(':') {
             return None;
