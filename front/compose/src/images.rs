@@ -1,4 +1,4 @@
-//! The interface to this machine's builder and image store.
+//! The interface to this machine's builder and image store, and to registries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,14 +10,30 @@ use async_trait::async_trait;
 /// Size limit for a file that is read from an image.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
+/// The registries outside the cluster, as this machine reaches them.
+#[async_trait(?Send)]
+pub trait Registries {
+    /// Returns the registry of an image as `HOST` or `HOST:PORT`; `None` if the name is invalid.
+    fn host_of(&self, image: &str) -> Option<String>;
+
+    /// Returns the credentials of `docker login` for a registry, as an entry of `auths` in Docker's `config.json`.
+    fn login(&self, host: &str) -> anyhow::Result<Option<serde_json::Value>>;
+
+    /// Returns the digest that an image has in its registry now.
+    async fn resolve(&self, image: &str) -> anyhow::Result<String>;
+}
+
 /// The images of the node on which the command runs.
 #[async_trait(?Send)]
 pub trait Images {
     /// Looks up an image by name.
     async fn find(&self, name: &str) -> anyhow::Result<Option<LocalImage>>;
 
-    /// Pulls an image from its registry.
+    /// Pulls an image from its registry, with the credentials of `docker login`.
     async fn pull(&self, name: &str) -> anyhow::Result<()>;
+
+    /// Pulls an image from the cluster's registry, with the node's credentials.
+    async fn pull_from_cluster(&self, name: &str) -> anyhow::Result<()>;
 
     /// Builds and tags an image, and returns its ID.
     async fn build(&self, request: &BuildRequest) -> anyhow::Result<String>;
@@ -30,6 +46,8 @@ pub struct LocalImage {
     pub id: String,
     /// A reference by digest that other nodes can fetch, if the image was built or imported.
     pub pinned: Option<String>,
+    /// The digest under which it was pulled from, or pushed to, the repository of its name.
+    pub digest: Option<String>,
     /// The defaults for containers: the field `config` of the image's config.
     pub config: serde_json::Value,
     /// Directories of the unpacked layers, topmost first.

@@ -5,7 +5,8 @@
 //! - `cluster` applies and watches objects.
 //! - `commands` has the command line, one file per command.
 //!
-//! Architecture invariant: the cluster holds all state, so every command but `up` works without the files.
+//! Architecture invariant: the cluster holds all state, so only the commands that translate or build a service need the
+//! files.
 
 /// Prints a line to standard output. Write errors, such as a pipe closed by `head`, are ignored.
 macro_rules! say {
@@ -22,5 +23,5 @@ mod load;
 mod translate;
 
 pub use commands::{Arguments, Connection, Host, run};
-pub use images::{BuildRequest, Images, LocalImage};
+pub use images::{BuildRequest, Images, LocalImage, Registries};
 pub use load::check::check_file;

@@ -109,7 +109,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("corten-dashboard", &[]),
-    ("corten-compose", &["corten-api", "corten-client"]),
+    ("corten-compose", &["corten-admin-api", "corten-api", "corten-client"]),
     ("corten-why", &["corten-admin-api", "corten-api", "corten-client"]),
     ("testbox", &[]),
     ("xtask", &[]),

@@ -2,16 +2,19 @@
 
 use std::process::ExitCode;
 
+use anyhow::bail;
 use async_trait::async_trait;
 use clap::Args;
 use corten_api::api::core::v1::Node;
 use corten_cli::build::Dockerfile;
 use corten_cli::connection::ClusterOptions;
+use corten_cli::credentials;
 use corten_client::Api;
-use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage};
+use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage, Registries};
 use corten_config::{Settings, registries};
 use corten_image::{ImageRef, ImageStore, Origin, PullOptions};
 use kube::api::ListParams;
+use serde_json::Value;
 
 use crate::machine::{self, ThisMachine};
 
@@ -52,11 +55,51 @@ impl Host for Arguments {
         let names: Vec<String> = nodes.into_iter().filter(is_here).filter_map(|node| node.metadata.name).collect();
         let settings = self.settings().filter(|settings| names.contains(&settings.node.name));
         let node = settings.as_ref().map(|settings| settings.node.name.clone()).or(names.into_iter().next());
+        let registries = Box::new(ExternalRegistries { settings: settings.clone() });
         let images = settings.filter(|settings| settings.paths.external_runtime.is_none()).and_then(|settings| {
             let store = ImageStore::open(settings.paths.images_dir()).ok()?;
             Some(Box::new(NodeImages { store, settings }) as Box<dyn Images>)
         });
-        Ok(Connection { client, node, images })
+        Ok(Connection { client, node, images, registries })
+    }
+}
+
+struct ExternalRegistries {
+    /// Those of this machine's node, if it is in the cluster.
+    settings: Option<Settings>,
+}
+
+#[async_trait(?Send)]
+impl Registries for ExternalRegistries {
+    fn host_of(&self, image: &str) -> Option<String> {
+        Some(image.parse::<ImageRef>().ok()?.registry().to_owned())
+    }
+
+    fn login(&self, host: &str) -> anyhow::Result<Option<Value>> {
+        credentials::find(host)
+    }
+
+    async fn resolve(&self, image: &str) -> anyhow::Result<String> {
+        let image = image.parse()?;
+        let registries = match &self.settings {
+            Some(settings) => registries::load_saved(settings)?,
+            None => corten_image::Registries::default(),
+        };
+        Ok(with_login(registries, &image).describe(&image).await?.digest)
+    }
+}
+
+/// Adds the credentials of `docker login` for an image's registry. A public image needs none, so a failure is a warning.
+fn with_login(registries: corten_image::Registries, image: &ImageRef) -> corten_image::Registries {
+    let login =
+        credentials::find(image.registry()).and_then(|found| Ok(found.map(serde_json::from_value).transpose()?));
+    match login {
+        Ok(Some(login)) => registries.with_login(image.registry(), &login),
+        Ok(None) => registries,
+        Err(error) => {
+            eprintln!("warning: pulling without Docker's credentials: {error:#}");
+            registries
+        }
     }
 }
 
@@ -69,10 +112,11 @@ struct NodeImages {
 impl Images for NodeImages {
     async fn find(&self, name: &str) -> anyhow::Result<Option<LocalImage>> {
         let Some(image) = self.store.catalog().find(name)? else { return Ok(None) };
-        let tag = name.parse::<ImageRef>()?.to_string();
+        let reference = name.parse::<ImageRef>()?;
+        let tag = reference.to_string();
         let repository = tag.rsplit_once(':').map(|(repository, _)| repository);
         let digests = image.digests.iter().filter(|digest| digest.split('@').next() == repository);
-        // A pulled image keeps its tag, under which nodes of another architecture find theirs.
+        // A pulled image is named by its registry's digest instead, which covers all architectures.
         let pinned = digests.min().filter(|_| image.origin != Origin::Pulled).cloned();
         let config = self
             .store
@@ -80,12 +124,28 @@ impl Images for NodeImages {
             .details(&image.id)?
             .map(|details| details.config["config"].clone())
             .unwrap_or_default();
-        Ok(Some(LocalImage { layers: self.store.layers(&image.id)?, id: image.id, pinned, config }))
+        let remote = self.store.catalog().named_image(&image.id)?.map(|named| named.digests).unwrap_or_default();
+        let remote = remote.iter().filter(|remote| remote.is_same_repository(&reference));
+        let digest = remote.filter_map(ImageRef::digest).min().map(str::to_owned);
+        Ok(Some(LocalImage { layers: self.store.layers(&image.id)?, id: image.id, pinned, digest, config }))
     }
 
     async fn pull(&self, name: &str) -> anyhow::Result<()> {
-        let registries = registries::load_saved(&self.settings)?;
-        self.store.pull(&name.parse()?, PullOptions { registries, ..PullOptions::default() }).await?;
+        let image = name.parse()?;
+        let registries = with_login(registries::load_saved(&self.settings)?, &image);
+        self.store.pull(&image, PullOptions { registries, ..PullOptions::default() }).await?;
+        Ok(())
+    }
+
+    async fn pull_from_cluster(&self, name: &str) -> anyhow::Result<()> {
+        // The node's process knows the servers, and has the certificate.
+        let client = corten_cli::Client::new(self.settings.paths.docker_socket());
+        let mut response = client.post("/images/create").query("fromImage", name).send().await?;
+        while let Some(line) = response.next_json::<Value>().await? {
+            if let Some(error) = line["error"].as_str() {
+                bail!("{error}");
+            }
+        }
         Ok(())
     }
 

@@ -2,12 +2,14 @@
 
 mod kind;
 pub(crate) mod pods;
+mod session;
 mod watch;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
+use corten_admin_api::routes::REPOSITORIES;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::core::Request;
 use serde_json::Value;
@@ -15,6 +17,7 @@ use serde_json::Value;
 use crate::json::{is_terminating, items, name, text};
 use crate::translate::names;
 pub(crate) use kind::Kind;
+pub(crate) use session::exit_code;
 pub(crate) use watch::Watcher;
 
 /// Interval at which time limits are checked while nothing changes.
@@ -41,7 +44,12 @@ impl Cluster {
 
     /// Returns the label selector for the project's objects of a kind.
     fn selector(&self, kind: Kind) -> String {
-        if kind == Kind::Slice { String::new() } else { format!("{}={}", names::PROJECT, self.project) }
+        match kind {
+            Kind::Slice => String::new(),
+            // The Job of `run --detach --rm` is not a service.
+            Kind::Job => format!("{}={},!{}", names::PROJECT, self.project, names::ONE_OFF),
+            _ => format!("{}={}", names::PROJECT, self.project),
+        }
     }
 
     pub(crate) async fn get(&self, kind: Kind, name: &str) -> anyhow::Result<Option<Value>> {
@@ -112,9 +120,36 @@ impl Cluster {
         self.patch(object, &PatchParams::apply(names::MANAGER).force(), &Patch::Apply(object)).await
     }
 
-    /// Has the server validate an object without storing it.
-    pub(crate) async fn dry_run(&self, object: &Value) -> anyhow::Result<()> {
-        self.patch(object, &PatchParams::apply(names::MANAGER).force().dry_run(), &Patch::Apply(object)).await.map(drop)
+    /// Has the server validate an object, and returns what it would store.
+    pub(crate) async fn dry_run(&self, object: &Value) -> anyhow::Result<Value> {
+        self.patch(object, &PatchParams::apply(names::MANAGER).force().dry_run(), &Patch::Apply(object)).await
+    }
+
+    /// Returns an object of the project with the fields of `body`.
+    pub(crate) fn object(&self, kind: Kind, name: &str, mut body: Value) -> Value {
+        body["apiVersion"] = kind.api_version().into();
+        body["kind"] = kind.name().into();
+        body["metadata"]["name"] = name.into();
+        body["metadata"]["labels"][names::MANAGED_BY] = names::MANAGER.into();
+        body["metadata"]["labels"][names::PROJECT] = self.project.as_str().into();
+        body
+    }
+
+    /// Asks the cluster's registry about an image. Returns `None` if the name is of another registry, and otherwise
+    /// the digest if the image is there.
+    pub(crate) async fn resolve_image(&self, image: &str) -> anyhow::Result<Option<Option<String>>> {
+        let pairs = [("image", image), ("namespace", &self.namespace)];
+        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+        let request = http::Request::get(format!("{REPOSITORIES}?{query}")).body(Vec::new())?;
+        // A server of an earlier release has no such route and no role for it, or ignores the parameters.
+        let response = match self.client.request(request).await {
+            Err(kube::Error::Api(status)) if status.code == 403 && status.message.contains(REPOSITORIES.path()) => {
+                Ok(None)
+            }
+            other => optional(other),
+        };
+        let found = response.with_context(|| format!("cannot look for {image} in the cluster's registry"))?;
+        Ok(found.filter(|found| found["isLocal"] == true).map(|found| found["digest"].as_str().map(str::to_owned)))
     }
 
     pub(crate) async fn merge(&self, object: &Value, patch: &Value) -> anyhow::Result<()> {
@@ -129,8 +164,12 @@ impl Cluster {
 
     /// Deletes an object and, in the background, its dependents.
     pub(crate) async fn delete(&self, object: &Value) -> anyhow::Result<()> {
+        self.delete_with(object, &DeleteParams::background()).await
+    }
+
+    pub(crate) async fn delete_with(&self, object: &Value, params: &DeleteParams) -> anyhow::Result<()> {
         let (kind, name) = (Kind::of(object), name(object));
-        let response = self.client.request(self.request(kind).delete(name, &DeleteParams::background())?).await;
+        let response = self.client.request(self.request(kind).delete(name, params)?).await;
         optional(response).map(drop).with_context(|| format!("cannot delete {} {name}", kind.name()))
     }
 

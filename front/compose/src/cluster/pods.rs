@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::Kind;
 use crate::json::{annotation, is_terminating, label, name, number, text};
 use crate::translate::names;
 
@@ -14,8 +15,14 @@ pub(crate) fn belongs_to(pod: &Value, id: &str) -> bool {
 
 /// Returns whether a pod or pod template is of one of the named services. No names select all services.
 pub(crate) fn is_selected(pod: &Value, services: &[String]) -> bool {
-    !service(pod).is_empty()
+    !label(pod, names::SERVICE).is_empty()
         && (services.is_empty() || services.iter().any(|name| belongs_to(pod, &names::dns_label(name))))
+}
+
+/// Returns whether a pod is one that `run` started for one of the named services. No names select all services.
+pub(crate) fn is_one_off(pod: &Value, services: &[String]) -> bool {
+    let id = label(pod, names::ONE_OFF);
+    !id.is_empty() && (services.is_empty() || services.iter().any(|name| names::dns_label(name) == id))
 }
 
 /// Returns the name that a pod's service has in the Compose file.
@@ -30,6 +37,20 @@ pub(crate) fn status(pod: &Value) -> &Value {
 
 pub(crate) fn is_running(pod: &Value) -> bool {
     status(pod)["state"]["running"].is_object()
+}
+
+pub(crate) fn has_ended(pod: &Value) -> bool {
+    matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
+}
+
+/// Returns whether a pod has ended because its container did, and not because its node evicted it.
+pub(crate) fn has_finished(pod: &Value) -> bool {
+    has_ended(pod) && text(&pod["status"]["reason"]).is_empty()
+}
+
+/// Returns the image of a pod or pod template.
+pub(crate) fn image(pod: &Value) -> &str {
+    text(&pod["spec"]["containers"][0]["image"])
 }
 
 pub(crate) fn is_ready(pod: &Value) -> bool {
@@ -65,4 +86,12 @@ pub(crate) fn claims(pod: &Value) -> impl Iterator<Item = &str> {
     crate::json::items(&pod["spec"]["volumes"])
         .iter()
         .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+/// Returns the Secrets and ConfigMaps that a pod or pod template mounts.
+pub(crate) fn files(pod: &Value) -> impl Iterator<Item = (Kind, &str)> {
+    crate::json::items(&pod["spec"]["volumes"]).iter().filter_map(|volume| {
+        let secret = volume["secret"]["secretName"].as_str().map(|name| (Kind::Secret, name));
+        secret.or_else(|| Some((Kind::ConfigMap, volume["configMap"]["name"].as_str()?)))
+    })
 }

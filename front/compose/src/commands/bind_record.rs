@@ -36,7 +36,7 @@ pub(super) async fn read(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, L
 }
 
 /// Replaces the entries of these workloads.
-pub(super) async fn update(cluster: &Cluster, workloads: &[Value]) -> anyhow::Result<()> {
+pub(super) async fn update(cluster: &Cluster, workloads: &[&Value]) -> anyhow::Result<()> {
     let mut locations = read(cluster).await?;
     let existed = !locations.is_empty();
     for workload in workloads {

@@ -19,6 +19,21 @@ pub(super) struct Arguments {
     services: Vec<String>,
 }
 
+#[derive(Args)]
+pub(super) struct Config {
+    #[command(flatten)]
+    common: Arguments,
+    /// Print only the names of the services
+    #[arg(long = "services", group = "list")]
+    only_services: bool,
+    /// Print only the names of the volumes
+    #[arg(long, group = "list")]
+    volumes: bool,
+    /// Print only the names of the images
+    #[arg(long, group = "list")]
+    images: bool,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
     Yaml,
@@ -36,9 +51,22 @@ pub(super) fn manifests(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     }
 }
 
-pub(super) fn config(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
+pub(super) fn config(config: &Config, invocation: &Invocation<'_>) -> anyhow::Result<()> {
+    let arguments = &config.common;
     let project = invocation.load(&arguments.services)?;
     warn(&project.warnings);
+    let names: Option<Vec<String>> = match () {
+        () if config.only_services => Some(project.order.clone()),
+        () if config.volumes => {
+            Some(project.root.entries("volumes").iter().map(|(name, _)| (*name).to_owned()).collect())
+        }
+        () if config.images => Some(project.order.iter().map(|service| project.image(service)).collect()),
+        () => None,
+    };
+    if let Some(names) = names {
+        names.iter().filter(|_| !arguments.quiet).for_each(|name| say!("{name}"));
+        return Ok(());
+    }
     let mut document = project.root.to_json();
     if let Some(sections) = document.as_object_mut() {
         sections.retain(|_, section| *section != json!({}));
@@ -48,7 +76,7 @@ pub(super) fn config(arguments: &Arguments, invocation: &Invocation<'_>) -> anyh
 }
 
 /// Doubles each `$`, so that the output can be loaded again.
-fn escape(value: &mut Value) {
+pub(super) fn escape(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace('$', "$$"),
         Value::Array(items) => items.iter_mut().for_each(escape),

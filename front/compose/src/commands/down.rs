@@ -1,9 +1,14 @@
 //! `down`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
+use kube::api::ListParams;
 use serde_json::Value;
 
-use super::{Invocation, bind_record};
+use super::live::Settings;
+use super::up::{prune, pulled};
+use super::{Invocation, bind_record, stop};
 use crate::cluster::{Cluster, Kind, pods};
 use crate::json::{items, label, name, text};
 use crate::load;
@@ -17,6 +22,12 @@ pub(super) struct Arguments {
     /// Remove services that are no longer in the file, which `down` always does
     #[arg(long)]
     remove_orphans: bool,
+    /// Time that a container gets to exit [default: its `stop_grace_period`]
+    #[arg(short, long, value_name = "SECONDS")]
+    timeout: Option<u16>,
+    /// Services to remove, with those that depend on them [default: the whole project]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
 }
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
@@ -31,19 +42,34 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         (invocation.cluster().await?, Vec::new())
     };
     let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+    if !arguments.services.is_empty() {
+        let ids = invocation.select_existing(&cluster, &workloads, &arguments.services)?;
+        return remove_services(arguments, &cluster, &workloads, ids, claims).await;
+    }
+    let workloads: Vec<&Value> = workloads.iter().collect();
     if arguments.volumes {
         bind_record::delete(&cluster).await?;
+        pulled::delete(&cluster).await?;
     } else {
         bind_record::update(&cluster, &workloads).await?;
     }
-    // Services with data stop last, because the others may use them while they shut down.
-    let (with_data, others): (Vec<&Value>, Vec<&Value>) = workloads.iter().partition(|workload| has_data(workload));
+    let params = ListParams::default().labels(&format!("{}={},{}", names::PROJECT, cluster.project, names::ONE_OFF));
+    for job in cluster.search(Kind::Job, Some(&cluster.namespace), &params).await?.0 {
+        cluster.delete(&job).await?;
+    }
+    for pod in cluster.list(&[Kind::Pod]).await?.iter().filter(|pod| pods::is_one_off(pod, &[])) {
+        stop::delete_pod(&cluster, pod, arguments.timeout).await?;
+    }
     let mut left = Vec::new();
-    for group in [others, with_data] {
+    for group in stop::order(workloads) {
+        for workload in &group {
+            stop::delete_workload(&cluster, workload, arguments.timeout).await?;
+        }
         left.extend(cluster.delete_workloads(&group).await?);
         group.iter().for_each(|workload| eprintln!("{}: removed", name(workload)));
     }
-    for object in cluster.list(&[Kind::Pod, Kind::Ingress, Kind::Service, Kind::Secret, Kind::ConfigMap]).await? {
+    let kinds = [Kind::ReplicaSet, Kind::Pod, Kind::Ingress, Kind::Service, Kind::Secret, Kind::ConfigMap];
+    for object in cluster.list(&kinds).await? {
         cluster.delete(&object).await?;
     }
     left.extend(cluster.wait_or_leave(|pod| left.iter().all(|known| name(known) != name(pod))).await?);
@@ -65,8 +91,42 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     cluster.wait_until_gone(Kind::Claim, is_deleted).await
 }
 
-pub(super) fn has_data(workload: &Value) -> bool {
-    workload["spec"]["strategy"]["type"] == "Recreate"
+/// Removes the named services and their dependents, and those of `claims` that only they mount.
+async fn remove_services(
+    arguments: &Arguments,
+    cluster: &Cluster,
+    workloads: &[Value],
+    mut ids: BTreeSet<String>,
+    mut claims: Vec<Value>,
+) -> anyhow::Result<()> {
+    let is_dependent = |workload: &Value, ids: &BTreeSet<String>| {
+        Settings::read(workload).is_ok_and(|settings| settings.dependencies().any(|id| ids.contains(&id)))
+    };
+    while let Some(next) = workloads.iter().find(|other| !ids.contains(name(other)) && is_dependent(other, &ids)) {
+        ids.insert(name(next).to_owned());
+    }
+    let (removed, kept): (Vec<&Value>, Vec<&Value>) = workloads.iter().partition(|other| ids.contains(name(other)));
+    bind_record::update(cluster, &removed).await?;
+    for group in stop::order(removed.clone()) {
+        for workload in &group {
+            stop::delete_workload(cluster, workload, arguments.timeout).await?;
+        }
+        prune::remove_orphans(cluster, &group).await?;
+    }
+    let pods = cluster.list(&[Kind::Pod]).await?;
+    let mounts = |pod: &Value, claim: &Value| pods::claims(pod).any(|mounted| mounted == name(claim));
+    claims.retain(|claim| removed.iter().any(|workload| mounts(&workload["spec"]["template"], claim)));
+    for claim in &claims {
+        let templates = kept.iter().map(|workload| &workload["spec"]["template"]);
+        if let Some(user) = templates.chain(&pods).find(|pod| mounts(pod, claim)) {
+            eprintln!("volume {}: kept for {}", name(claim), pods::service(user));
+            continue;
+        }
+        cluster.delete(claim).await?;
+        cluster.wait_until_gone(Kind::Claim, |other| name(other) == name(claim)).await?;
+        eprintln!("volume {}: removed", name(claim));
+    }
+    Ok(())
 }
 
 /// Deletes the namespace if `up` created it and it holds neither volumes nor other owners' objects.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::Args;
+use corten_base::{Clock, Timestamp, duration};
 use futures::stream::FuturesUnordered;
 use futures::{AsyncBufReadExt, AsyncReadExt, StreamExt};
 use kube::api::LogParams;
@@ -23,6 +24,9 @@ pub(super) struct Arguments {
     /// Number of lines from the end of each log, or all
     #[arg(short = 'n', long, value_name = "N", value_parser = parse_tail)]
     tail: Option<Tail>,
+    /// Show only lines since a time: a duration such as 10m, RFC 3339, or Unix seconds
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    since: Option<Timestamp>,
     /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
@@ -45,6 +49,19 @@ fn parse_tail(text: &str) -> Result<Tail, &'static str> {
         return Ok(Tail(None));
     }
     text.parse::<u32>().map(|lines| Tail(Some(lines.into()))).map_err(|_| "expected a number or all")
+}
+
+/// Parses a time. One without an offset is local.
+fn parse_since(text: &str) -> Result<Timestamp, &'static str> {
+    let unix = || Timestamp::UNIX_EPOCH.checked_add(duration::parse(&format!("{text}s"))?).ok();
+    let local =
+        || Some(text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok()?.timestamp());
+    let ago = || Clock::system().now().checked_sub(duration::parse_with_days(text)?).ok();
+    let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let time = if is_number { unix() } else { text.parse().ok().or_else(local).or_else(ago) };
+    // The API takes whole seconds.
+    let time = time.and_then(|time| Timestamp::from_second(time.as_second()).ok());
+    time.ok_or("expected a duration such as 10m, an RFC 3339 time, or Unix seconds")
 }
 
 impl Arguments {
@@ -83,6 +100,7 @@ pub(super) async fn print(
                 let params = LogParams {
                     follow: arguments.follow,
                     tail_lines: tail,
+                    since_time: arguments.since,
                     timestamps: arguments.timestamps,
                     ..LogParams::default()
                 };
@@ -105,6 +123,11 @@ pub(super) async fn print(
             else => return Ok(()),
         }
     }
+}
+
+/// Prints what one pod has logged so far.
+pub(super) async fn print_so_far(cluster: &Cluster, pod: &str) -> anyhow::Result<()> {
+    copy(cluster, pod.to_owned(), LogParams::default(), false).await.map(drop)
 }
 
 /// The state of standard output.

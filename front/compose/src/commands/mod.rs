@@ -1,22 +1,38 @@
 //! The command line, with one file per command. The steps of `up` are in `up/`.
 
 mod bind_record;
+mod build;
 mod convert;
+mod cp;
 mod down;
 mod exec;
+mod live;
 mod logs;
+mod ls;
+mod one_off;
 mod ps;
+mod pull;
+mod release;
+mod rm;
+mod rollback;
+mod run;
+mod start;
+mod stdio;
+mod stop;
+mod top;
 mod up;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context;
 use async_trait::async_trait;
 use clap::{Args, Subcommand};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::cluster::{Cluster, Kind};
-use crate::images::Images;
+use crate::cluster::{Cluster, Kind, pods};
+use crate::images::{Images, Registries};
 use crate::load::{self, Environment};
 use crate::translate::names;
 
@@ -36,16 +52,38 @@ enum Command {
     Up(up::Arguments),
     /// Stop and remove the services; volumes are preserved
     Down(down::Arguments),
+    /// Return the project to its previous release; needs no files
+    Rollback(rollback::Arguments),
+    /// Run a one-off container with a service's settings
+    Run(run::Arguments),
+    /// Start the services that are stopped or have exited
+    Start(start::Start),
+    /// Stop the services, and free their ports
+    Stop(stop::Arguments),
+    /// Replace the containers of the services, with the same settings
+    Restart(start::Restart),
+    /// Remove the services that are stopped or have exited, and finished one-off containers
+    Rm(rm::Arguments),
+    /// Pull the images of the services, for the next `up`
+    Pull(pull::Arguments),
+    /// Build the images of the services, for the next `up`
+    Build(build::Arguments),
+    /// List the projects in the cluster
+    Ls(ls::Arguments),
     /// List the project's containers
     Ps(ps::Arguments),
+    /// List the processes in the containers
+    Top(top::Arguments),
     /// Print the output of the containers
     Logs(logs::Arguments),
     /// Run a command in a service's container
     Exec(exec::Arguments),
+    /// Copy files to or from a service's containers
+    Cp(cp::Arguments),
     /// Print the Kubernetes manifests; needs no cluster
     Convert(convert::Arguments),
     /// Print the merged and interpolated Compose file; needs no cluster
-    Config(convert::Arguments),
+    Config(convert::Config),
 }
 
 /// The machine on which the command runs.
@@ -66,6 +104,8 @@ pub struct Connection {
     pub node: Option<String>,
     /// That node's images, if they are accessible.
     pub images: Option<Box<dyn Images>>,
+    /// The registries outside the cluster.
+    pub registries: Box<dyn Registries>,
 }
 
 /// Runs a command.
@@ -83,6 +123,17 @@ pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
         match &arguments.command {
             Command::Up(arguments) => Box::pin(up::run(arguments, &context)).await?,
             Command::Down(arguments) => Box::pin(down::run(arguments, &context)).await?,
+            Command::Rollback(arguments) => Box::pin(rollback::run(arguments, &context)).await?,
+            Command::Run(arguments) => return Box::pin(run::run(arguments, &context)).await,
+            Command::Start(arguments) => Box::pin(start::start(arguments, &context)).await?,
+            Command::Stop(arguments) => Box::pin(stop::run(arguments, &context)).await?,
+            Command::Restart(arguments) => Box::pin(start::restart(arguments, &context)).await?,
+            Command::Rm(arguments) => Box::pin(rm::run(arguments, &context)).await?,
+            Command::Pull(arguments) => Box::pin(pull::run(arguments, &context)).await?,
+            Command::Build(arguments) => Box::pin(build::run(arguments, &context)).await?,
+            Command::Ls(arguments) => Box::pin(ls::run(arguments, &context)).await?,
+            Command::Cp(arguments) => Box::pin(cp::run(arguments, &context.cluster().await?)).await?,
+            Command::Top(arguments) => Box::pin(top::run(arguments, &context.cluster().await?)).await?,
             Command::Ps(arguments) => ps::run(arguments, &context.cluster().await?).await?,
             Command::Logs(arguments) => logs::run(arguments, &context.cluster().await?).await?,
             Command::Exec(arguments) => return Box::pin(exec::run(arguments, &context.cluster().await?)).await,
@@ -91,7 +142,7 @@ pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
         }
         Ok(ExitCode::SUCCESS)
     });
-    // `exec` may leave a thread that is blocked on standard input.
+    // A session may leave a thread that is blocked on standard input.
     runtime.shutdown_background();
     result
 }
@@ -107,21 +158,63 @@ impl Invocation<'_> {
         load::load(self.options, &self.environment, services)
     }
 
-    async fn cluster(&self) -> anyhow::Result<Cluster> {
+    async fn connect(&self) -> anyhow::Result<(Cluster, Connection)> {
         let project = load::project_name(self.options, &self.environment)?;
-        Ok(Cluster::new(self.host.connect().await?.client, &project))
+        let connection = self.host.connect().await?;
+        Ok((Cluster::new(connection.client.clone(), &project), connection))
+    }
+
+    async fn cluster(&self) -> anyhow::Result<Cluster> {
+        Ok(self.connect().await?.0)
+    }
+
+    /// Returns the workload names of the named services, or all. One that only the files have is left out.
+    fn select_existing(
+        &self,
+        cluster: &Cluster,
+        workloads: &[serde_json::Value],
+        services: &[String],
+    ) -> anyhow::Result<BTreeSet<String>> {
+        live::select(cluster, workloads, services).or_else(|error| {
+            self.load(services).map_err(|_| error)?;
+            let mut ids = live::select(cluster, workloads, &[])?;
+            ids.retain(|id| services.iter().any(|service| names::dns_label(service) == *id));
+            Ok(ids)
+        })
     }
 }
 
-/// Fails unless each of the named services has a workload.
-async fn require_services(cluster: &Cluster, services: &[String]) -> anyhow::Result<()> {
-    let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
-    let exists =
-        |service: &&String| workloads.iter().any(|workload| crate::json::name(workload) == names::dns_label(service));
-    match services.iter().find(|service| !exists(service)) {
-        Some(service) => anyhow::bail!("no such service: {service} is not running in project {}", cluster.project),
-        None => Ok(()),
+/// The signals that ask the command to stop.
+struct Signals([Signal; 2]);
+
+impl Signals {
+    fn new() -> std::io::Result<Self> {
+        Ok(Self([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?]))
     }
+
+    async fn next(&mut self) {
+        let [interrupt, terminate] = &mut self.0;
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    }
+}
+
+/// Fails unless each of the named services has a workload or a one-off container.
+async fn require_services(cluster: &Cluster, services: &[String]) -> anyhow::Result<()> {
+    if services.is_empty() {
+        return Ok(());
+    }
+    let objects = cluster.list(&[Kind::Deployment, Kind::Job, Kind::Pod]).await?;
+    let mut services = services.to_vec();
+    services.retain(|service| !objects.iter().any(|pod| pods::is_one_off(pod, std::slice::from_ref(service))));
+    live::select(cluster, &objects, &services).map(drop)
+}
+
+/// Converts the value of `--wait-timeout`, where 0 means no limit.
+fn wait_timeout(seconds: Option<u32>) -> Option<Duration> {
+    seconds.filter(|seconds| *seconds > 0).map(|seconds| Duration::from_secs(seconds.into()))
 }
 
 /// Prints each distinct warning once.

@@ -3,13 +3,14 @@
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
+use super::live;
 use crate::cluster::{Cluster, Kind, pods};
 use crate::json::{annotation, is_terminating, items, label, name, number, text};
 use crate::translate::names;
 
 #[derive(Args)]
 pub(super) struct Arguments {
-    /// Also show containers that have exited or are stopping
+    /// Also show one-off containers, and those that have exited or are stopping
     #[arg(short, long)]
     all: bool,
     /// Output format; json prints one object per line
@@ -27,7 +28,7 @@ pub(super) struct Arguments {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Format {
+pub(super) enum Format {
     Table,
     Json,
 }
@@ -35,8 +36,19 @@ enum Format {
 pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Result<()> {
     super::require_services(cluster, &arguments.services).await?;
     let (pods, services) = (cluster.list(&[Kind::Pod]).await?, cluster.list(&[Kind::Service]).await?);
-    let selected = pods.iter().filter(|pod| pods::is_selected(pod, &arguments.services));
-    let mut rows: Vec<Value> = selected.map(|pod| row(pod, &services)).collect();
+    let is_shown = |pod: &&Value| {
+        pods::is_selected(pod, &arguments.services) || (arguments.all && pods::is_one_off(pod, &arguments.services))
+    };
+    let mut rows: Vec<Value> = pods.iter().filter(is_shown).map(|pod| row(pod, &services)).collect();
+    if arguments.all && !arguments.quiet {
+        let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+        let stopped = workloads.iter().filter(|workload| {
+            live::is_stopped(workload)
+                && pods::is_selected(&workload["spec"]["template"], &arguments.services)
+                && !pods.iter().any(|pod| pods::belongs_to(pod, name(workload)))
+        });
+        rows.extend(stopped.map(stopped_row));
+    }
     rows.retain(|row| arguments.all || !matches!(text(&row["State"]), "exited" | "removing"));
     if arguments.quiet || arguments.only_services {
         let field = if arguments.quiet { "Name" } else { "Service" };
@@ -45,21 +57,32 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
     } else if arguments.format == Format::Json {
         rows.iter().for_each(|row| say!("{row}"));
     } else {
-        print_table(&rows);
+        print_table(&["Name", "Image", "Service", "Node", "Status", "Ports"], &rows);
     }
     Ok(())
 }
 
-fn print_table(rows: &[Value]) {
-    const FIELDS: [&str; 6] = ["Name", "Image", "Service", "Node", "Status", "Ports"];
-    let cells = rows.iter().map(|row| FIELDS.map(|field| text(&row[field]).to_owned()));
-    let lines: Vec<[String; 6]> = [FIELDS.map(str::to_uppercase)].into_iter().chain(cells).collect();
+pub(super) fn print_table(fields: &[&str], rows: &[Value]) {
+    let cells = rows.iter().map(|row| fields.iter().map(|field| text(&row[field]).to_owned()).collect());
+    let header = fields.iter().map(|field| field.to_uppercase()).collect();
+    let lines: Vec<Vec<String>> = [header].into_iter().chain(cells).collect();
     let width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..FIELDS.len()).map(width).collect();
+    let widths: Vec<usize> = (0..fields.len()).map(width).collect();
     for line in &lines {
         let padded: Vec<String> = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         say!("{}", padded.join("   ").trim_end());
     }
+}
+
+/// Returns the row of a stopped service, which has no pod.
+fn stopped_row(workload: &Value) -> Value {
+    let mut row = row(&workload["spec"]["template"], &[]);
+    for (field, value) in [("Name", name(workload)), ("State", "exited"), ("Status", "Stopped")] {
+        row[field] = json!(value);
+    }
+    row["ID"] = workload["metadata"]["uid"].clone();
+    row["CreatedAt"] = workload["metadata"]["creationTimestamp"].clone();
+    row
 }
 
 fn row(pod: &Value, services: &[Value]) -> Value {
@@ -71,7 +94,7 @@ fn row(pod: &Value, services: &[Value]) -> Value {
         () if status["started"] == true && has_had_all_checks(container, status) => "unhealthy",
         () => "starting",
     };
-    let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
+    let has_ended = pods::has_ended(pod);
     let (state, summary) = match exit_code {
         _ if is_terminating(pod) => ("removing", "Stopping".to_owned()),
         Some(code) if has_ended => ("exited", format!("Exited ({code})")),

@@ -89,8 +89,26 @@ impl std::error::Error for NoFile {}
 
 /// Loads a project with the services in `selection`, or all of the enabled profiles if it is empty.
 pub(crate) fn load(options: &Options, environment: &Environment, selection: &[String]) -> anyhow::Result<Project> {
+    load_with(options, environment, selection, None)
+}
+
+/// Like [`load`], with a last override file for the selected services.
+pub(crate) fn load_with(
+    options: &Options,
+    environment: &Environment,
+    selection: &[String],
+    overrides: Option<&str>,
+) -> anyhow::Result<Project> {
     let mut loader = files::Loader::default();
-    let Inputs { name, directory, sources, variables } = inputs(options, environment, &mut loader.warnings)?;
+    let Inputs { name, directory, mut sources, variables } = inputs(options, environment, &mut loader.warnings)?;
+    if let Some(text) = overrides {
+        let root = files::Loader::default().project(&sources, &directory, &variables)?;
+        for service in selection {
+            ensure!(root.get("services").and_then(|all| all.child(service)).is_some(), "no such service: {service}");
+        }
+        sources.iter().for_each(|source| source.budget.reset());
+        sources.push(Source::read("<command line>", text.as_bytes(), &Budget::default())?);
+    }
     let root = loader.project(&sources, &directory, &variables)?;
     let mut profiles = options.profiles.clone();
     if profiles.is_empty() {

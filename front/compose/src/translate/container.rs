@@ -19,7 +19,8 @@ impl Translator<'_> {
             "always" if local.is_none() => "Always",
             "never" if local.is_none() => "Never",
             "always" | "never" | "missing" | "if_not_present" | "build" => "IfNotPresent",
-            other if matches!(other, "daily" | "weekly" | "refresh") || other.starts_with("every_") => {
+            other if matches!(other, "daily" | "weekly") || other.starts_with("every_") => "IfNotPresent",
+            "refresh" => {
                 self.warn(service, "pull_policy", "the image is pulled only if it is missing");
                 "IfNotPresent"
             }

@@ -28,9 +28,9 @@ use crate::images::LocalImage;
 use crate::json::{annotation, clean, name};
 use crate::load::{Node, Project};
 pub(crate) use mounts::claim_name;
-pub(crate) use placement::Placement;
+pub(crate) use placement::{Placement, VolumeGroup};
 pub(crate) use resolver::Network;
-pub(crate) use workload::{Condition, Workload};
+pub(crate) use workload::{Condition, Dependency, Workload};
 
 /// The inputs of a translation that do not come from the files.
 #[derive(Default)]
@@ -49,6 +49,8 @@ pub(crate) struct Target {
     pub(crate) has_extensions: bool,
     /// Local images, by service.
     pub(crate) images: BTreeMap<String, LocalImage>,
+    /// The names by digest that the images have in their registries, by service.
+    pub(crate) digests: BTreeMap<String, String>,
     /// The images are still to be built or pulled, so values that depend on them are not checked.
     pub(crate) images_pending: bool,
     /// Replica counts from the command line.

@@ -284,6 +284,8 @@ impl Translator<'_> {
         if let Some(image) = self.target.images.get(service.name) {
             annotations[names::IMAGE] = json!(image.pinned.is_some().then(|| self.project.image(service.name)));
             annotations[names::IMAGE_ID] = json!(image.id);
+        } else {
+            annotations[names::IMAGE_ID] = json!(self.target.digests.get(service.name));
         }
         let follows = |other: &&Workload| {
             service

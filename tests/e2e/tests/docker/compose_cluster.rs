@@ -234,7 +234,7 @@ fn a_stack_behaves_as_under_compose() -> Result<()> {
         .output()?;
     assert_eq!((output.code, &*output.stdout, &*output.stderr), (7, "in a b /etc\n", "problem\n"));
     assert!(compose(&host, &["exec", "App", "tty"]).in_terminal().run()?.contains("/dev/pts/"));
-    assert!(compose(&host, &["exec", "-u", "root", "App", "id"]).fail()?.contains("not supported"));
+    assert_eq!(compose(&host, &["exec", "-u", "root", "App", "id", "-u"]).run()?, "0\n");
 
     let listed = compose(&host, &["ps", "-a", "--format", "json"]).run()?;
     let rows = listed.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::common::Host;
 
 /// `jane:secret`
-const HTPASSWD: &str = "jane:$2b$04$lhY3YtwlvViPvh3nJCYo3eaK/h1YbtyLwitVu7CRQzonJx8Ef/iCK\n";
+pub(crate) const HTPASSWD: &str = "jane:$2b$04$lhY3YtwlvViPvh3nJCYo3eaK/h1YbtyLwitVu7CRQzonJx8Ef/iCK\n";
 const LIST: &str = "docker images --format '{{.Repository}}:{{.Tag}}'";
 
 /// Starts a registry at `localhost:5000`, and returns it with a host.

@@ -8,6 +8,7 @@ mod common;
 mod comparison;
 mod compose_applications;
 mod compose_cluster;
+mod compose_commands;
 mod compose_comparison;
 mod compose_files;
 mod examples;

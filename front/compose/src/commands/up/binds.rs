@@ -114,7 +114,7 @@ fn compare(old: &Value, new: &Value) -> anyhow::Result<Vec<String>> {
 
 /// Creates the missing sources of a workload's bind mounts, and sets their types. Returns warnings. Call it when the
 /// dependencies have run, because they may create a source.
-pub(super) fn prepare(workload: &mut Value, live: Option<&Value>) -> Vec<String> {
+pub(in crate::commands) fn prepare(workload: &mut Value, live: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     let list = workload.pointer_mut("/spec/template/spec/volumes").and_then(Value::as_array_mut);
     for source in list.into_iter().flatten().filter_map(|volume| volume.get_mut("hostPath")) {

@@ -1,70 +1,13 @@
-//! Builds or pulls the image of each service, so that a failure changes nothing and a moved tag is noticed.
+//! The build of a service's image.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Context, bail};
-
-use super::Arguments;
-use crate::images::{BuildRequest, Images, LocalImage};
-use crate::load::{Node, Project};
-
-/// Returns the local images by service. With `has_other_nodes`, one of those may have an image that is missing here.
-pub(super) async fn prepare(
-    project: &Project,
-    images: Option<&dyn Images>,
-    arguments: &Arguments,
-    has_other_nodes: bool,
-) -> anyhow::Result<BTreeMap<String, LocalImage>> {
-    let wants_build = |service: &Node| arguments.build || service.text("pull_policy") == Some("build");
-    let can_build = |service: &Node| service.get("build").is_some() && !arguments.no_build;
-    let Some(images) = images else {
-        let needs_build =
-            |service: &Node| can_build(service) && (wants_build(service) || service.get("image").is_none());
-        return match project.services().find(|(_, service)| needs_build(service)) {
-            Some((name, _)) => bail!("cannot build {name}: run this command as root on a node, or use --no-build"),
-            None => Ok(BTreeMap::new()),
-        };
-    };
-    let mut built = BTreeSet::new();
-    for name in build_order(project)? {
-        let (service, image) = (&project.defined[name], project.image(name));
-        if !can_build(service) {
-            continue;
-        }
-        let is_missing = images.find(&image).await.map_err(|error| service.error(format!("{error:#}")))?.is_none();
-        // As in Compose, a named image is pulled if possible, and built otherwise.
-        let may_pull = service.get("image").is_some() && service.text("pull_policy") != Some("never");
-        if wants_build(service) || (is_missing && !(may_pull && images.pull(&image).await.is_ok())) {
-            eprintln!("{name}: building {image}");
-            images.build(&request(project, name)?).await.with_context(|| format!("cannot build {name}"))?;
-            built.insert(image);
-        }
-    }
-    let mut found = BTreeMap::new();
-    for (name, service) in project.services() {
-        let (image, policy) = (project.image(name), service.text("pull_policy"));
-        let location = service.get("image").unwrap_or(service);
-        let mut local = images.find(&image).await.map_err(|error| location.error(format!("{error:#}")))?;
-        let may_pull = service.get("image").is_some() && policy != Some("never") && !built.contains(&image);
-        if may_pull && (local.is_none() || policy == Some("always")) {
-            eprintln!("{name}: pulling {image}");
-            match images.pull(&image).await {
-                Ok(()) => local = images.find(&image).await?,
-                Err(error) if has_other_nodes => eprintln!("warning: {error:#}; the nodes will look for the image"),
-                Err(error) => return Err(location.error(format!("{error:#}"))),
-            }
-        }
-        if local.is_none() && !has_other_nodes {
-            return Err(location.error(format!("no such image: {image}")));
-        }
-        found.extend(local.map(|local| (name.to_owned(), local)));
-    }
-    Ok(found)
-}
+use crate::images::BuildRequest;
+use crate::load::Project;
 
 /// Returns the services, each after those whose images are its additional contexts.
-fn build_order(project: &Project) -> anyhow::Result<Vec<&str>> {
+pub(in crate::commands) fn order<'a>(project: &'a Project, services: &'a [String]) -> anyhow::Result<Vec<&'a str>> {
     fn visit<'a>(project: &'a Project, name: &'a str, depth: usize, order: &mut Vec<&'a str>) -> anyhow::Result<()> {
         for (_, context) in project.defined[name].entries("build.additional_contexts") {
             let Some(base) = context.text("").and_then(|text| text.strip_prefix("service:")) else { continue };
@@ -82,11 +25,11 @@ fn build_order(project: &Project) -> anyhow::Result<Vec<&str>> {
         Ok(())
     }
     let mut order = Vec::new();
-    project.order.iter().try_for_each(|name| visit(project, name, 0, &mut order))?;
+    services.iter().try_for_each(|name| visit(project, name, 0, &mut order))?;
     Ok(order)
 }
 
-fn request(project: &Project, name: &str) -> anyhow::Result<BuildRequest> {
+pub(in crate::commands) fn request(project: &Project, name: &str) -> anyhow::Result<BuildRequest> {
     let service = project.resource("services", name).unwrap_or(&project.defined[name]);
     let build = service.get("build").unwrap_or(service);
     let owned = |key: &str| build.text(key).map(str::to_owned);

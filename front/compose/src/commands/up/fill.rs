@@ -26,7 +26,7 @@ while [ $# -gt 0 ]; do
 done"#;
 
 /// Fills the claims that the service's `live` workload does not mount yet.
-pub(super) async fn fill(
+pub(in crate::commands) async fn fill(
     cluster: &Cluster,
     manifests: &Manifests,
     target: &Target,
@@ -67,6 +67,7 @@ pub(super) async fn fill(
             "restartPolicy": "Never",
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
+            "imagePullSecrets": template["spec"]["imagePullSecrets"],
             "nodeSelector": template["spec"]["nodeSelector"],
             "affinity": {"nodeAffinity": template["spec"]["affinity"]["nodeAffinity"]},
             "containers": [{
@@ -122,13 +123,13 @@ async fn count_unplaced(cluster: &Cluster, claims: &BTreeSet<&str>) -> anyhow::R
     Ok(count)
 }
 
-async fn remove(cluster: &Cluster, pod: &Value) -> anyhow::Result<()> {
+pub(super) async fn remove(cluster: &Cluster, pod: &Value) -> anyhow::Result<()> {
     cluster.delete(pod).await?;
     cluster.wait_until_gone(Kind::Pod, |other| name(other) == name(pod)).await
 }
 
 /// Returns the termination state of the pod's container.
-async fn wait(cluster: &Cluster, pod: &str) -> anyhow::Result<Value> {
+pub(super) async fn wait(cluster: &Cluster, pod: &str) -> anyhow::Result<Value> {
     let mut watcher = Watcher::start(cluster, &[Kind::Pod]).await?;
     let start = tokio::time::Instant::now();
     loop {

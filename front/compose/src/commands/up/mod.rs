@@ -1,29 +1,30 @@
 //! `up`: builds and pulls images, checks everything that can be checked, rolls the services out, and prunes.
 
 pub(super) mod binds;
-mod build;
-mod fill;
+pub(super) mod build;
+pub(super) mod credentials;
+mod dry_run;
+pub(super) mod fill;
+pub(super) mod images;
 mod networks;
-mod preflight;
-mod progress;
-mod prune;
-mod rollout;
+pub(super) mod plan;
+pub(super) mod preflight;
+pub(super) mod probe;
+pub(super) mod progress;
+pub(super) mod prune;
+pub(super) mod pulled;
+pub(super) mod revision;
+pub(super) mod rollout;
 
-use std::time::Duration;
-
-use anyhow::{Context, ensure};
 use clap::Args;
-use corten_api::well_known::HOSTNAME_LABEL;
-use kube::api::ListParams;
-use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
+use serde_json::Value;
 
-use super::{Invocation, bind_record, logs, warn};
-use crate::cluster::{Cluster, Kind, Watcher, pods};
-use crate::json::{condition, items, label, name, text};
-use crate::load::is_enabled;
-use crate::translate::{Manifests, Target, names, translate};
-use rollout::Rollout;
+use super::{Invocation, Signals, live, logs, release, stop, wait_timeout};
+use crate::cluster::{Cluster, Kind, Watcher};
+use crate::json::{label, name, text};
+use crate::translate::{Manifests, Workload, names};
+use plan::{Plan, Request};
+use rollout::Until;
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -36,12 +37,17 @@ pub(super) struct Arguments {
     /// Time limit for the services to start
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u32>,
-    /// Build images even if they exist
-    #[arg(long, conflicts_with = "no_build")]
-    build: bool,
-    /// Never build an image
+    #[command(flatten)]
+    images: images::Options,
+    /// Replace the containers even if nothing has changed
     #[arg(long)]
-    no_build: bool,
+    force_recreate: bool,
+    /// Leave the dependencies of the named services alone
+    #[arg(long)]
+    no_deps: bool,
+    /// Change nothing; show what would change, and which services would be interrupted
+    #[arg(long)]
+    dry_run: bool,
     /// Remove services that are no longer in the file
     #[arg(long)]
     remove_orphans: bool,
@@ -61,68 +67,39 @@ fn parse_scale(text: &str) -> Result<(String, u64), &'static str> {
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
     let project = invocation.load(&arguments.services)?.prepare()?;
-    for (service, _) in &arguments.scale {
-        ensure!(project.order.contains(service), "--scale: no such service: {service}");
-    }
     let connection = invocation.host.connect().await?;
-    let cluster = Cluster::new(connection.client.clone(), &project.name);
-    let (nodes, _) = cluster.search(Kind::Node, None, &ListParams::default()).await.or_else(|error| {
-        // A user who is confined to a namespace may not list nodes.
-        if connection.node.is_none() { Ok(Default::default()) } else { Err(error) }
-    })?;
-    let node = nodes.iter().find(|node| Some(name(node)) == connection.node.as_deref());
-    let mut target = Target {
-        node: node.map(|node| label(node, HOSTNAME_LABEL).to_owned()),
-        address: node.and_then(internal_address),
-        scale: arguments.scale.iter().cloned().collect(),
-        has_other_nodes: nodes.len() > 1,
-        has_extensions: true,
-        images_pending: true,
-        ..Target::default()
+    let request = Request {
+        services: &arguments.services,
+        images: &arguments.images,
+        scale: &arguments.scale,
+        no_deps: arguments.no_deps,
+        remove_orphans: arguments.remove_orphans,
+        force_recreate: arguments.force_recreate,
+        is_one_off: false,
+        is_dry_run: arguments.dry_run,
     };
-    let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
-    target.observe(&nodes, &live);
-    let draft = translate(&project, &target)?;
-    warn(&draft.warnings);
-
-    let remove_orphans = arguments.remove_orphans || is_enabled(&project.variables, "COMPOSE_REMOVE_ORPHANS");
-    let is_defined =
-        |workload: &&Value| project.defined.keys().any(|service| names::dns_label(service) == name(workload));
-    let orphans: Vec<&Value> = live.iter().filter(|workload| !is_defined(workload)).collect();
-    let (removed, kept) = if remove_orphans { (&orphans[..], &[][..]) } else { (&[][..], &orphans[..]) };
-    if !kept.is_empty() && !is_enabled(&project.variables, "COMPOSE_IGNORE_ORPHANS") {
-        let list: Vec<&str> = kept.iter().map(|workload| name(workload)).collect();
-        eprintln!("warning: found orphan services ({}): remove them with --remove-orphans", list.join(", "));
+    let mut plan = Box::pin(Plan::new(&project, &connection, &request)).await?;
+    if arguments.dry_run {
+        return Box::pin(dry_run::report(&plan)).await;
     }
-    preflight::check_mounts(&project, &draft, kept)?;
-    warn(&binds::check(&draft, &live, removed)?);
-    if target.has_other_nodes {
-        warn(&binds::check_recorded(&draft, &live, &bind_record::read(&cluster).await?)?);
-        preflight::check_volume_nodes(&cluster, &draft, connection.node.as_deref()).await?;
-    }
-    preflight::check_ports(&cluster, &draft, removed, node.is_some()).await?;
+    release::begin(&plan.cluster).await?;
+    Box::pin(plan.admit()).await?;
 
-    target.images = build::prepare(&project, connection.images.as_deref(), arguments, target.has_other_nodes).await?;
-    target.images_pending = false;
-    let mut manifests = translate(&project, &target)?;
-    manifests.warnings.retain(|warning| !draft.warnings.contains(warning));
-    warn(&manifests.warnings);
-    preflight::admit(&cluster, &manifests, removed).await?;
-
-    let timeout =
-        arguments.wait_timeout.filter(|seconds| *seconds > 0).map(|seconds| Duration::from_secs(seconds.into()));
+    let Plan { cluster, manifests, .. } = &plan;
+    let until = if arguments.wait { Until::Done } else { Until::Applied };
     let converge = async {
-        for object in &manifests.shared {
-            cluster.apply(object).await?;
+        plan.rollout().await?.run(until, wait_timeout(arguments.wait_timeout)).await?;
+        prune::prune(cluster, &*connection.registries, manifests).await?;
+        if release::commit(cluster).await? {
+            // The oldest release may have been the last to use a secret or config.
+            prune::prune(cluster, &*connection.registries, manifests).await?;
         }
-        Rollout::start(&cluster, &manifests, &target).await?.run(arguments.wait, timeout).await?;
-        prune::prune(&cluster, &manifests).await?;
-        print_urls(&cluster, &manifests).await
+        print_urls(cluster, manifests).await
     };
     if arguments.detach || arguments.wait {
         Box::pin(converge).await
     } else {
-        foreground(&cluster, &manifests, Box::pin(converge)).await
+        foreground(cluster, manifests, Box::pin(converge)).await
     }
 }
 
@@ -146,35 +123,25 @@ async fn print_urls(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<
     Ok(())
 }
 
-fn internal_address(node: &Value) -> Option<String> {
-    let address = items(&node["status"]["addresses"]).iter().find(|address| address["type"] == "InternalIP")?;
-    Some(address["address"].as_str()?.to_owned())
-}
-
-/// Follows the logs until a signal stops the services, or until all of them are Jobs that have ended.
+/// Follows the logs until a signal stops the services, or until all of them have ended.
 async fn foreground(
     cluster: &Cluster,
     manifests: &Manifests,
     converge: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let mut stopped = async || {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    };
+    let mut signals = Signals::new()?;
     let (done, finished) = tokio::sync::oneshot::channel::<()>();
     let work = async {
         let _done = done;
         tokio::select! {
-            result = async { converge.await?; jobs_ended(cluster, manifests).await } => return result,
-            () = stopped() => {}
+            result = async { converge.await?; all_ended(cluster, manifests).await } => return result,
+            () = signals.next() => {}
         }
         eprintln!("stopping; press Ctrl-C again to stop waiting");
+        let ids = manifests.workloads.iter().map(|workload| workload.id.clone()).collect();
         tokio::select! {
-            result = stop(cluster, manifests) => result,
-            () = stopped() => anyhow::bail!("interrupted while the services were stopping"),
+            result = stop::stop(cluster, &ids, None) => result,
+            () = signals.next() => anyhow::bail!("interrupted while the services were stopping"),
         }
     };
     let attached: Vec<String> =
@@ -188,35 +155,17 @@ async fn foreground(
     tokio::try_join!(work, follow).map(drop)
 }
 
-/// Waits until all services have ended, which only Jobs do.
-async fn jobs_ended(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    let mut watcher = Watcher::start(cluster, &[Kind::Job]).await?;
-    let has_ended = |job: &Value| condition(job, "Complete").or(condition(job, "Failed")).is_some();
-    while !manifests.workloads.iter().all(|workload| watcher.get(Kind::Job, &workload.id).is_some_and(has_ended)) {
+/// Waits until all services have finished, or have been stopped or removed.
+async fn all_ended(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
+    let mut watcher = Watcher::start(cluster, &[Kind::Job, Kind::Deployment, Kind::ReplicaSet, Kind::Pod]).await?;
+    loop {
+        let parts: Vec<&Value> = watcher.objects(Kind::Pod).chain(watcher.objects(Kind::ReplicaSet)).collect();
+        let has_ended = |workload: &Workload| {
+            watcher.get(Kind::of(&workload.object), &workload.id).is_none_or(|live| live::has_ended(live, &parts))
+        };
+        if manifests.workloads.iter().all(has_ended) {
+            return Ok(());
+        }
         watcher.changed().await?;
     }
-    Ok(())
-}
-
-/// Stops the containers and frees the published ports. The next `up` starts them again.
-async fn stop(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    let mut live = cluster.list(&[Kind::Deployment, Kind::Job, Kind::Service]).await?;
-    live.retain(|object| manifests.workloads.iter().any(|workload| label(object, names::SERVICE) == workload.id));
-    let (with_data, others): (Vec<&Value>, Vec<&Value>) = live.iter().partition(|object| super::down::has_data(object));
-    for group in [others, with_data] {
-        let mut stopping = Vec::new();
-        for object in group {
-            match Kind::of(object) {
-                Kind::Deployment => cluster.merge(object, &json!({"spec": {"replicas": 0}})).await?,
-                Kind::Job => cluster.delete(object).await?,
-                _ if object["spec"]["type"] == "LoadBalancer" => cluster.delete(object).await?,
-                _ => {}
-            }
-            stopping.extend((Kind::of(object) != Kind::Service).then(|| name(object)));
-        }
-        let gone = cluster.wait_or_leave(|pod| stopping.iter().any(|id| pods::belongs_to(pod, id)));
-        gone.await.context("cannot wait for the services to stop")?;
-        stopping.iter().for_each(|id| eprintln!("{id}: stopped"));
-    }
-    Ok(())
 }

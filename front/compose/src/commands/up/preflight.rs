@@ -100,7 +100,7 @@ fn is_load_balancer(object: &&Value) -> bool {
 }
 
 /// Checks that no other Service, and no program of this machine, has a port that is to be published.
-pub(super) async fn check_ports(
+pub(in crate::commands) async fn check_ports(
     cluster: &Cluster,
     manifests: &Manifests,
     removed: &[&Value],
@@ -156,7 +156,11 @@ fn has_listener(spec: &Value, port: &Value) -> bool {
 
 /// Creates the namespace, has the server validate all objects, removes orphans, and acquires the new published ports.
 /// A failure removes the namespace if it is new.
-pub(super) async fn admit(cluster: &Cluster, manifests: &Manifests, removed: &[&Value]) -> anyhow::Result<()> {
+pub(in crate::commands) async fn admit(
+    cluster: &Cluster,
+    manifests: &Manifests,
+    removed: &[&Value],
+) -> anyhow::Result<()> {
     let mut namespace = cluster.get(Kind::Namespace, &cluster.namespace).await?;
     if namespace.take_if(|namespace| is_terminating(namespace)).is_some() {
         cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await?;

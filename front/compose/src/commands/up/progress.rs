@@ -172,7 +172,7 @@ fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> O
 }
 
 /// Returns why a pod's container will not start, if waiting is unlikely to help.
-pub(super) fn start_failure(pod: &Value, age: Duration) -> Option<String> {
+pub(in crate::commands) fn start_failure(pod: &Value, age: Duration) -> Option<String> {
     let is_stuck = match text(&pods::status(pod)["state"]["waiting"]["reason"]) {
         _ if pod["status"]["phase"] == "Failed" => true,
         "" => age > if pod["spec"]["nodeName"].is_null() { SCHEDULING_TIMEOUT } else { NODE_TIMEOUT },

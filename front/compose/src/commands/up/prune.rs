@@ -2,17 +2,20 @@
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Kind};
-use crate::json::{items, label, name};
+use super::credentials;
+use crate::cluster::{Cluster, Kind, pods};
+use crate::commands::{live, release};
+use crate::images::Registries;
+use crate::json::{label, name};
 use crate::translate::{Manifests, names};
 
-/// Removes the workloads of services that are no longer defined, with their Services and policies.
-pub(super) async fn remove_orphans(cluster: &Cluster, orphans: &[&Value]) -> anyhow::Result<()> {
+/// Removes the workloads of services that are no longer wanted, with their Services and policies.
+pub(in crate::commands) async fn remove_orphans(cluster: &Cluster, orphans: &[&Value]) -> anyhow::Result<()> {
     if orphans.is_empty() {
         return Ok(());
     }
     let left = cluster.delete_workloads(orphans).await?;
-    for object in cluster.list(&[Kind::Ingress, Kind::Service, Kind::Policy]).await? {
+    for object in cluster.list(&live::NETWORK_KINDS).await? {
         if orphans.iter().any(|orphan| name(orphan) == label(&object, names::SERVICE)) && !protects(&object, &left) {
             cluster.delete(&object).await?;
         }
@@ -27,37 +30,47 @@ fn protects(object: &Value, pods: &[Value]) -> bool {
     Kind::of(object) == Kind::Policy && pods.iter().any(|pod| label(pod, names::SERVICE) == service)
 }
 
-/// Deletes the Services, policies, Secrets and ConfigMaps that neither the file nor any revision of a workload uses.
-pub(super) async fn prune(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
+/// Deletes the Services, policies, Secrets, ConfigMaps and registry credentials that neither the manifests nor any
+/// revision of a workload uses.
+pub(in crate::commands) async fn prune(
+    cluster: &Cluster,
+    registries: &dyn Registries,
+    manifests: &Manifests,
+) -> anyhow::Result<()> {
     let owners = cluster.list(&[Kind::Deployment, Kind::ReplicaSet, Kind::Job]).await?;
     let pods = cluster.list(&[Kind::Pod]).await?;
+    let workloads = owners.iter().filter(|owner| live::is_workload(owner));
+    let current: Vec<&Value> = workloads.map(|workload| &workload["spec"]["template"]).chain(&pods).collect();
+    credentials::prune(cluster, registries, &current).await?;
+    let released = release::mounted(cluster).await?;
     let templates: Vec<&Value> = owners.iter().map(|owner| &owner["spec"]["template"]).collect();
     for object in cluster.list(&[Kind::Ingress, Kind::Service, Kind::Policy, Kind::Secret, Kind::ConfigMap]).await? {
-        let is_wanted =
-            manifests.objects().any(|wanted| wanted["kind"] == object["kind"] && name(wanted) == name(&object));
         let is_used = match (label(&object, names::SERVICE), Kind::of(&object)) {
             ("", Kind::Policy) => {
                 let selector = object["spec"]["podSelector"]["matchLabels"].as_object();
                 selector.into_iter().flatten().any(|(key, _)| pods.iter().any(|pod| !label(pod, key).is_empty()))
             }
-            ("", _) => templates.iter().copied().chain(&pods).any(|pod| mounts(pod, name(&object))),
+            ("", Kind::Secret) if name(&object) == credentials::NAME || release::is_record(&object) => true,
+            ("", kind) => {
+                let is_object = |file: (Kind, &str)| file == (kind, name(&object));
+                released.iter().any(|(kind, name)| is_object((*kind, name)))
+                    || templates.iter().copied().chain(&pods).flat_map(pods::files).any(is_object)
+            }
             // The object of a service that this command did not select, or whose pod was left behind.
             (service, _) => {
                 manifests.workloads.iter().all(|workload| workload.id != service)
                     && (protects(&object, &pods) || owners.iter().any(|owner| label(owner, names::SERVICE) == service))
             }
         };
-        if !is_wanted && !is_used {
+        if !is_wanted(manifests, &object) && !is_used {
             cluster.delete(&object).await?;
         }
     }
     Ok(())
 }
 
-fn mounts(pod: &Value, object: &str) -> bool {
-    items(&pod["spec"]["volumes"])
-        .iter()
-        .any(|volume| volume["secret"]["secretName"] == object || volume["configMap"]["name"] == object)
+pub(super) fn is_wanted(manifests: &Manifests, object: &Value) -> bool {
+    manifests.objects().any(|wanted| wanted["kind"] == object["kind"] && name(wanted) == name(object))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Applies the services in dependency order, waits for them, and rolls a failed update back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -9,10 +9,11 @@ use kube::api::{ListParams, LogParams};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::binds;
 use super::preflight::{PENDING, needs_recreation};
 use super::progress::{self, Failure, Progress, STOP_TIMEOUT, View};
+use super::{binds, revision};
 use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
+use crate::commands::live::{self, Settings, revision};
 use crate::json::{annotation, clean, condition, is_terminating, label, name, number, text};
 use crate::translate::{Condition, Manifests, Target, Workload, availability, names};
 
@@ -24,10 +25,26 @@ const WARM_UP_SECONDS: u64 = 3;
 const LOG_LINES: i64 = 10;
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) struct Rollout<'a> {
+/// The point at which a rollout returns.
+#[derive(Clone, Copy)]
+pub(in crate::commands) enum Until<'a> {
+    /// All services are applied.
+    Applied,
+    /// Their containers have started, and have replaced those that were serving.
+    Started,
+    /// They are running and healthy, or have completed.
+    Done,
+    /// They are applied, and meet the conditions of this service, which is not one of them.
+    Unblocked(&'a Workload),
+}
+
+pub(in crate::commands) struct Rollout<'a> {
     cluster: &'a Cluster,
     manifests: &'a Manifests,
-    target: &'a Target,
+    /// `None` if the manifests come from the cluster, so that their volumes and directories exist.
+    target: Option<&'a Target>,
+    /// The services whose tag may stand for another image than the one that they run.
+    pub(super) unchecked: BTreeSet<String>,
     watcher: Watcher,
     applied: BTreeMap<&'a str, Applied>,
     /// For each pod, a summary of its state and the time at which that was first seen.
@@ -43,19 +60,27 @@ struct Applied {
 }
 
 impl<'a> Rollout<'a> {
-    pub(super) async fn start(
+    pub(in crate::commands) async fn start(
         cluster: &'a Cluster,
         manifests: &'a Manifests,
-        target: &'a Target,
+        target: Option<&'a Target>,
     ) -> anyhow::Result<Self> {
         let watcher =
             Watcher::start(cluster, &[Kind::Pod, Kind::Deployment, Kind::Job, Kind::Service, Kind::Slice]).await?;
-        Ok(Self { cluster, manifests, target, watcher, applied: BTreeMap::new(), since: BTreeMap::new() })
+        Ok(Self {
+            cluster,
+            manifests,
+            target,
+            unchecked: BTreeSet::new(),
+            watcher,
+            applied: BTreeMap::new(),
+            since: BTreeMap::new(),
+        })
     }
 
-    /// Returns when all services are applied or, with `wait`, done.
-    pub(super) async fn run(mut self, wait: bool, timeout: Option<Duration>) -> anyhow::Result<()> {
-        let result = match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), Box::pin(self.converge(wait))).await {
+    pub(in crate::commands) async fn run(mut self, until: Until<'_>, timeout: Option<Duration>) -> anyhow::Result<()> {
+        let result = match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), Box::pin(self.converge(until))).await
+        {
             Ok(result) => result,
             Err(_) => Err(self.timeout_error(timeout.unwrap_or_default())),
         };
@@ -67,29 +92,52 @@ impl<'a> Rollout<'a> {
         result
     }
 
-    async fn converge(&mut self, wait: bool) -> anyhow::Result<()> {
+    async fn converge(&mut self, until: Until<'_>) -> anyhow::Result<()> {
         let workloads = &self.manifests.workloads;
+        // A container may look up any other service when it starts. Published ports may have to be released first.
+        for object in workloads.iter().flat_map(|workload| &workload.network) {
+            let is_name = Kind::of(object) == Kind::Service && object["spec"]["type"] != "LoadBalancer";
+            if is_name && self.watcher.get(Kind::Service, name(object)).is_none() {
+                self.cluster.apply(object).await?;
+            }
+        }
         loop {
             self.track_pods();
             for workload in workloads {
                 if !self.applied.contains_key(workload.name.as_str()) && self.is_unblocked(workload).await? {
                     self.apply(workload).await?;
                 }
+                let is_fatal = |failure: &Failure| match until {
+                    Until::Done => !self.is_optional(workload),
+                    Until::Started => failure.pod.is_none() || self.is_update(workload),
+                    Until::Applied | Until::Unblocked(_) => false,
+                };
                 match self.progress(workload) {
                     Progress::Done => self.mark_done(workload),
-                    Progress::Failed(failure) if wait && !self.is_optional(workload) => {
+                    Progress::Failed(failure) if is_fatal(&failure) => {
                         return Err(self.explain(workload, failure).await);
                     }
                     _ => {}
                 }
             }
-            let is_settled =
-                |workload: &Workload| matches!(self.progress(workload), Progress::Done | Progress::Failed(_));
-            if self.applied.len() == workloads.len() && (!wait || workloads.iter().all(is_settled)) {
-                return Ok(());
+            let is_settled = |workload: &Workload| match (self.progress(workload), until) {
+                (Progress::Done | Progress::Failed(_), _) | (_, Until::Applied | Until::Unblocked(_)) => true,
+                (Progress::Started(_), Until::Started) => !self.is_update(workload),
+                _ => false,
+            };
+            if self.applied.len() == workloads.len() && workloads.iter().all(is_settled) {
+                match until {
+                    Until::Unblocked(workload) if !self.is_unblocked(workload).await? => {}
+                    _ => return Ok(()),
+                }
             }
             tokio::time::timeout(RECHECK, self.watcher.changed()).await.unwrap_or(Ok(()))?;
         }
+    }
+
+    /// Returns whether a service has been applied in place of a version that was serving.
+    fn is_update(&self, workload: &Workload) -> bool {
+        self.applied.get(workload.name.as_str()).is_some_and(|applied| !applied.previous.is_empty())
     }
 
     /// Returns whether a service has dependents, and none of them requires it.
@@ -133,7 +181,9 @@ impl<'a> Rollout<'a> {
         let cluster = self.cluster;
         let mut live =
             [Kind::Deployment, Kind::Job].iter().find_map(|kind| self.watcher.get(*kind, &workload.id)).cloned();
-        super::fill::fill(cluster, self.manifests, self.target, workload, live.as_ref()).await?;
+        if let Some(target) = self.target {
+            super::fill::fill(cluster, self.manifests, target, workload, live.as_ref()).await?;
+        }
         if let Some(old) = live.take_if(|live| must_replace(workload, live)) {
             cluster.delete(&old).await?;
         }
@@ -149,7 +199,7 @@ impl<'a> Rollout<'a> {
         let is_changed = live.as_ref().is_some_and(|live| revision(live) != workload.revision);
         let mut previous = Vec::new();
         if is_serving && is_changed {
-            let mut network = cluster.list(&[Kind::Service, Kind::Policy, Kind::Ingress]).await?;
+            let mut network = cluster.list(&live::NETWORK_KINDS).await?;
             network.retain(|object| label(object, names::SERVICE) == workload.id);
             previous.extend(live.iter().cloned().chain(network));
         }
@@ -157,17 +207,25 @@ impl<'a> Rollout<'a> {
             self.replace(object).await?;
         }
         let mut object = updated_object(workload, live.as_ref(), is_serving);
-        crate::commands::warn(&binds::prepare(&mut object, live.as_ref()));
+        if self.target.is_some() {
+            crate::commands::warn(&binds::prepare(&mut object, live.as_ref()));
+        }
+        let is_restart =
+            live.as_ref().is_some_and(|live| revision::hash(revision(live)) == revision::hash(&workload.revision));
+        let verb = if is_restart { "restarting" } else { "updating" };
         let object = cluster.apply(&object).await?;
         let action = match (&live, workload.stops_first) {
             (None, _) => "created".to_owned(),
             (_, Some(reason)) if is_changed && is_serving => {
-                format!("updating; the old version stops first, because {reason}")
+                format!("{verb}; the old version stops first, because {reason}")
             }
-            _ if is_changed => "updating".to_owned(),
+            _ if is_changed => verb.to_owned(),
             (Some(live), _) if binds::types(live).ne(binds::types(&object)) => "updating its bind mounts".to_owned(),
             (Some(live), _) if live["spec"]["replicas"] != object["spec"]["replicas"] => {
                 format!("scaling to {}", workload.replicas)
+            }
+            _ if self.unchecked.contains(&workload.name) => {
+                "same settings; `--pull always` looks for a newer image".to_owned()
             }
             _ => "unchanged".to_owned(),
         };
@@ -296,14 +354,9 @@ impl<'a> Rollout<'a> {
         for (service, applied) in self.applied.iter().filter(|(_, applied)| !applied.is_done) {
             let Some(deployment) = applied.previous.first() else { continue };
             for old in &applied.previous {
-                let (kind, metadata) = (Kind::of(old), &old["metadata"]);
-                // Those of a Deployment belong to its controller.
-                let annotations = if kind == Kind::Deployment { &Value::Null } else { &metadata["annotations"] };
-                let metadata =
-                    clean(json!({"name": metadata["name"], "labels": metadata["labels"], "annotations": annotations}));
-                let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.name(), "metadata": metadata, "spec": old["spec"]});
+                let mut object = live::portable(old);
                 // The failed version may have the volumes that the old one lacks.
-                if kind == Kind::Deployment && applied.object["spec"]["strategy"]["type"] == "Recreate" {
+                if Kind::of(old) == Kind::Deployment && applied.object["spec"]["strategy"]["type"] == "Recreate" {
                     object["spec"]["strategy"] = json!({"type": "Recreate"});
                 }
                 self.replace(&object).await?;
@@ -327,21 +380,18 @@ impl<'a> Rollout<'a> {
     }
 }
 
-fn revision(workload: &Value) -> &str {
-    annotation(&workload["spec"]["template"], names::REVISION)
-}
-
 /// Returns whether the live workload must be deleted first. As under Compose, `up` runs a finished Job again.
-fn must_replace(workload: &Workload, live: &Value) -> bool {
-    let has_ended = condition(live, "Complete").or(condition(live, "Failed")).is_some();
+pub(super) fn must_replace(workload: &Workload, live: &Value) -> bool {
+    let has_ended = live::has_finished(live, []);
     let is_resized = number(&live["spec"]["completions"]) != workload.replicas;
     Kind::of(live) != Kind::of(&workload.object)
         || (workload.is_job() && (has_ended || is_resized || revision(live) != workload.revision))
 }
 
 /// Returns a workload's object with the settings that depend on the live one.
-fn updated_object(workload: &Workload, live: Option<&Value>, is_serving: bool) -> Value {
+pub(super) fn updated_object(workload: &Workload, live: Option<&Value>, is_serving: bool) -> Value {
     let mut object = workload.object.clone();
+    Settings::of(workload).write(&mut object);
     let spec = &mut object["spec"];
     spec["template"]["metadata"]["annotations"][names::REVISION] = json!(workload.revision);
     let Some(live) = live.filter(|_| !workload.is_job()) else { return object };

@@ -1,0 +1,55 @@
+//! `build`.
+
+use anyhow::{Context, ensure};
+use clap::Args;
+
+use super::up::build;
+use super::{Invocation, warn};
+
+#[derive(Args)]
+pub(super) struct Arguments {
+    /// Set a build argument; repeatable
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    build_arg: Vec<String>,
+    /// Do not use the build cache
+    #[arg(long)]
+    no_cache: bool,
+    /// Pull base images even if they are present
+    #[arg(long)]
+    pull: bool,
+    /// Also build the services' dependencies
+    #[arg(long)]
+    with_dependencies: bool,
+    /// Services to build [default: all]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
+pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
+    let project = invocation.load(&arguments.services)?.prepare()?;
+    warn(&project.warnings);
+    let mut args = Vec::new();
+    for argument in &arguments.build_arg {
+        let (name, value) = argument.split_once('=').map_or((&**argument, None), |(name, value)| (name, Some(value)));
+        ensure!(!name.is_empty(), "invalid build argument `{argument}`: expected NAME=VALUE");
+        let value = value.or_else(|| project.variables.get(name).map(String::as_str));
+        args.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    }
+    let is_all = arguments.with_dependencies || arguments.services.is_empty();
+    let mut services = build::order(&project, if is_all { &project.order } else { &arguments.services })?;
+    services.retain(|name| project.defined[*name].get("build").is_some());
+    if services.is_empty() {
+        eprintln!("warning: no service has a `build` section");
+        return Ok(());
+    }
+    let images = invocation.host.connect().await?.images.context("cannot build: run this command as root on a node")?;
+    for name in services {
+        let mut request = build::request(&project, name)?;
+        request.args.extend(args.iter().cloned());
+        request.no_cache |= arguments.no_cache;
+        request.pull |= arguments.pull;
+        eprintln!("{name}: building {}", project.image(name));
+        images.build(&request).await.with_context(|| format!("cannot build {name}"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,278 @@
+//! The services of a project as the cluster has them, for the commands that work without the files.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Kind, pods};
+use crate::json::{annotation, clean, condition, is_terminating, label, name, number};
+use crate::translate::{Condition, Dependency, Manifests, Placement, VolumeGroup, Workload, names};
+
+/// Annotation of a Deployment or Job with its [`Settings`] as JSON.
+pub(super) const SETTINGS: &str = "compose.corten.dev/rollout";
+const VERSION: u32 = 1;
+/// Annotation of a ReplicaSet whose pods have finished and are not replaced.
+const FINISHED_PODS: &str = "corten.dev/finished-pods";
+/// The kinds of a service's objects besides its workload.
+pub(super) const NETWORK_KINDS: [Kind; 3] = [Kind::Service, Kind::Policy, Kind::Ingress];
+
+/// What a rollout needs to know that a workload's object does not say, or not always.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Settings {
+    version: u32,
+    pub(super) replicas: u64,
+    strategy: Value,
+    is_stateless: bool,
+    must_complete: bool,
+    restarts: bool,
+    health_timeout_seconds: Option<u64>,
+    depends_on: Vec<StoredDependency>,
+    /// The LoadBalancer Services that `stop` has deleted to free their ports.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) released: Vec<Value>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredDependency {
+    service: String,
+    condition: String,
+    required: bool,
+}
+
+const CONDITIONS: [(Condition, &str); 3] =
+    [(Condition::Started, "started"), (Condition::Healthy, "healthy"), (Condition::Completed, "completed")];
+
+impl Settings {
+    pub(super) fn of(workload: &Workload) -> Self {
+        let store = |dependency: &Dependency| StoredDependency {
+            service: dependency.name.clone(),
+            condition: CONDITIONS.iter().filter(|known| known.0 == dependency.condition).map(|known| known.1).collect(),
+            required: dependency.required,
+        };
+        Self {
+            version: VERSION,
+            replicas: workload.replicas,
+            strategy: workload.object["spec"]["strategy"].clone(),
+            is_stateless: workload.is_stateless,
+            must_complete: workload.must_complete,
+            restarts: workload.restarts,
+            health_timeout_seconds: workload.health_timeout.map(|timeout| timeout.as_secs()),
+            depends_on: workload.dependencies.iter().map(store).collect(),
+            released: Vec::new(),
+        }
+    }
+
+    /// Reads the settings of a Deployment or Job. One from an earlier release has none, and gets defaults.
+    pub(super) fn read(object: &Value) -> anyhow::Result<Self> {
+        let spec = &object["spec"];
+        let replicas = number(&spec[if Kind::of(object) == Kind::Job { "completions" } else { "replicas" }]);
+        let mut settings = match annotation(object, SETTINGS) {
+            "" => Self { version: VERSION, replicas: 1, strategy: spec["strategy"].clone(), ..Self::default() },
+            text => {
+                let settings = serde_json::from_str(text).ok().filter(|settings: &Self| settings.version == VERSION);
+                settings.with_context(|| {
+                    format!("the annotation {SETTINGS} of {} is invalid or of a later release: run `up`", name(object))
+                })?
+            }
+        };
+        // `kubectl scale` may have changed it.
+        if replicas > 0 {
+            settings.replicas = replicas;
+        }
+        Ok(settings)
+    }
+
+    pub(super) fn write(&self, object: &mut Value) {
+        object["metadata"]["annotations"][SETTINGS] = json!(json!(self).to_string());
+    }
+
+    /// Returns the workload names of the dependencies.
+    pub(super) fn dependencies(&self) -> impl Iterator<Item = String> {
+        self.depends_on.iter().map(|dependency| names::dns_label(&dependency.service))
+    }
+}
+
+/// Returns the project's workloads and their network objects.
+pub(super) async fn objects(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+    let mut objects = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+    objects.extend(cluster.list(&NETWORK_KINDS).await?);
+    objects.retain(|object| !is_terminating(object));
+    Ok(objects)
+}
+
+pub(super) fn is_workload(object: &Value) -> bool {
+    matches!(Kind::of(object), Kind::Deployment | Kind::Job)
+}
+
+/// Returns the manifests that run the services of these objects, also those that are stopped.
+pub(super) fn manifests(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<Manifests> {
+    let workloads = objects.iter().filter(|object| is_workload(object)).map(|object| workload(object, objects));
+    let is_shared = |object: &&Value| label(object, names::SERVICE).is_empty() && !is_workload(object);
+    Ok(Manifests {
+        namespace: cluster.object(Kind::Namespace, &cluster.namespace, json!({})),
+        shared: objects.iter().filter(is_shared).map(portable).collect(),
+        workloads: sort(workloads.collect::<anyhow::Result<_>>()?),
+        external: Vec::new(),
+        warnings: Vec::new(),
+    })
+}
+
+fn workload(live: &Value, objects: &[Value]) -> anyhow::Result<Workload> {
+    let settings = Settings::read(live)?;
+    let id = name(live);
+    let mut object = portable(live);
+    if Kind::of(live) == Kind::Job {
+        object["spec"]["suspend"].take();
+    } else {
+        object["spec"]["replicas"] = json!(settings.replicas);
+        object["spec"]["strategy"] = settings.strategy.clone();
+    }
+    let own = objects.iter().filter(|other| !is_workload(other) && label(other, names::SERVICE) == id);
+    let mut network: Vec<Value> = own.map(portable).collect();
+    network.retain(|other| {
+        Kind::of(other) != Kind::Service || settings.released.iter().all(|old| name(old) != name(other))
+    });
+    network.extend(settings.released.into_iter().filter(|released| released["kind"] == Kind::Service.name()));
+    let load = |stored: StoredDependency| Dependency {
+        condition: CONDITIONS
+            .iter()
+            .find(|known| known.1 == stored.condition)
+            .map_or(Condition::Started, |known| known.0),
+        name: stored.service,
+        required: stored.required,
+    };
+    Ok(Workload {
+        name: pods::service(&live["spec"]["template"]).to_owned(),
+        id: id.to_owned(),
+        object: clean(object),
+        network,
+        revision: revision(live).to_owned(),
+        replicas: settings.replicas,
+        stops_first: (settings.strategy["type"] == "Recreate").then_some("it must not run twice"),
+        is_stateless: settings.is_stateless,
+        must_complete: settings.must_complete,
+        restarts: settings.restarts,
+        health_timeout: settings.health_timeout_seconds.map(Duration::from_secs),
+        dependencies: settings.depends_on.into_iter().map(load).collect(),
+        fills: Vec::new(),
+        volume_group: VolumeGroup { services: Vec::new(), placement: Placement::Anywhere },
+        attach: true,
+    })
+}
+
+/// Puts each workload after its dependencies. Services from different versions of the files may have a cycle, which is cut.
+fn sort(mut remaining: Vec<Workload>) -> Vec<Workload> {
+    let mut sorted = Vec::new();
+    while !remaining.is_empty() {
+        let is_remaining = |dependency: &Dependency| remaining.iter().any(|other| other.name == dependency.name);
+        let index = remaining.iter().position(|workload| !workload.dependencies.iter().any(is_remaining));
+        let mut next = remaining.remove(index.unwrap_or(0));
+        next.dependencies.retain(|dependency| remaining.iter().all(|other| other.name != dependency.name));
+        sorted.push(next);
+    }
+    sorted
+}
+
+/// Returns an object without the fields that the cluster assigns, so that it can be applied or created again.
+pub(super) fn portable(live: &Value) -> Value {
+    let kind = Kind::of(live);
+    let metadata = &live["metadata"];
+    let mut object = json!({
+        "apiVersion": kind.api_version(),
+        "kind": kind.name(),
+        "metadata": {"name": metadata["name"], "labels": metadata["labels"], "annotations": metadata["annotations"]},
+        "spec": live["spec"],
+    });
+    object["metadata"]["annotations"]["deployment.kubernetes.io/revision"].take();
+    let spec = &mut object["spec"];
+    if kind == Kind::Job {
+        spec["selector"].take();
+        for key in ["controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"]
+        {
+            spec["template"]["metadata"]["labels"][key].take();
+        }
+    } else if kind == Kind::Service && spec["clusterIP"] != "None" {
+        for key in ["clusterIP", "clusterIPs"] {
+            spec[key].take();
+        }
+        for port in spec["ports"].as_array_mut().into_iter().flatten() {
+            port["nodePort"].take();
+        }
+    }
+    clean(object)
+}
+
+/// Returns the revision of a Deployment, ReplicaSet or Job.
+pub(super) fn revision(workload: &Value) -> &str {
+    annotation(&workload["spec"]["template"], names::REVISION)
+}
+
+pub(super) fn is_stopped(workload: &Value) -> bool {
+    workload["spec"]["replicas"] == 0 || workload["spec"]["suspend"] == true
+}
+
+/// Returns whether a Job has ended, or a Deployment has a container that exited for good. `parts` are pods and
+/// ReplicaSets.
+pub(super) fn has_finished<'a>(workload: &Value, parts: impl IntoIterator<Item = &'a Value>) -> bool {
+    if Kind::of(workload) == Kind::Job {
+        return condition(workload, "Complete").or(condition(workload, "Failed")).is_some();
+    }
+    let mut own = parts.into_iter().filter(|part| pods::belongs_to(part, name(workload)) && !is_terminating(part));
+    own.any(|part| match Kind::of(part) {
+        Kind::Pod => annotation(part, names::REVISION) == revision(workload) && pods::has_finished(part),
+        _ => revision(part) == revision(workload) && !part["metadata"]["annotations"][FINISHED_PODS].is_null(),
+    })
+}
+
+/// Returns whether nothing of a service runs or is about to.
+pub(super) fn has_ended(workload: &Value, parts: &[&Value]) -> bool {
+    let is_active =
+        |part: &&Value| Kind::of(part) == Kind::Pod && pods::belongs_to(part, name(workload)) && !pods::has_ended(part);
+    (is_stopped(workload) || has_finished(workload, parts.iter().copied())) && !parts.iter().any(is_active)
+}
+
+/// Returns the names of the workloads of the named services. No names select all.
+pub(super) fn select(cluster: &Cluster, objects: &[Value], services: &[String]) -> anyhow::Result<BTreeSet<String>> {
+    let all = objects.iter().filter(|object| is_workload(object)).map(|object| name(object).to_owned());
+    let all: BTreeSet<String> = all.collect();
+    if let Some(service) = services.iter().find(|service| !all.contains(&names::dns_label(service))) {
+        anyhow::bail!("no such service: {service} is not running in project {}", cluster.project);
+    }
+    Ok(if services.is_empty() { all } else { services.iter().map(|service| names::dns_label(service)).collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_current_revision_can_have_finished() {
+        let metadata =
+            |revision: &str| json!({"labels": {names::SERVICE: "a"}, "annotations": {names::REVISION: revision}});
+        let deployment =
+            json!({"kind": "Deployment", "metadata": {"name": "a"}, "spec": {"template": {"metadata": metadata("2")}}});
+        let pod = |revision, phase: &str, reason: Option<&str>| json!({"kind": "Pod", "metadata": metadata(revision), "status": {"phase": phase, "reason": reason}});
+        let set = |revision| {
+            let own = json!({"labels": {names::SERVICE: "a"}, "annotations": {FINISHED_PODS: "1"}});
+            json!({"kind": "ReplicaSet", "metadata": own, "spec": {"template": {"metadata": metadata(revision)}}})
+        };
+        let running = pod("2", "Running", None);
+        for (part, expected) in [
+            (running.clone(), false),
+            (pod("2", "Succeeded", None), true),
+            (pod("2", "Failed", None), true),
+            (pod("2", "Failed", Some("Evicted")), false),
+            (pod("1", "Succeeded", None), false),
+            (set("2"), true),
+            (set("1"), false),
+        ] {
+            assert_eq!(has_finished(&deployment, [&part]), expected, "{part}");
+            assert_eq!(has_ended(&deployment, &[&part]), expected, "{part}");
+            assert!(!has_ended(&deployment, &[&part, &running]), "{part}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! `ls`. The JSON fields have the names that `docker compose ls` uses.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use kube::api::ListParams;
+use serde_json::{Value, json};
+
+use super::ps::{Format, print_table};
+use super::{Invocation, live};
+use crate::cluster::{Cluster, Kind, pods};
+use crate::json::{is_terminating, label, text};
+use crate::translate::names;
+
+#[derive(Args)]
+pub(super) struct Arguments {
+    /// Also show projects in which nothing runs
+    #[arg(short, long)]
+    all: bool,
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+    /// Print only the names of the projects
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
+    let client = invocation.host.connect().await?.client;
+    let own = crate::load::project_name(invocation.options, &invocation.environment);
+    let cluster = Cluster::new(client.clone(), own.as_deref().unwrap_or(client.default_namespace()));
+    let objects = match search(&cluster, None).await {
+        Ok(objects) => objects,
+        Err(error) => {
+            // The user may be confined to a namespace.
+            let objects = search(&cluster, Some(&cluster.namespace)).await.map_err(|_| error)?;
+            eprintln!("warning: only the namespace {} is listed, because you may not list all", cluster.namespace);
+            objects
+        }
+    };
+    let mut projects = BTreeMap::<(&str, &str), BTreeMap<&str, usize>>::new();
+    for object in objects.iter().filter(|object| !is_terminating(object)) {
+        let key = (label(object, names::PROJECT), text(&object["metadata"]["namespace"]));
+        let states = projects.entry(key).or_default();
+        let state = match Kind::of(object) {
+            Kind::Pod if pods::is_running(object) => "running",
+            Kind::Pod if pods::has_ended(object) => "exited",
+            Kind::Pod if pods::termination(object).is_some() => "restarting",
+            Kind::Pod => "created",
+            _ if live::is_stopped(object) => "exited",
+            _ => continue,
+        };
+        *states.entry(state).or_default() += 1;
+    }
+    let mut rows = Vec::new();
+    for ((name, namespace), mut states) in projects {
+        states.retain(|state, _| arguments.all || *state != "exited");
+        if arguments.all || !states.is_empty() {
+            let status: Vec<String> = states.iter().map(|(state, count)| format!("{state}({count})")).collect();
+            rows.push(json!({"Name": name, "Status": status.join(", "), "Namespace": namespace}));
+        }
+    }
+    match arguments.format {
+        _ if arguments.quiet => rows.iter().for_each(|row| say!("{}", text(&row["Name"]))),
+        Format::Json => say!("{}", Value::from(rows)),
+        Format::Table => print_table(&["Name", "Status", "Namespace"], &rows),
+    }
+    Ok(())
+}
+
+async fn search(cluster: &Cluster, namespace: Option<&str>) -> anyhow::Result<Vec<Value>> {
+    let params = ListParams::default().labels(&format!("{},{}", names::PROJECT, names::SERVICE));
+    let mut objects = Vec::new();
+    for kind in [Kind::Deployment, Kind::Job, Kind::Pod] {
+        objects.extend(cluster.search(kind, namespace, &params).await?.0);
+    }
+    Ok(objects)
+}

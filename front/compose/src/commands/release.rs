@@ -1,0 +1,177 @@
+//! The previous releases of a project, to which `rollback` returns.
+//!
+//! `up` records the live objects before it changes any. The record is pending until that `up`, or a later one, has
+//! succeeded, so the state that a failed `up` leaves never counts as a release. A record is a Secret, because it has
+//! the services' variables. It refers to secrets and configs by their names, which change with their content.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+
+use anyhow::{Context, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use corten_base::{Clock, Timestamp};
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::live;
+use super::up::revision;
+use crate::cluster::{Cluster, Kind, pods};
+use crate::json::{annotation, name, text};
+
+const TYPE: &str = "compose.corten.dev/release";
+const PREFIX: &str = "compose-release-";
+const KEY: &str = "release.json.gz";
+const PENDING: &str = "compose.corten.dev/pending";
+const VERSION: u32 = 1;
+const MAX_RELEASES: usize = 3;
+/// Limit for a record before compression. After it, the limit is the 1 MiB of a Secret.
+const MAX_BYTES: u64 = 32 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Release {
+    version: u32,
+    /// When `up` replaced it.
+    pub(super) time: Timestamp,
+    /// The workloads, Services, policies and Ingresses.
+    pub(super) objects: Vec<Value>,
+}
+
+pub(super) fn is_record(object: &Value) -> bool {
+    object["type"] == TYPE
+}
+
+/// Records the project's current release, unless an `up` has failed since the last record.
+pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<()> {
+    let records = records(cluster).await?;
+    if records.last().is_some_and(is_pending) {
+        return Ok(());
+    }
+    let objects: Vec<Value> = live::objects(cluster).await?.iter().map(live::portable).collect();
+    if !objects.iter().any(live::is_workload) {
+        return Ok(());
+    }
+    let release = Release { version: VERSION, time: Clock::system().now(), objects };
+    let name = format!("{PREFIX}{}", records.last().map_or(0, number).saturating_add(1));
+    let store = async {
+        let body =
+            json!({"metadata": {"annotations": {PENDING: "true"}}, "type": TYPE, "data": {KEY: encode(&release)?}});
+        cluster.apply(&cluster.object(Kind::Secret, &name, body)).await
+    };
+    if let Err(error) = store.await {
+        eprintln!("warning: `rollback` will not be possible, because the current release cannot be stored: {error:#}");
+        // It would skip this release otherwise.
+        for record in &records {
+            cluster.delete(record).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Ends what [`begin`] has started. The record is dropped if the release is still the same. Returns whether an older
+/// one was deleted.
+pub(super) async fn commit(cluster: &Cluster) -> anyhow::Result<bool> {
+    let records = records(cluster).await?;
+    let Some(record) = records.last().filter(|record| is_pending(record)) else { return Ok(false) };
+    let current = identity(cluster, &live::objects(cluster).await?)?;
+    if decode(record).and_then(|release| identity(cluster, &release.objects)).is_ok_and(|old| old == current) {
+        return cluster.delete(record).await.map(|()| false);
+    }
+    cluster.merge(record, &json!({"metadata": {"annotations": {PENDING: null}}})).await?;
+    let excess = &records[..records.len().saturating_sub(MAX_RELEASES)];
+    for record in excess {
+        cluster.delete(record).await?;
+    }
+    Ok(!excess.is_empty())
+}
+
+/// Returns the previous release, and its Secret.
+pub(super) async fn previous(cluster: &Cluster) -> anyhow::Result<Option<(Release, Value)>> {
+    records(cluster).await?.pop().map(|record| Ok((decode(&record)?, record))).transpose()
+}
+
+/// Returns the Secrets and ConfigMaps that the stored releases mount.
+pub(super) async fn mounted(cluster: &Cluster) -> anyhow::Result<BTreeSet<(Kind, String)>> {
+    let mut found = BTreeSet::new();
+    for release in records(cluster).await?.iter().filter_map(|record| decode(record).ok()) {
+        let files = release.objects.iter().flat_map(|object| pods::files(&object["spec"]["template"]));
+        found.extend(files.map(|(kind, name)| (kind, name.to_owned())));
+    }
+    Ok(found)
+}
+
+/// Returns what distinguishes a release. Restarting or stopping a service does not change it.
+fn identity(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<BTreeSet<String>> {
+    let manifests = live::manifests(cluster, objects)?;
+    let network = manifests.workloads.iter().flat_map(|workload| &workload.network).chain(&manifests.shared);
+    let network = network.map(|object| json!([object["kind"], name(object), object["spec"]]));
+    let workloads = manifests.workloads.iter().map(|workload| {
+        json!([workload.object["kind"], workload.id, revision::hash(&workload.revision), workload.replicas])
+    });
+    Ok(network
+        .chain(workloads)
+        .map(|mut part| {
+            part.sort_all_objects();
+            part.to_string()
+        })
+        .collect())
+}
+
+/// Returns the records, oldest first.
+async fn records(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+    let mut records = cluster.list(&[Kind::Secret]).await?;
+    records.retain(is_record);
+    records.sort_by_key(number);
+    Ok(records)
+}
+
+fn number(record: &Value) -> u64 {
+    name(record).trim_start_matches(PREFIX).parse().unwrap_or(0)
+}
+
+fn is_pending(record: &Value) -> bool {
+    !annotation(record, PENDING).is_empty()
+}
+
+fn encode(release: &Release) -> anyhow::Result<String> {
+    let bytes = serde_json::to_vec(release)?;
+    ensure!(bytes.len() as u64 <= MAX_BYTES, "it is larger than {} MiB", MAX_BYTES >> 20);
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(&bytes)?;
+    Ok(BASE64_STANDARD.encode(encoder.finish()?))
+}
+
+fn decode(record: &Value) -> anyhow::Result<Release> {
+    let read = || {
+        let compressed = BASE64_STANDARD.decode(text(&record["data"][KEY]))?;
+        let mut bytes = Vec::new();
+        GzDecoder::new(&compressed[..]).take(MAX_BYTES).read_to_end(&mut bytes)?;
+        let document: Value = serde_json::from_slice(&bytes)?;
+        ensure!(document["version"] == VERSION, "its format {} needs a later corten", document["version"]);
+        let release = Release::deserialize(document)?;
+        let mut kinds = release.objects.iter().map(|object| &object["kind"]);
+        let known = || live::NETWORK_KINDS.iter().chain(&[Kind::Deployment, Kind::Job]);
+        ensure!(kinds.all(|kind| known().any(|known| kind == known.name())), "it has an object of an unexpected kind");
+        Ok(release)
+    };
+    read().with_context(|| format!("cannot read the release in Secret {}", name(record)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_records_of_this_format_are_read() {
+        let read = |version, kind: &str| {
+            let release = Release { version, time: Timestamp::UNIX_EPOCH, objects: vec![json!({"kind": kind})] };
+            let record = json!({"data": {KEY: encode(&release).unwrap()}});
+            decode(&record).map(|release| release.objects.len()).map_err(|error| error.root_cause().to_string())
+        };
+        assert_eq!(read(1, "Job"), Ok(1));
+        assert_eq!(read(2, "Job").unwrap_err(), "its format 2 needs a later corten");
+        assert_eq!(read(1, "PersistentVolumeClaim").unwrap_err(), "it has an object of an unexpected kind");
+    }
+}

@@ -1,0 +1,112 @@
+//! The image pull Secret, with which all nodes use the credentials of `docker login`.
+//!
+//! Invariant: its name is constant, so new credentials restart nothing. It has only registries that the project uses.
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Map, Value, json};
+
+use crate::cluster::{Cluster, Kind, pods};
+use crate::images::Registries;
+use crate::json::{is_terminating, label, text};
+use crate::translate::{Workload, names};
+
+pub(super) const NAME: &str = "compose-registry-credentials";
+const KEY: &str = ".dockerconfigjson";
+
+pub(in crate::commands) struct Credentials {
+    /// The entries of the Secret, by registry.
+    stored: Map<String, Value>,
+    /// This user's entries that differ from those.
+    added: Map<String, Value>,
+}
+
+impl Credentials {
+    /// Finds the credentials for the images of these workloads, and makes them use the Secret. Those that another user
+    /// has stored are kept.
+    pub(in crate::commands) async fn collect(
+        cluster: &Cluster,
+        registries: &dyn Registries,
+        workloads: impl Iterator<Item = &mut Workload>,
+    ) -> anyhow::Result<Self> {
+        let mut credentials = Self { stored: read(cluster).await?, added: Map::new() };
+        let mut asked = BTreeSet::new();
+        for workload in workloads {
+            let template = &mut workload.object["spec"]["template"];
+            let Some(host) = registries.host_of(pods::image(template)) else { continue };
+            if asked.insert(host.clone())
+                && let Some(entry) =
+                    login(registries, &host).filter(|entry| credentials.stored.get(&host) != Some(entry))
+            {
+                credentials.added.insert(host.clone(), entry);
+            }
+            if credentials.stored.contains_key(&host) || credentials.added.contains_key(&host) {
+                template["spec"]["imagePullSecrets"] = json!([{"name": NAME}]);
+            }
+        }
+        Ok(credentials)
+    }
+
+    /// Returns the registries whose credentials are still to be stored.
+    pub(super) fn added(&self) -> impl Iterator<Item = &String> {
+        self.added.keys()
+    }
+
+    pub(in crate::commands) async fn store(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+        if !self.added.is_empty() {
+            self.stored.extend(self.added.clone());
+            cluster.apply(&secret(cluster, &self.stored)).await?;
+        }
+        for host in std::mem::take(&mut self.added).keys() {
+            eprintln!("registry {host}: credentials stored in Secret {NAME}");
+        }
+        Ok(())
+    }
+}
+
+/// Removes the credentials of the registries from which none of these pods and pod templates has its image.
+pub(super) async fn prune(cluster: &Cluster, registries: &dyn Registries, pods: &[&Value]) -> anyhow::Result<()> {
+    let present = pods.iter().filter(|pod| !is_terminating(pod));
+    let used: BTreeSet<String> = present.filter_map(|pod| registries.host_of(pods::image(pod))).collect();
+    let mut entries = read(cluster).await?;
+    let count = entries.len();
+    entries.retain(|host, _| used.contains(host));
+    match entries.len() {
+        remaining if remaining == count => Ok(()),
+        0 => cluster.delete(&secret(cluster, &entries)).await,
+        _ => cluster.apply(&secret(cluster, &entries)).await.map(drop),
+    }
+}
+
+/// Returns this user's entry for a registry, in the form that nodes read.
+fn login(registries: &dyn Registries, host: &str) -> Option<Value> {
+    let found = registries.login(host).inspect_err(|error| eprintln!("warning: no credentials for {host}: {error:#}"));
+    let found = found.ok()??;
+    if !text(&found["identitytoken"]).is_empty() || !text(&found["registrytoken"]).is_empty() {
+        eprintln!("warning: nodes cannot use the token that `docker login` has for {host}: log in with a password");
+        return None;
+    }
+    let auth = match text(&found["username"]) {
+        "" => text(&found["auth"]).to_owned(),
+        user => BASE64_STANDARD.encode(format!("{user}:{}", text(&found["password"]))),
+    };
+    (!auth.is_empty()).then(|| json!({"auth": auth}))
+}
+
+async fn read(cluster: &Cluster) -> anyhow::Result<Map<String, Value>> {
+    let Some(secret) = cluster.get(Kind::Secret, NAME).await? else { return Ok(Map::new()) };
+    ensure!(
+        label(&secret, names::PROJECT) == cluster.project,
+        "Secret {NAME} exists in namespace {}, and is not part of the project",
+        cluster.namespace
+    );
+    let config: Value = serde_json::from_slice(&BASE64_STANDARD.decode(text(&secret["data"][KEY]))?)?;
+    Ok(config["auths"].as_object().cloned().unwrap_or_default())
+}
+
+fn secret(cluster: &Cluster, entries: &Map<String, Value>) -> Value {
+    let config = BASE64_STANDARD.encode(json!({"auths": entries}).to_string());
+    cluster.object(Kind::Secret, NAME, json!({"type": "kubernetes.io/dockerconfigjson", "data": {KEY: config}}))
+}

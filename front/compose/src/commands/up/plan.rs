@@ -1,0 +1,223 @@
+//! Everything that `up` and `run` decide before they change a service.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use corten_api::well_known::HOSTNAME_LABEL;
+use kube::api::ListParams;
+use serde_json::Value;
+
+use super::credentials::Credentials;
+use super::images::{self, Image, Resolver};
+use super::pulled::{self, Pulled};
+use super::revision::{self, Restarts};
+use super::rollout::Rollout;
+use super::{binds, preflight, probe};
+use crate::cluster::{Cluster, Kind, pods};
+use crate::commands::{Connection, bind_record, live, warn};
+use crate::json::{is_terminating, items, label, name, number, text};
+use crate::load::{Project, is_enabled};
+use crate::translate::{Manifests, Target, Workload, names, translate};
+
+/// What the user has asked for.
+pub(in crate::commands) struct Request<'a> {
+    /// The services on the command line. None stands for all.
+    pub(in crate::commands) services: &'a [String],
+    pub(in crate::commands) images: &'a images::Options,
+    pub(in crate::commands) scale: &'a [(String, u64)],
+    pub(in crate::commands) no_deps: bool,
+    pub(in crate::commands) remove_orphans: bool,
+    pub(in crate::commands) force_recreate: bool,
+    /// The named service is for a one-off container, and its workload is left alone.
+    pub(in crate::commands) is_one_off: bool,
+    pub(in crate::commands) is_dry_run: bool,
+}
+
+pub(in crate::commands) struct Plan {
+    pub(in crate::commands) cluster: Cluster,
+    pub(in crate::commands) target: Target,
+    pub(in crate::commands) manifests: Manifests,
+    /// The service of a one-off container, which is not in the manifests.
+    pub(in crate::commands) one_off: Option<Workload>,
+    /// The Deployments and Jobs, and their pods and ReplicaSets.
+    pub(super) live: Vec<Value>,
+    pub(super) parts: Vec<Value>,
+    /// The orphans to remove.
+    pub(super) removed: Vec<Value>,
+    pub(super) restarts: Restarts,
+    pub(super) images: BTreeMap<String, Image>,
+    pub(super) credentials: Credentials,
+    pulled: Option<Pulled>,
+}
+
+impl Plan {
+    /// Checks the project against the cluster, and builds and pulls its images.
+    pub(in crate::commands) async fn new(
+        project: &Project,
+        connection: &Connection,
+        request: &Request<'_>,
+    ) -> anyhow::Result<Self> {
+        for (service, _) in request.scale {
+            ensure!(project.order.contains(service), "--scale: no such service: {service}");
+        }
+        let cluster = Cluster::new(connection.client.clone(), &project.name);
+        let mut target = target(&cluster, connection, request).await?;
+        let is_named = |service: &String| request.services.is_empty() || request.services.contains(service);
+        let mut selected = project.order.clone();
+        selected.retain(|service| !request.no_deps || is_named(service));
+        let translate_selected = |target: &Target| {
+            let mut manifests = translate(project, target)?;
+            manifests.workloads.retain(|workload| selected.contains(&workload.name));
+            anyhow::Ok(manifests)
+        };
+        let draft = translate_selected(&target)?;
+        warn(&draft.warnings);
+
+        let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+        let (removed, kept) = orphans(project, &live, request.remove_orphans);
+        preflight::check_mounts(project, &draft, &kept)?;
+        warn(&binds::check(&draft, &live, &removed)?);
+        if target.has_other_nodes {
+            warn(&binds::check_recorded(&draft, &live, &bind_record::read(&cluster).await?)?);
+            preflight::check_volume_nodes(&cluster, &draft, connection.node.as_deref()).await?;
+        }
+        preflight::check_ports(&cluster, &draft, &removed, target.node.is_some()).await?;
+
+        let mut resolver = Resolver::new(project, &cluster, connection, request.is_dry_run).await?;
+        let images = resolver.prepare(&selected, request.images, &live, target.has_other_nodes).await?;
+        let pulled = resolver.finish();
+        images.iter().for_each(|(service, image)| image.add_to(service, &mut target));
+        target.images_pending = false;
+        let is_incomplete = connection.images.is_some() && images.values().any(|image| image.local.is_none());
+        let mut manifests = match translate_selected(&target) {
+            Err(error) if request.is_dry_run && is_incomplete => {
+                eprintln!("warning: users are shown as root, because some images are not here yet: {error:#}");
+                target.images_pending = true;
+                translate_selected(&target)?
+            }
+            result => result?,
+        };
+        manifests.warnings.retain(|warning| !draft.warnings.contains(warning));
+        warn(&manifests.warnings);
+        manifests.workloads.iter_mut().for_each(|workload| images[&workload.name].pin(workload));
+        let external = manifests.workloads.iter_mut().filter(|workload| !images[&workload.name].is_internal);
+        let credentials = Credentials::collect(&cluster, &*connection.registries, external).await?;
+        let one_off = manifests.workloads.pop_if(|_| request.is_one_off);
+
+        let forced = manifests.workloads.iter().filter(|workload| request.force_recreate && is_named(&workload.name));
+        let restarts = forced.map(|workload| (workload.id.clone(), "of --force-recreate")).collect();
+        let removed = removed.into_iter().cloned().collect();
+        let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
+        let mut plan =
+            Self { cluster, target, manifests, one_off, live, parts, removed, restarts, images, credentials, pulled };
+        Box::pin(plan.find_restarts(request.is_dry_run)).await?;
+        Ok(plan)
+    }
+
+    /// Finds the services that need new pods for another reason than their settings, and sets all revisions.
+    async fn find_restarts(&mut self, is_dry_run: bool) -> anyhow::Result<()> {
+        let mut warnings = Vec::new();
+        for workload in &self.manifests.workloads {
+            let Some(old) = self.live.iter().find(|old| name(old) == workload.id) else { continue };
+            let image = &self.images[&workload.name];
+            let before = &old["spec"]["template"];
+            let after = &workload.object["spec"]["template"];
+            // Pods that name their image by tag run what their node had.
+            let is_newly_pinned = pods::image(after).contains('@') && !pods::image(before).contains('@');
+            let id = if image.is_unresolved && !is_dry_run {
+                self.credentials.store(&self.cluster).await?;
+                Some(probe::image_id(&self.cluster, workload).await?)
+            } else {
+                image.local.as_ref().filter(|_| is_newly_pinned).map(|local| local.id.clone())
+            };
+            let own = self.parts.iter().filter(|pod| pods::belongs_to(pod, &workload.id) && !is_terminating(pod));
+            let running: Vec<&str> =
+                own.map(|pod| text(&pods::status(pod)["imageID"])).filter(|id| !id.is_empty()).collect();
+            if id.is_some_and(|id| running.is_empty() || running.iter().any(|other| *other != id)) {
+                self.restarts.insert(workload.id.clone(), "its pods do not run the current image");
+            }
+            if before["spec"]["imagePullSecrets"].is_null() && !after["spec"]["imagePullSecrets"].is_null() {
+                if (running.len() as u64) < workload.replicas || number(&old["spec"]["replicas"]) < workload.replicas {
+                    self.restarts.insert(workload.id.clone(), "its new pods need the registry's credentials");
+                } else if self.target.has_other_nodes || self.target.node.is_none() {
+                    warnings.push(workload.id.clone());
+                }
+            }
+        }
+        revision::add_dependents(&self.manifests.workloads, &mut self.restarts);
+        revision::align(&mut self.manifests.workloads, &self.live, &self.parts, &mut self.restarts);
+        for workload in self.manifests.workloads.iter().filter(|workload| warnings.contains(&workload.id)) {
+            if self.live.iter().any(|old| live::revision(old) == workload.revision) {
+                let service = &workload.name;
+                eprintln!(
+                    "warning: {service} started without the registry's credentials, so other nodes may fail to pull its \
+                     image; `up --force-recreate {service}` adds them"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the server validate the objects, removes the orphans, and applies what the services share.
+    pub(in crate::commands) async fn admit(&mut self) -> anyhow::Result<()> {
+        let cluster = &self.cluster;
+        preflight::admit(cluster, &self.manifests, &self.removed.iter().collect::<Vec<_>>()).await?;
+        self.credentials.store(cluster).await?;
+        if let Some(pulled) = &self.pulled {
+            pulled::write(cluster, pulled).await?;
+        }
+        for object in &self.manifests.shared {
+            cluster.apply(object).await?;
+        }
+        Ok(())
+    }
+
+    pub(in crate::commands) async fn rollout(&self) -> anyhow::Result<Rollout<'_>> {
+        let mut rollout = Rollout::start(&self.cluster, &self.manifests, Some(&self.target)).await?;
+        let unchecked = self.manifests.workloads.iter().filter(|workload| self.is_unchecked(workload));
+        rollout.unchecked = unchecked.map(|workload| workload.name.clone()).collect();
+        Ok(rollout)
+    }
+
+    /// Returns whether a service names its image by a tag, of which the command knows nothing.
+    pub(super) fn is_unchecked(&self, workload: &Workload) -> bool {
+        self.images[&workload.name].is_unchecked() && !pods::image(&workload.object["spec"]["template"]).contains('@')
+    }
+}
+
+async fn target(cluster: &Cluster, connection: &Connection, request: &Request<'_>) -> anyhow::Result<Target> {
+    let (nodes, _) = cluster.search(Kind::Node, None, &ListParams::default()).await.or_else(|error| {
+        // A user who is confined to a namespace may not list nodes.
+        if connection.node.is_none() { Ok(Default::default()) } else { Err(error) }
+    })?;
+    let node = nodes.iter().find(|node| Some(name(node)) == connection.node.as_deref());
+    Ok(Target {
+        node: node.map(|node| label(node, HOSTNAME_LABEL).to_owned()),
+        address: node.and_then(internal_address),
+        scale: request.scale.iter().cloned().collect(),
+        has_other_nodes: nodes.len() > 1,
+        has_extensions: true,
+        images_pending: true,
+        ..Target::default()
+    })
+}
+
+fn internal_address(node: &Value) -> Option<String> {
+    let address = items(&node["status"]["addresses"]).iter().find(|address| address["type"] == "InternalIP")?;
+    Some(address["address"].as_str()?.to_owned())
+}
+
+/// Returns the workloads of services that are no longer defined: those to remove, and those that stay.
+fn orphans<'a>(project: &Project, live: &'a [Value], remove: bool) -> (Vec<&'a Value>, Vec<&'a Value>) {
+    let is_defined =
+        |workload: &&Value| project.defined.keys().any(|service| names::dns_label(service) == name(workload));
+    let orphans: Vec<&Value> = live.iter().filter(|workload| !is_defined(workload)).collect();
+    if remove || is_enabled(&project.variables, "COMPOSE_REMOVE_ORPHANS") {
+        return (orphans, Vec::new());
+    }
+    if !orphans.is_empty() && !is_enabled(&project.variables, "COMPOSE_IGNORE_ORPHANS") {
+        let list: Vec<&str> = orphans.iter().map(|workload| name(workload)).collect();
+        eprintln!("warning: found orphan services ({}): remove them with --remove-orphans", list.join(", "));
+    }
+    (Vec::new(), orphans)
+}
