@@ -20,7 +20,12 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_DOCKERD",
         description: "dockerd",
-        tests: &[(DOCKER, "comparison::"), (DOCKER, "compose_comparison::"), (DOCKER, "networks::links_")],
+        tests: &[
+            (DOCKER, "comparison::"),
+            (DOCKER, "compose_behaviour::the_volumes"),
+            (DOCKER, "compose_comparison::"),
+            (DOCKER, "networks::links_"),
+        ],
         fetch: dockerd,
     },
     Client {

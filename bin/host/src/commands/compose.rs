@@ -1,5 +1,6 @@
 //! `corten compose`: connects corten-compose to the cluster and to this machine's images.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::bail;
@@ -56,12 +57,20 @@ impl Host for Arguments {
         let settings = self.settings().filter(|settings| names.contains(&settings.node.name));
         let node = settings.as_ref().map(|settings| settings.node.name.clone()).or(names.into_iter().next());
         let registries = Box::new(ExternalRegistries { settings: settings.clone() });
+        let docker_dirs = settings.iter().flat_map(|settings| [dockerd_dir(), settings.paths.docker_dir()]).collect();
         let images = settings.filter(|settings| settings.paths.external_runtime.is_none()).and_then(|settings| {
             let store = ImageStore::open(settings.paths.images_dir()).ok()?;
             Some(Box::new(NodeImages { store, settings }) as Box<dyn Images>)
         });
-        Ok(Connection { client, node, images, registries })
+        Ok(Connection { client, node, images, docker_dirs, registries })
     }
+}
+
+/// Returns the data directory that dockerd has, or would have, on this machine.
+fn dockerd_dir() -> PathBuf {
+    let config = std::fs::read("/etc/docker/daemon.json").unwrap_or_default();
+    let config: serde_json::Value = serde_json::from_slice(&config).unwrap_or_default();
+    config["data-root"].as_str().unwrap_or("/var/lib/docker").into()
 }
 
 struct ExternalRegistries {

@@ -110,7 +110,7 @@ impl Cluster {
         Ok(None)
     }
 
-    async fn read(&self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn read(&self, path: &str) -> anyhow::Result<Value> {
         let response = self.client.request(Request::new(path).list(&ListParams::default())?).await;
         response.map_err(explain).with_context(|| format!("cannot read {path}"))
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
+use corten_api::well_known::{FINISHED_PODS_ANNOTATION, REPLACED_PODS_ANNOTATION};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -14,8 +15,6 @@ use crate::translate::{Condition, Dependency, Manifests, Placement, VolumeGroup,
 /// Annotation of a Deployment or Job with its [`Settings`] as JSON.
 pub(super) const SETTINGS: &str = "compose.corten.dev/rollout";
 const VERSION: u32 = 1;
-/// Annotation of a ReplicaSet whose pods have finished and are not replaced.
-const FINISHED_PODS: &str = "corten.dev/finished-pods";
 /// The kinds of a service's objects besides its workload.
 pub(super) const NETWORK_KINDS: [Kind; 3] = [Kind::Service, Kind::Policy, Kind::Ingress];
 
@@ -117,6 +116,7 @@ pub(super) fn manifests(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<
         shared: objects.iter().filter(is_shared).map(portable).collect(),
         workloads: sort(workloads.collect::<anyhow::Result<_>>()?),
         external: Vec::new(),
+        networks: Vec::new(),
         warnings: Vec::new(),
     })
 }
@@ -187,7 +187,9 @@ pub(super) fn portable(live: &Value) -> Value {
         "metadata": {"name": metadata["name"], "labels": metadata["labels"], "annotations": metadata["annotations"]},
         "spec": live["spec"],
     });
-    object["metadata"]["annotations"]["deployment.kubernetes.io/revision"].take();
+    for key in ["deployment.kubernetes.io/revision", REPLACED_PODS_ANNOTATION] {
+        object["metadata"]["annotations"][key].take();
+    }
     let spec = &mut object["spec"];
     if kind == Kind::Job {
         spec["selector"].take();
@@ -224,7 +226,9 @@ pub(super) fn has_finished<'a>(workload: &Value, parts: impl IntoIterator<Item =
     let mut own = parts.into_iter().filter(|part| pods::belongs_to(part, name(workload)) && !is_terminating(part));
     own.any(|part| match Kind::of(part) {
         Kind::Pod => annotation(part, names::REVISION) == revision(workload) && pods::has_finished(part),
-        _ => revision(part) == revision(workload) && !part["metadata"]["annotations"][FINISHED_PODS].is_null(),
+        _ => {
+            revision(part) == revision(workload) && !part["metadata"]["annotations"][FINISHED_PODS_ANNOTATION].is_null()
+        }
     })
 }
 
@@ -257,7 +261,7 @@ mod tests {
             json!({"kind": "Deployment", "metadata": {"name": "a"}, "spec": {"template": {"metadata": metadata("2")}}});
         let pod = |revision, phase: &str, reason: Option<&str>| json!({"kind": "Pod", "metadata": metadata(revision), "status": {"phase": phase, "reason": reason}});
         let set = |revision| {
-            let own = json!({"labels": {names::SERVICE: "a"}, "annotations": {FINISHED_PODS: "1"}});
+            let own = json!({"labels": {names::SERVICE: "a"}, "annotations": {FINISHED_PODS_ANNOTATION: "1"}});
             json!({"kind": "ReplicaSet", "metadata": own, "spec": {"template": {"metadata": metadata(revision)}}})
         };
         let running = pod("2", "Running", None);

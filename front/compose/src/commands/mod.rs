@@ -104,6 +104,8 @@ pub struct Connection {
     pub node: Option<String>,
     /// That node's images, if they are accessible.
     pub images: Option<Box<dyn Images>>,
+    /// The data directories that Docker engines on that node may have, if they are accessible.
+    pub docker_dirs: Vec<std::path::PathBuf>,
     /// The registries outside the cluster.
     pub registries: Box<dyn Registries>,
 }

@@ -1,10 +1,11 @@
 //! The objects of a one-off container, made from those of its service. Pure.
 
+use corten_api::pod_options::{self, PodOptions};
 use corten_api::well_known::{OWN_NAMES_ANNOTATION, REPLACE_AFTER_ANNOTATION};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Kind};
-use crate::json::{clean, name, number};
+use crate::json::{clean, name, number, text};
 use crate::translate::{Workload, names};
 
 /// Pod annotation that makes the node keep the container's streams for its first client.
@@ -22,6 +23,15 @@ pub(super) fn pod(cluster: &Cluster, workload: &Workload, name: &str) -> Value {
     for key in [OWN_NAMES_ANNOTATION, REPLACE_AFTER_ANNOTATION] {
         metadata["annotations"][key].take();
     }
+    let annotations = &mut metadata["annotations"];
+    let image_volumes: Vec<Value> =
+        serde_json::from_str(text(&annotations[names::IMAGE_VOLUMES].take())).unwrap_or_default();
+    if let Ok(mut options) = PodOptions::parse(text(&annotations[pod_options::ANNOTATION])) {
+        // The fixed addresses stay those of the service.
+        options.resolver.iter_mut().flat_map(|resolver| resolver.networks.values_mut()).for_each(|it| *it = None);
+        let options = PodOptions { finish: None, await_listener: None, ..options };
+        annotations[pod_options::ANNOTATION] = json!(options.to_annotation());
+    }
     let spec = &mut pod["spec"];
     spec["restartPolicy"] = json!("Never");
     spec["affinity"]["podAntiAffinity"].take();
@@ -29,6 +39,10 @@ pub(super) fn pod(cluster: &Cluster, workload: &Workload, name: &str) -> Value {
     let container = &mut spec["containers"][0];
     for key in ["ports", "readinessProbe", "startupProbe", "livenessProbe", "restartPolicy", "restartPolicyRules"] {
         container[key].take();
+    }
+    // Each container has its own anonymous volumes.
+    if let Some(mounts) = container["volumeMounts"].as_array_mut() {
+        mounts.retain(|mount| !image_volumes.contains(&mount["mountPath"]));
     }
     let drain = number(&container["lifecycle"]["preStop"]["sleep"].take()["seconds"]);
     spec["terminationGracePeriodSeconds"] = json!(number(&spec["terminationGracePeriodSeconds"]).saturating_sub(drain));

@@ -79,6 +79,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let request = Request {
         services,
         images: &arguments.images,
+        volumes: &super::up::docker_volumes::Options::default(),
         scale: &[],
         no_deps: arguments.no_deps,
         remove_orphans: arguments.remove_orphans,

@@ -27,7 +27,7 @@ use crate::cluster::Kind;
 use crate::images::LocalImage;
 use crate::json::{annotation, clean, name};
 use crate::load::{Node, Project};
-pub(crate) use mounts::claim_name;
+pub(crate) use mounts::{claim_name, claim_spec};
 pub(crate) use placement::{Placement, VolumeGroup};
 pub(crate) use resolver::Network;
 pub(crate) use workload::{Condition, Dependency, Workload};

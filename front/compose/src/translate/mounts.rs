@@ -38,6 +38,10 @@ pub(crate) fn claim_name(key: &str, definition: &Node) -> String {
     names::dns_label(volume_name(key, definition))
 }
 
+pub(crate) fn claim_spec() -> Value {
+    json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}})
+}
+
 fn volume_name<'a>(key: &'a str, definition: &'a Node) -> &'a str {
     definition.text("name").unwrap_or(key)
 }
@@ -256,7 +260,7 @@ impl Translator<'_> {
                 definition: definition.clone(),
             });
         } else {
-            let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}});
+            let spec = claim_spec();
             let object = self.object(Kind::Claim, &claim, None, definition.pairs("labels"), json!({"spec": spec}));
             self.manifests.shared.push(object);
         }

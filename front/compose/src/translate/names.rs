@@ -22,7 +22,7 @@ pub(super) const IMAGE_ID: &str = "compose.corten.dev/image-id";
 /// Pod annotation that changes with the dependencies that have `restart: true`.
 pub(crate) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
 /// Pod annotation with the image's `VOLUME`s that have a claim, as a JSON list.
-pub(super) const IMAGE_VOLUMES: &str = "compose.corten.dev/image-volumes";
+pub(crate) const IMAGE_VOLUMES: &str = "compose.corten.dev/image-volumes";
 /// Pod annotation with the hash of the translated template. A restart appends `.` and random characters.
 pub(crate) const REVISION: &str = "compose.corten.dev/revision";
 /// Label of the objects of `run`, in place of [`SERVICE`].

@@ -20,19 +20,19 @@ pub(crate) fn compose(host: &Host, args: &[&str]) -> Program {
 }
 
 /// Runs a shell script in a service's container.
-fn exec(host: &Host, service: &str, script: &str) -> Result<String> {
+pub(crate) fn exec(host: &Host, service: &str, script: &str) -> Result<String> {
     Ok(compose(host, &["exec", service, "sh", "-c", script]).run()?.trim_end().to_owned())
 }
 
-fn kubectl(host: &Host, args: &[&str]) -> Result<String> {
+pub(crate) fn kubectl(host: &Host, args: &[&str]) -> Result<String> {
     host.sandbox.kubectl(["-n", "demo"]).args(args).run()
 }
 
-fn pods(host: &Host, services: &[&str]) -> Result<String> {
+pub(crate) fn pods(host: &Host, services: &[&str]) -> Result<String> {
     compose(host, &["ps", "-q"]).args(services).run()
 }
 
-fn get(address: &str, path: &str) -> Result<String> {
+pub(crate) fn get(address: &str, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect_timeout(&address.parse()?, Duration::from_secs(10))?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n").as_bytes())?;
@@ -44,12 +44,12 @@ fn get(address: &str, path: &str) -> Result<String> {
 }
 
 /// Fetches a path from the published port 8000 on localhost.
-fn fetch(host: &Host, path: &str) -> Result<String> {
+pub(crate) fn fetch(host: &Host, path: &str) -> Result<String> {
     host.sandbox.enter(|| get("127.0.0.1:8000", path))
 }
 
 /// Runs `work` while requests go to the published port 8000. A failed request is an error.
-fn under_load(host: &Host, work: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(crate) fn under_load(host: &Host, work: impl FnOnce() -> Result<()>) -> Result<()> {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {

@@ -7,6 +7,7 @@ mod cli;
 mod common;
 mod comparison;
 mod compose_applications;
+mod compose_behaviour;
 mod compose_cluster;
 mod compose_commands;
 mod compose_comparison;

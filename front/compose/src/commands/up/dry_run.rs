@@ -15,7 +15,9 @@ use crate::json::{items, label, name, number, text};
 use crate::translate::{Workload, names};
 
 /// The fields of a pod template that stand for a key of the Compose file.
-const KEYS: [(&str, &str); 15] = [
+const KEYS: [(&str, &str); 17] = [
+    (names::IMAGE_VOLUMES, "volumes"),
+    (corten_api::networks::LABEL_PREFIX, "networks"),
     (names::IMAGE, "image"),
     (names::DEPENDENCIES, "depends_on"),
     (names::NETWORK, "networks"),
@@ -54,6 +56,9 @@ pub(super) async fn report(plan: &Plan) -> anyhow::Result<()> {
             return Err(external.definition.error(message));
         }
     }
+    lines.extend(
+        plan.copies.iter().map(|copy| format!("volume {}: would be copied from {}", copy.claim, copy.source.display())),
+    );
     lines.extend(plan.credentials.added().map(|host| format!("registry {host}: the credentials would be stored")));
     let network = plan.manifests.workloads.iter().flat_map(|workload| &workload.network);
     for object in plan.manifests.shared.iter().chain(network) {

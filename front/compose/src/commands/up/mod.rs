@@ -3,6 +3,7 @@
 pub(super) mod binds;
 pub(super) mod build;
 pub(super) mod credentials;
+pub(super) mod docker_volumes;
 mod dry_run;
 pub(super) mod fill;
 pub(super) mod images;
@@ -39,6 +40,8 @@ pub(super) struct Arguments {
     wait_timeout: Option<u32>,
     #[command(flatten)]
     images: images::Options,
+    #[command(flatten)]
+    volumes: docker_volumes::Options,
     /// Replace the containers even if nothing has changed
     #[arg(long)]
     force_recreate: bool,
@@ -71,6 +74,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let request = Request {
         services: &arguments.services,
         images: &arguments.images,
+        volumes: &arguments.volumes,
         scale: &arguments.scale,
         no_deps: arguments.no_deps,
         remove_orphans: arguments.remove_orphans,

@@ -12,7 +12,7 @@ use super::images::{self, Image, Resolver};
 use super::pulled::{self, Pulled};
 use super::revision::{self, Restarts};
 use super::rollout::Rollout;
-use super::{binds, preflight, probe};
+use super::{binds, docker_volumes, preflight, probe};
 use crate::cluster::{Cluster, Kind, pods};
 use crate::commands::{Connection, bind_record, live, warn};
 use crate::json::{is_terminating, items, label, name, number, text};
@@ -24,6 +24,7 @@ pub(in crate::commands) struct Request<'a> {
     /// The services on the command line. None stands for all.
     pub(in crate::commands) services: &'a [String],
     pub(in crate::commands) images: &'a images::Options,
+    pub(in crate::commands) volumes: &'a docker_volumes::Options,
     pub(in crate::commands) scale: &'a [(String, u64)],
     pub(in crate::commands) no_deps: bool,
     pub(in crate::commands) remove_orphans: bool,
@@ -47,6 +48,7 @@ pub(in crate::commands) struct Plan {
     pub(super) restarts: Restarts,
     pub(super) images: BTreeMap<String, Image>,
     pub(super) credentials: Credentials,
+    pub(super) copies: Vec<docker_volumes::Copy>,
     pulled: Option<Pulled>,
 }
 
@@ -61,7 +63,8 @@ impl Plan {
             ensure!(project.order.contains(service), "--scale: no such service: {service}");
         }
         let cluster = Cluster::new(connection.client.clone(), &project.name);
-        let mut target = target(&cluster, connection, request).await?;
+        let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+        let mut target = target(&cluster, connection, request, &live).await?;
         let is_named = |service: &String| request.services.is_empty() || request.services.contains(service);
         let mut selected = project.order.clone();
         selected.retain(|service| !request.no_deps || is_named(service));
@@ -73,7 +76,6 @@ impl Plan {
         let draft = translate_selected(&target)?;
         warn(&draft.warnings);
 
-        let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
         let (removed, kept) = orphans(project, &live, request.remove_orphans);
         preflight::check_mounts(project, &draft, &kept)?;
         warn(&binds::check(&draft, &live, &removed)?);
@@ -82,6 +84,15 @@ impl Plan {
             preflight::check_volume_nodes(&cluster, &draft, connection.node.as_deref()).await?;
         }
         preflight::check_ports(&cluster, &draft, &removed, target.node.is_some()).await?;
+
+        let copies = docker_volumes::choose(
+            &cluster,
+            project,
+            request.volumes,
+            &connection.docker_dirs,
+            !request.is_dry_run && !request.is_one_off,
+        )
+        .await?;
 
         let mut resolver = Resolver::new(project, &cluster, connection, request.is_dry_run).await?;
         let images = resolver.prepare(&selected, request.images, &live, target.has_other_nodes).await?;
@@ -97,6 +108,7 @@ impl Plan {
             }
             result => result?,
         };
+        copies.iter().for_each(|copy| copy.provide(&mut manifests));
         manifests.warnings.retain(|warning| !draft.warnings.contains(warning));
         warn(&manifests.warnings);
         manifests.workloads.iter_mut().for_each(|workload| images[&workload.name].pin(workload));
@@ -108,8 +120,20 @@ impl Plan {
         let restarts = forced.map(|workload| (workload.id.clone(), "of --force-recreate")).collect();
         let removed = removed.into_iter().cloned().collect();
         let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
-        let mut plan =
-            Self { cluster, target, manifests, one_off, live, parts, removed, restarts, images, credentials, pulled };
+        let mut plan = Self {
+            cluster,
+            target,
+            manifests,
+            one_off,
+            live,
+            parts,
+            removed,
+            restarts,
+            images,
+            credentials,
+            copies,
+            pulled,
+        };
         Box::pin(plan.find_restarts(request.is_dry_run)).await?;
         Ok(plan)
     }
@@ -166,6 +190,9 @@ impl Plan {
         if let Some(pulled) = &self.pulled {
             pulled::write(cluster, pulled).await?;
         }
+        for copy in &self.copies {
+            copy.run(cluster, &self.manifests, &self.target).await?;
+        }
         for object in &self.manifests.shared {
             cluster.apply(object).await?;
         }
@@ -185,13 +212,18 @@ impl Plan {
     }
 }
 
-async fn target(cluster: &Cluster, connection: &Connection, request: &Request<'_>) -> anyhow::Result<Target> {
+async fn target(
+    cluster: &Cluster,
+    connection: &Connection,
+    request: &Request<'_>,
+    live: &[Value],
+) -> anyhow::Result<Target> {
     let (nodes, _) = cluster.search(Kind::Node, None, &ListParams::default()).await.or_else(|error| {
         // A user who is confined to a namespace may not list nodes.
         if connection.node.is_none() { Ok(Default::default()) } else { Err(error) }
     })?;
     let node = nodes.iter().find(|node| Some(name(node)) == connection.node.as_deref());
-    Ok(Target {
+    let mut target = Target {
         node: node.map(|node| label(node, HOSTNAME_LABEL).to_owned()),
         address: node.and_then(internal_address),
         scale: request.scale.iter().cloned().collect(),
@@ -199,7 +231,9 @@ async fn target(cluster: &Cluster, connection: &Connection, request: &Request<'_
         has_extensions: true,
         images_pending: true,
         ..Target::default()
-    })
+    };
+    target.observe(&nodes, live);
+    Ok(target)
 }
 
 fn internal_address(node: &Value) -> Option<String> {

@@ -1,26 +1,55 @@
-//! Has a node pull a service's image in a temporary pod, when the command cannot ask the registry itself.
+//! Temporary pods that run nothing: a node pulls a service's image for them, or creates a volume.
 
-use serde_json::json;
+use corten_api::well_known::HOSTNAME_LABEL;
+use serde_json::{Value, json};
 
 use super::fill;
 use crate::cluster::{Cluster, Kind, pods};
 use crate::json::{clean, text};
-use crate::translate::{Workload, names};
+use crate::translate::{Target, Workload, names};
 
 /// A program that no image has, so that nothing of the service runs.
 const NO_PROGRAM: &str = "/.corten-check-image";
 
 /// Returns the ID of the image that a new pod of the service would run.
 pub(in crate::commands) async fn image_id(cluster: &Cluster, workload: &Workload) -> anyhow::Result<String> {
+    let ended = run(cluster, workload, |_| {}).await;
+    let ended = ended.map_err(|error| error.context(format!("a node cannot get the image of {}", workload.name)))?;
+    Ok(text(&pods::status(&ended)["imageID"]).to_owned())
+}
+
+/// Has this node mount a claim, which creates its volume here.
+pub(super) async fn mount_here(
+    cluster: &Cluster,
+    target: &Target,
+    workload: &Workload,
+    claim: &str,
+) -> anyhow::Result<()> {
+    let mount = |spec: &mut Value| {
+        spec["nodeSelector"] = json!({HOSTNAME_LABEL: target.node});
+        spec["volumes"] = json!([{"name": "volume", "persistentVolumeClaim": {"claimName": claim}}]);
+        spec["containers"][0]["volumeMounts"] = json!([{"name": "volume", "mountPath": "/.volume"}]);
+    };
+    run(cluster, workload, mount)
+        .await
+        .map(drop)
+        .map_err(|error| error.context(format!("cannot create the volume {claim}")))
+}
+
+/// Runs a pod with the service's image but no program, and returns it as it ended.
+async fn run(cluster: &Cluster, workload: &Workload, change: impl FnOnce(&mut Value)) -> anyhow::Result<Value> {
     let spec = &workload.object["spec"]["template"]["spec"];
     let container = &spec["containers"][0];
-    let spec = json!({
+    let mut context = spec["securityContext"].clone();
+    // They may need the service's pod options.
+    context["sysctls"].take();
+    let mut spec = json!({
         "restartPolicy": "Never",
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
         "nodeSelector": spec["nodeSelector"],
         "imagePullSecrets": spec["imagePullSecrets"],
-        "securityContext": spec["securityContext"],
+        "securityContext": context,
         "containers": [{
             "name": "check",
             "image": container["image"],
@@ -30,6 +59,7 @@ pub(in crate::commands) async fn image_id(cluster: &Cluster, workload: &Workload
             "securityContext": container["securityContext"],
         }],
     });
+    change(&mut spec);
     let name = names::dns_label(&format!("{}-check-image", workload.id));
     let pod = clean(cluster.object(Kind::Pod, &name, json!({"spec": spec})));
     // An interrupted command may have left one.
@@ -38,6 +68,5 @@ pub(in crate::commands) async fn image_id(cluster: &Cluster, workload: &Workload
     let outcome = fill::wait(cluster, &name).await;
     let ended = cluster.get(Kind::Pod, &name).await?.unwrap_or_default();
     fill::remove(cluster, &pod).await?;
-    outcome.map_err(|error| error.context(format!("a node cannot get the image of {}", workload.name)))?;
-    Ok(text(&pods::status(&ended)["imageID"]).to_owned())
+    outcome.map(|_| ended)
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::anyhow;
+use corten_api::well_known::REPLACED_PODS_ANNOTATION;
 use corten_base::Clock;
 use kube::api::{ListParams, LogParams};
 use serde_json::{Value, json};
@@ -21,6 +22,8 @@ use crate::translate::{Condition, Manifests, Target, Workload, availability, nam
 const MIN_READY_SECONDS: u64 = 2;
 /// How long a new pod gets no traffic during an update if nothing tells when it is ready.
 const WARM_UP_SECONDS: u64 = 3;
+/// Time for the nodes to begin holding connections, and for the old pod to finish the requests that it has.
+const HOLD_DELAY: Duration = Duration::from_millis(80);
 /// Lines of a failed container's log in the error.
 const LOG_LINES: i64 = 10;
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -203,13 +206,11 @@ impl<'a> Rollout<'a> {
             network.retain(|object| label(object, names::SERVICE) == workload.id);
             previous.extend(live.iter().cloned().chain(network));
         }
-        for object in &workload.network {
-            self.replace(object).await?;
-        }
         let mut object = updated_object(workload, live.as_ref(), is_serving);
         if self.target.is_some() {
             crate::commands::warn(&binds::prepare(&mut object, live.as_ref()));
         }
+        self.apply_network(workload, workload.stops_first.is_some() && !previous.is_empty()).await?;
         let is_restart =
             live.as_ref().is_some_and(|live| revision::hash(revision(live)) == revision::hash(&workload.revision));
         let verb = if is_restart { "restarting" } else { "updating" };
@@ -231,6 +232,23 @@ impl<'a> Rollout<'a> {
         };
         eprintln!("{}: {action}", workload.name);
         self.applied.insert(&workload.name, Applied { object, previous, is_done: false });
+        Ok(())
+    }
+
+    /// Applies a service's network objects. With `hold`, nodes then keep its new connections for its next pods.
+    async fn apply_network(&self, workload: &Workload, hold: bool) -> anyhow::Result<()> {
+        let own = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id));
+        let replaced = own.filter(|pod| pods::is_running(pod)).map(name).collect::<Vec<_>>().join(",");
+        for object in &workload.network {
+            let mut object = object.clone();
+            if hold && Kind::of(&object) == Kind::Service {
+                object["metadata"]["annotations"][REPLACED_PODS_ANNOTATION] = json!(replaced);
+            }
+            self.replace(&object).await?;
+        }
+        if hold {
+            tokio::time::sleep(HOLD_DELAY).await;
+        }
         Ok(())
     }
 
