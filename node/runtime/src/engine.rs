@@ -249,9 +249,8 @@ impl Engine {
     }
 
     /// Creates and starts a container. `images` must contain its image and those of its image volumes.
-    pub async fn start_container(&self, mut spec: ContainerSpec, images: &ImageLayers) -> Result<ContainerState> {
-        let options = extensions::take_container_options(&mut spec)?;
-        Ok(self.start_with(spec, images, options).await?.0)
+    pub async fn start_container(&self, spec: ContainerSpec, images: &ImageLayers) -> Result<ContainerState> {
+        Ok(self.start_with(spec, images, ContainerOptions::default()).await?.0)
     }
 
     /// [`Self::start_container`] with settings that Kubernetes does not have, in a pod that this release created. Also
@@ -268,10 +267,11 @@ impl Engine {
 
     async fn launch(
         &self,
-        spec: ContainerSpec,
+        mut spec: ContainerSpec,
         images: &ImageLayers,
         mut options: ContainerOptions,
     ) -> Result<(ContainerState, Option<Session>)> {
+        extensions::move_to_options(&mut spec, &mut options)?;
         let failed = |what: &'static str| Error::io("CreateContainerError", what);
         if !is_valid_id(&spec.id) {
             return Err(Error::new("CreateContainerError", format!("invalid container ID {:?}", spec.id)));

@@ -12,20 +12,17 @@ pub(super) fn pod_options(spec: &PodSpec) -> PodOptions {
 }
 
 /// Also removes the mounts that a tmpfs replaces.
-pub(super) fn take_container_options(spec: &mut ContainerSpec) -> Result<ContainerOptions> {
-    let ContainerExtensions { rlimits, tmpfs, fill, host_cgroup_namespace, oci_resources } =
-        *spec.extensions.take().unwrap_or_default();
-    let limit = |(name, soft, hard): (String, u64, u64)| {
+pub(super) fn move_to_options(spec: &mut ContainerSpec, options: &mut ContainerOptions) -> Result<()> {
+    let Some(extensions) = spec.extensions.take() else { return Ok(()) };
+    let ContainerExtensions { rlimits, tmpfs, fill, host_cgroup_namespace, oci_resources } = *extensions;
+    for (name, soft, hard) in rlimits {
         let unknown = || Error::new("CreateContainerError", format!("unknown resource limit {name:?}"));
-        Ok(Limit { resource: oci::rlimit(&name).ok_or_else(unknown)?, soft, hard })
-    };
+        options.rlimits.push(Limit { resource: oci::rlimit(&name).ok_or_else(unknown)?, soft, hard });
+    }
     spec.mounts.retain(|mount| tmpfs.iter().all(|(target, _)| *target != mount.target));
-    Ok(ContainerOptions {
-        rlimits: rlimits.into_iter().map(limit).collect::<Result<_>>()?,
-        tmpfs: tmpfs.into_iter().map(|(target, options)| Tmpfs { target, options }).collect(),
-        fill,
-        host_cgroup_namespace,
-        oci_resources,
-        ..ContainerOptions::default()
-    })
+    options.tmpfs.extend(tmpfs.into_iter().map(|(target, options)| Tmpfs { target, options }));
+    options.fill = fill;
+    options.host_cgroup_namespace = host_cgroup_namespace;
+    options.oci_resources = oci_resources;
+    Ok(())
 }
