@@ -45,6 +45,8 @@ pub const FINISHED_PODS_ANNOTATION: &str = "corten.dev/finished-pods";
 pub const REPLACED_PODS_ANNOTATION: &str = "compose.corten.dev/replaced-pods";
 /// Condition of a pod with the option `awaitListener`: it listens on a port, or has had its time.
 pub const LISTENING_CONDITION: &str = "corten.dev/Listening";
+/// Annotation of a pod: its node keeps a container's streams for the first client that attaches.
+pub const AWAIT_ATTACH_ANNOTATION: &str = "corten.dev/await-attach";
 /// Name of the built-in proxy's IngressClass and GatewayClass.
 pub const INGRESS_CLASS: &str = "corten";
 /// Controller name in the classes that the built-in proxy serves.

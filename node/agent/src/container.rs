@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, Pod};
 use corten_api::pod_options::PodOptions;
+use corten_api::well_known::AWAIT_ATTACH_ANNOTATION;
 use corten_base::blocking;
 
 use crate::api_pod::{ContainerKind, container_named, containers};
@@ -146,7 +147,7 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         tty,
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
-        awaits_attach: pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key("corten.dev/await-attach")),
+        awaits_attach: pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(AWAIT_ATTACH_ANNOTATION)),
         stop_signal: signals::of_container(container).unwrap_or_else(|| image.signal()),
         oom_score_adj: resources::oom_score_adj(pod, container, volumes.node().memory_capacity),
         target,

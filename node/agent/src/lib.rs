@@ -27,6 +27,7 @@ mod image;
 mod machine;
 mod metrics;
 mod plugins;
+mod pod_options;
 mod resources;
 mod sources;
 mod sysctls;
@@ -69,7 +70,6 @@ mod serve;
 mod static_pods;
 
 // The pod workers, which use all of the above.
-mod pod_options;
 mod pods;
 
 use std::sync::Arc;

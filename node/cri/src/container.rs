@@ -256,6 +256,7 @@ pub(crate) mod tests {
     pub(crate) fn spec() -> ContainerSpec {
         ContainerSpec {
             id: "ours".to_owned(),
+            extensions: None,
             pod_uid: "u1".to_owned(),
             name: "main".to_owned(),
             attempt: 3,

@@ -115,6 +115,7 @@ pub(crate) mod tests {
     pub(crate) fn spec() -> PodSpec {
         PodSpec {
             uid: "u1".to_owned(),
+            extensions: corten_agent::ports::PodExtensions::default(),
             namespace: "demo".to_owned(),
             name: "web".to_owned(),
             hostname: "front".to_owned(),

@@ -8,9 +8,6 @@ use crate::cluster::{Cluster, Kind};
 use crate::json::{clean, name, number, text};
 use crate::translate::{Workload, names};
 
-/// Pod annotation that makes the node keep the container's streams for its first client.
-pub(super) const AWAIT_ATTACH: &str = "corten.dev/await-attach";
-
 /// Returns a pod with a service's settings and networks, which none of its Services selects.
 pub(super) fn pod(cluster: &Cluster, workload: &Workload, name: &str) -> Value {
     let mut pod = cluster.object(Kind::Pod, name, workload.object["spec"]["template"].clone());

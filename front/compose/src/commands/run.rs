@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use corten_api::well_known::AWAIT_ATTACH_ANNOTATION;
 use corten_base::Random;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -108,7 +109,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         return detach(cluster, &pod, arguments.rm).await.map(|()| ExitCode::SUCCESS);
     }
     let tty = !arguments.no_tty && stdin().is_terminal() && stdout().is_terminal();
-    pod["metadata"]["annotations"][one_off::AWAIT_ATTACH] = json!("true");
+    pod["metadata"]["annotations"][AWAIT_ATTACH_ANNOTATION] = json!("true");
     for (field, value) in [("stdin", arguments.interactive), ("stdinOnce", arguments.interactive), ("tty", tty)] {
         pod["spec"]["containers"][0][field] = json!(value);
     }

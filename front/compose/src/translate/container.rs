@@ -120,7 +120,7 @@ impl Translator<'_> {
                 ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
                 ("no-new-privileges", "false") | ("label", "disable") => {}
                 ("label", _) => {
-                    self.warn(service, "security_opt", &format!("`{option}` is ignored: SELinux labels are not set"))
+                    self.warn(service, "security_opt", &format!("`{option}` is ignored: SELinux labels are not set"));
                 }
                 ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
                 ("apparmor", "unconfined") => context["appArmorProfile"] = json!({"type": "Unconfined"}),

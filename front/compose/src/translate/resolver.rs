@@ -58,7 +58,7 @@ impl Translator<'_> {
         spec["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
             json!([{"labelSelector": {"matchLabels": {names::SERVICE: id}}, "topologyKey": HOSTNAME_LABEL}]);
         self.set_option(service, "network_mode", Need::Essential, |it| {
-            it.network_of = [(names::SERVICE.into(), id)].into()
+            it.network_of = [(names::SERVICE.into(), id)].into();
         })
     }
 

@@ -58,6 +58,9 @@ fn only_a_service_that_ends_by_itself_stays_stopped() -> Result<()> {
     host.sandbox.resume()?;
     is_serving()?;
     assert_eq!(std::fs::read_to_string(host.work_dir().join("out/rows"))?, "row\n");
+    // In the foreground, `up` runs it again and returns when it has ended.
+    compose(&host, &["up", "seed"]).run()?;
+    assert_eq!(std::fs::read_to_string(host.work_dir().join("out/rows"))?, "row\nrow\n");
     Ok(())
 }
 
@@ -80,6 +83,12 @@ fn a_pod_that_cannot_start_ends_the_update() -> Result<()> {
     assert_eq!(pods(&host, &[])?, before);
     let error = kubectl(&host, &["annotate", "pod", before.trim(), "--overwrite", "corten.dev/pod-options={}"]);
     assert!(format!("{error:?}").contains("may not be added, removed or changed"), "{error:?}");
+
+    kubectl(&host, &["create", "role", "exec", "--verb=get,create", "--resource=pods/exec"])?;
+    kubectl(&host, &["create", "rolebinding", "exec", "--role=exec", "--user=guest"])?;
+    let path = format!("/api/v1/namespaces/demo/pods/{}/exec?stdout=true&user=0&commandAsUser=id", before.trim());
+    let error = format!("{:?}", kubectl(&host, &["--as=guest", "get", "--raw", &path]));
+    assert!(error.contains(r#"cannot create resource "pods" in"#), "{error}");
 
     let context =
         r#"--overrides={"spec": {"securityContext": {"sysctls": [{"name": "net.core.somaxconn", "value": "1"}]}}}"#;

@@ -226,6 +226,9 @@ fn a_stack_behaves_as_under_compose() -> Result<()> {
     assert_eq!(fetch(&host, "/version")?, "v1");
     assert!(host.sandbox.enter(|| get(&format!("{}:8000", host.sandbox.address()), "/")).is_err());
     let error = compose(&host, &["exec", "web", "/testbox", "get", "http://db:5432/history"]).fail()?;
+    assert!(error.contains("no such name"), "{error}");
+    let url = "http://db.demo.svc.cluster.local:5432/history";
+    let error = compose(&host, &["exec", "web", "/testbox", "get", url]).fail()?;
     assert!(error.contains("timed out"), "{error}");
 
     let script = r#"cat; echo " $A $PWD"; echo problem >&2; exit 7"#;

@@ -169,10 +169,6 @@ fn public_compose_files_convert_or_name_the_unsupported_key() -> Result<()> {
         }
     }
     assert_eq!(files.lines().count(), 20);
-    let expected = [
-        "pihole-cloudflared-DoH: services.cloudflared.networks.dns-net.ipv4_address",
-        "wasmedge-mysql-nginx: services.backend.runtime",
-    ];
-    assert_eq!(rejected, expected);
+    assert_eq!(rejected, ["wasmedge-mysql-nginx: `io.containerd.wasmedge.v1`"]);
     Ok(())
 }

@@ -77,6 +77,15 @@ async fn connect(
         let everything = Resource { group: "*", resource: "*", ..Resource::default() };
         handlers.authorizer.check(&request.user, &Attributes::for_resource("*", everything))?;
     }
+    // Another user of a container, such as root, is only for those who could run the pod as that user.
+    if subresource == Subresource::Exec && request.query.has("user") {
+        let pods = Resource {
+            resource: "pods",
+            namespace: target.namespace.as_deref().unwrap_or_default(),
+            ..Resource::default()
+        };
+        handlers.authorizer.check(&request.user, &Attributes::for_resource("create", pods))?;
+    }
     let share = Arc::new(handlers.memory.charge_stream(target.namespace.as_deref().unwrap_or_default())?);
     request.extensions.insert(Arc::clone(&share));
     let storage = handlers.pipeline.storage();

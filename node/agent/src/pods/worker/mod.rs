@@ -285,7 +285,7 @@ impl Worker {
             Message::Fetched { container, reference, result } => self.on_fetched(&container, &reference, *result),
             Message::BackOff { container } => self.back_off(&container),
             Message::Listening { id } => {
-                self.observed.is_listening |= self.listener.as_ref().is_some_and(|it| it.0 == id)
+                self.observed.is_listening |= self.listener.as_ref().is_some_and(|it| it.0 == id);
             }
             Message::HookFinished { id, hook, result } => self.on_hook_finished(&id, hook, result),
         }

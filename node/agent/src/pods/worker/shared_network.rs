@@ -93,7 +93,7 @@ impl SharedNetwork {
                 return;
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     fn is_lost(&self) -> bool {
