@@ -118,8 +118,8 @@ fn errors_name_file_line_and_text() {
         "depends_on: [a]",
         "extends: a",
         "extends: {file: compose.yaml, service: a}",
-        "devices: [/dev/null]",
-        "deploy: {mode: global}",
+        "gpus: all",
+        "deploy: {mode: global-job}",
         "\ttty: true",
     ];
     let error = |line: &&str| {
@@ -171,10 +171,10 @@ fn errors_name_file_line_and_text() {
             extends: a
         ./compose.yaml:4: `extends` has a cycle: a -> a in ./compose.yaml -> a in ./compose.yaml
             extends: {file: compose.yaml, service: a}
-        ./compose.yaml:4: services.a.devices is not supported: pods get devices only from device plugins
-            devices: [/dev/null]
-        ./compose.yaml:4: services.a.deploy.mode: `global` is not supported: use replicated or replicated-job
-            deploy: {mode: global}
+        ./compose.yaml:4: services.a.gpus is not supported: name the device's files in `devices`
+            gpus: all
+        ./compose.yaml:4: services.a.deploy.mode: `global-job` is not supported: use replicated or replicated-job or global
+            deploy: {mode: global-job}
         ./compose.yaml:4: while scanning a plain scalar, found a tab
             tty: true
     "#]]

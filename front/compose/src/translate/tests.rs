@@ -114,11 +114,20 @@ fn values_that_cannot_be_honoured_are_reported() {
         error: ./compose.yaml:1: port 80 of a at 0.0.0.0 and port 81 of b at 0.0.0.0 both need host port 80/tcp
         error: ./compose.yaml:1: a port with a host address needs a published number
         warning: ./compose.yaml:1: services.a.ports: ::1 is ignored: ports are published on IPv4 only
-        error: ./compose.yaml:1: services.a.user: cannot look up `node` without the image: use the numeric ID
-        warning: ./compose.yaml:1: services.a.ulimits is ignored: the node sets process limits
+        warning: ./compose.yaml:1: services.a.user: not portable: clusters other than Corten do not run the service
         warning: ./compose.yaml:1: services.a.restart: the service runs as a Deployment, which restarts it whenever it exits
+        warning: ./compose.yaml:1: services.a.ulimits: not portable: clusters other than Corten ignore it
         error: ./compose.yaml:1: services.a.restart: `sometimes` is not no, always, on-failure[:N] or unless-stopped
-        error: ./compose.yaml:1: services.a.network_mode: `service:b` is not supported: use host, bridge or none
+        error: ./compose.yaml:1: service a depends on undefined service b, or on one whose profile is not enabled
+        error: ./compose.yaml:1: services.a.ports: the network is that of b: move this key there
+        error: ./compose.yaml:1: services.a.network_mode: `container:other` is not supported: use host, bridge, none or service:NAME
+        error: ./compose.yaml:1: no service of the project has the container_name other
+        error: ./compose.yaml:1: services.a.ulimits: `files` is not one of as, core, cpu, data, fsize, locks, memlock, msgqueue, nice, nofile, nproc, rss, rtprio, rttime, sigpending, stack
+        error: ./compose.yaml:1: the CDI device vendor.com/gpu=all is not supported: name its files in /dev
+        error: ./compose.yaml:1: services.a.sysctls: vm.swappiness belongs to the whole machine: set it on the node
+        error: ./compose.yaml:1: services.a.dns: `resolver` is not an IP address
+        error: ./compose.yaml:1: `127.0.0.2` cannot be the IPv4 address of a container
+        warning: ./compose.yaml:1: services.a.deploy.placement.constraints: `node.id == 1` is ignored: compare node.hostname, node.role, node.platform.* or node.labels.*
         error: ./compose.yaml:1: services.a.platform: only Linux images are supported
         error: ./compose.yaml:1: services.a.deploy.endpoint_mode: vip needs the service's ports in `expose`
         error: ./compose.yaml:1: services.a.healthcheck.test: must be NONE, or CMD or CMD-SHELL and a command

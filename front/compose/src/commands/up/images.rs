@@ -96,6 +96,19 @@ impl Image {
     }
 }
 
+/// Returns a warning that names those of `services` whose image is not on this machine.
+pub(super) fn unseen_warning(services: &[String], images: &BTreeMap<String, Image>) -> Option<String> {
+    let is_unseen = |service: &&String| images.get(*service).is_some_and(|image| image.local.is_none());
+    let unseen: Vec<&str> = services.iter().filter(is_unseen).map(String::as_str).collect();
+    (!unseen.is_empty()).then(|| {
+        format!(
+            "{}: this machine cannot read the image, so its HEALTHCHECK is not used, and a new VOLUME loses its data \
+             when the container is replaced; put both into the Compose file, or run `up` as root on a node",
+            unseen.join(", ")
+        )
+    })
+}
+
 pub(in crate::commands) struct Resolver<'a> {
     project: &'a Project,
     cluster: &'a Cluster,
@@ -387,6 +400,15 @@ fn policy(service: &Node, option: Option<When>) -> anyhow::Result<Policy> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_selected_services_without_an_image_here_get_a_warning() {
+        let seen = Image { local: Some(LocalImage::default()), ..Image::default() };
+        let images = [("db", Image::default()), ("web", seen)].map(|(name, image)| (name.to_owned(), image)).into();
+        assert_eq!(unseen_warning(&["web".to_owned()], &images), None);
+        let warning = unseen_warning(&["db".to_owned(), "web".to_owned()], &images).unwrap();
+        assert!(warning.starts_with("db: this machine cannot read the image"), "{warning}");
+    }
 
     #[test]
     fn a_digest_replaces_the_tag_but_not_the_port() {

@@ -111,6 +111,9 @@ impl Plan {
         copies.iter().for_each(|copy| copy.provide(&mut manifests));
         manifests.warnings.retain(|warning| !draft.warnings.contains(warning));
         warn(&manifests.warnings);
+        if !is_incomplete || !request.is_dry_run {
+            warn(images::unseen_warning(&selected, &images).as_slice());
+        }
         manifests.workloads.iter_mut().for_each(|workload| images[&workload.name].pin(workload));
         let external = manifests.workloads.iter_mut().filter(|workload| !images[&workload.name].is_internal);
         let credentials = Credentials::collect(&cluster, &*connection.registries, external).await?;
