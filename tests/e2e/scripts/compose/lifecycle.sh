@@ -25,7 +25,8 @@ key stop_signal stop_grace_period post_start pre_stop
 up 'a: {image: busybox, volumes: ["./out:/out"], stop_signal: SIGUSR1, stop_grace_period: 20s,
     command: [sh, -c, "trap \"sleep 2; echo signal >>/out/log; exit\" USR1; sleep 900 & wait"],
     post_start: [{command: [sh, -c, "echo started >>/out/log"]}], pre_stop: [{command: [sh, -c, "echo stopping >>/out/log"]}]}'
-c stop >/dev/null 2>&1
+# With only -p, Docker Compose does not read the file, and so skips its hooks.
+c -f compose.yaml down >/dev/null 2>&1
 cat out/log
 
 ignored blkio_config '{weight: 300}'
