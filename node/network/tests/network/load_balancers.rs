@@ -124,7 +124,15 @@ fn the_address_follows_endpoints_and_node_readiness() {
 
     lan.api.delete(&pooled(ADDRESS, "Cluster"));
     wait("nothing is left", || announcers(&lan).is_empty() && !has_arp_socket(&lan, 0) && !has_arp_socket(&lan, 1));
-    lan.nodes.iter().for_each(|node| assert_eq!(node.sh("ip neighbour show proxy"), ""));
+    for node in &lan.nodes {
+        // Netlink marks a dump during which the links changed, and leaves it to the reader to ask again.
+        let mut entries = String::new();
+        wait("a consistent dump", || {
+            entries = node.sh("ip neighbour show proxy");
+            !entries.contains("Dump was interrupted")
+        });
+        assert_eq!(entries, "");
+    }
 }
 
 #[test]
