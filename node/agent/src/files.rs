@@ -209,10 +209,10 @@ fn resolv_conf(pod: &Pod, node: &NodeInfo, host: &str) -> (String, Vec<String>) 
 
 /// Returns the configuration of a Docker container, whose own search domains and options replace the host's.
 fn embedded(mut host: ResolvConf, own: Option<&PodDNSConfig>) -> ResolvConf {
-    if own.is_some_and(|own| own.searches.iter().flatten().next().is_some()) {
+    if own.is_some_and(|dns| dns.searches.iter().flatten().next().is_some()) {
         host.searches.clear();
     }
-    if own.is_some_and(|own| own.options.iter().flatten().next().is_some()) {
+    if own.is_some_and(|dns| dns.options.iter().flatten().next().is_some()) {
         host.options.clear();
     }
     if !host.options.iter().any(|option| option.starts_with("ndots:")) {

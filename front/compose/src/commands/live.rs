@@ -18,7 +18,7 @@ const VERSION: u32 = 1;
 /// The kinds of a service's objects besides its workload.
 pub(super) const NETWORK_KINDS: [Kind; 3] = [Kind::Service, Kind::Policy, Kind::Ingress];
 
-/// What a rollout needs to know that a workload's object does not say, or not always.
+/// Rollout settings and state, recorded in an annotation of the workload.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Settings {

@@ -8,7 +8,7 @@ use super::{Service, Translator};
 use crate::json::items;
 use crate::load::Node;
 
-/// What happens to a setting on a node that lacks pod options.
+/// The effect of a setting on a node without pod options.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     /// The service runs without it.

@@ -1,4 +1,4 @@
-//! What a container finds on its networks: names and fixed addresses, or the whole network of another service.
+//! Network settings of a container: names, fixed addresses, and the shared network of another service.
 
 use std::net::{IpAddr, Ipv4Addr};
 

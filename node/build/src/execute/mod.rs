@@ -68,7 +68,7 @@ pub(crate) struct Graph {
     stages: Vec<SetOnce<Snapshot>>,
 }
 
-/// What to do with the plan of a build.
+/// The action that a build runs on its planned graph.
 pub(crate) type Goal<T> = for<'a> fn(&'a Arc<Build>, &'a Graph) -> BoxFuture<'a, Result<T>>;
 
 pub(crate) const BUILD: Goal<Built> = |build, graph| Box::pin(build.execute(graph));

@@ -18,7 +18,7 @@ const SECRET_WORDS: [&str; 10] =
 pub struct Finding {
     /// The rule's name.
     pub rule: &'static str,
-    /// What is wrong, and what to do.
+    /// Description of the problem and its fix.
     pub detail: String,
     /// The first and the last line.
     pub lines: (usize, usize),

@@ -125,7 +125,7 @@ fn the_address_follows_endpoints_and_node_readiness() {
     lan.api.delete(&pooled(ADDRESS, "Cluster"));
     wait("nothing is left", || announcers(&lan).is_empty() && !has_arp_socket(&lan, 0) && !has_arp_socket(&lan, 1));
     for node in &lan.nodes {
-        // Netlink marks a dump during which the links changed, and leaves it to the reader to ask again.
+        // Netlink marks a dump during which the links changed, and expects the reader to retry.
         let mut entries = String::new();
         wait("a consistent dump", || {
             entries = node.sh("ip neighbour show proxy");

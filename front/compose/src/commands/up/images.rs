@@ -50,7 +50,7 @@ enum Policy {
     After(Duration),
 }
 
-/// What is known about the image of a service.
+/// The resolved image of a service.
 #[derive(Clone, Default)]
 pub(in crate::commands) struct Image {
     pub(super) local: Option<LocalImage>,

@@ -19,7 +19,7 @@ use crate::json::{is_terminating, items, label, name, number, text};
 use crate::load::{Project, is_enabled};
 use crate::translate::{Manifests, Target, Workload, names, translate};
 
-/// What the user has asked for.
+/// The options of an `up` or `run` command.
 pub(in crate::commands) struct Request<'a> {
     /// The services on the command line. None stands for all.
     pub(in crate::commands) services: &'a [String],

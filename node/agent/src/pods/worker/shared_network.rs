@@ -98,6 +98,6 @@ impl SharedNetwork {
 
     fn is_lost(&self) -> bool {
         let inode = |path: &Path| path.metadata().ok().map(|metadata| metadata.ino());
-        matches!(self, Self::Joined([owner, own]) if inode(own).is_some_and(|own| inode(owner) != Some(own)))
+        matches!(self, Self::Joined([owner, pod]) if inode(pod).is_some_and(|id| inode(owner) != Some(id)))
     }
 }
