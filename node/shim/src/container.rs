@@ -180,8 +180,13 @@ impl Program<'_> {
         let container = self.container;
         let identity = Identity { uid: ids.uid, gid: ids.gid, groups: ids.groups.clone() };
         let _ = writeln!(report, "{}", serde_json::to_string(&identity).unwrap_or_default());
-        let mut limits = container.limits.iter().chain(&container.options.rlimits);
-        limits.try_for_each(sys::set_limit).map_err(context("cannot set resource limits"))?;
+        for limit in container.limits.iter().chain(&container.options.rlimits) {
+            sys::set_limit(limit).map_err(|error| {
+                let name = corten_shim::LIMIT_NAMES.get(limit.resource as usize).unwrap_or(&"a resource limit");
+                let (soft, hard) = (limit.soft.cast_signed(), limit.hard.cast_signed());
+                format!("cannot set {name} to {soft}:{hard}: {error}; lower it, or raise the limit of this machine")
+            })?;
+        }
         sys::chown_stdio(self.users.map_or(ids.uid, |users| users.host_id(ids.uid)));
         if let Some(users) = self.users {
             users.enter().map_err(context("cannot enter the pod's user namespace"))?;

@@ -9,31 +9,11 @@ use super::config::{self, Config};
 use super::mounts::{file_system, propagation};
 use crate::capabilities;
 
-/// Rlimit names, indexed by the kernel's resource number.
-const LIMITS: [&str; 16] = [
-    "RLIMIT_CPU",
-    "RLIMIT_FSIZE",
-    "RLIMIT_DATA",
-    "RLIMIT_STACK",
-    "RLIMIT_CORE",
-    "RLIMIT_RSS",
-    "RLIMIT_NPROC",
-    "RLIMIT_NOFILE",
-    "RLIMIT_MEMLOCK",
-    "RLIMIT_AS",
-    "RLIMIT_LOCKS",
-    "RLIMIT_SIGPENDING",
-    "RLIMIT_MSGQUEUE",
-    "RLIMIT_NICE",
-    "RLIMIT_RTPRIO",
-    "RLIMIT_RTTIME",
-];
-
 /// Returns the resource number of an rlimit name such as `nofile` or `RLIMIT_NOFILE`.
 #[must_use]
 pub fn rlimit(name: &str) -> Option<u32> {
     let name = format!("RLIMIT_{}", name.to_uppercase().trim_start_matches("RLIMIT_"));
-    LIMITS.iter().zip(0..).find(|(known, _)| **known == name).map(|(_, number)| number)
+    corten_shim::LIMIT_NAMES.iter().zip(0..).find(|(known, _)| **known == name).map(|(_, number)| number)
 }
 
 /// Default umask.
@@ -121,7 +101,7 @@ fn capability_numbers(names: &[String]) -> Vec<u32> {
 }
 
 fn limit(rlimit: &config::Rlimit) -> Result<Limit, String> {
-    let found = LIMITS.iter().zip(0..).find(|(name, _)| **name == rlimit.kind);
+    let found = corten_shim::LIMIT_NAMES.iter().zip(0..).find(|(name, _)| **name == rlimit.kind);
     let (_, resource) = found.ok_or_else(|| format!("unknown rlimit {:?}", rlimit.kind))?;
     Ok(Limit { resource, soft: rlimit.soft, hard: rlimit.hard })
 }

@@ -154,6 +154,7 @@ fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> O
             code != 0 && condition(object, "Failed").is_some()
         } else {
             !workload.restarts
+                || state["reason"] == "StartError"
                 || restarts >= MAX_RESTARTS
                 || matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
         };
@@ -277,7 +278,9 @@ mod tests {
         let exited =
             |code: u8, restarts: u8| json!({"state": {"terminated": {"exitCode": code}}, "restartCount": restarts});
         let check = "healthcheck: {test: x, interval: 5s, timeout: 1s, retries: 2}";
+        let refused = json!({"state": {"terminated": {"exitCode": 128, "reason": "StartError", "message": "why"}}});
         let cases = [
+            ("restart: always", refused, 0, false, "cannot start: why"),
             ("", waiting("ContainerCreating"), 60, false, "starting"),
             ("", waiting("ErrImagePull"), 0, false, "cannot start: ErrImagePull"),
             ("", ready, 0, true, "done"),
