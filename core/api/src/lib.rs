@@ -7,6 +7,7 @@ pub mod apply;
 pub mod attachment;
 pub mod bootstrap_token;
 pub mod codec;
+pub mod compose;
 pub mod cron;
 pub mod field;
 pub mod json;

@@ -59,6 +59,12 @@ pub fn label(network: &str) -> String {
     format!("{LABEL_PREFIX}{network}")
 }
 
+/// Whether two namespaces with these labels share a network.
+#[must_use]
+pub fn is_any_shared(one: &BTreeMap<String, String>, other: &BTreeMap<String, String>) -> bool {
+    one.iter().any(|(key, value)| key.starts_with(LABEL_PREFIX) && value == "true" && other.get(key) == Some(value))
+}
+
 /// Whether a name can stand in a hosts file and in DNS.
 #[must_use]
 pub fn is_name(name: &str) -> bool {

@@ -71,6 +71,9 @@ pub struct PodOptions {
     pub finish: Option<Finish>,
     /// Gets no connections as a Service's fallback before it listens on one of these TCP ports; on any, if there are none.
     pub await_listener: Option<Vec<u16>>,
+    /// The node's Docker socket, if the pod mounts it, also shows the compose services of this namespace and of those that
+    /// share a network with it. The node may read their pods and logs.
+    pub docker_view: Option<bool>,
     /// Resource limits of processes, by name.
     pub ulimits: BTreeMap<String, Ulimit>,
     /// Devices of the host.
@@ -187,8 +190,11 @@ impl PodOptions {
     /// Parses the annotation of a pod or template with this spec.
     pub fn parse_for(text: &str, spec: &PodSpec) -> Result<Self, String> {
         let options = Self::parse(text)?;
-        let mut paths = spec.volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
-        if options.uses_devices() && !paths.any(|source| source.path == DEVICE_DIR) {
+        let paths = spec.volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
+        if options.docker_view == Some(true) && paths.clone().count() == 0 {
+            return Err("dockerView needs a hostPath volume of the Docker socket".to_owned());
+        }
+        if options.uses_devices() && !paths.clone().any(|source| source.path == DEVICE_DIR) {
             return Err(format!("devices and deviceRules need a hostPath volume of {DEVICE_DIR}"));
         }
         let has_network = options.resolver.is_some() || !options.network_of.is_empty();
@@ -225,6 +231,7 @@ impl PodOptions {
         let flags = [
             ("hostUts", self.host_uts == Some(true)),
             ("hostCgroup", self.host_cgroup == Some(true)),
+            ("dockerView", self.docker_view == Some(true)),
             ("devices", !self.devices.is_empty()),
             ("deviceRules", !self.device_rules.is_empty()),
             ("the tmpfs option dev", self.tmpfs.values().flatten().any(|option| option == "dev")),
@@ -311,6 +318,7 @@ mod tests {
             (device("/dev/../etc"), "is not below /dev"),
             (device("/dev/fuse"), "need a hostPath volume"),
             (json!({"deviceRules": ["c 1:* rwm"]}), "need a hostPath volume"),
+            (json!({"dockerView": true}), "needs a hostPath volume"),
             (json!({"deviceRules": ["c 1 rwm"]}), "is not a rule"),
             (json!({"tmpfs": {"/a": ["size=1m,dev"]}}), "is not an option"),
             (json!({"fill": ["a"]}), "absolute path"),

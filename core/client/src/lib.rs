@@ -40,7 +40,7 @@ pub use kube::Client;
 pub use node_annotations::{NodeAnnotations, keep_node_annotations};
 pub use queries::PODS_BY_NODE;
 pub use queue::{Next, Queue, queue_metrics, run_controller};
-pub use raw::{Events, events, metadata_events, partial_events};
+pub use raw::{Events, events, metadata_events, namespaced_events, partial_events};
 pub use recorder::{Recorder, reference};
 pub use shrink::shrink_if_sparse;
 pub use writes::Writes;

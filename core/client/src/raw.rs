@@ -137,10 +137,16 @@ pub fn events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<
     decoded(sized_events(client, config), |(object, _)| Ok(object))
 }
 
+/// Like [`events`], in one namespace.
+#[must_use]
+pub fn namespaced_events<K: Kind>(client: Client, namespace: &str, config: watcher::Config) -> Events<Event<K>> {
+    let api = Api::namespaced_with(client, namespace, &ApiResource::erase::<K>(&()));
+    decoded(Watch::new(api, config).into_stream(), |(object, _)| Ok(object))
+}
+
 /// Like [`events`], with the length of each object's JSON.
 pub(crate) fn sized_events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<(K, usize)>> {
-    let watch = Watch { client, kind: ApiResource::erase::<K>(&()), config, events: None, needs_relist: false };
-    stream::unfold(watch, async |mut watch| Some((watch.next().await?, watch))).boxed()
+    Watch::new(Api::all_with(client, &ApiResource::erase::<K>(&())), config).into_stream()
 }
 
 /// Watches any resource, and decodes only the fields that `T` has.
@@ -150,7 +156,7 @@ pub fn partial_events<T: serde::de::DeserializeOwned + 'static>(
     kind: &ApiResource,
     config: watcher::Config,
 ) -> Events<Event<T>> {
-    let events = Watch { client, kind: kind.clone(), config, events: None, needs_relist: false }.start();
+    let events = Watch::new(Api::all_with(client, kind), config).start();
     decoded(events, |object| serde_json::from_str(object.text.get()))
 }
 
@@ -193,8 +199,7 @@ fn watch_one(client: Client, kind: &ApiResource, namespace: &str, name: &str) ->
 }
 
 struct Watch {
-    client: Client,
-    kind: ApiResource,
+    api: Api<Raw>,
     config: watcher::Config,
     /// Started lazily.
     events: Option<Events<Event<Raw>>>,
@@ -203,10 +208,16 @@ struct Watch {
 }
 
 impl Watch {
+    fn new(api: Api<Raw>, config: watcher::Config) -> Self {
+        Self { api, config, events: None, needs_relist: false }
+    }
+
     fn start(&self) -> Events<Event<Raw>> {
-        watcher(Api::all_with(self.client.clone(), &self.kind), self.config.clone())
-            .backoff(WatchBackoff::default())
-            .boxed()
+        watcher(self.api.clone(), self.config.clone()).backoff(WatchBackoff::default()).boxed()
+    }
+
+    fn into_stream<K: Kind>(self) -> Events<Event<(K, usize)>> {
+        stream::unfold(self, async |mut watch| Some((watch.next().await?, watch))).boxed()
     }
 
     async fn next<K: Kind>(&mut self) -> Option<Result<Event<(K, usize)>, watcher::Error>> {

@@ -22,6 +22,6 @@ mod json;
 mod load;
 mod translate;
 
-pub use commands::{Arguments, Connection, Host, run};
+pub use commands::{Arguments, Connection, DockerApi, Host, run};
 pub use images::{BuildRequest, Images, LocalImage, Registries};
 pub use load::check::check_file;

@@ -12,7 +12,7 @@ use corten_client::Informer;
 use serde_json::{Value, json};
 
 use crate::machine::Machine;
-use crate::ports::{Images, Network, Runtime};
+use crate::ports::{DockerSocket, Images, Network, Runtime};
 use crate::settings::{CpuPolicy, NodeSettings, Reserved, Threshold};
 
 /// The agent's identity, directories, settings and port implementations.
@@ -42,6 +42,8 @@ pub struct Config {
     pub images: Arc<dyn Images>,
     /// Pod networking.
     pub network: Arc<dyn Network>,
+    /// The Docker API, if the node has one.
+    pub docker_socket: Option<Arc<dyn DockerSocket>>,
     /// Address of the node, published as its InternalIP.
     pub node_ip: IpAddr,
     /// Name servers for pods with `dnsPolicy: ClusterFirst`; empty if the cluster has no DNS.

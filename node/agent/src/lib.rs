@@ -173,6 +173,7 @@ impl Agent {
             let volumes =
                 Volumes::new(&config.data_dir, node_info, Arc::clone(&sources), volume_recorder, clock, random)
                     .with_secrets_in_memory(config.secrets_in_memory)
+                    .with_docker_socket(config.docker_socket.clone())
                     .with_plugins(config.plugins);
             // One handler per plugin type.
             let registry =

@@ -243,3 +243,11 @@ pub trait Network: Send + Sync + 'static {
     /// Subscribes to the pod CIDR from which new addresses are taken.
     fn pod_range(&self) -> watch::Receiver<Option<(Ipv4Addr, u8)>>;
 }
+
+/// The node's Docker API, for the pods that mount its socket.
+#[async_trait]
+pub trait DockerSocket: Send + Sync + 'static {
+    /// If a `hostPath` means this API, returns a socket of it that survives a restart. For a pod with the option
+    /// `dockerView`, Docker's default path always does.
+    async fn substitute(&self, source: &std::path::Path, has_view: bool) -> Result<Option<PathBuf>, String>;
+}

@@ -47,9 +47,18 @@ impl ApiSocket {
 
     /// Whether the source of a bind mount means this API.
     pub(crate) fn replaces(&self, source: &Path) -> bool {
-        let is_this_file =
-            |file: Metadata| self.host_files().iter().any(|own| (own.dev(), own.ino()) == (file.dev(), file.ino()));
-        is_unclaimed_default(source) || source.metadata().is_ok_and(is_this_file)
+        is_socket_of(source, &self.host_sockets())
+    }
+
+    /// Like [`Self::replaces`], for a pod. It may start before another engine has created its socket, so only
+    /// `claims_default` decides about that path.
+    pub(crate) fn replaces_in_pod(&self, source: &Path, claims_default: bool) -> bool {
+        (claims_default && is_default(source)) || is_one_of(source, &self.host_sockets())
+    }
+
+    /// Whether this or an earlier process has opened the socket.
+    pub(crate) fn exists(&self) -> bool {
+        self.path.exists()
     }
 
     /// Opens the socket if necessary, gives it the group of the host's sockets, and returns its path.
@@ -69,7 +78,7 @@ impl ApiSocket {
 
     /// Takes over the socket of an earlier process, if that had one.
     pub(crate) async fn recover(&self) {
-        if self.path.exists()
+        if self.exists()
             && let Err(error) = self.open().await
         {
             tracing::error!(%error, "containers that mount the Docker socket must be restarted");
@@ -81,15 +90,33 @@ impl ApiSocket {
         self.listener.wait().await
     }
 
-    fn host_files(&self) -> Vec<Metadata> {
-        self.host_sockets.lock().iter().filter_map(|path| path.metadata().ok()).collect()
+    fn host_sockets(&self) -> Vec<PathBuf> {
+        self.host_sockets.lock().clone()
     }
+
+    fn host_files(&self) -> Vec<Metadata> {
+        self.host_sockets().iter().filter_map(|path| path.metadata().ok()).collect()
+    }
+}
+
+/// Whether the source of a bind mount means the API that has these sockets on the host.
+#[must_use]
+pub fn is_socket_of(source: &Path, host_sockets: &[PathBuf]) -> bool {
+    is_unclaimed_default(source) || is_one_of(source, host_sockets)
+}
+
+fn is_one_of(source: &Path, paths: &[PathBuf]) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+    identity(source).is_some_and(|file| paths.iter().any(|path| identity(path) == Some(file)))
+}
+
+fn is_default(path: &Path) -> bool {
+    [DEFAULT_SOCKET, "/run/docker.sock"].iter().any(|default| path == Path::new(default))
 }
 
 /// Whether a path is [`DEFAULT_SOCKET`] while no engine has a socket or a link there. A directory there is the result of
 /// a bind mount of the missing socket.
 pub(crate) fn is_unclaimed_default(path: &Path) -> bool {
-    let is_default = [DEFAULT_SOCKET, "/run/docker.sock"].iter().any(|default| path == Path::new(default));
-    is_default
+    is_default(path)
         && path.symlink_metadata().map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |file| file.is_dir())
 }

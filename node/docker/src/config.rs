@@ -3,12 +3,24 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use async_trait::async_trait;
+use corten_api::api::core::v1::Pod;
 use corten_base::{Clock, Random};
+use corten_client::Informers;
 use corten_image::{ClusterRegistry, ImageKeys, ImageStore, ImageUsers, Registries};
 use corten_runtime::EngineConfig;
 use futures::future::BoxFuture;
 
 type FindImageUsers = dyn Fn(Vec<ImageKeys>) -> BoxFuture<'static, std::io::Result<ImageUsers>> + Send + Sync;
+
+/// The pods of this node.
+#[async_trait]
+pub trait LocalPods: Send + Sync {
+    /// Waits until the node knows the pod with this UID.
+    async fn find(&self, uid: &str) -> Arc<Pod>;
+    /// Waits until the node no longer has it.
+    async fn removed(&self, uid: &str);
+}
 
 /// Configuration of the Docker API.
 pub struct Config {
@@ -34,6 +46,12 @@ pub struct Config {
     pub find_cluster_registry: Box<dyn Fn(String) -> BoxFuture<'static, Option<ClusterRegistry>> + Send + Sync>,
     /// Returns the cluster's objects that name these images.
     pub find_image_users: Box<FindImageUsers>,
+    /// The cgroup root of the engine that runs `pods`.
+    pub pod_cgroup_root: PathBuf,
+    /// The pods that may mount the socket.
+    pub pods: Arc<dyn LocalPods>,
+    /// The node's API client and caches.
+    pub informers: Informers,
     /// The node's network.
     pub network: Arc<corten_network::Network>,
     /// Source of time.

@@ -54,6 +54,8 @@ struct Event {
     id: String,
     attributes: Labels,
     time: Timestamp,
+    /// The UID of the only pod that gets it.
+    audience: Option<String>,
 }
 
 impl Events {
@@ -63,8 +65,14 @@ impl Events {
 
     /// Records an event. `kind` is `container`, `image`, `network`, `volume` or `builder`.
     pub(crate) fn emit(&self, kind: &'static str, action: &str, id: &str, attributes: Labels) {
+        self.emit_to(None, kind, action, id, attributes);
+    }
+
+    /// Records an event for one pod, or else for all clients.
+    pub(crate) fn emit_to(&self, pod: Option<&str>, kind: &'static str, action: &str, id: &str, attributes: Labels) {
         let mut history = self.history.lock();
-        let event = Event { kind, action: action.to_owned(), id: id.to_owned(), attributes, time: self.clock.now() };
+        let (action, id, audience) = (action.to_owned(), id.to_owned(), pod.map(str::to_owned));
+        let event = Event { kind, action, id, attributes, time: self.clock.now(), audience };
         history.bytes += event.size();
         history.events.push_back(Arc::new(event));
         while history.bytes > MAX_HISTORY_BYTES && history.events.len() > 1 {
@@ -74,8 +82,8 @@ impl Events {
         self.changed.send_replace(());
     }
 
-    /// Serves the events from `since` (default: now) to `until` (default: never).
-    pub(crate) fn handle(self: &Arc<Self>, request: &Request) -> Result<Response> {
+    /// Serves the events from `since` (default: now) to `until` (default: never), with those for the client's pod.
+    pub(crate) fn handle(self: &Arc<Self>, request: &Request, pod: Option<String>) -> Result<Response> {
         let (filters, now) = (request.filters(&FILTERS)?, self.clock.now());
         let [since, until] = ["since", "until"].map(|name| request.param(name).map(|text| time::parse(text, now)));
         let (since, until) = (since.transpose()?, until.transpose()?);
@@ -98,8 +106,9 @@ impl Events {
             while let Ok(event) = events.get(next) {
                 if let Some(event) = event {
                     next += 1;
+                    let is_wanted = (event.audience.is_none() || event.audience == pod) && event.matches(&filters);
                     if until.is_some_and(|until| event.time > until)
-                        || (event.matches(&filters) && !body.send_json(&event.to_json()).await)
+                        || (is_wanted && !body.send_json(&event.to_json()).await)
                     {
                         return;
                     }

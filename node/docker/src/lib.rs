@@ -46,6 +46,6 @@ mod router;
 
 mod server;
 
-pub use api_socket::DEFAULT_SOCKET;
-pub use config::Config;
+pub use api_socket::{DEFAULT_SOCKET, is_socket_of};
+pub use config::{Config, LocalPods};
 pub use server::Server;

@@ -1,6 +1,7 @@
 //! Serves the API on a Unix socket, and opens the daemon's state on first use.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use hyper::service::service_fn;
@@ -12,8 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api_socket::ApiSocket;
 use crate::config::Config;
+use crate::containers::Peer;
 use crate::daemon::Daemon;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::http::{Connection, Request, Response, response};
 use crate::{containers, router, system};
 
@@ -33,7 +35,7 @@ impl Server {
         let server = Arc::new(Self { config: Arc::new(config), api_socket, daemon: OnceCell::new(), cancel });
         let for_containers = Arc::clone(&server);
         tokio::spawn(server.cancel.clone().run_until_cancelled_owned(async move {
-            for_containers.accept(for_containers.api_socket.listener().await).await;
+            for_containers.accept(for_containers.api_socket.listener().await, true).await;
         }));
         server
     }
@@ -42,20 +44,46 @@ impl Server {
     pub fn serve(self: Arc<Self>, listener: UnixListener) -> futures::future::BoxFuture<'static, ()> {
         self.api_socket.add_host_socket(&listener);
         Box::pin(async move {
-            if (containers::any_exist(&self.config) || crate::build::was_interrupted(&self.config))
+            let has_state = containers::any_exist(&self.config) || crate::build::was_interrupted(&self.config);
+            if (has_state || self.api_socket.exists())
                 && let Err(error) = self.daemon().await
             {
                 tracing::error!(%error, "cannot load the Docker containers");
             }
-            self.accept(&listener).await;
+            self.accept(&listener, false).await;
         })
     }
 
-    async fn accept(self: &Arc<Self>, listener: &UnixListener) {
+    /// If a pod's `hostPath` means this API, returns the socket to mount in its place. With `claims_default`, Docker's
+    /// default path always does.
+    pub fn socket_for_pod(
+        self: Arc<Self>,
+        source: PathBuf,
+        claims_default: bool,
+    ) -> futures::future::BoxFuture<'static, Result<Option<PathBuf>, String>> {
+        // In a task of its own, so that the opening is not interrupted.
+        let task = tokio::spawn(async move {
+            let socket = Arc::clone(&self.api_socket);
+            if !corten_base::blocking(move || socket.replaces_in_pod(&source, claims_default)).await? {
+                return Ok(None);
+            }
+            self.daemon().await?;
+            Ok(Some(self.api_socket.open().await?.to_owned()))
+        });
+        Box::pin(async move {
+            task.await.unwrap_or_else(|panic| Err(Error::from(panic))).map_err(|error| error.to_string())
+        })
+    }
+
+    async fn accept(self: &Arc<Self>, listener: &UnixListener, is_for_containers: bool) {
         corten_base::accept(listener, "the Docker socket", &self.cancel, |stream| {
             let (server, cancel) = (Arc::clone(self), self.cancel.clone());
-            let service = service_fn(move |request| {
+            let peer = is_for_containers.then(|| Some(Peer::new(stream.peer_cred().ok()?.pid()?))).flatten();
+            let service = service_fn(move |mut request: http::Request<_>| {
                 let server = Arc::clone(&server);
+                if let Some(peer) = &peer {
+                    request.extensions_mut().insert(peer.clone());
+                }
                 async move { Ok::<_, Infallible>(server.respond(request).await) }
             });
             let connection = async move {

@@ -16,7 +16,9 @@ pub(crate) async fn handle(daemon: &Daemon, request: Request) -> Result<Response
     match (&request.method, request.path.as_str()) {
         (&Method::GET, "version") => Ok(response::json(&version())),
         (&Method::GET, "info") => Ok(response::json(&info(daemon, request.version).await?)),
-        (&Method::GET, "events") => daemon.events.handle(&request),
+        (&Method::GET, "events") => {
+            daemon.events.handle(&request, containers::audience(&daemon.containers, &request).await?)
+        }
         (&Method::GET, "system/df") => Ok(response::json(&disk_usage(daemon, &request).await?)),
         _ => Err(Error::no_route()),
     }

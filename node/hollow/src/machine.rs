@@ -151,6 +151,7 @@ impl Machine {
             runtime: Arc::new(self.runtime.clone()),
             images: Arc::clone(&self.images) as _,
             network: Arc::clone(&self.network) as _,
+            docker_socket: None,
             node_ip: IpAddr::V4(options.address),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),

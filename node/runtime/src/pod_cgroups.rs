@@ -18,6 +18,11 @@ pub fn move_to_auxiliary_cgroup(root: &Path, pid: u32) -> std::io::Result<()> {
     procs.iter().try_for_each(|file| std::fs::write(file, pid.to_string()))
 }
 
+/// Returns the UID of the pod under `root` that a process is in, if any.
+pub fn pod_of_process(root: &Path, pid: i32) -> std::io::Result<Option<String>> {
+    Ok(Cgroups::find(root)?.pod_in(&std::fs::read_to_string(format!("/proc/{pid}/cgroup"))?))
+}
+
 /// Creates, updates, measures and removes pod cgroups.
 #[derive(Clone, Debug)]
 pub struct PodCgroups(Cgroups);

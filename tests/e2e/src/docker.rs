@@ -46,6 +46,15 @@ impl Host {
         Ok(Some((host, lan)))
     }
 
+    /// Starts Corten on three servers, and returns the last one, as [`Self::start_with_worker`] does.
+    pub fn start_with_servers() -> Result<Option<(Self, Lan)>> {
+        let Some((tools, mut lan)) = Sandbox::tool("CORTEN_DOCKER").zip(Lan::new(3)) else { return Ok(None) };
+        lan.start_servers(3, &[])?;
+        let host = Self::on(lan.hosts.remove(2), tools)?;
+        host.import_images()?;
+        Ok(Some((host, lan)))
+    }
+
     fn import_images(&self) -> Result<()> {
         let (busybox, data_dir) = (self.tools.join("busybox.tar"), self.sandbox.data_dir());
         self.sandbox.corten_image([Path::new("import"), &busybox, Path::new("--data-dir"), &data_dir]).run()?;

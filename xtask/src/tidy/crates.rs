@@ -81,7 +81,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-registry", &["corten-admin-api", "corten-image", "corten-store"]),
     (
         "corten-docker",
-        &["corten-build", "corten-image", "corten-network", "corten-runtime", "corten-streams", "corten-supervisor"],
+        &[
+            "corten-api",
+            "corten-build",
+            "corten-client",
+            "corten-image",
+            "corten-network",
+            "corten-runtime",
+            "corten-streams",
+            "corten-supervisor",
+        ],
     ),
     (
         "corten-cli",

@@ -58,11 +58,26 @@ impl Host for Arguments {
         let node = settings.as_ref().map(|settings| settings.node.name.clone()).or(names.into_iter().next());
         let registries = Box::new(ExternalRegistries { settings: settings.clone() });
         let docker_dirs = settings.iter().flat_map(|settings| [dockerd_dir(), settings.paths.docker_dir()]).collect();
-        let images = settings.filter(|settings| settings.paths.external_runtime.is_none()).and_then(|settings| {
+        let settings = settings.filter(|settings| settings.paths.external_runtime.is_none());
+        let docker_api = settings.as_ref().map(|settings| Box::new(NodeDockerApi(settings.paths.clone())) as _);
+        let images = settings.and_then(|settings| {
             let store = ImageStore::open(settings.paths.images_dir()).ok()?;
             Some(Box::new(NodeImages { store, settings }) as Box<dyn Images>)
         });
-        Ok(Connection { client, node, images, docker_dirs, registries })
+        Ok(Connection { client, node, images, docker_api, docker_dirs, registries })
+    }
+}
+
+struct NodeDockerApi(corten_config::paths::Paths);
+
+impl corten_compose::DockerApi for NodeDockerApi {
+    fn socket(&self) -> PathBuf {
+        self.0.docker_socket()
+    }
+
+    fn is_at(&self, source: &std::path::Path) -> bool {
+        let sockets = Vec::from_iter([self.socket()].into_iter().chain(self.0.public_docker_socket.clone()));
+        corten_docker::is_socket_of(source, &sockets)
     }
 }
 

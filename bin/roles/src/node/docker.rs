@@ -1,13 +1,19 @@
 //! Starts the Docker API on the built-in runtime.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corten_agent::ListDockerContainers;
+use async_trait::async_trait;
+use corten_agent::ports::DockerSocket;
+use corten_agent::{ListDockerContainers, Lookup};
+use corten_api::api::core::v1::Pod;
 use corten_base::Tasks;
+use corten_client::Informers;
 use corten_config::paths::Paths;
-use corten_docker::{Config, Server};
+use corten_docker::{Config, LocalPods, Server};
 use corten_image::ImageStore;
 use corten_network::Network;
+use tokio::sync::SetOnce;
 
 use super::NodeConfig;
 use super::ports::ClusterImages;
@@ -19,6 +25,8 @@ pub(super) fn serve(
     store: ImageStore,
     cluster: Arc<ClusterImages>,
     network: Arc<Network>,
+    informers: Informers,
+    pods: Arc<Pods>,
     tasks: &Tasks,
 ) -> Option<Arc<Server>> {
     let (paths, options) = (node.paths(), node.options());
@@ -43,6 +51,9 @@ pub(super) fn serve(
             let workloads = Arc::clone(&workloads);
             Box::pin(async move { workloads.users(&images).await })
         }),
+        pod_cgroup_root: node.engine(Paths::engine).cgroup_root,
+        pods,
+        informers,
         network,
         clock: node.clock.clone(),
         random: node.random.clone(),
@@ -62,4 +73,44 @@ pub(super) fn serve(
 /// Adapts the Docker API to the node's inventory.
 pub(super) fn list_containers(server: Arc<Server>) -> ListDockerContainers {
     Arc::new(move || Arc::clone(&server).list_containers())
+}
+
+/// Adapts the Docker API to the agent.
+pub(super) struct Socket(pub(super) Arc<Server>);
+
+#[async_trait]
+impl DockerSocket for Socket {
+    async fn substitute(&self, source: &Path, has_view: bool) -> Result<Option<PathBuf>, String> {
+        Arc::clone(&self.0).socket_for_pod(source.to_owned(), has_view).await
+    }
+}
+
+/// Adapts the agent, which is created later, to the Docker API.
+#[derive(Default)]
+pub(super) struct Pods(pub(super) SetOnce<Lookup>);
+
+impl Pods {
+    /// Waits until `select` returns a value for the pod with this UID, or for its absence.
+    async fn wait_for<T>(&self, uid: &str, select: fn(Option<Arc<Pod>>) -> Option<T>) -> T {
+        let lookup = self.0.wait().await;
+        let mut changes = lookup.changes();
+        loop {
+            if let Some(value) = select(lookup.pods().iter().find(|it| it.uid == uid).map(|it| Arc::clone(&it.pod))) {
+                return value;
+            }
+            // `lookup` owns the sender, so waiting cannot fail.
+            let _ = changes.changed().await;
+        }
+    }
+}
+
+#[async_trait]
+impl LocalPods for Pods {
+    async fn find(&self, uid: &str) -> Arc<Pod> {
+        self.wait_for(uid, |pod| pod).await
+    }
+
+    async fn removed(&self, uid: &str) {
+        self.wait_for(uid, |pod| pod.is_none().then_some(())).await;
+    }
 }

@@ -77,6 +77,11 @@ impl OpeningNode {
             if let Some(images) = &containers.builtin_images {
                 image_holder::start(Arc::clone(images), Arc::clone(&cluster), client.clone(), tasks);
             }
+            let pods = Arc::new(docker::Pods::default());
+            let docker = containers.builtin_images.as_ref().and_then(|images| {
+                let (store, network) = (images.store.clone(), Arc::clone(&network));
+                docker::serve(config, store, cluster, network, informers.clone(), Arc::clone(&pods), tasks)
+            });
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),
                 data_dir: config.paths().agent_dir(),
@@ -90,6 +95,7 @@ impl OpeningNode {
                 runtime: Arc::clone(&containers.runtime),
                 images: Arc::clone(&containers.images),
                 network: agent_network,
+                docker_socket: docker.clone().map(|server| Arc::new(docker::Socket(server)) as _),
                 node_ip: config.network.node_ip,
                 cluster_dns: vec![IpAddr::V4(config.network.dns_address)],
                 cluster_domain: config.network.cluster_domain.clone(),
@@ -105,11 +111,11 @@ impl OpeningNode {
                 recreate_node,
                 shutdown: config.shutdown(),
             });
+            // Nothing else sets it.
+            let _ = pods.0.set(agent.lookup());
             crate::transfer::serve(&agent, config.transfer_layout()?);
             publish_network_state(config, &network, client.clone(), &informers, tasks);
             ingress::start(config, &agent, &network, client, &informers, tasks);
-            let store = containers.builtin_images.as_ref().map(|images| images.store.clone());
-            let docker = store.and_then(|store| docker::serve(config, store, cluster, Arc::clone(&network), tasks));
             let mut node = Node { agent, network, engine: containers.engine.clone(), cri_sandboxes: None, docker };
 
             let (network, cancel) = (Arc::clone(&node.network), tasks.cancelled());

@@ -477,3 +477,40 @@ async fn startup_removes_nodes_group_from_system_node_binding() {
     let third = Api::with(Some((api.store.clone(), std::sync::Arc::clone(&api.pki))), crate::common::NoNodes).await;
     assert_eq!(third.store.snapshot().revision(), revision, "a second restart writes nothing");
 }
+
+#[tokio::test]
+async fn node_reads_the_pods_that_a_docker_socket_on_it_shows() {
+    let api = Api::new().await;
+    for (name, network) in [("home", "proxy"), ("peer", "proxy"), ("other", "private")] {
+        let labels = json!({(corten_api::networks::label(network)): "true"});
+        create(&api, "/api/v1/namespaces", &json!({"metadata": {"name": name, "labels": labels}})).await;
+    }
+    create(&api, "/api/v1/namespaces/home/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
+    // A node can create a mirror pod, which therefore grants nothing.
+    for (node, options, mirror) in [("n", true, None), ("m", false, None), ("static", true, Some("x"))] {
+        let mut annotations =
+            json!({(corten_api::pod_options::ANNOTATION): json!({"dockerView": options}).to_string()});
+        mirror.into_iter().for_each(|hash| annotations["kubernetes.io/config.mirror"] = json!(hash));
+        let pod = json!({"metadata": {"name": node, "annotations": annotations}, "spec": {
+            "nodeName": node, "containers": [{"name": "c", "image": "x"}],
+            "volumes": [{"name": "s", "hostPath": {"path": "/var/run/docker.sock"}}],
+        }});
+        create(&api, "/api/v1/namespaces/home/pods", &pod).await;
+    }
+    for (path, expected) in [
+        ("namespaces/home/pods", "200"),
+        ("namespaces/peer/pods?watch=true", "200"),
+        ("namespaces/peer/pods/missing/log", "404"),
+        ("namespaces/peer/pods/missing/exec", "403"),
+        ("namespaces/peer/secrets", "403"),
+        ("namespaces/other/pods", "403"),
+        ("namespaces/other/pods/missing/log", "403"),
+        ("pods", "403"),
+    ] {
+        let path = format!("/api/v1/{path}");
+        assert_eq!(&get(&api, "n", &path).await[..3], expected, "{path}");
+        for node in ["m", "static"] {
+            assert_eq!(&get(&api, node, &path).await[..3], "403", "{node} {path}");
+        }
+    }
+}

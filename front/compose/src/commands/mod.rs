@@ -96,6 +96,15 @@ pub trait Host {
     async fn connect(&self) -> anyhow::Result<Connection>;
 }
 
+/// The Docker API of a node.
+pub trait DockerApi {
+    /// Returns the path of its socket.
+    fn socket(&self) -> std::path::PathBuf;
+
+    /// Whether the source of a bind mount means it.
+    fn is_at(&self, source: &std::path::Path) -> bool;
+}
+
 /// Access to a cluster.
 pub struct Connection {
     /// API client.
@@ -104,6 +113,8 @@ pub struct Connection {
     pub node: Option<String>,
     /// That node's images, if they are accessible.
     pub images: Option<Box<dyn Images>>,
+    /// That node's Docker API, if it has one and is accessible.
+    pub docker_api: Option<Box<dyn DockerApi>>,
     /// The data directories that Docker engines on that node may have, if they are accessible.
     pub docker_dirs: Vec<std::path::PathBuf>,
     /// The registries outside the cluster.

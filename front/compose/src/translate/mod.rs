@@ -3,6 +3,7 @@
 pub(crate) mod availability;
 mod constraints;
 mod container;
+mod docker_socket;
 mod health;
 mod image_volumes;
 mod ingress;
@@ -27,6 +28,7 @@ use crate::cluster::Kind;
 use crate::images::LocalImage;
 use crate::json::{annotation, clean, name};
 use crate::load::{Node, Project};
+pub(crate) use docker_socket::DockerSocket;
 pub(crate) use mounts::{claim_name, claim_spec};
 pub(crate) use placement::{Placement, VolumeGroup};
 pub(crate) use resolver::Network;
@@ -47,6 +49,7 @@ pub(crate) struct Target {
     pub(crate) image_volumes: BTreeMap<String, Vec<String>>,
     /// The cluster is Corten, so the manifests may depend on its extensions.
     pub(crate) has_extensions: bool,
+    pub(crate) docker_socket: DockerSocket,
     /// Local images, by service.
     pub(crate) images: BTreeMap<String, LocalImage>,
     /// The names by digest that the images have in their registries, by service.

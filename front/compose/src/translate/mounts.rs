@@ -11,7 +11,6 @@ use crate::load::{IS_VOLUME, MOUNT_OWNER, Node, parse_bytes, volume_sources};
 
 /// Requested size of a claim. The local-path provisioner does not enforce it.
 const CLAIM_SIZE: &str = "1Gi";
-const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 const DEFAULT_FILE_MODE: u32 = 0o444;
 
 #[derive(Default)]
@@ -163,12 +162,7 @@ impl Translator<'_> {
                 mount["recursiveReadOnly"] =
                     json!((read_only && entry.text("bind.recursive") == Some("readonly")).then_some("Enabled"));
                 let source = entry.require("source")?;
-                let is_engine = DOCKER_SOCKETS.contains(&source) && self.target.has_extensions;
-                if is_engine {
-                    let message = "the Docker socket shows the containers of `docker`, not the project's services, so \
-                                   labels such as Traefik's have no effect: use `x-corten-ingress`";
-                    self.warn(service, "volumes", message);
-                }
+                let is_engine = self.add_docker_socket(service, source, read_only)?;
                 // Without a type, the node would put a directory in place of a missing socket.
                 mounts.add("hostPath", json!({"path": source, "type": is_engine.then_some("Socket")}), mount);
                 mounts.has_data |= !read_only;

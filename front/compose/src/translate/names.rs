@@ -1,22 +1,20 @@
 //! Labels, annotations and object names.
 
+pub(crate) use corten_api::compose::{
+    IMAGE_ANNOTATION as IMAGE, ONE_OFF_LABEL as ONE_OFF, SERVICE_LABEL as SERVICE,
+    SERVICE_NAME_ANNOTATION as SERVICE_NAME,
+};
 pub(crate) use corten_api::well_known::{
     COMPOSE_MANAGER as MANAGER, COMPOSE_PROJECT_LABEL as PROJECT, MANAGED_BY_LABEL as MANAGED_BY,
 };
 use sha2::{Digest, Sha256};
 
-/// Label with the name of a service's workload.
-pub(crate) const SERVICE: &str = "compose.corten.dev/service";
 /// Label of the pods of a service that must not run beside each other.
 pub(crate) const EXCLUSIVE: &str = "compose.corten.dev/exclusive";
 /// Prefix of the pod labels for networks.
 pub(crate) const NETWORK: &str = "network.compose.corten.dev/";
 /// Prefix of the pod labels for additional DNS names.
 pub(crate) const ALIAS: &str = "alias.compose.corten.dev/";
-/// Pod annotation with the service's name, if it differs from the workload's.
-pub(crate) const SERVICE_NAME: &str = "compose.corten.dev/service-name";
-/// Pod annotation with the image's name, if the pod refers to it by digest.
-pub(crate) const IMAGE: &str = "compose.corten.dev/image";
 /// Pod annotation that changes when a tag moves.
 pub(super) const IMAGE_ID: &str = "compose.corten.dev/image-id";
 /// Pod annotation that changes with the dependencies that have `restart: true`.
@@ -25,8 +23,6 @@ pub(crate) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
 pub(crate) const IMAGE_VOLUMES: &str = "compose.corten.dev/image-volumes";
 /// Pod annotation with the hash of the translated template. A restart appends `.` and random characters.
 pub(crate) const REVISION: &str = "compose.corten.dev/revision";
-/// Label of the objects of `run`, in place of [`SERVICE`].
-pub(crate) const ONE_OFF: &str = "compose.corten.dev/one-off";
 
 const MAX_LABEL: usize = 63;
 

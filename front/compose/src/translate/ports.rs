@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use corten_api::compose;
 use serde_json::{Value, json};
 
 use super::{Service, Translator, names};
@@ -105,7 +106,7 @@ impl Translator<'_> {
             Some(_) if address.is_loopback() => Binding::Loopback,
             Some(_) => Binding::Address(address),
         };
-        let name = published.map_or_else(|| format!("{protocol}-to-{target}"), |port| format!("{protocol}-{port}"));
+        let name = compose::port_name(protocol, published, target);
         if let Some(port) = published {
             let owner = format!("port {target} of {} at {address}", service.name);
             self.reserve(format!("host port {port}/{protocol}"), &owner, entry)?;

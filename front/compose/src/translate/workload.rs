@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use corten_api::compose::DESCRIPTION_ANNOTATION;
 use corten_api::networks;
 use corten_api::pod_options::{Finish, NODE_LABEL};
 use corten_api::well_known::{HOSTNAME_LABEL, NOT_READY_FALLBACK_ANNOTATION};
@@ -118,6 +119,7 @@ impl Translator<'_> {
         let mut metadata = self.pod_metadata(service);
         metadata["annotations"][names::IMAGE_VOLUMES] =
             json!((!mounts.image_volumes.is_empty()).then(|| json!(mounts.image_volumes).to_string()));
+        metadata["annotations"][DESCRIPTION_ANNOTATION] = json!(self.description(service, &ports));
         if mounts.has_data && stops_first.is_some() && replicas == 1 {
             placement::exclude_predecessor(service, &mut metadata, &mut spec);
         }

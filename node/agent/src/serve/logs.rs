@@ -24,6 +24,8 @@ struct Options {
     timestamps: bool,
     previous: bool,
     limit: Option<usize>,
+    /// Sends the entries as they are in the file, with their times and streams.
+    entries: bool,
 }
 
 impl Options {
@@ -51,6 +53,7 @@ impl Options {
             timestamps: query.flag("timestamps"),
             previous: query.flag("previous"),
             limit: number("limitBytes")?,
+            entries: query.flag("entries"),
         })
     }
 }
@@ -162,13 +165,19 @@ impl<'a> Filter<'a> {
 
     fn apply(&mut self, entries: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(entries.len());
-        for LogEntry { time, is_partial, text, .. } in LogEntry::parse_all(entries) {
+        for LogEntry { time, is_partial, text, is_stderr } in LogEntry::parse_all(entries) {
             if let Some(since) = self.options.since
                 && std::str::from_utf8(time)
                     .ok()
                     .and_then(|time| time.parse::<Timestamp>().ok())
                     .is_some_and(|time| time < since)
             {
+                continue;
+            }
+            if self.options.entries {
+                let stream: &[u8] = if is_stderr { b" stderr " } else { b" stdout " };
+                let (tag, end): (&[u8], &[u8]) = if is_partial { (b"P ", b"\n") } else { (b"F ", b"") };
+                out.extend([time, stream, tag, text, end].concat());
                 continue;
             }
             if self.options.timestamps && self.line_start {
@@ -204,6 +213,7 @@ mod tests {
     #[test]
     fn entries_become_lines() {
         check(&Options::default(), "one\ntwo\nthree\n");
+        check(&Options { entries: true, ..Options::default() }, LOG);
         check(&Options { limit: Some(5), ..Options::default() }, "one\nt");
         check(&Options { since: "2026-11-24T02:00:02Z".parse().ok(), ..Options::default() }, "three\n");
         check(

@@ -46,6 +46,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Pod, Service, Volume};
+use corten_api::pod_options::PodOptions;
 use corten_api::well_known::LOCAL_VOLUME_PLUGIN;
 use corten_base::{Clock, Random, Timestamp, try_blocking};
 use corten_client::{Recorder, reference};
@@ -66,7 +67,7 @@ use crate::env::config_error;
 use crate::files::PodFiles;
 use crate::node_info::NodeInfo;
 use crate::plugins;
-use crate::ports::PortError;
+use crate::ports::{DockerSocket, PortError};
 use crate::sources::{PodSources, Sources, claim_of};
 use csi::CsiVolume;
 use operations::{PendingOperations, Step};
@@ -93,6 +94,7 @@ pub(crate) struct Volumes {
     random: Random,
     secrets_in_memory: bool,
     has_plugins: bool,
+    docker_socket: Option<Arc<dyn DockerSocket>>,
 }
 
 /// Volumes of one pod. They are kept up to date until this is closed or dropped.
@@ -142,6 +144,7 @@ impl Volumes {
             random,
             secrets_in_memory: false,
             has_plugins: false,
+            docker_socket: None,
         }
     }
 
@@ -153,6 +156,11 @@ impl Volumes {
     /// Sets whether other programs may look for volumes in the pods' directories.
     pub(crate) fn with_plugins(self, has_plugins: bool) -> Self {
         Self { has_plugins, ..self }
+    }
+
+    /// Sets the Docker API that pods can mount.
+    pub(crate) fn with_docker_socket(self, docker_socket: Option<Arc<dyn DockerSocket>>) -> Self {
+        Self { docker_socket, ..self }
     }
 
     /// Returns the CSI volume manager.
@@ -169,7 +177,7 @@ impl Volumes {
         for volume in volumes.iter().filter(|volume| is_local(volume) || is_used(pod, &volume.name)) {
             let plan = match claim_of(pod, volume) {
                 Some(claim) => self.plan_claim(pod, volume, &claim, &used).await?,
-                None => self.plan_inline(pod, volume, &dir)?,
+                None => self.plan_inline(pod, volume, &dir).await?,
             };
             plans.insert(volume.name.clone(), plan);
         }
@@ -230,13 +238,20 @@ impl Volumes {
     }
 
     /// Plans a volume that is not backed by a claim.
-    fn plan_inline(&self, pod: &Pod, volume: &Volume, dir: &Path) -> Result<VolumePlan, VolumeError> {
+    async fn plan_inline(&self, pod: &Pod, volume: &Volume, dir: &Path) -> Result<VolumePlan, VolumeError> {
         if let Some(source) = &volume.csi {
             return Ok(self.plan_csi(pod, CsiVolume::inline(&volume.name, source.clone(), pod)));
         }
         Ok(match VolumePlan::new(volume, pod, dir)? {
             VolumePlan::HostPath { path, kind, read_only } => {
-                VolumePlan::HostPath { path: plugins::to_host_path(&path, &self.data_dir), kind, read_only }
+                let has_view = PodOptions::of(pod).docker_view == Some(true);
+                let socket = match &self.docker_socket {
+                    Some(socket) => socket.substitute(&path, has_view).await,
+                    None => Ok(None),
+                };
+                let socket = socket.map_err(|message| VolumeError::SetUp { volume: volume.name.clone(), message })?;
+                let path = socket.unwrap_or_else(|| plugins::to_host_path(&path, &self.data_dir));
+                VolumePlan::HostPath { path, kind, read_only }
             }
             VolumePlan::Projected { dir, in_memory } => {
                 VolumePlan::Projected { dir, in_memory: in_memory && self.secrets_in_memory }

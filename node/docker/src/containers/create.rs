@@ -162,6 +162,7 @@ fn create(
         mounts,
         attachments,
         state: State::default(),
+        pod: None,
     };
     records::save(&dir.join(record::FILE), &record, record.is_durable())?;
     Ok(record)

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::container::Container;
 use super::record::{Record, State, Status};
-use super::{Containers, log_options, rootfs};
+use super::{Containers, log_options, projects, rootfs};
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::http::{Request, Response, response};
@@ -40,9 +40,14 @@ pub(super) async fn handle(
     container: Arc<Container>,
     request: Request,
 ) -> Result<Response> {
-    let record = container.snapshot();
+    describe(containers, &container.snapshot(), request).await
+}
+
+pub(super) async fn describe(containers: &Arc<Containers>, record: &Record, request: Request) -> Result<Response> {
     let (command, exec_ids) = (record.config.command(), containers.execs.ids_of(&record.id));
-    let file = |name: &str| record.state.started_at.map(|_| container.dir.join(name)).unwrap_or_default();
+    let dir = record.pod.is_none().then(|| containers.dir.join(&record.id));
+    let started = dir.as_ref().filter(|_| record.state.started_at.is_some());
+    let file = |name: &str| started.map(|dir| dir.join(name)).unwrap_or_default();
     let mut document = json!({
         "Id": record.id,
         "Created": record.created,
@@ -53,7 +58,7 @@ pub(super) async fn handle(
         "ResolvConfPath": file("resolv.conf"),
         "HostnamePath": file("hostname"),
         "HostsPath": file("hosts"),
-        "LogPath": record.state.started_at.and(log_options::path(&record.host_config, &container.dir)).unwrap_or_default(),
+        "LogPath": started.and_then(|dir| log_options::path(&record.host_config, dir)).unwrap_or_default(),
         "Name": format!("/{}", record.name),
         "RestartCount": record.state.restart_count,
         "Driver": "overlay2",
@@ -63,17 +68,17 @@ pub(super) async fn handle(
         "AppArmorProfile": "",
         "ExecIDs": (!exec_ids.is_empty()).then_some(exec_ids),
         "HostConfig": record.host_config,
-        "GraphDriver": {"Name": "overlay2", "Data": {"ID": record.id, "UpperDir": rootfs::upper_dir(&container.dir)}},
-        "Mounts": mounts(containers, &record),
+        "GraphDriver": {"Name": "overlay2", "Data": {"ID": record.id, "UpperDir": dir.as_deref().map(rootfs::upper_dir).unwrap_or_default()}},
+        "Mounts": mounts(containers, record),
         "Config": record.config,
         "NetworkSettings": record.attachments.inspect(),
     });
     if request.version < crate::http::Version(1, 45) {
         crate::networks::add_implicit_aliases(&mut document["NetworkSettings"], &record.id, &record.config.hostname);
     }
-    document["HostConfig"]["Links"] = super::links::describe(containers, &record);
+    document["HostConfig"]["Links"] = super::links::describe(containers, record);
     if request.flag("size") {
-        add_sizes(containers, &record, &mut document).await?;
+        add_sizes(containers, record, &mut document).await?;
     }
     Ok(response::json(&document))
 }
@@ -99,10 +104,14 @@ fn describe_state(state: &State) -> Value {
 }
 
 fn mounts(containers: &Containers, record: &Record) -> Vec<Value> {
-    record.mounts.iter().filter_map(|mount| mount.describe(&containers.volumes)).collect()
+    let of_pod = record.pod.iter().flat_map(|pod| pod.mounts.iter().cloned());
+    record.mounts.iter().filter_map(|mount| mount.describe(&containers.volumes)).chain(of_pod).collect()
 }
 
 async fn add_sizes(containers: &Arc<Containers>, record: &Record, document: &mut Value) -> Result<()> {
+    if record.pod.is_some() {
+        return Ok(());
+    }
     let (containers, record) = (Arc::clone(containers), record.clone());
     let sizes = blocking(move || {
         let dir = containers.dir.join(&record.id);
@@ -136,6 +145,7 @@ pub(super) async fn list(containers: &Arc<Containers>, request: Request) -> Resu
     };
     let (before, since, is_task) = (created("before")?, created("since")?, filters.boolean("is-task")?);
     let mut found: Vec<Record> = containers.all().iter().map(|container| container.snapshot()).collect();
+    found.extend(projects::visible(containers, &request).await?);
     let images = match filters.values("ancestor") {
         [] => None,
         names => Some(descendants(containers, names, &found).await?),
@@ -238,7 +248,8 @@ async fn summarize(containers: &Arc<Containers>, records: &[Record], with_sizes:
             resolved.insert(name, containers.images.resolve(name).await.ok());
         }
         // The name may refer to another image by now.
-        let image = if resolved[name].as_ref() == Some(&record.image_id) { name } else { &record.image_id };
+        let is_current = record.pod.is_some() || resolved[name].as_ref() == Some(&record.image_id);
+        let image = if is_current { name } else { &record.image_id };
         let quote = |word: String| if word.contains(' ') { format!("'{word}'") } else { word };
         let mut document = json!({
             "Id": record.id,

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::container::Container;
 use super::log_options;
+use super::record::Record;
 use super::streams::{STDERR, STDOUT, Selection};
 use crate::error::{Error, Result};
 use crate::http::response::{self, Sender};
@@ -19,9 +20,9 @@ use crate::time;
 
 /// Converts log entries to the client's stream.
 #[derive(Default)]
-struct Filter {
-    selection: Selection,
-    since: Option<Timestamp>,
+pub(super) struct Filter {
+    pub(super) selection: Selection,
+    pub(super) since: Option<Timestamp>,
     until: Option<Timestamp>,
     timestamps: bool,
     /// The text between a line's time and its content.
@@ -30,30 +31,12 @@ struct Filter {
 
 pub(super) fn handle(container: &Container, request: &Request) -> Result<Response> {
     let record = container.snapshot();
-    let (stdout, stderr) = (request.flag("stdout"), request.flag("stderr"));
-    if !stdout && !stderr {
-        return Err(Error::bad_request("Bad parameters: you must choose at least one stream"));
-    }
+    let filter = Filter::new(&record, request)?;
     let no_log = || Error::new(StatusCode::NOT_IMPLEMENTED, "configured logging driver does not support reading");
     let path = log_options::path(&record.host_config, &container.dir).ok_or_else(no_log)?;
-    let now = Clock::system().now();
-    let time = |name| request.param(name).filter(|text| *text != "0").map(|text| time::parse(text, now)).transpose();
-    let filter = Filter {
-        selection: Selection { stdin: false, stdout, stderr, tty: record.config.tty },
-        since: time("since")?,
-        until: time("until")?,
-        timestamps: request.flag("timestamps"),
-        details: if request.flag("details") {
-            log_options::details(&record.host_config.log_config, &record.config) + " "
-        } else {
-            String::new()
-        },
-    };
-    // Anything but a count means all lines.
-    let tail = request.param("tail").and_then(|text| text.parse().ok());
     let follow =
         (request.flag("follow") && record.state.status.run().is_some()).then(|| container.run.lock().exited.clone());
-    let remaining = filter.until.map(|until| Duration::try_from(until.duration_since(now)).unwrap_or_default());
+    let (tail, remaining) = (tail(request), filter.remaining());
     let (response, body) = response::stream(filter.selection.content_type(request.version));
     tokio::spawn(async move {
         let stop = follow.map(|exited| exited.child_token());
@@ -70,6 +53,11 @@ pub(super) fn handle(container: &Container, request: &Request) -> Result<Respons
         }
     });
     Ok(response)
+}
+
+/// Returns the number of lines to send. Anything but a count means all.
+pub(super) fn tail(request: &Request) -> Option<usize> {
+    request.param("tail")?.parse().ok()
 }
 
 /// Sends the whole log to an attached client.
@@ -108,7 +96,33 @@ async fn send(
 }
 
 impl Filter {
-    fn apply(&self, entries: &[u8]) -> Vec<u8> {
+    pub(super) fn new(record: &Record, request: &Request) -> Result<Self> {
+        let (stdout, stderr) = (request.flag("stdout"), request.flag("stderr"));
+        if !stdout && !stderr {
+            return Err(Error::bad_request("Bad parameters: you must choose at least one stream"));
+        }
+        let now = Clock::system().now();
+        let time =
+            |name| request.param(name).filter(|text| *text != "0").map(|text| time::parse(text, now)).transpose();
+        Ok(Self {
+            selection: Selection { stdin: false, stdout, stderr, tty: record.config.tty },
+            since: time("since")?,
+            until: time("until")?,
+            timestamps: request.flag("timestamps"),
+            details: if request.flag("details") {
+                log_options::details(&record.host_config.log_config, &record.config) + " "
+            } else {
+                String::new()
+            },
+        })
+    }
+
+    /// Returns the time left until `until`.
+    pub(super) fn remaining(&self) -> Option<Duration> {
+        self.until.map(|until| Duration::try_from(until.duration_since(Clock::system().now())).unwrap_or_default())
+    }
+
+    pub(super) fn apply(&self, entries: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(entries.len());
         for entry in LogEntry::parse_all(entries) {
             let time = || std::str::from_utf8(entry.time).ok()?.parse::<Timestamp>().ok();

@@ -18,6 +18,7 @@ mod log_options;
 mod logs;
 mod mounts;
 mod names;
+mod projects;
 mod record;
 mod recovery;
 mod remove;
@@ -57,6 +58,7 @@ use crate::volumes::Volumes;
 use container::Container;
 pub(crate) use inspect::{disk_usage, list_all};
 pub(crate) use log_options::DRIVERS as LOG_DRIVERS;
+pub(crate) use projects::{Peer, audience};
 pub(crate) use recovery::{any_exist, recover, stop_all};
 pub(crate) use resources::has_swap_accounting;
 pub(crate) use routes::handle;
@@ -76,6 +78,7 @@ pub(crate) struct Containers {
     dir: PathBuf,
     index: Mutex<Index>,
     execs: exec::Execs,
+    views: projects::Views,
     /// Set when the node stops its containers, which must then not restart.
     is_stopping: AtomicBool,
 }
@@ -115,6 +118,7 @@ impl Containers {
             dir,
             index: Mutex::default(),
             execs: exec::Execs::default(),
+            views: projects::Views::default(),
             is_stopping: AtomicBool::new(false),
         })
     }

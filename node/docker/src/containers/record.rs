@@ -37,6 +37,18 @@ pub(super) struct Record {
     pub(super) mounts: Vec<MountPoint>,
     pub(super) attachments: Attachments,
     pub(super) state: State,
+    /// Set if the record only describes a pod.
+    #[serde(skip)]
+    pub(super) pod: Option<Box<PodDetails>>,
+}
+
+/// The pod of a compose service that is shown as a container.
+#[derive(Clone, Debug)]
+pub(super) struct PodDetails {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    /// `Mounts` of the API.
+    pub(super) mounts: Vec<serde_json::Value>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use corten_api::pod_options::DeviceRule;
 use corten_runtime::Resources;
 use serde_json::{Value, json};
 
@@ -63,13 +64,8 @@ pub(crate) fn has_swap_accounting() -> bool {
 /// Translates `DeviceCgroupRules`, such as `c 188:* rwm`.
 pub(super) fn device_rules(host: &HostConfig) -> Result<Vec<Value>> {
     let parse = |rule: &str| {
-        let [kind @ ("a" | "b" | "c"), numbers, access] = rule.split(' ').collect::<Vec<_>>()[..] else { return None };
-        let number =
-            |text: &str| if text == "*" { Some(-1) } else { text.parse::<i32>().ok().filter(|number| *number >= 0) };
-        let (major, minor) = numbers.split_once(':')?;
-        let (major, minor) = (number(major)?, number(minor)?);
-        let is_valid = (1..=3).contains(&access.len()) && access.chars().all(|letter| "rwm".contains(letter));
-        is_valid.then(|| json!({"allow": true, "type": kind, "major": major, "minor": minor, "access": access}))
+        let DeviceRule { kind, major, minor, access } = DeviceRule::parse(rule)?;
+        Some(json!({"allow": true, "type": kind, "major": major, "minor": minor, "access": access}))
     };
     let mut rules = vec![json!({"allow": false, "access": "rwm"})];
     for rule in items(&host.device_cgroup_rules) {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use serde_json::json;
 
 use super::container::{Condition, Container};
 use super::{
-    Containers, archive, attach, create, exec, inspect, lifecycle, logs, remove, spec, start, stats, update, validate,
+    Containers, archive, attach, create, exec, inspect, lifecycle, logs, projects, remove, spec, start, stats, update,
+    validate,
 };
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
@@ -18,6 +19,13 @@ pub(crate) async fn handle(containers: &Arc<Containers>, request: Request) -> Re
     let (method, path) = (request.method.clone(), request.path.clone());
     // A container name may have its leading slash.
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+    if let ["containers", name, action @ ..] = &segments[..]
+        && (method == Method::DELETE || !action.is_empty())
+        && containers.find(name).is_err()
+        && let Some(record) = projects::find(containers, &request, name).await?
+    {
+        return projects::handle(containers, record, action, request).boxed().await;
+    }
     match (method.as_str(), &segments[..]) {
         ("GET", ["containers", "json"]) => inspect::list(containers, request).boxed(),
         ("POST", ["containers", "create"]) => create::handle(containers, request).boxed(),

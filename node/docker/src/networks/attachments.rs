@@ -76,6 +76,41 @@ impl Interface {
     }
 }
 
+/// The network of a pod, to be shown as that of a container.
+pub(crate) struct PodNetwork<'a> {
+    /// `HostConfig.NetworkMode`.
+    pub(crate) mode: String,
+    /// The name and the ID of each network.
+    pub(crate) networks: Vec<(String, String)>,
+    /// Its names on all of them.
+    pub(crate) names: Vec<String>,
+    pub(crate) address: Option<Ipv4Addr>,
+    /// Such as `80/tcp`. Invalid ones are left out.
+    pub(crate) exposed: &'a BTreeSet<String>,
+    pub(crate) published: Vec<PublishedPort>,
+}
+
+impl From<PodNetwork<'_>> for Attachments {
+    fn from(PodNetwork { mode, networks, names, address, exposed, published }: PodNetwork<'_>) -> Self {
+        // A pod's router is on no network, so it is not shown, as on an internal one.
+        let interface = address.map(|address| Interface {
+            name: "eth0".to_owned(),
+            address: address.into(),
+            mac: [0; 6],
+            gateway: Ipv4Addr::UNSPECIFIED,
+            internal: true,
+            ipv6: None,
+        });
+        let endpoints = networks.into_iter().map(|(network, network_id)| {
+            let (dns_names, interface) = (names.clone(), interface.clone());
+            Attachment { network, network_id, dns_names, interface, ..Attachment::default() }
+        });
+        let exposed = exposed.iter().filter_map(|key| ports::parse_key(key).ok());
+        let exposed = exposed.flat_map(|(numbers, protocol)| numbers.map(move |number| (number, protocol))).collect();
+        Self { mode, endpoints: endpoints.collect(), exposed, published, ..Self::default() }
+    }
+}
+
 impl Attachments {
     pub(crate) fn mode(&self) -> Mode<'_> {
         match self.mode.strip_prefix("container:") {

@@ -31,7 +31,7 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::api::handle;
-pub(crate) use self::attachments::{Attachments, add_implicit_aliases};
+pub(crate) use self::attachments::{Attachments, PodNetwork, add_implicit_aliases};
 pub(crate) use self::files::HOST_GATEWAY;
 pub(crate) use self::links::Link;
 use self::registry::Registry;

@@ -77,7 +77,7 @@ pub(super) fn parse(
     Ok((ports, bindings))
 }
 
-fn parse_key(key: &str) -> Result<(RangeInclusive<u16>, Protocol)> {
+pub(super) fn parse_key(key: &str) -> Result<(RangeInclusive<u16>, Protocol)> {
     let (numbers, protocol) = key.split_once('/').unwrap_or((key, ""));
     let protocol = Protocol::parse(Some(protocol.to_uppercase().as_str()).filter(|name| !name.is_empty()));
     parse_range(numbers).zip(protocol).ok_or_else(|| Error::bad_request(format!("invalid port specification: {key:?}")))

@@ -53,6 +53,16 @@ impl Cgroups {
         self.root.join(PODS)
     }
 
+    /// Returns the UID of the [`Self::pod`] that a process with this `/proc/PID/cgroup` is in or below.
+    pub(crate) fn pod_in(&self, membership: &str) -> Option<String> {
+        let parent = format!("/{}/", self.pods().display());
+        membership.lines().find_map(|line| {
+            let mut names = line.split_once(&parent)?.1.split('/');
+            let is_class = CLASSES.contains(&names.next()?);
+            names.next()?.strip_prefix("pod").filter(|_| is_class).map(str::to_owned)
+        })
+    }
+
     /// Creates the pods cgroup and one per QoS class, weighted by the pods that already exist.
     pub(crate) fn create_root(&self) -> io::Result<()> {
         let mut all = self.requests.lock();

@@ -183,3 +183,16 @@ fn weights_span_the_range() {
     assert_eq!([0, 2, 3, 102, 1024, 262_143, 262_144].map(weight), [1, 1, 2, 17, 100, 10_000, 10_000]);
     assert!((1..=10_000).all(|value| weight(shares_of_weight(value)) == value));
 }
+
+#[test]
+fn a_process_is_in_a_pod_of_this_engine_only() {
+    let (_dir, cgroups) = fake(&[]);
+    for (membership, expected) in [
+        ("0::/corten/pods/burstable/pod1/a", Some("1")),
+        ("2:rdma:/\n1:cpu:/corten/pods/besteffort/pod1/a/corten/pods/besteffort/pod2", Some("1")),
+        ("0::/corten/pods/docker/pods/besteffort/pod1/a", None),
+        ("0::/other-corten/pods/besteffort/pod1/a", None),
+    ] {
+        assert_eq!(cgroups.pod_in(membership).as_deref(), expected, "{membership}");
+    }
+}

@@ -12,6 +12,7 @@ mod compose_cluster;
 mod compose_commands;
 mod compose_comparison;
 mod compose_files;
+mod compose_socket;
 mod examples;
 mod images;
 mod networks;

@@ -68,6 +68,31 @@ fn the_default_socket_works_on_the_host_and_in_containers_across_restarts() -> R
 }
 
 #[test]
+fn pods_keep_the_default_socket_and_only_those_of_compose_see_their_project() -> Result<()> {
+    let Some(host) = Host::create()? else { return Ok(()) };
+    let script = r#"up
+        compose() { "$CORTEN" compose -p demo --data-dir "$DIR/data" "$@"; }
+        echo "services: {a: {image: busybox, command: sleep 900, init: true, volumes: [
+            '/usr:/usr:ro', '/lib:/lib:ro', '/lib64:/lib64:ro', '$4/docker:/cli/docker:ro', '\$SOCKET:/var/run/docker.sock']}}" > compose.yaml
+        export SOCKET=/var/run/docker.sock KUBECONFIG=$DIR/admin.conf
+        SOCKET=/run/user/docker.sock compose up --dry-run 2>&1 | grep -o 'is not Corten.*'
+        compose up --wait 2>&1 | grep -o 'cannot change them'
+        kubectl get -n demo deployment a -o 'jsonpath={"{"}"apiVersion": "v1", "kind": "Pod", "metadata": {"{"}"name": "plain"}, "spec": {.spec.template.spec}}' |
+            kubectl patch --local -f - -p '{"spec": {"affinity": null}}' -o json | kubectl create -n demo -f - > /dev/null
+        kubectl wait -n demo --for=condition=Ready pod/plain > /dev/null
+        docker create --name other busybox > /dev/null
+        stop -KILL; up
+        compose exec a /cli/docker ps -a --format 'compose {{.Names}}' | sort
+        kubectl exec -n demo plain -- /cli/docker ps -a --format 'pod {{.Names}}'"#;
+    assert_eq!(
+        run(&host, script)?,
+        "is not Corten's socket, so it does not show the project's containers: mount /run/corten/docker.sock in its place\n\
+         cannot change them\ncompose demo-a-1\ncompose other\npod other\n"
+    );
+    Ok(())
+}
+
+#[test]
 fn the_default_socket_is_left_to_other_engines_and_clusters() -> Result<()> {
     let Some((dockerd, host)) = Sandbox::tool("CORTEN_DOCKERD").zip(Host::create()?) else { return Ok(()) };
     let script = format!(

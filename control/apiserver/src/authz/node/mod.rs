@@ -7,6 +7,7 @@
 
 mod references;
 
+use corten_api::networks;
 use corten_store::{Snapshot, Store};
 use serde_json::Value;
 
@@ -251,9 +252,26 @@ impl NodeAuthorizer<'_> {
             ("", "get") => self.authorize_related(resource, is_on_node),
             ("", "list" | "watch") if resource.node.as_deref() == Some(self.node.name) => Ok(()),
             ("", "list" | "watch") if !resource.name.is_empty() => self.authorize_related(resource, is_on_node),
+            ("", "list" | "watch") | ("log", "get") if self.has_docker_view_of(resource.namespace) => Ok(()),
             ("", "list" | "watch") => deny("can only list/watch pods with spec.nodeName field selector"),
             _ => deny(""),
         }
+    }
+
+    /// Returns whether the node runs a pod whose Docker socket shows the services of this namespace.
+    fn has_docker_view_of(&self, namespace: &str) -> bool {
+        let labels = |name: &str| {
+            let mut namespace = self.find("namespaces", None, name).unwrap_or_default();
+            serde_json::from_value(namespace["metadata"]["labels"].take()).unwrap_or_default()
+        };
+        let snapshot = self.store.snapshot();
+        let mut pods = self.candidate_pods(&snapshot, None, |text| text.contains("dockerView"));
+        !namespace.is_empty()
+            && pods.any(|pod| {
+                let home = pod["metadata"]["namespace"].as_str().unwrap_or_default();
+                References::authorized_by(&pod).docker_view
+                    && (home == namespace || networks::is_any_shared(&labels(home), &labels(namespace)))
+            })
     }
 
     /// Returns whether the named pod is bound to the node.

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use corten_api::pod_options::{self, PodOptions};
 use serde_json::Value;
 
 /// The annotation that marks a mirror pod. A mirror pod grants its node no access.
@@ -21,6 +22,8 @@ pub(crate) struct References<'a> {
     pub(crate) devices: BTreeSet<&'a str>,
     /// Whether the pod projects a ClusterTrustBundle.
     pub(crate) bundles: bool,
+    /// Whether its Docker socket shows other pods.
+    pub(crate) docker_view: bool,
 }
 
 /// Fields through which volume sources, including inline CSI volumes, reference a Secret.
@@ -60,6 +63,8 @@ impl<'a> References<'a> {
         let generated =
             items(&pod["status"], "resourceClaimStatuses").filter_map(|claim| text(&claim["resourceClaimName"]));
         references.devices.extend(direct.chain(generated));
+        let options = text(&pod["metadata"]["annotations"][pod_options::ANNOTATION]).map(PodOptions::parse);
+        references.docker_view = options.is_some_and(|parsed| parsed.is_ok_and(|it| it.docker_view == Some(true)));
         references
     }
 
@@ -169,6 +174,7 @@ mod tests {
             claims: ["claim", "p-e"].map(Cow::Borrowed).into(),
             devices: ["gpu", "p-y-7"].into(),
             bundles: true,
+            docker_view: false,
         };
         assert_eq!(References::authorized_by(&pod), all);
         pod["metadata"]["annotations"][MIRROR_ANNOTATION] = "x".into();

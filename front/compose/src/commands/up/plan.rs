@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, Kind, pods};
 use crate::commands::{Connection, bind_record, live, warn};
 use crate::json::{is_terminating, items, label, name, number, text};
 use crate::load::{Project, is_enabled};
-use crate::translate::{Manifests, Target, Workload, names, translate};
+use crate::translate::{DockerSocket, Manifests, Target, Workload, names, translate};
 
 /// The options of an `up` or `run` command.
 pub(in crate::commands) struct Request<'a> {
@@ -65,6 +65,7 @@ impl Plan {
         let cluster = Cluster::new(connection.client.clone(), &project.name);
         let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
         let mut target = target(&cluster, connection, request, &live).await?;
+        target.docker_socket = docker_socket(project, connection);
         let is_named = |service: &String| request.services.is_empty() || request.services.contains(service);
         let mut selected = project.order.clone();
         selected.retain(|service| !request.no_deps || is_named(service));
@@ -237,6 +238,16 @@ async fn target(
     };
     target.observe(&nodes, live);
     Ok(target)
+}
+
+fn docker_socket(project: &Project, connection: &Connection) -> DockerSocket {
+    let Some(api) = &connection.docker_api else { return DockerSocket::default() };
+    let mounts = project.defined.values().flat_map(|service| service.items("volumes"));
+    let sources = mounts.filter(|mount| mount.text("type") == Some("bind")).filter_map(|mount| mount.text("source"));
+    DockerSocket {
+        path: Some(api.socket().display().to_string()),
+        sources: sources.filter(|source| api.is_at(source.as_ref())).map(str::to_owned).collect(),
+    }
 }
 
 fn internal_address(node: &Value) -> Option<String> {

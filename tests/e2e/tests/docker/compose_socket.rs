@@ -1,0 +1,155 @@
+//! The Docker socket in the containers of `corten compose`, with Traefik's Docker provider and the docker CLI.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten_testkit::{Program, Sandbox, eventually};
+
+use crate::common::Host;
+use crate::compose_cluster::{compose, exec, under_load};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+const PROXY: &str = r#"
+services:
+  traefik:
+    image: busybox
+    command: /traefik --providers.docker --providers.docker.exposedbydefault=false --entrypoints.web.address=:80
+    ports: ["8000:80"]
+    volumes:
+      - $SOCKET:/var/run/docker.sock:ro
+      - $TRAEFIK:/traefik:ro
+      - $CLI:/cli/docker:ro
+      - /usr:/usr:ro
+      - /lib:/lib:ro
+      - /lib64:/lib64:ro
+    networks: [proxy]
+networks: {proxy: {name: proxy}}
+"#;
+
+/// Traefik takes the port from `expose`. The key of the last label is not valid in Kubernetes.
+const SHOP: &str = r#"
+services:
+  web:
+    image: busybox
+    command: sh -c 'trap exit TERM; echo out; sleep 0.1; echo err >&2; echo $$VERSION > /tmp/version; httpd -h /tmp; sleep 900 & wait'
+    environment: [VERSION]
+    expose: [80]
+    scale: ${SCALE:-1}
+    deploy: {placement: {constraints: ["node.hostname != ${AVOID:-none}"]}}
+    labels:
+      traefik.enable: true
+      traefik.http.routers.web.rule: Host(`${NAME:-web}`)
+      domains[0]: a b
+    networks: [proxy]
+networks: {proxy: {external: true}}
+"#;
+
+fn start_proxy(host: &Host, traefik: &Path) -> Result<()> {
+    let (socket, cli) = (host.socket(), host.tools.join("bin/docker"));
+    host.write(".env", &format!("SOCKET={}\nTRAEFIK={}\nCLI={}", socket.display(), traefik.display(), cli.display()))?;
+    host.write("compose.yaml", PROXY)?;
+    host.write("shop.yaml", SHOP)?;
+    compose(host, &["up", "--wait"]).run().map(drop)
+}
+
+fn up(host: &Host, project: &str, file: &str) -> Program {
+    let program = host.program([host.sandbox.program()]).args(["compose", "-p", project, "-f", file, "--data-dir"]);
+    program.args([host.sandbox.data_dir()]).args(["up", "--wait"]).timeout(2 * TIMEOUT)
+}
+
+fn request(host: &Host, name: &str) -> Result<String> {
+    host.sandbox.enter(|| {
+        let mut stream = TcpStream::connect("127.0.0.1:8000")?;
+        stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+        stream.write_all(format!("GET /version HTTP/1.0\r\nHost: {name}\r\n\r\n").as_bytes())?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        ensure!(response.starts_with("HTTP/1.0 200"), "{response}");
+        Ok(response.lines().last().unwrap_or_default().to_owned())
+    })
+}
+
+/// Waits until `count` requests in a row get `version`.
+fn await_route(host: &Host, name: &str, version: &str, count: usize) -> Result<()> {
+    eventually("Traefik routes to the service", TIMEOUT, || {
+        (0..count).try_for_each(|_| {
+            let found = request(host, name)?;
+            ensure!(found == version, "the version is {found}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn traefik_follows_the_labels_of_projects_that_share_its_network() -> Result<()> {
+    let Some(traefik) = Sandbox::tool("CORTEN_TRAEFIK") else { return Ok(()) };
+    let Some((host, _lan)) = Host::start_with_worker()? else { return Ok(()) };
+    start_proxy(&host, &traefik)?;
+    let shop = |version: &str| up(&host, "shop", "shop.yaml").env("AVOID", "node-1").env("VERSION", version);
+    shop("1").run()?;
+    host.write("private.yaml", "services: {db: {image: busybox, command: sleep 900, init: true}}")?;
+    up(&host, "private", "private.yaml").run()?;
+    host.sh("docker create --name plain busybox")?;
+    await_route(&host, "web", "1", 1)?;
+
+    let script = r#"PATH=$PATH:/cli
+        docker ps -a --format '{{.Names}} {{.State}} {{.Ports}}' | sort
+        docker ps --filter label=com.docker.compose.project=shop --format '{{.Label "domains[0]"}}'
+        docker inspect -f '{{.Name}}' $(hostname)
+        docker logs shop-web-1 2>/dev/null; docker logs --tail 1 shop-web-1 2>&1 >/dev/null
+        docker restart shop-web-1 2>&1 | grep -o 'belongs to .corten compose'
+        docker logs private-db-1 2>&1 | grep -o 'No such container'
+        docker rm plain"#;
+    assert_eq!(
+        exec(&host, "traefik", script)?,
+        "demo-traefik-1 running 0.0.0.0:8000->80/tcp\nplain created \nshop-web-1 running 80/tcp\na b\n/demo-traefik-1\nout\n\
+         err\nbelongs to `corten compose\nNo such container\nplain"
+    );
+    assert_eq!(host.sh("docker ps -aq; docker events --since 0 --until 0s --filter event=start")?, "");
+
+    under_load(&host, || {
+        host.sandbox.kill()?;
+        host.sandbox.resume()?;
+        shop("2").run()?;
+        await_route(&host, "web", "2", 10)
+    })?;
+    shop("2").env("NAME", "renamed").run()?;
+    await_route(&host, "renamed", "2", 1)?;
+    let events =
+        "/cli/docker events --since 0 --until 0s --filter label=traefik.enable --format '{{.Action}}' | sort -u";
+    assert_eq!(exec(&host, "traefik", events)?, "create\ndestroy\ndie\nrename\nstart");
+    Ok(())
+}
+
+#[test]
+fn routes_survive_the_loss_of_a_server_and_of_the_quorum() -> Result<()> {
+    let Some(traefik) = Sandbox::tool("CORTEN_TRAEFIK") else { return Ok(()) };
+    let Some((host, lan)) = Host::start_with_servers()? else { return Ok(()) };
+    start_proxy(&host, &traefik)?;
+    let shop = |version: &str| up(&host, "shop", "shop.yaml").env("SCALE", "3").env("VERSION", version);
+    shop("1").run()?;
+    let nodes =
+        host.sh("kubectl get pods -n shop -o 'jsonpath={.items[*].spec.nodeName}' | xargs -n1 | sort | xargs")?;
+    assert_eq!(nodes, "node-1 node-2 node-3");
+    await_route(&host, "web", "1", 10)?;
+
+    lan.hosts[0].power_off()?;
+    await_route(&host, "web", "1", 20)?;
+    shop("2").run()?;
+    await_route(&host, "web", "2", 20)?;
+
+    // Without a quorum, a restarted node cannot list the pods. Traefik must get an error, and not an empty list.
+    lan.hosts[1].kill()?;
+    host.sandbox.kill()?;
+    let _restarted = host.sandbox.in_background(&host.sandbox.corten("up", [""; 0]), &host.work_dir().join("log"))?;
+    under_load(&host, || {
+        std::thread::sleep(Duration::from_secs(25));
+        lan.hosts[1].resume()?;
+        shop("3").run()?;
+        await_route(&host, "web", "3", 20)
+    })
+}
