@@ -85,7 +85,7 @@ crane append -f 1.tgz,2.tgz,3.tgz,4.tgz,5.tgz -t 127.0.0.1:5000/large; rm ?.tgz
 crane mutate --set-platform linux/amd64 127.0.0.1:5000/large; sync";
 
 /// Runs the benchmark `runs` times. Returns a Markdown table.
-pub fn docker(runs: usize) -> Result<String> {
+pub fn docker(runs: usize, only_compose: bool) -> Result<String> {
     let hosts = [Host::start()?, Host::start_dockerd()?];
     let [Some(corten), Some(dockerd)] = &hosts else { anyhow::bail!("the benchmark cannot run here") };
     let mut registries = Vec::new();
@@ -96,10 +96,13 @@ pub fn docker(runs: usize) -> Result<String> {
         host.sh("docker run --rm busybox true")?;
         registries.push(start_registry(host, &corten.sandbox.dir().join("registry").display().to_string())?);
     }
-    corten.program(["bash", "-ec", PUSH_LARGE_IMAGE]).timeout(TIMEOUT).run()?;
+    let cases = if only_compose { &[] } else { &CASES[..] };
+    if !only_compose {
+        corten.program(["bash", "-ec", PUSH_LARGE_IMAGE]).timeout(TIMEOUT).run()?;
+    }
     let mut figures = Figures::default();
     for run in 1..=runs {
-        for (case, row) in CASES.iter().zip((0..).step_by(3)) {
+        for (case, row) in cases.iter().zip((0..).step_by(3)) {
             let mut times = [Vec::new(), Vec::new()];
             for _ in 0..case.samples {
                 for (host, times) in [corten, dockerd].into_iter().zip(&mut times) {
@@ -113,7 +116,7 @@ pub fn docker(runs: usize) -> Result<String> {
                 figures.add(Figure::at_most(row + 2, "Corten's time, of that", "%", case.goal), ours / theirs * 100.0);
             }
         }
-        super::compose::measure(corten, dockerd, 3 * CASES.len(), &mut figures)?;
+        super::compose::measure(corten, dockerd, 3 * cases.len(), &mut figures)?;
         eprintln!("run {run} of {runs} is done");
     }
     Ok(figures.table())

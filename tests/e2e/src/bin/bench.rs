@@ -84,6 +84,9 @@ enum Benchmark {
         /// Number of runs; medians are printed
         #[arg(long, default_value_t = 3)]
         runs: usize,
+        /// Measure only `corten compose`
+        #[arg(long)]
+        only_compose: bool,
     },
     /// The ingress proxy beside nginx and Traefik: throughput, latency, route changes and rollouts
     Ingress {
@@ -125,7 +128,7 @@ fn main() -> ExitCode {
         Benchmark::Runtime { runs } => bench::runtime(runs),
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
         Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),
-        Benchmark::Docker { runs } => bench::docker(runs),
+        Benchmark::Docker { runs, only_compose } => bench::docker(runs, only_compose),
         Benchmark::Ingress { runs, baseline } => bench::ingress(runs, baseline.as_deref()),
         Benchmark::Failover { stress_minutes } => bench::failover(Duration::from_mins(stress_minutes)),
         Benchmark::Store(args) => bench::store(&args),

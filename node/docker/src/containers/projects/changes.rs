@@ -23,7 +23,7 @@ pub(super) fn between<'a>(old: &'a [Record], new: &'a [Record]) -> Vec<(String, 
         match before {
             None => emit("create", None),
             Some(before) if before.name != record.name => {
-                emit("rename", Some(("oldName", format!("/{}", before.name))))
+                emit("rename", Some(("oldName", format!("/{}", before.name))));
             }
             Some(_) => {}
         }
