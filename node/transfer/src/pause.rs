@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use corten_runtime::Freezer;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::Layout;
@@ -80,17 +81,17 @@ impl Drop for Pause {
     }
 }
 
-/// Waits until standard input closes or the limit has passed, and thaws. The arguments are the pause file and the limit.
+/// Thaws whenever the limit has passed, and when standard input closes. The arguments are the pause file and the limit.
 pub fn guard_main() -> anyhow::Result<()> {
     let mut arguments = std::env::args_os().skip(1);
     let path = PathBuf::from(arguments.next().context("the pause file is missing")?);
     let millis = arguments.next().and_then(|limit| limit.to_str()?.parse().ok()).context("the limit is missing")?;
     let timeout = Timespec::try_from(Duration::from_millis(millis) + GUARD_DELAY)?;
     let input = io::stdin();
-    let _ = poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&timeout));
-    thaw(&path)?;
-    // The owner may have been held up before it froze anything.
-    let _ = io::copy(&mut input.lock(), &mut io::sink());
+    // The record stays, because an owner that was held up may freeze its cgroups later.
+    while matches!(poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&timeout)), Ok(0) | Err(Errno::INTR)) {
+        let _ = fs::read(&path).and_then(|record| thaw_recorded(&record));
+    }
     Ok(thaw(&path)?)
 }
 
@@ -110,14 +111,19 @@ fn lock(path: &Path) -> io::Result<File> {
 
 /// Thaws the recorded cgroups, and empties the file.
 fn thaw(path: &Path) -> io::Result<()> {
-    let bytes = fs::read(path)?;
+    let record = fs::read(path)?;
+    thaw_recorded(&record)?;
+    if record.is_empty() { Ok(()) } else { fs::write(path, "") }
+}
+
+fn thaw_recorded(record: &[u8]) -> io::Result<()> {
     // A partial record precedes any freezing.
-    if let Ok(Record { root, cgroups }) = serde_json::from_slice(&bytes) {
+    if let Ok(Record { root, cgroups }) = serde_json::from_slice(record) {
         let freezer = Freezer::open(&root)?;
         let failed = |cgroup: &&PathBuf| freezer.set(cgroup, false).is_err() && freezer.is_frozen(cgroup);
         if let Some(cgroup) = cgroups.iter().filter(failed).collect::<Vec<_>>().first() {
             return Err(io::Error::other(format!("cannot thaw the cgroup {}", cgroup.display())));
         }
     }
-    if bytes.is_empty() { Ok(()) } else { fs::write(path, "") }
+    Ok(())
 }

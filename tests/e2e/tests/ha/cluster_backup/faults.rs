@@ -20,10 +20,21 @@ fn counts_again(host: &Sandbox) -> Result<()> {
     eventually("the counter counts", TIMEOUT, || (count(host)? > before).then_some(()).context("it is frozen"))
 }
 
+fn pause_file(host: &Sandbox) -> std::path::PathBuf {
+    host.run_dir().join("agent/paused")
+}
+
+/// Freezes the cgroups of a record in the pause file.
+fn freeze(record: &Value) -> Result<()> {
+    let freezer = corten_runtime::Freezer::open(Path::new(record["root"].as_str().context("no root")?))?;
+    let cgroups = record["cgroups"].as_array().filter(|list| !list.is_empty()).context("no cgroups")?;
+    Ok(cgroups.iter().filter_map(Value::as_str).try_for_each(|cgroup| freezer.set(Path::new(cgroup), true))?)
+}
+
 /// Starts a backup, and stops its process during the pause. Returns it, and the process that guards the pause.
 fn stop_during_pause(host: &Sandbox, repository: &Repository) -> Result<(corten_testkit::Background, u32)> {
     let backup = host.in_background(&repository.backup(host, "create"), &host.dir().join("backup.log"))?;
-    let is_paused = || host.run_dir().join("agent/paused").metadata().is_ok_and(|file| file.len() > 0);
+    let is_paused = || pause_file(host).metadata().is_ok_and(|file| file.len() > 0);
     let start = Instant::now();
     while !is_paused() {
         ensure!(start.elapsed() < 2 * TIMEOUT && backup.is_running()?, "there was no pause");
@@ -47,11 +58,16 @@ fn a_pause_fails_no_probe_and_ends_whatever_is_killed() {
 
         // The backup hangs, and so the pause lasts its five seconds. A prune must wait for it.
         let (backup, _) = stop_during_pause(host, repository)?;
+        let (stopped, record) = (Instant::now(), fs::read(pause_file(host))?);
         counts_again(host)?;
         ensure!(repository.backup(host, "prune").fail()?.contains("in use by process"));
         ensure!(repository.restic("prune").fail()?.contains("already locked"));
+        // As if it had hung just before it froze the containers.
+        std::thread::sleep(Duration::from_secs(6).saturating_sub(stopped.elapsed()));
+        freeze(&serde_json::from_slice(&record)?)?;
         signal(backup.pid(), Signal::CONT)?;
         assert_eq!(backup.wait(4 * TIMEOUT)?, 1);
+        counts_again(host)?;
         let log = fs::read_to_string(host.dir().join("backup.log"))?;
         ensure!(log.contains("is partial") && log.contains("backup-max-pause"), "{log}");
 
