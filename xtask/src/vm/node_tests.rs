@@ -60,7 +60,8 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
          mount --mkdir -t 9p -o ro,cache=loose,msize=512000 target '{target}'
          mount -t tmpfs reports '{root}/target/nextest'
          cp /mnt/cargo-nextest /mnt/kubectl '{target}/release/corten' /usr/local/bin/
-         export CORTEN_BIN=/usr/local/bin/corten CORTEN_KUBECTL=kubectl CORTEN_TESTBOX='{target}/testbox'
+         export CORTEN_BIN=/usr/local/bin/corten CORTEN_KUBECTL=/usr/local/bin/kubectl
+         export CORTEN_TESTBOX='{target}/testbox'
          export HOME=/root TERM=dumb CORTEN_VM=1 {must_run}=1 {variables}
          cargo-nextest nextest run --profile vm --show-progress counter \
              --binaries-metadata /mnt/binaries.json --cargo-metadata /mnt/cargo.json {filters}
