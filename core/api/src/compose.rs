@@ -1,6 +1,8 @@
 //! The metadata of a compose project's pods that nodes read, to show them as Docker containers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,8 @@ pub const SERVICE_NAME_ANNOTATION: &str = "compose.corten.dev/service-name";
 pub const IMAGE_ANNOTATION: &str = "compose.corten.dev/image";
 /// Pod annotation with a [`Description`] as JSON.
 pub const DESCRIPTION_ANNOTATION: &str = "compose.corten.dev/container";
+/// The paths at which Docker's clients look for the daemon. The first is the usual spelling.
+pub const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
 /// The settings of a container that its pod does not have in their original form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +32,15 @@ pub struct Description {
     /// The ports that the image or the service exposes, such as `80/tcp` and `7000-7010/udp`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<String>,
+    /// The [names](port_name) of the ports that are published at one address only.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<IpAddr, BTreeSet<String>>,
+}
+
+/// Returns the run time after which a container that is not ready has used up the retries of its health check.
+#[must_use]
+pub fn unhealthy_after(period_seconds: u32, failure_threshold: u32) -> Duration {
+    Duration::from_secs(period_seconds.into()) * failure_threshold
 }
 
 /// Returns the name of a container port that is published at `published`, or else at any free port.

@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_api::compose::DOCKER_SOCKETS;
 use corten_supervisor::{KeeperConfig, SocketKeeper};
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
@@ -15,7 +16,7 @@ use crate::config::Config;
 use crate::error::{Error, Result};
 
 /// The path at which Docker's clients look for the daemon.
-pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
+pub const DEFAULT_SOCKET: &str = DOCKER_SOCKETS[0];
 const GROUP_ACCESS: u32 = 0o060;
 
 pub(crate) struct ApiSocket {
@@ -111,7 +112,7 @@ fn is_one_of(source: &Path, paths: &[PathBuf]) -> bool {
 }
 
 fn is_default(path: &Path) -> bool {
-    [DEFAULT_SOCKET, "/run/docker.sock"].iter().any(|default| path == Path::new(default))
+    DOCKER_SOCKETS.iter().any(|default| path == Path::new(default))
 }
 
 /// Whether a path is [`DEFAULT_SOCKET`] while no engine has a socket or a link there. A directory there is the result of

@@ -55,7 +55,8 @@ impl Host {
         Ok(Some((host, lan)))
     }
 
-    fn import_images(&self) -> Result<()> {
+    /// Imports the two images.
+    pub fn import_images(&self) -> Result<()> {
         let (busybox, data_dir) = (self.tools.join("busybox.tar"), self.sandbox.data_dir());
         self.sandbox.corten_image([Path::new("import"), &busybox, Path::new("--data-dir"), &data_dir]).run()?;
         self.sandbox.import("v1").map(drop)

@@ -129,10 +129,10 @@ fn row(pod: &Value, services: &[Value]) -> Value {
 
 /// Returns whether a container has run long enough to use up the retries of its health check.
 fn has_had_all_checks(container: &Value, status: &Value) -> bool {
-    let probe = &container["readinessProbe"];
-    let seconds = number(&probe["periodSeconds"]) * number(&probe["failureThreshold"]);
+    let field = |name: &str| number(&container["readinessProbe"][name]).try_into().unwrap_or(0);
+    let limit = corten_api::compose::unhealthy_after(field("periodSeconds"), field("failureThreshold"));
     let started = text(&status["state"]["running"]["startedAt"]).parse();
-    started.is_ok_and(|started| corten_base::Clock::system().since(started).as_secs() >= seconds)
+    started.is_ok_and(|started| corten_base::Clock::system().since(started) >= limit)
 }
 
 fn publishers(pod: &Value, services: &[Value]) -> Vec<Value> {

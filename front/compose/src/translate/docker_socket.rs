@@ -1,14 +1,12 @@
 //! The Docker socket in a container, and the description of a service that it shows.
 
-use corten_api::compose::Description;
+use corten_api::compose::{DOCKER_SOCKETS, Description};
 use serde_json::json;
 
 use super::options::Need;
 use super::ports::Ports;
 use super::{Service, Translator};
 use crate::json::text;
-
-const DEFAULT_PATHS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
 /// The Docker API of the node on which the command runs.
 #[derive(Default)]
@@ -47,7 +45,7 @@ impl Translator<'_> {
                 format!("{source} is not Corten's socket, so it does not show the project's containers{remedy}");
             self.warn(service, "volumes", &message);
         }
-        Ok(DEFAULT_PATHS.contains(&source) && self.target.has_extensions)
+        Ok(DOCKER_SOCKETS.contains(&source) && self.target.has_extensions)
     }
 
     /// Returns the annotation with a service's [`Description`], unless that is empty.
@@ -64,6 +62,7 @@ impl Translator<'_> {
             name: service.node.text("container_name").filter(|name| !name.is_empty()).map(str::to_owned),
             labels: labels.chain(service.node.pairs("labels")).collect(),
             ports: entries("ExposedPorts").map(|(port, _)| port.clone()).chain(declared).collect(),
+            addresses: ports.addresses.clone(),
         };
         (self.target.has_extensions && description != Description::default()).then(|| json!(description).to_string())
     }

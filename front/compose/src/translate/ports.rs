@@ -20,6 +20,8 @@ pub(super) struct Ports {
     pub(super) declared: Vec<(u16, String)>,
     /// The same ports, for lookup.
     index: BTreeSet<(u16, String)>,
+    /// The names of the container ports that are published at one address only.
+    pub(super) addresses: BTreeMap<IpAddr, BTreeSet<String>>,
 }
 
 /// Where a port is published. Each has its own Service.
@@ -117,6 +119,9 @@ impl Translator<'_> {
         let target_name = existing.map_or_else(|| json!(name), |port| port["name"].clone());
         if existing.is_none() {
             ports.container.push(json!({"name": name, "containerPort": target, "protocol": protocol}));
+            if !address.is_unspecified() {
+                ports.addresses.entry(address).or_default().insert(name.clone());
+            }
         }
         ports.declare(target, &protocol);
         let port = json!({

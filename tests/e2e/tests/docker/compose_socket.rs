@@ -153,3 +153,62 @@ fn routes_survive_the_loss_of_a_server_and_of_the_quorum() -> Result<()> {
         await_route(&host, "web", "3", 20)
     })
 }
+
+#[test]
+fn routes_survive_a_full_disk_and_follow_a_restore() -> Result<()> {
+    let Some((traefik, host)) = Sandbox::tool("CORTEN_TRAEFIK").zip(Host::create()?) else { return Ok(()) };
+    let sandbox = &host.sandbox;
+    sandbox.limit_disk(256)?;
+    host.import_images()?;
+    sandbox.up().args(["--detach", "--eviction-hard="]).timeout(TIMEOUT).run()?;
+    start_proxy(&host, &traefik)?;
+    let shop = |version: &str| up(&host, "shop", "shop.yaml").env("VERSION", version).env("NAME", version);
+    let snapshot = |verb: &str| {
+        host.program([sandbox.program()])
+            .args(["snapshot", verb, "saved", "--data-dir"])
+            .args([sandbox.data_dir()])
+            .run()
+    };
+    shop("old").run()?;
+    snapshot("save")?;
+    shop("new").run()?;
+    await_route(&host, "new", "new", 10)?;
+
+    sandbox.fill_disk()?;
+    sandbox.kill()?;
+    sandbox.fill_disk()?;
+    sandbox.resume()?;
+    assert_eq!(exec(&host, "traefik", "/cli/docker ps --format '{{.Names}}' | sort")?, "demo-traefik-1\nshop-web-1");
+    assert_eq!(request(&host, "new")?, "new");
+    sandbox.free_disk()?;
+
+    sandbox.corten("down", [""; 0]).run()?;
+    snapshot("restore")?;
+    sandbox.resume()?;
+    await_route(&host, "old", "old", 10)?;
+    ensure!(request(&host, "new").is_err(), "the route of the later release remains");
+    Ok(())
+}
+
+#[test]
+fn the_socket_shows_health_and_addresses_and_the_baseline_standard_refuses_it() -> Result<()> {
+    let Some((traefik, host)) = Sandbox::tool("CORTEN_TRAEFIK").zip(Host::start()?) else { return Ok(()) };
+    start_proxy(&host, &traefik)?;
+    let sick = "services: {sick: {image: busybox, command: sleep 900, ports: ['127.0.0.1:81:80'], \
+                healthcheck: {test: 'false', interval: 2s, retries: 3}}}";
+    host.write("sick.yaml", sick)?;
+    compose(&host, &["-f", "compose.yaml", "-f", "sick.yaml", "up", "-d"]).run()?;
+    eventually("the health check has failed", TIMEOUT, || {
+        let found =
+            exec(&host, "traefik", "/cli/docker ps --filter health=unhealthy --format '{{.Names}} {{.Ports}}'")?;
+        ensure!(found == "demo-sick-1 127.0.0.1:81->80/tcp", "{found}");
+        Ok(())
+    })?;
+
+    host.sh("kubectl create namespace team; kubectl label namespace team pod-security.kubernetes.io/enforce=baseline")?;
+    host.write("team.yaml", "services: {spy: {image: busybox, volumes: ['$SOCKET:/var/run/docker.sock:ro']}}")?;
+    let error = up(&host, "team", "team.yaml").fail()?;
+    ensure!(error.contains("refuses the pods of spy") && error.contains("dockerView"), "{error}");
+    assert_eq!(host.sh("kubectl get -n team deployments,pods -o name")?, "");
+    Ok(())
+}

@@ -1,6 +1,7 @@
 //! Describes the pods of compose services as containers. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, ContainerStatus, Pod};
 use corten_api::compose::{self, Description};
@@ -46,6 +47,21 @@ pub(super) fn records(pods: &[&Pod], lost: &[String], now: Timestamp) -> Vec<Rec
             .extend(states.into_iter().zip(1..).map(|((replica, state), number)| replica.record(state, number, pods)));
     }
     records
+}
+
+/// Returns the time until the records of these pods may differ without a change of a pod.
+pub(super) fn valid_for(pods: &[&Pod], now: Timestamp) -> Option<Duration> {
+    pods.iter().filter_map(|pod| time_to_become_healthy(pod, now)).filter(|time| !time.is_zero()).min()
+}
+
+/// Returns the time that remains of the first health checks, if they have begun.
+fn time_to_become_healthy(pod: &Pod, now: Timestamp) -> Option<Duration> {
+    let probe = pod.spec.as_ref()?.containers.first()?.readiness_probe.as_ref()?;
+    let status = pod.status.as_ref()?.container_statuses.as_ref()?.first().filter(|it| it.started == Some(true))?;
+    let started = status.state.as_ref()?.running.as_ref()?.started_at.as_ref()?.0;
+    let [period, threshold] = [probe.period_seconds, probe.failure_threshold].map(|it| it.unwrap_or(0).unsigned_abs());
+    let age = now.duration_since(started).try_into().unwrap_or_default();
+    Some(compose::unhealthy_after(period, threshold).saturating_sub(age))
 }
 
 fn id(text: &str) -> String {
@@ -121,20 +137,17 @@ impl<'a> Replica<'a> {
             started_at,
             finished_at: exit.and_then(|exit| Some(exit.finished_at.as_ref()?.0)),
             restart_count,
-            health: self.health(started_at.filter(|_| running.is_some()), now),
+            health: self.health(now),
             status,
             ..State::default()
         }
     }
 
-    fn health(&self, running_since: Option<Timestamp>, now: Timestamp) -> Option<Health> {
-        let probe = self.container.readiness_probe.as_ref()?;
-        let patience = i64::from(probe.period_seconds.unwrap_or(0)) * i64::from(probe.failure_threshold.unwrap_or(0));
-        let has_had_all_checks = self.status.is_some_and(|status| status.started == Some(true))
-            && running_since.is_some_and(|since| now.duration_since(since).as_secs() >= patience);
+    fn health(&self, now: Timestamp) -> Option<Health> {
+        self.container.readiness_probe.as_ref()?;
         let status = match () {
             () if self.is_ready => "healthy",
-            () if has_had_all_checks => "unhealthy",
+            () if time_to_become_healthy(self.pod, now) == Some(Duration::ZERO) => "unhealthy",
             () => "starting",
         };
         Some(Health { status: status.to_owned(), failing_streak: 0, log: VecDeque::new() })
@@ -229,10 +242,12 @@ impl<'a> Replica<'a> {
         let address = self.pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()?.parse().ok());
         let address = address.filter(|_| !is_on_host && state.status.run().is_some());
         let published = self.container.ports.iter().flatten().filter_map(|port| {
+            let name = port.name.as_ref()?;
+            let bound = self.description.addresses.iter().find(|(_, names)| names.contains(name));
             Some(PublishedPort {
-                address: Some([0, 0, 0, 0].into()),
+                address: Some(bound.map_or([0, 0, 0, 0].into(), |(address, _)| *address)),
                 protocol: Protocol::parse(port.protocol.as_deref())?,
-                port: compose::published_port(port.name.as_ref()?)?,
+                port: compose::published_port(name)?,
                 target: port.container_port.try_into().ok()?,
             })
         });

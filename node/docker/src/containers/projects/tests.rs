@@ -8,7 +8,10 @@ use super::{changes, describe, logs};
 
 /// A running pod of the service `web`, created `age` seconds into the day.
 fn pod(name: &str, age: u32, is_ready: bool, host: &str) -> Value {
-    let description = json!({"name": "front", "labels": {"host[0]": host}, "ports": ["80/tcp", "90-91/udp"]});
+    let description = json!({
+        "name": "front", "labels": {"host[0]": host}, "ports": ["80/tcp", "90-91/udp"],
+        "addresses": {"127.0.0.1": ["udp-9090"]},
+    });
     let time = format!("2026-01-01T00:00:{age:02}Z");
     json!({
         "metadata": {
@@ -21,7 +24,7 @@ fn pod(name: &str, age: u32, is_ready: bool, host: &str) -> Value {
         },
         "spec": {"nodeName": name, "containers": [{
             "name": "web", "image": "i", "env": [{"name": "A", "value": "$$(b)"}],
-            "ports": [{"name": "tcp-8080", "containerPort": 80}],
+            "ports": [{"name": "tcp-8080", "containerPort": 80}, {"name": "udp-9090", "containerPort": 90, "protocol": "UDP"}],
         }]},
         "status": {
             "podIP": "10.0.0.2",
@@ -48,7 +51,20 @@ fn a_pod_has_the_labels_ports_and_networks_of_its_service() {
     assert_eq!([&record.config.labels["host[0]"], &record.config.labels["com.docker.compose.service"]], ["x", "web"]);
     assert_eq!(settings["Networks"]["proxy"]["IPAddress"], "10.0.0.2");
     let published = json!([{"HostIp": "0.0.0.0", "HostPort": "8080"}]);
-    assert_eq!(settings["Ports"], json!({"80/tcp": published, "90/udp": null, "91/udp": null}));
+    let local = json!([{"HostIp": "127.0.0.1", "HostPort": "9090"}]);
+    assert_eq!(settings["Ports"], json!({"80/tcp": published, "90/udp": local, "91/udp": null}));
+}
+
+#[test]
+fn a_container_becomes_unhealthy_without_a_change_of_its_pod() {
+    let mut pod = pod("a", 1, false, "x");
+    pod["spec"]["containers"][0]["readinessProbe"] = json!({"periodSeconds": 10, "failureThreshold": 3});
+    let pod: Pod = serde_json::from_value(pod).unwrap();
+    for (time, health, valid_for) in [("00:21", "starting", Some(10)), ("00:31", "unhealthy", None)] {
+        let now = format!("2026-01-01T00:{time}Z").parse().unwrap();
+        assert_eq!(describe::records(&[&pod], &[], now).remove(0).state.health.unwrap().status, health);
+        assert_eq!(describe::valid_for(&[&pod], now).map(|time| time.as_secs()), valid_for);
+    }
 }
 
 #[test]

@@ -2,19 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_api::api::core::v1::{Namespace, Pod};
 use corten_api::networks;
 use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 use corten_client::{Informer, namespaced_events};
+use futures::future::OptionFuture;
 use kube::ResourceExt;
 use kube::runtime::watcher::{self, Event};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio_stream::{StreamExt, StreamMap};
 
 use super::super::Containers;
 use super::super::record::Record;
 use super::{changes, describe};
+
+/// Time for which changes of pods are collected, because each update describes all pods.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// The containers; or, until they have been listed once, the reason that they have not.
 pub(super) type Snapshot = Result<Arc<[Record]>, String>;
@@ -51,11 +57,13 @@ pub(super) async fn run(containers: &Containers, uid: &str, home: &str, snapshot
                 caches.insert(name, Cache::default());
             }
         }
-        let previous = snapshot.borrow().clone().ok();
+        let (previous, mut expiry) = (snapshot.borrow().clone().ok(), None);
         if previous.is_some() || caches.values().all(|cache| cache.pods.is_some()) {
             let pods: Vec<&Pod> = caches.values().flat_map(|cache| &cache.pods).flat_map(BTreeMap::values).collect();
             let lost: Vec<String> = unreachable.borrow_and_update().iter().map(|node| node.name.clone()).collect();
-            let records: Arc<[Record]> = describe::records(&pods, &lost, containers.now()).into();
+            let now = containers.now();
+            let records: Arc<[Record]> = describe::records(&pods, &lost, now).into();
+            expiry = describe::valid_for(&pods, now).and_then(|time| Instant::now().checked_add(time));
             // Before the events, to which clients respond with a request.
             drop(snapshot.send_replace(Ok(Arc::clone(&records))));
             for (action, record, attributes) in previous.iter().flat_map(|old| changes::between(old, &records)) {
@@ -65,17 +73,16 @@ pub(super) async fn run(containers: &Containers, uid: &str, home: &str, snapshot
         loop {
             tokio::select! {
                 Some((name, event)) = watches.next() => match event.map(|it| caches.entry(name).or_default().apply(it)) {
-                    Ok(true) => {}
-                    Ok(false) => continue,
+                    Ok(true) => expiry = expiry.into_iter().chain([Instant::now() + BATCH_DELAY]).min(),
+                    Ok(false) => {}
                     Err(error) => {
                         snapshot.send_if_modified(|it| it.as_mut().map_err(|why| *why = error.to_string()).is_err());
-                        continue;
                     }
                 },
-                () = relabelled.notified() => {}
-                Ok(()) = unreachable.changed() => {}
+                Some(()) = OptionFuture::from(expiry.map(tokio::time::sleep_until)) => break,
+                () = relabelled.notified() => break,
+                Ok(()) = unreachable.changed() => break,
             }
-            break;
         }
     }
 }
