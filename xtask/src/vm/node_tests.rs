@@ -48,20 +48,22 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
     let metadata = Cargo::new("metadata").args(["--format-version=1", "--no-deps"]);
     metadata.stdout(File::create(exchange.join("cargo.json"))?).run()?;
     fs::copy(find("cargo-nextest").context("cargo-nextest is not on the PATH")?, exchange.join("cargo-nextest"))?;
-    fs::copy(clients::kubectl()?, exchange.join("kubectl"))?;
+    let kubectl = clients::kubectl()?;
+    fs::copy(&kubectl, exchange.join("kubectl"))?;
     fs::create_dir_all(root().join("target/nextest"))?;
     let (root, target) = (root().display().to_string(), target().display().to_string());
     let programs = [("CORTEN_BUSYBOX", docker::busybox()?), ("CORTEN_RESTIC", ha::restic()?)];
     let variables = docker::programs()?.into_iter().chain(programs);
     let variables = variables.map(|(name, path)| format!("{name}='{}'", path.display())).collect::<Vec<_>>().join(" ");
-    let (must_run, filters) = (requirements::MUST_RUN, filters.join(" "));
+    let (must_run, filters, kubectl) = (requirements::MUST_RUN, filters.join(" "), kubectl.display());
+    // The directory of Docker's clients links to kubectl by its path on this machine.
     let script = format!(
         "mount --mkdir -t 9p -o ro,cache=loose,msize=512000 root '{root}'
          mount --mkdir -t 9p -o ro,cache=loose,msize=512000 target '{target}'
          mount -t tmpfs reports '{root}/target/nextest'
          cp /mnt/cargo-nextest /mnt/kubectl '{target}/release/corten' /usr/local/bin/
-         export CORTEN_BIN=/usr/local/bin/corten CORTEN_KUBECTL=/usr/local/bin/kubectl
-         export CORTEN_TESTBOX='{target}/testbox'
+         test -e '{kubectl}' || install -D /mnt/kubectl '{kubectl}'
+         export CORTEN_BIN=/usr/local/bin/corten CORTEN_KUBECTL=kubectl CORTEN_TESTBOX='{target}/testbox'
          export HOME=/root TERM=dumb CORTEN_VM=1 {must_run}=1 {variables}
          cargo-nextest nextest run --profile vm --show-progress counter \
              --binaries-metadata /mnt/binaries.json --cargo-metadata /mnt/cargo.json {filters}
