@@ -137,11 +137,14 @@ pub fn events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<
     decoded(sized_events(client, config), |(object, _)| Ok(object))
 }
 
-/// Like [`events`], in one namespace.
+/// Like [`events`], in one namespace, and with the length of each object's JSON.
 #[must_use]
-pub fn namespaced_events<K: Kind>(client: Client, namespace: &str, config: watcher::Config) -> Events<Event<K>> {
-    let api = Api::namespaced_with(client, namespace, &ApiResource::erase::<K>(&()));
-    decoded(Watch::new(api, config).into_stream(), |(object, _)| Ok(object))
+pub fn namespaced_events<K: Kind>(
+    client: Client,
+    namespace: &str,
+    config: watcher::Config,
+) -> Events<Event<(K, usize)>> {
+    Watch::new(Api::namespaced_with(client, namespace, &ApiResource::erase::<K>(&())), config).into_stream()
 }
 
 /// Like [`events`], with the length of each object's JSON.

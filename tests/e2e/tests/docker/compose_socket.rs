@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use corten_testkit::{Program, Sandbox, eventually};
+use serde_json::json;
 
 use crate::common::Host;
 use crate::compose_cluster::{compose, exec, under_load};
@@ -211,4 +212,46 @@ fn the_socket_shows_health_and_addresses_and_the_baseline_standard_refuses_it() 
     ensure!(error.contains("refuses the pods of spy") && error.contains("dockerView"), "{error}");
     assert_eq!(host.sh("kubectl get -n team deployments,pods -o name")?, "");
     Ok(())
+}
+
+#[test]
+fn routes_follow_a_user_of_one_namespace_and_outlast_too_many_pods() -> Result<()> {
+    let Some((traefik, host)) = Sandbox::tool("CORTEN_TRAEFIK").zip(Host::start()?) else { return Ok(()) };
+    start_proxy(&host, &traefik)?;
+    host.sh("kubectl create namespace shop
+        kubectl label namespace shop network.corten.dev/proxy=true pod-security.kubernetes.io/enforce=baseline
+        kubectl create -n shop serviceaccount ci
+        kubectl create -n shop rolebinding ci --clusterrole=edit --serviceaccount=shop:ci
+        cp $KUBECONFIG tenant
+        kubectl --kubeconfig tenant config set-credentials ci --token=$(kubectl create -n shop token ci)
+        kubectl --kubeconfig tenant config set-context --current --user=ci --namespace=shop")?;
+    let shop = |version: &str| {
+        let arguments = ["compose", "-p", "shop", "-f", "shop.yaml", "--kubeconfig", "tenant", "up", "--wait"];
+        let program = host.program([host.sandbox.program()]).args(arguments);
+        program.env("VERSION", version).env("NAME", version).timeout(2 * TIMEOUT).run()
+    };
+    shop("old")?;
+    await_route(&host, "old", "old", 10)?;
+
+    let pod = |number: u32| {
+        let metadata = json!({
+            "name": format!("large-{number}"),
+            "labels": {"compose.corten.dev/project": "shop", "size": "large"},
+            "annotations": {"text": "x".repeat(250_000)},
+        });
+        let spec = json!({"schedulerName": "none", "containers": [{"name": "c", "image": "localhost/absent"}]});
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}).to_string()
+    };
+    host.write("large.json", &(0..36).map(pod).collect::<String>())?;
+    host.sh("kubectl --kubeconfig tenant create -f large.json")?;
+    eventually("the socket reports the limit", TIMEOUT, || {
+        let error = exec(&host, "traefik", "/cli/docker ps 2>&1 || true")?;
+        ensure!(error.contains("exceed 8 MiB, and the namespace shop has the largest share"), "{error}");
+        Ok(())
+    })?;
+    assert_eq!(request(&host, "old")?, "old");
+
+    shop("new")?;
+    host.sh("kubectl --kubeconfig tenant delete pods -l size=large")?;
+    await_route(&host, "new", "new", 10)
 }

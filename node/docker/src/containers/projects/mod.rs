@@ -2,11 +2,12 @@
 //! `dockerView` sees them.
 //!
 //! - `describe` converts pods to records, and `changes` the difference between records to events. Both are pure.
-//! - `view` watches the pods for one client, and `logs` reads their logs.
+//! - `view` watches the pods for one client, `cache` holds them, and `logs` reads their logs.
 //!
 //! Invariant: a client that may have a view gets all of it or an error. A proxy keeps its routes after an error, but
 //! drops them after an incomplete list.
 
+mod cache;
 mod changes;
 mod describe;
 mod logs;

@@ -1,9 +1,11 @@
 use corten_api::api::core::v1::Pod;
 use corten_api::{compose, pod_options, well_known};
 use expect_test::expect;
+use kube::runtime::watcher::Event;
 use serde_json::{Value, json};
 
 use super::super::record::Record;
+use super::cache::{Cache, MAX_BYTES};
 use super::{changes, describe, logs};
 
 /// A running pod of the service `web`, created `age` seconds into the day.
@@ -123,4 +125,24 @@ fn only_pods_that_can_serve_are_running() {
 fn log_lines_of_an_earlier_release_are_standard_output() {
     assert_eq!(*logs::entry(b"T stderr P a\n"), *b"T stderr P a\n");
     assert_eq!(*logs::entry(b"T a b\n"), *b"T stdout F a b\n");
+}
+
+#[test]
+fn the_cache_counts_each_pod_once() {
+    let quarter = |name: &str| (serde_json::from_value::<Pod>(pod(name, 1, true, "x")).unwrap(), MAX_BYTES / 4);
+    let mut cache = Cache::default();
+    let mut apply = |namespace: &str, event| cache.apply(namespace.to_owned(), event);
+    assert_eq!(apply("proxy", Event::Apply(quarter("a"))), Ok(true));
+    for _ in 0..2 {
+        assert_eq!(apply("shop", Event::Init), Ok(false));
+        for name in ["a", "b", "c"] {
+            assert_eq!(apply("shop", Event::InitApply(quarter(name))), Ok(false));
+        }
+        assert_eq!(apply("shop", Event::InitDone), Ok(true));
+    }
+    for event in [Event::Apply(quarter("a")), Event::Delete(quarter("b")), Event::Apply(quarter("d"))] {
+        assert_eq!(apply("shop", event), Ok(true));
+    }
+    let error = apply("proxy", Event::Apply(quarter("b"))).unwrap_err();
+    assert!(error.contains("exceed 8 MiB, and the namespace shop has"), "{error}");
 }
