@@ -81,6 +81,13 @@ pub(crate) fn termination(pod: &Value) -> Option<&Value> {
         .filter(|_| !is_running(pod))
 }
 
+/// Returns the ports that a one-off container holds on its node.
+pub(crate) fn host_ports(pod: &Value) -> impl Iterator<Item = &Value> {
+    let holds = is_one_off(pod, &[]) && !has_ended(pod);
+    let ports = crate::json::items(&pod["spec"]["containers"][0]["ports"]);
+    ports.iter().filter(move |port| holds && port["hostPort"].is_number())
+}
+
 /// Returns the names of the claims that a pod or pod template mounts.
 pub(crate) fn claims(pod: &Value) -> impl Iterator<Item = &str> {
     crate::json::items(&pod["spec"]["volumes"])

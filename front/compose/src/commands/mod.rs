@@ -10,6 +10,7 @@ mod live;
 mod logs;
 mod ls;
 mod one_off;
+mod port;
 mod ps;
 mod pull;
 mod release;
@@ -72,6 +73,8 @@ enum Command {
     Ls(ls::Arguments),
     /// List the project's containers
     Ps(ps::Arguments),
+    /// Print the address at which a service's port is published
+    Port(port::Arguments),
     /// List the processes in the containers
     Top(top::Arguments),
     /// Print the output of the containers
@@ -148,6 +151,7 @@ pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
             Command::Cp(arguments) => Box::pin(cp::run(arguments, &context.cluster().await?)).await?,
             Command::Top(arguments) => Box::pin(top::run(arguments, &context.cluster().await?)).await?,
             Command::Ps(arguments) => ps::run(arguments, &context.cluster().await?).await?,
+            Command::Port(arguments) => port::run(arguments, &context.cluster().await?).await?,
             Command::Logs(arguments) => logs::run(arguments, &context.cluster().await?).await?,
             Command::Exec(arguments) => return Box::pin(exec::run(arguments, &context.cluster().await?)).await,
             Command::Convert(arguments) => convert::manifests(arguments, &context)?,

@@ -1,12 +1,13 @@
 //! The objects of a one-off container, made from those of its service. Pure.
 
+use anyhow::ensure;
 use corten_api::pod_options::{self, PodOptions};
 use corten_api::well_known::{OWN_NAMES_ANNOTATION, REPLACE_AFTER_ANNOTATION};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Kind};
-use crate::json::{clean, name, number, text};
-use crate::translate::{Workload, names};
+use crate::json::{clean, items, name, number, text};
+use crate::translate::{Placement, Workload, names, published_address};
 
 /// Returns a pod with a service's settings and networks, which none of its Services selects.
 pub(super) fn pod(cluster: &Cluster, workload: &Workload, name: &str) -> Value {
@@ -46,18 +47,58 @@ pub(super) fn pod(cluster: &Cluster, workload: &Workload, name: &str) -> Value {
     clean(pod)
 }
 
-/// Returns copies of the policies that confine a service, for its one-off containers.
-pub(super) fn policies(cluster: &Cluster, workload: &Workload) -> Vec<Value> {
+/// Returns the published ports of a service as host ports, which unlike a Service end with their container.
+pub(super) fn host_ports(workload: &Workload) -> anyhow::Result<Vec<Value>> {
+    let targets = items(&workload.object["spec"]["template"]["spec"]["containers"][0]["ports"]);
+    let mut ports = Vec::new();
+    for spec in workload.network.iter().map(|object| &object["spec"]).filter(|spec| spec["type"].is_string()) {
+        for port in items(&spec["ports"]) {
+            let Some(target) = targets.iter().find(|target| target["name"] == port["targetPort"]) else { continue };
+            let number = &target["containerPort"];
+            ensure!(
+                spec["type"] == "LoadBalancer" && !ports.iter().any(|other: &Value| other["name"] == target["name"]),
+                "`run` publishes port {number} at exactly one given port: use `--publish PORT:{number}`"
+            );
+            let mut target = target.clone();
+            (target["hostPort"], target["hostIP"]) = (port["port"].clone(), json!(published_address(spec)));
+            ports.push(clean(target));
+        }
+    }
+    Ok(ports)
+}
+
+/// Adds [`host_ports`] to a pod, which then runs on `node` if that is this machine.
+pub(super) fn publish(pod: &mut Value, ports: &[Value], node: Option<&str>) {
+    if ports.is_empty() {
+        return;
+    }
+    pod["spec"]["containers"][0]["ports"] = json!(ports);
+    if let Some(node) = node {
+        Placement::Required.apply(node, &mut pod["spec"]);
+    }
+}
+
+/// Returns the policies for a service's one-off containers: copies of those that confine it, and one for each of the
+/// [`host_ports`], which opens it only in the pods that have a port of that name.
+pub(super) fn policies(cluster: &Cluster, workload: &Workload, ports: &[Value]) -> Vec<Value> {
     let confines = |object: &&Value| {
         Kind::of(object) == Kind::Policy
             && object["spec"]["policyTypes"].as_array().is_some_and(|types| types.contains(&json!("Egress")))
     };
-    let copy = |policy: &Value| {
-        let mut spec = policy["spec"].clone();
+    let policy = |name: &str, mut spec: Value| {
         spec["podSelector"] = json!({"matchLabels": {names::ONE_OFF: workload.id}});
-        cluster.object(Kind::Policy, &names::dns_label(&format!("{}-one-off", name(policy))), json!({"spec": spec}))
+        cluster.object(Kind::Policy, &names::dns_label(&format!("{name}-one-off")), json!({"spec": spec}))
     };
-    workload.network.iter().filter(confines).map(copy).collect()
+    let open = |port: &Value| {
+        let rule = json!({"ports": [{"port": port["name"], "protocol": port["protocol"]}]});
+        let name = format!("{}-{}", workload.id, text(&port["name"]));
+        policy(&name, json!({"policyTypes": ["Ingress"], "ingress": [rule]}))
+    };
+    let copies = workload.network.iter().filter(confines).map(|it| policy(name(it), it["spec"].clone()));
+    // A policy would isolate a pod that is on no network.
+    let labels = workload.object["spec"]["template"]["metadata"]["labels"].as_object();
+    let has_network = labels.into_iter().flatten().any(|(key, _)| key.starts_with(names::NETWORK));
+    copies.chain(ports.iter().filter(|_| has_network).map(open)).collect()
 }
 
 /// Returns a Job that runs a pod once, and is then deleted with it.

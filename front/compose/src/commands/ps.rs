@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::live;
 use crate::cluster::{Cluster, Kind, pods};
 use crate::json::{annotation, is_terminating, items, label, name, number, text};
-use crate::translate::names;
+use crate::translate::{names, published_address};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -135,30 +135,26 @@ fn has_had_all_checks(container: &Value, status: &Value) -> bool {
     started.is_ok_and(|started| corten_base::Clock::system().since(started) >= limit)
 }
 
-fn publishers(pod: &Value, services: &[Value]) -> Vec<Value> {
-    let mut found = Vec::new();
-    for spec in services
-        .iter()
-        .filter(|service| pods::belongs_to(pod, label(service, names::SERVICE)))
-        .map(|service| &service["spec"])
-    {
-        let address = if spec["loadBalancerSourceRanges"].is_array() {
-            Some("127.0.0.1")
-        } else {
-            spec["loadBalancerIP"].as_str()
-        };
+/// Returns the published ports of a pod: those of its Services, and the host ports of a one-off container.
+pub(super) fn publishers(pod: &Value, services: &[Value]) -> Vec<Value> {
+    let targets = items(&pod["spec"]["containers"][0]["ports"]);
+    let publisher = |address: Option<&str>, port: &Value, target: &Value| {
+        json!({
+            "URL": address.unwrap_or("0.0.0.0"),
+            "TargetPort": target["containerPort"],
+            "PublishedPort": port,
+            "Protocol": text(&target["protocol"]).to_ascii_lowercase(),
+        })
+    };
+    let on_host = pods::host_ports(pod);
+    let mut found: Vec<Value> = on_host.map(|it| publisher(it["hostIP"].as_str(), &it["hostPort"], it)).collect();
+    let is_own =
+        |service: &&Value| pods::is_selected(pod, &[]) && pods::belongs_to(pod, label(service, names::SERVICE));
+    for spec in services.iter().filter(is_own).map(|service| &service["spec"]) {
         for port in items(&spec["ports"]) {
-            let target = items(&pod["spec"]["containers"][0]["ports"])
-                .iter()
-                .find(|target| target["name"] == port["targetPort"]);
-            found.extend(target.map(|target| {
-                json!({
-                    "URL": address.unwrap_or("0.0.0.0"),
-                    "TargetPort": target["containerPort"],
-                    "PublishedPort": port[if spec["type"] == "NodePort" { "nodePort" } else { "port" }],
-                    "Protocol": text(&port["protocol"]).to_ascii_lowercase(),
-                })
-            }));
+            let number = &port[if spec["type"] == "NodePort" { "nodePort" } else { "port" }];
+            let target = targets.iter().find(|target| target["name"] == port["targetPort"]);
+            found.extend(target.map(|target| publisher(published_address(spec), number, target)));
         }
     }
     found

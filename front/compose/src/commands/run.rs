@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::up::plan::{Plan, Request};
 use super::up::rollout::Until;
-use super::up::{binds, fill, images, progress};
+use super::up::{binds, fill, images, preflight, progress};
 use super::{Invocation, Signals, logs, one_off, stdio, warn};
 use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
 use crate::json::{name, number, text};
@@ -55,6 +55,12 @@ pub(super) struct Arguments {
     /// Mount a volume or a path of this machine; repeatable
     #[arg(short, long, value_name = "SOURCE:TARGET[:OPTIONS]")]
     volume: Vec<String>,
+    /// Publish a port; repeatable
+    #[arg(short, long, value_name = "[ADDRESS:]PORT:TARGET[/PROTOCOL]")]
+    publish: Vec<String>,
+    /// Publish the service's ports
+    #[arg(short = 'P', long, conflicts_with = "publish")]
+    service_ports: bool,
     /// Replace the entrypoint, and drop the service's command
     #[arg(long, value_name = "COMMAND")]
     entrypoint: Option<String>,
@@ -91,13 +97,17 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let mut plan = Box::pin(Plan::new(&project, &connection, &request)).await?;
     let mut workload = plan.one_off.take().context("the service is not in the project")?;
     let name = pod_name(&plan.cluster, arguments, &workload.id).await?;
+    let ports = one_off::host_ports(&workload)?;
     Box::pin(plan.admit()).await?;
     plan.rollout().await?.run(Until::Unblocked(&workload), None).await?;
 
     let cluster = &plan.cluster;
+    let node = plan.target.node.as_deref();
+    preflight::check_services(cluster, workload.network.iter(), &[], node.is_some()).await?;
     warn(&binds::prepare(&mut workload.object, None));
     let mut pod = one_off::pod(cluster, &workload, &name);
-    for policy in one_off::policies(cluster, &workload) {
+    one_off::publish(&mut pod, &ports, node);
+    for policy in one_off::policies(cluster, &workload, &ports) {
         cluster.apply(&policy).await?;
     }
     let live = cluster.get(Kind::of(&workload.object), &workload.id).await?;
@@ -168,12 +178,17 @@ fn overrides(arguments: &Arguments, environment: &Environment) -> anyhow::Result
         }
     }
     keys.insert("volumes".to_owned(), json!(mounts));
+    if !arguments.service_ports {
+        keys.insert("ports".to_owned(), json!(arguments.publish));
+    }
     let mut keys = Value::from(keys);
     super::convert::escape(&mut keys);
-    let fields: String =
-        keys.as_object().into_iter().flatten().map(|(key, value)| format!("    {key}: {value}\n")).collect();
+    let field = |(key, value): (&String, &Value)| {
+        format!("    {key}: {}{value}\n", if key == "ports" { "!override " } else { "" })
+    };
+    let fields: String = keys.as_object().into_iter().flatten().map(field).collect();
     Ok(format!(
-        "services:\n  {}:\n    ports: !reset []\n    x-corten-ingress: !reset null\n{fields}volumes: {}\n",
+        "services:\n  {}:\n    x-corten-ingress: !reset null\n{fields}volumes: {}\n",
         json!(service[0]),
         Value::from(volumes)
     ))

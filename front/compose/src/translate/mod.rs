@@ -31,6 +31,7 @@ use crate::load::{Node, Project};
 pub(crate) use docker_socket::DockerSocket;
 pub(crate) use mounts::{claim_name, claim_spec};
 pub(crate) use placement::{Placement, VolumeGroup};
+pub(crate) use ports::published_address;
 pub(crate) use resolver::Network;
 pub(crate) use workload::{Condition, Dependency, Workload};
 

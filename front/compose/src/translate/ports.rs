@@ -33,6 +33,11 @@ enum Binding {
     AnyPort,
 }
 
+/// Returns the only address at which the Service with this spec publishes its ports, if there is one.
+pub(crate) fn published_address(spec: &Value) -> Option<&str> {
+    if spec["loadBalancerSourceRanges"].is_array() { Some("127.0.0.1") } else { spec["loadBalancerIP"].as_str() }
+}
+
 impl Translator<'_> {
     pub(super) fn ports(&mut self, service: &Service<'_>) -> anyhow::Result<Ports> {
         let mut ports = Ports::default();

@@ -263,11 +263,18 @@ FILE
     same "$(running)" ''
     same "$(c run --rm -T web wget -qO- http://db:5432 < /dev/null)" row
     same "$(running)" db
+    c run --rm -T --service-ports -v ./out:/out web \
+        sh -c 'echo once > /tmp/index.html; httpd -h /tmp; until [ -e /out/served ]; do sleep 1; done' < /dev/null &
+    soon serves once
+    touch out/served
+    wait $!
     c up --wait --no-deps web
     same "$(running)" 'db web'
     c up --wait
     soon serves one
-    same "$(c ls -q)" demo
+    same "$(c ls -q) $(c port web 80)" 'demo 0.0.0.0:8000'
+    fails 81/tcp c port web 81
+    fails 'port is already allocated' c run --rm -T --service-ports web true
 
     code=0
     echo in | B=shell c run --rm -T -e 'A=$(B) $B' -e B -u app -w /etc -v ./page:/other:ro web \
@@ -281,9 +288,12 @@ FILE
     same "$(c run --rm -T --no-deps web seq 30000 < /dev/null | { sleep 12; wc -l; })" 30000
     fails absent c run --rm -T --no-deps --entrypoint /absent db < /dev/null
     fails 'no such service' c run --rm absent
-    c run -d --name demo-extra -v ./out:/out web \
+    c run -d --name demo-extra -p 127.0.0.1:8001:80 -v ./out:/out web \
         sh -c 'mkdir /www; echo extra > /www/index.html; httpd -p 80 -h /www; until [ -e /out/quit ]; do sleep 1; done'
     says demo-extra c ps -a
+    has '127.0.0.1:8001->80/tcp'
+    soon says extra curl -sS -m 5 http://127.0.0.1:8001
+    fails connect curl -sS -m 5 http://$ADDRESS:8001
     same "$(c exec db sh -c 'for i in $(seq 20); do wget -qO- http://web; done' | sort -u)" one
     touch out/quit
 
@@ -393,6 +403,44 @@ FILE
         fails runAsNonRoot c exec -u root inner id
         "#,
     )
+}
+
+#[test]
+fn the_ports_of_a_one_off_container_are_open_to_other_machines_while_it_runs() -> Result<()> {
+    let Some((host, lan)) = Host::start_with_worker()? else { return Ok(()) };
+    script(
+        &host,
+        r#"
+        echo 'services: {app: {image: busybox, init: true, ports: [80]}}' > compose.yaml
+        fails 'use `--publish PORT:80`' c run --rm --service-ports app true
+        fails 'use `--publish PORT:80`' c run --rm -p 81:80 -p 82:80 app true
+        fails 70000 c run --rm -p 70000:80 app true
+        same "$(kubectl get namespace demo --ignore-not-found)" ''
+        c run -d --name first -p 8000:80 app sh -c 'echo first > /tmp/index.html; httpd -h /tmp; until [ -e /quit ]; do sleep 1; done'
+        c run -d --name second -p 8001:81 app sh -c 'echo second > /tmp/index.html; exec httpd -f -p 81 -h /tmp'
+        "#,
+    )?;
+    let get = |port: u16| {
+        let url = format!("http://{}:{port}", host.sandbox.address());
+        lan.hosts[0].inside(["curl", "-sS", "-m", "2", &url]).run()
+    };
+    for (port, page) in [(8000, "first"), (8001, "second")] {
+        assert_eq!(eventually("the port is open", Duration::from_secs(30), || get(port))?.trim(), page);
+    }
+    script(
+        &host,
+        r#"
+        echo "services: {app: {image: busybox, init: true, ports: ['8000:80'],
+            command: sh -c 'echo service > /tmp/index.html; exec httpd -f -h /tmp'}}" > compose.yaml
+        fails 'already allocated to the one-off container first' c up --wait
+        fails 'already allocated to the one-off container second' c run --rm -p 8001:80 app true
+        k exec first -- touch /quit
+        k wait --for=jsonpath={.status.phase}=Succeeded pod/first --timeout=60s
+        c up --wait
+        "#,
+    )?;
+    assert_eq!([get(8000)?.trim(), get(8001)?.trim()], ["service", "second"]);
+    script(&host, "\nc down; same \"$(kubectl get namespace demo --ignore-not-found)\" ''")
 }
 
 #[test]

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
 use crate::load::Project;
-use crate::translate::{Manifests, names};
+use crate::translate::{Manifests, names, published_address};
 
 /// Condition of a LoadBalancer Service whose port is taken.
 pub(super) const PENDING: &str = "corten.dev/LoadBalancerPending";
@@ -99,14 +99,26 @@ fn is_load_balancer(object: &&Value) -> bool {
     object["spec"]["type"] == "LoadBalancer"
 }
 
-/// Checks that no other Service, and no program of this machine, has a port that is to be published.
+/// Checks that the ports to publish are free of other Services, one-off containers and programs of this machine.
 pub(in crate::commands) async fn check_ports(
     cluster: &Cluster,
     manifests: &Manifests,
     removed: &[&Value],
     is_node: bool,
 ) -> anyhow::Result<()> {
-    let wanted: Vec<&Value> = manifests.objects().filter(is_load_balancer).collect();
+    let workloads = manifests.workloads.iter().map(|workload| workload.id.as_str());
+    let replaced: Vec<&str> = workloads.chain(removed.iter().map(|orphan| name(orphan))).collect();
+    check_services(cluster, manifests.objects(), &replaced, is_node).await
+}
+
+/// Like [`check_ports`], for the Services among `objects`. The ports of the `replaced` workloads count as free.
+pub(in crate::commands) async fn check_services(
+    cluster: &Cluster,
+    objects: impl Iterator<Item = &Value>,
+    replaced: &[&str],
+    is_node: bool,
+) -> anyhow::Result<()> {
+    let wanted: Vec<&Value> = objects.filter(is_load_balancer).collect();
     if wanted.is_empty() {
         return Ok(());
     }
@@ -116,11 +128,9 @@ pub(in crate::commands) async fn check_ports(
         Err(_) => cluster.list(&[Kind::Service]).await?,
     };
     let is_replaced = |service: &Value| {
-        let owner = label(service, names::SERVICE);
-        service["metadata"]["namespace"] == cluster.namespace
-            && (manifests.workloads.iter().any(|workload| workload.id == owner)
-                || removed.iter().any(|orphan| name(orphan) == owner))
+        service["metadata"]["namespace"] == cluster.namespace && replaced.contains(&label(service, names::SERVICE))
     };
+    let project_pods = cluster.list(&[Kind::Pod]).await?;
     // An address from the pool belongs to one Service.
     let holds_node_ports = |service: &&Value| {
         condition(service, "corten.dev/LoadBalancerPoolAddress").is_none() && condition(service, PENDING).is_none()
@@ -129,10 +139,15 @@ pub(in crate::commands) async fn check_ports(
         wanted.iter().flat_map(|service| items(&service["spec"]["ports"]).iter().map(move |port| (service, port)))
     {
         let is_same = |other: &Value| other["port"] == port["port"] && other["protocol"] == port["protocol"];
+        let is_same_on_host =
+            |other: &Value| other["hostPort"] == port["port"] && other["protocol"] == port["protocol"];
         let mut holders = live.iter().filter(is_load_balancer).filter(holds_node_ports);
         let holder = match holders.find(|other| items(&other["spec"]["ports"]).iter().any(is_same)) {
             Some(other) if is_replaced(other) => continue,
             Some(other) => format!("Service {}/{}", text(&other["metadata"]["namespace"]), name(other)),
+            None if let Some(pod) = project_pods.iter().find(|pod| pods::host_ports(pod).any(is_same_on_host)) => {
+                format!("the one-off container {}", name(pod))
+            }
             None if is_node && has_listener(&service["spec"], port) => "a program on this machine".to_owned(),
             None => continue,
         };
@@ -143,9 +158,8 @@ pub(in crate::commands) async fn check_ports(
 }
 
 fn has_listener(spec: &Value, port: &Value) -> bool {
-    let default = if spec["loadBalancerSourceRanges"].is_array() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
-    let address =
-        (text(&spec["loadBalancerIP"]).parse().unwrap_or(default), u16::try_from(number(&port["port"])).unwrap_or(0));
+    let address = published_address(spec).and_then(|text| text.parse().ok()).unwrap_or(Ipv4Addr::UNSPECIFIED);
+    let address = (address, u16::try_from(number(&port["port"])).unwrap_or(0));
     let error = match text(&port["protocol"]) {
         "TCP" => TcpListener::bind(address).err(),
         "UDP" => UdpSocket::bind(address).err(),
