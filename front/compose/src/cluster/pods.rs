@@ -81,9 +81,10 @@ pub(crate) fn termination(pod: &Value) -> Option<&Value> {
         .filter(|_| !is_running(pod))
 }
 
-/// Returns the ports that a one-off container holds on its node.
+/// Returns the ports that a one-off container holds on its node. A removed one holds none, because a node that is down
+/// never reports its end.
 pub(crate) fn host_ports(pod: &Value) -> impl Iterator<Item = &Value> {
-    let holds = is_one_off(pod, &[]) && !has_ended(pod);
+    let holds = is_one_off(pod, &[]) && !has_ended(pod) && !is_terminating(pod);
     let ports = crate::json::items(&pod["spec"]["containers"][0]["ports"]);
     ports.iter().filter(move |port| holds && port["hostPort"].is_number())
 }

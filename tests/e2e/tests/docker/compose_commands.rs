@@ -440,7 +440,22 @@ fn the_ports_of_a_one_off_container_are_open_to_other_machines_while_it_runs() -
         "#,
     )?;
     assert_eq!([get(8000)?.trim(), get(8001)?.trim()], ["service", "second"]);
-    script(&host, "\nc down; same \"$(kubectl get namespace demo --ignore-not-found)\" ''")
+    script(&host, "\nc down; same \"$(kubectl get namespace demo --ignore-not-found)\" ''")?;
+
+    // A node that is down never confirms that a removed container has ended.
+    lan.hosts[0].power_off()?;
+    script(
+        &host,
+        r#"
+        kubectl create namespace demo
+        soon k run left --image=busybox --port=80 --overrides='[{"op": "add", "path": "/spec/nodeName", "value": "node-2"},
+            {"op": "add", "path": "/spec/containers/0/ports/0/hostPort", "value": 8000}]' --override-type=json \
+            -l compose.corten.dev/one-off=app,compose.corten.dev/project=demo,app.kubernetes.io/managed-by=corten-compose
+        fails 'already allocated to the one-off container left' c run --rm -p 8000:80 app true
+        k delete pod left --wait=false
+        c run --rm -p 8000:80 app true
+        "#,
+    )
 }
 
 #[test]
