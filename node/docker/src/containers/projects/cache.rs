@@ -6,7 +6,7 @@ use corten_api::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::runtime::watcher::Event;
 
-/// Limit for the JSON of the pods in one view. A service's pod has about 4 KiB.
+/// Limit for the JSON of the pods in one view.
 pub(super) const MAX_BYTES: usize = 8 << 20;
 
 /// The pods by namespace.
