@@ -59,7 +59,12 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_REGISTRY",
         description: "docker-registry",
-        tests: &[(E2E, "images::distribution::"), (DOCKER, "images::"), (DOCKER, "cli::")],
+        tests: &[
+            (E2E, "images::distribution::"),
+            (DOCKER, "images::"),
+            (DOCKER, "cli::"),
+            (DOCKER, "remote_builds::private_"),
+        ],
         fetch: registry,
     },
     Client {

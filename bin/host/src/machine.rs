@@ -15,6 +15,15 @@ use crate::instance;
 pub struct ThisMachine;
 
 impl Machine for ThisMachine {
+    fn has_cluster(&self, dirs: &ClusterDirs) -> bool {
+        let is_named = dirs.run_dir.is_some() || dirs.data.data_dir.is_some() || dirs.data.config.is_some();
+        // Damaged settings must not send root's commands to another cluster.
+        let settings = || data_dir(&dirs.data).and_then(|dir| Settings::load(&dir));
+        is_named
+            || rustix::process::geteuid().is_root() && !matches!(settings(), Ok(None))
+            || self.docker_socket(dirs).is_ok_and(|socket| std::os::unix::net::UnixStream::connect(socket).is_ok())
+    }
+
     fn run_dir(&self, dirs: &ClusterDirs) -> anyhow::Result<PathBuf> {
         Ok(directories(dirs)?.1)
     }

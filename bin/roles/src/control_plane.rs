@@ -300,7 +300,7 @@ impl ControlPlane {
     }
 }
 
-fn client(server: &Arc<Server>, user: Identity) -> kube::Client {
+pub(crate) fn client(server: &Arc<Server>, user: Identity) -> kube::Client {
     kube::Client::new(server.service(user), "default")
 }
 

@@ -6,6 +6,7 @@
 mod alerts;
 mod backup;
 mod backup_schedule;
+mod builds;
 mod config;
 mod control_plane;
 mod dashboard;

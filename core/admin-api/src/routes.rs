@@ -19,6 +19,8 @@ macro_rules! routes {
 routes! {
     /// The alerts, silences and targets.
     ALERTS = "alerts";
+    /// POST runs a remote build. GET describes a built image.
+    BUILDS = "builds";
     /// The network options that a joining node needs.
     CLUSTER_CONFIG = "cluster-config";
     /// The CA certificate, version and epoch; public.

@@ -24,7 +24,8 @@ const MAX_DOCUMENT_BYTES: usize = 64 << 20;
 #[derive(Args)]
 #[expect(missing_docs, reason = "a comment would replace the help text of the command")]
 pub struct ClusterOptions {
-    /// Use the cluster of this kubeconfig [default: KUBECONFIG unless --data-dir is given; else this machine's cluster]
+    /// Use the cluster of this kubeconfig [default: KUBECONFIG unless --data-dir is given; else this machine's cluster;
+    /// else ~/.kube/config]
     #[arg(long, value_name = "FILE", global = true)]
     kubeconfig: Option<PathBuf>,
     /// Use this context of the kubeconfig, which defaults to KUBECONFIG or ~/.kube/config
@@ -65,6 +66,9 @@ impl ClusterOptions {
             && let Some(kubeconfig) = Kubeconfig::from_env().context("cannot read KUBECONFIG")?
         {
             return Connection::remote(kubeconfig, None).await;
+        }
+        if !machine.has_cluster(&self.dirs()) && has_default_kubeconfig() {
+            return named.connect().await;
         }
         let run_dir = machine.run_dir(&self.dirs())?;
         let socket = control::socket(&run_dir);
@@ -110,7 +114,7 @@ impl Remote {
     pub async fn connect(&self) -> anyhow::Result<Connection> {
         let kubeconfig = match &self.kubeconfig {
             Some(file) => Kubeconfig::read_from(file).context("cannot read --kubeconfig")?,
-            None => Kubeconfig::read().context("cannot read a kubeconfig for --context")?,
+            None => Kubeconfig::read().context("cannot read KUBECONFIG or ~/.kube/config")?,
         };
         Connection::remote(kubeconfig, self.context.clone()).await
     }
@@ -172,10 +176,29 @@ pub(crate) fn is_object_name(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.')
 }
 
-fn parse_namespace(text: &str) -> Result<String, &'static str> {
+pub(crate) fn parse_namespace(text: &str) -> Result<String, &'static str> {
     let is_valid =
         (1..=63).contains(&text.len()) && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'));
     is_valid.then(|| text.to_owned()).ok_or("a namespace has 1 to 63 lowercase letters, digits and hyphens")
+}
+
+/// Whether kubectl would find a kubeconfig without an option.
+pub(crate) fn has_default_kubeconfig() -> bool {
+    std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty())
+        || std::env::home_dir().is_some_and(|home| home.join(".kube/config").exists())
+}
+
+/// An error response.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Refusal {
+    code: u16,
+    message: String,
+}
+
+/// Returns the HTTP status of a failed request of a [`Connection`].
+pub(crate) fn status_code(error: &anyhow::Error) -> Option<u16> {
+    error.downcast_ref::<Refusal>().map(|refusal| refusal.code)
 }
 
 /// A client with the user's credentials.
@@ -239,18 +262,31 @@ impl Connection {
 
     /// Sends a request and returns the body of a successful response, which may be a stream.
     pub(crate) async fn send(&self, method: Method, path: &str, query: &Query<'_>) -> anyhow::Result<Body> {
-        let pairs = query.iter().filter_map(|(name, value)| Some((name, (*value)?)));
-        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
-        let uri = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
-        self.execute(http::Request::builder().method(method).uri(uri).body(Body::empty())?).await
+        self.execute(http::Request::builder().method(method).uri(with_query(path, query)).body(Body::empty())?).await
+    }
+
+    /// Opens a connection with another protocol.
+    pub(crate) async fn upgrade(
+        &self,
+        path: &str,
+        query: &Query<'_>,
+        protocol: &str,
+    ) -> anyhow::Result<hyper::upgrade::Upgraded> {
+        let request = http::Request::post(with_query(path, query)).header(http::header::CONNECTION, "Upgrade");
+        let response = self.exchange(request.header(http::header::UPGRADE, protocol).body(Body::empty())?).await?;
+        hyper::upgrade::on(response).await.context("cannot upgrade the connection")
     }
 
     async fn execute(&self, request: http::Request<Body>) -> anyhow::Result<Body> {
+        Ok(self.exchange(request).await?.into_body())
+    }
+
+    async fn exchange(&self, request: http::Request<Body>) -> anyhow::Result<http::Response<Body>> {
         let response = tokio::time::timeout(TIMEOUT, self.client.send(request)).await;
         let response = response.context("the server did not respond")?.map_err(|error| self.explain(error))?;
         let code = response.status();
-        if code.is_success() {
-            return Ok(response.into_body());
+        if code.is_success() || code == http::StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response);
         }
         let status: Value = serde_json::from_slice(&read(response.into_body()).await?).unwrap_or_default();
         let message =
@@ -269,7 +305,8 @@ impl Connection {
             _ if is_unknown_route => "\nhint: the server may run an older release of Corten",
             _ => "",
         };
-        bail!("{}{hint}", printable(&message))
+        let lines = Vec::from_iter(message.split("\nhint: ").map(printable));
+        Err(Refusal { code: code.as_u16(), message: lines.join("\nhint: ") + hint }.into())
     }
 
     /// Resolves `KIND` or `KIND/NAME`, where `KIND` is any name that kubectl accepts.
@@ -300,6 +337,12 @@ impl Connection {
         let server = self.server.as_ref().map_or_else(|| "the control socket".to_owned(), ToString::to_string);
         anyhow!("cannot reach {server}: {}", anyhow::Error::from(error).root_cause())
     }
+}
+
+fn with_query(path: &str, query: &Query<'_>) -> String {
+    let pairs = query.iter().filter_map(|(name, value)| Some((name, (*value)?)));
+    let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
 }
 
 async fn read(body: Body) -> anyhow::Result<bytes::Bytes> {

@@ -9,8 +9,8 @@ use crate::{Client, ClusterDirs, Machine, build};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
-    /// Build an image from a Dockerfile; pods can use it without a push
-    Build(Box<Arguments<build::Arguments>>),
+    /// Build an image from a Dockerfile, on this node or with a kubeconfig; pods can use it at once
+    Build(Box<build::Arguments>),
     /// Run a container on this machine, like `docker run`
     Run(Box<Arguments<Run>>),
     /// List the containers of `corten run` and Docker's clients; pods are not shown
@@ -43,7 +43,7 @@ pub(crate) fn run(command: &Command, machine: &dyn Machine) -> anyhow::Result<Ex
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         match command {
-            Command::Build(build) => build.command.run(&build.client(machine)?).await,
+            Command::Build(build) => Box::pin(build.run(machine)).await,
             Command::Run(run) => Ok(run.command.run(&run.client(machine)?).await),
             Command::Ps(ps) => ps.command.run(&ps.client(machine)?).await.map(|()| ExitCode::SUCCESS),
             Command::Logs(logs) => logs.command.run(&logs.client(machine)?).await,

@@ -36,6 +36,9 @@ pub struct LocalServer {
 
 /// Finds the cluster on this machine. The host code implements it.
 pub trait Machine {
+    /// Whether `dirs` names a cluster, or this user has access to the default one. It need not be running.
+    fn has_cluster(&self, dirs: &ClusterDirs) -> bool;
+
     /// Returns the run directory, which has the control socket.
     fn run_dir(&self, dirs: &ClusterDirs) -> anyhow::Result<PathBuf>;
 

@@ -39,7 +39,17 @@ pub trait Images {
     async fn build(&self, request: &BuildRequest) -> anyhow::Result<String>;
 }
 
-/// An image in the node's store.
+/// The images that a namespace builds into the cluster's registry. They have a `pinned` name and no `layers`.
+#[async_trait(?Send)]
+pub trait RemoteImages {
+    /// Looks up the last build with this name.
+    async fn find(&self, namespace: &str, name: &str) -> anyhow::Result<Option<LocalImage>>;
+
+    /// Builds and pushes an image.
+    async fn build(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<LocalImage>;
+}
+
+/// An image in the node's store, or of a remote build.
 #[derive(Clone, Debug, Default)]
 pub struct LocalImage {
     /// Image ID.

@@ -23,5 +23,5 @@ mod load;
 mod translate;
 
 pub use commands::{Arguments, Connection, DockerApi, Host, run};
-pub use images::{BuildRequest, Images, LocalImage, Registries};
+pub use images::{BuildRequest, Images, LocalImage, Registries, RemoteImages};
 pub use load::check::check_file;

@@ -12,7 +12,7 @@ use corten_client::Informer;
 use serde_json::{Value, json};
 
 use crate::machine::Machine;
-use crate::ports::{DockerSocket, Images, Network, Runtime};
+use crate::ports::{Builder, DockerSocket, Images, Network, Runtime};
 use crate::settings::{CpuPolicy, NodeSettings, Reserved, Threshold};
 
 /// The agent's identity, directories, settings and port implementations.
@@ -46,6 +46,8 @@ pub struct Config {
     pub network: Arc<dyn Network>,
     /// The Docker API, if the node has one.
     pub docker_socket: Option<Arc<dyn DockerSocket>>,
+    /// The builder, if the node has one.
+    pub builder: Option<Arc<dyn Builder>>,
     /// Address of the node, published as its InternalIP.
     pub node_ip: IpAddr,
     /// Name servers for pods with `dnsPolicy: ClusterFirst`; empty if the cluster has no DNS.

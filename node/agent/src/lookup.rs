@@ -9,8 +9,9 @@ use std::sync::{Arc, Weak};
 
 use corten_api::api::core::v1::Pod;
 use corten_base::Timestamp;
+use hyper::upgrade::OnUpgrade;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::api_pod::ContainerKind;
 use crate::metrics::Metrics;
@@ -28,6 +29,8 @@ pub struct Lookup {
     metrics: Arc<Metrics>,
     /// Keyed by pod UID.
     volumes: Arc<Mutex<HashMap<String, Weak<PodVolumes>>>>,
+    /// The pods that wait for the connection of a build, by UID.
+    builds: Arc<Mutex<HashMap<String, oneshot::Sender<OnUpgrade>>>>,
 }
 
 /// Namespace and name.
@@ -100,7 +103,15 @@ impl Lookup {
     /// Creates an empty lookup.
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
         let (changed, volumes) = (watch::Sender::new(0), Arc::default());
-        Self { runtime, pods: Arc::default(), changed, probes: Arc::default(), metrics: Arc::default(), volumes }
+        Self {
+            runtime,
+            pods: Arc::default(),
+            changed,
+            probes: Arc::default(),
+            metrics: Arc::default(),
+            volumes,
+            builds: Arc::default(),
+        }
     }
 
     pub(crate) fn with_metrics(self, metrics: Arc<Metrics>) -> Self {
@@ -160,6 +171,20 @@ impl Lookup {
         let mut by_uid = self.volumes.lock();
         by_uid.retain(|_, volumes| volumes.strong_count() > 0);
         by_uid.insert(uid.to_owned(), Arc::downgrade(volumes));
+    }
+
+    /// Returns the connection of a pod's build, once a server makes it.
+    pub(crate) fn expect_build(&self, uid: &str) -> oneshot::Receiver<OnUpgrade> {
+        let (sender, receiver) = oneshot::channel();
+        let mut builds = self.builds.lock();
+        builds.retain(|_, sender| !sender.is_closed());
+        builds.insert(uid.to_owned(), sender);
+        receiver
+    }
+
+    /// Returns false if the pod does not expect a build.
+    pub(crate) fn connect_build(&self, uid: &str, connection: OnUpgrade) -> bool {
+        self.builds.lock().remove(uid).is_some_and(|sender| sender.send(connection).is_ok())
     }
 
     /// Replaces the view of a pod.

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use corten_api::pod_options::Resolver;
 use corten_base::Timestamp;
+use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 
 pub use corten_spec::{
@@ -258,6 +259,37 @@ pub trait Network: Send + Sync + 'static {
     async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError>;
     /// Subscribes to the pod CIDR from which new addresses are taken.
     fn pod_range(&self) -> watch::Receiver<Option<(Ipv4Addr, u8)>>;
+}
+
+/// The node's builder, for the pods of remote builds.
+#[async_trait]
+pub trait Builder: Send + Sync + 'static {
+    /// Runs a build for the server at the other end of `connection`. Dropping the future cancels it.
+    async fn serve(&self, pod: BuildPod, connection: hyper::upgrade::Upgraded);
+}
+
+/// The pod of a remote build, whose sandbox is ready.
+pub struct BuildPod {
+    /// The container that stands for the build.
+    pub container: ContainerSpec,
+    /// The pod's network namespace.
+    pub netns: PathBuf,
+    /// The content of its /etc/resolv.conf.
+    pub resolv_conf: String,
+    /// The container's limit of ephemeral storage.
+    pub max_disk_bytes: Option<u64>,
+    /// Gets an image as for a container of the pod, and returns its ID.
+    pub fetch_image: Box<dyn Fn(BaseImage) -> BoxFuture<'static, Result<String, String>> + Send + Sync>,
+}
+
+/// An image that a build needs.
+pub struct BaseImage {
+    /// Its name.
+    pub reference: String,
+    /// The pull policy is `Always` instead of `IfNotPresent`.
+    pub always_pull: bool,
+    /// A user and a password, in place of the pod's pull secrets.
+    pub login: Option<(String, String)>,
 }
 
 /// The node's Docker API, for the pods that mount its socket.

@@ -27,6 +27,18 @@ pub struct Built {
 }
 
 impl Built {
+    /// Returns the image's manifest.
+    #[must_use]
+    pub fn manifest(&self) -> String {
+        corten_image::manifest_of(&self.id, self.config.len() as u64, &self.layers)
+    }
+
+    /// Whether the image has a layer with this digest.
+    #[must_use]
+    pub fn has_layer(&self, digest: &str) -> bool {
+        self.layers.iter().any(|layer| layer.digest == digest)
+    }
+
     /// Copies the file system into a directory, which is created if necessary. Owners are kept.
     pub fn export_directory(&self, directory: PathBuf) -> BoxFuture<'static, Result<()>> {
         self.export(move |files, cancel| {

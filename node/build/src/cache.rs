@@ -316,7 +316,7 @@ fn names(dir: &Path) -> Result<Vec<String>> {
     Ok(entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect())
 }
 
-fn disk_usage(root: PathBuf) -> u64 {
+pub(crate) fn disk_usage(root: PathBuf) -> u64 {
     let (mut pending, mut bytes) = (vec![root], 0);
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {

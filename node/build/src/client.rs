@@ -62,7 +62,7 @@ pub struct ContextRequest {
     pub name: String,
     /// Relative paths, which may have wildcards; empty for all files. Targets of symlinks in them are needed too.
     pub paths: Vec<String>,
-    /// Patterns of ignored files, as [`crate::Patterns::lines`] returns them.
+    /// Patterns of ignored files, as [`corten_build_api::Patterns::lines`] returns them.
     pub excludes: Vec<String>,
     /// The files are small, and copies from earlier builds must not stand in for them.
     pub skips_cache: bool,

@@ -80,6 +80,12 @@ impl From<corten_image::Error> for Error {
     }
 }
 
+impl From<corten_build_api::PatternError> for Error {
+    fn from(error: corten_build_api::PatternError) -> Self {
+        Self::invalid(error.to_string())
+    }
+}
+
 impl From<corten_runtime::Error> for Error {
     fn from(error: corten_runtime::Error) -> Self {
         Self::failed(error.message)

@@ -18,8 +18,6 @@ mod dockerfile;
 mod error;
 mod execute;
 mod files;
-mod glob;
-mod patterns;
 mod plan;
 mod platform;
 pub mod remote;
@@ -29,10 +27,11 @@ pub use builder::{Builder, Config};
 pub use built::Built;
 pub use cache::{CacheEntry, CacheKind, Prune};
 pub use client::{BuildNetwork, Client, ContextRequest, Event, Outcome, PullRequest, Step, StepInstruction};
+use corten_build_api::Patterns;
+pub use dockerfile::parse_ignore_file;
 pub use error::{Error, ErrorKind, Location, Result};
-pub use patterns::Patterns;
 pub use plan::{Finding, apply_changes, check_dockerfile};
 pub use platform::ARCHITECTURE;
 pub use request::{
-    MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, NetworkMode, NoCache, Output, Request, Ulimit, Zstd,
+    Confinement, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, NetworkMode, NoCache, Output, Request, Ulimit, Zstd,
 };

@@ -1,10 +1,13 @@
 //! The options of one build.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use corten_image::ImageRef;
-use corten_runtime::Resources;
+use corten_image::{DiskReserve, ImageRef};
+use corten_runtime::{ContainerSpec, Engine, Resources};
 
 use crate::Built;
 
@@ -61,6 +64,32 @@ pub struct Request {
     /// Behaves like Docker's classic builder: every stage up to the target is built, one step at a time, and becomes
     /// an image; every instruction is cached, with the time at which it first ran.
     pub is_classic: bool,
+    /// The pod of a remote build.
+    pub confinement: Option<Arc<Confinement>>,
+}
+
+/// The pod whose limits a build must keep. Such a build gets every image through [`crate::Client::pull`].
+pub struct Confinement {
+    /// Builds share cache entries only within a scope.
+    pub scope: String,
+    /// The engine that has the pod's sandbox.
+    pub engine: Arc<Engine>,
+    /// The pod's container, whose limits and restrictions each step gets.
+    pub container: ContainerSpec,
+    /// The pod's network namespace.
+    pub netns: PathBuf,
+    /// The content of its /etc/resolv.conf.
+    pub resolv_conf: String,
+    /// Its limit of ephemeral storage. It applies to a context, to the new layers, and to the running steps.
+    pub max_disk_bytes: Option<u64>,
+    /// The disk space that the build must leave free.
+    pub reserve: DiskReserve,
+}
+
+impl fmt::Debug for Confinement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Confinement").field("scope", &self.scope).finish_non_exhaustive()
+    }
 }
 
 /// The zstd compression of layers.

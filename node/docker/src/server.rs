@@ -12,6 +12,7 @@ use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use crate::api_socket::ApiSocket;
+use crate::build::in_pod::{self, BuildPod};
 use crate::config::Config;
 use crate::containers::Peer;
 use crate::daemon::Daemon;
@@ -114,6 +115,19 @@ impl Server {
                 tokio::spawn(async move { containers::list_all(&self.daemon().await?.containers).await }).await;
             listed.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| error.to_string())
         })
+    }
+
+    /// Runs a remote build for the server at the other end of `connection`. Dropping the future cancels it.
+    pub fn build_in_pod(
+        self: Arc<Self>,
+        pod: BuildPod,
+        connection: hyper::upgrade::Upgraded,
+    ) -> futures::future::BoxFuture<'static, ()> {
+        // In a task of its own, so that the opening is not interrupted.
+        let opened = tokio::spawn(async move { Ok(Arc::clone(&self.daemon().await?.builds)) });
+        Box::pin(
+            async move { in_pod::serve(opened.await.unwrap_or_else(|panic| Err(panic.into())), pod, connection).await },
+        )
     }
 
     async fn daemon(&self) -> Result<&Daemon> {

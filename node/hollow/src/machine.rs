@@ -153,6 +153,7 @@ impl Machine {
             images: Arc::clone(&self.images) as _,
             network: Arc::clone(&self.network) as _,
             docker_socket: None,
+            builder: None,
             node_ip: IpAddr::V4(options.address),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),

@@ -108,7 +108,7 @@ pub use reserve::{DiskReserve, DiskSpace};
 pub use save::Archive;
 pub use share::{Peer, PeerClient, PeerPull, PeerResponse};
 pub use store::ImageStore;
-pub use tagger::{Tagger, UNTAGGED_REPOSITORY};
+pub use tagger::{Tagger, UNTAGGED_REPOSITORY, manifest_of};
 pub use tar_writer::TarWriter;
 pub use tree::{FileInfo, FileKind, Tree};
 pub use unique::{REGISTRY_DIR, REGISTRY_LEASE_PREFIX, files_of_images};

@@ -70,15 +70,7 @@ impl Tagger {
     pub fn create_image(&self, config: &[u8], layers: &[Layer], names: &[ImageRef]) -> Result<ImageDetails> {
         let lease = self.leases.temporary()?;
         let config = lease.write_blob(&mut &*config)?;
-        let descriptor =
-            |layer: &Layer| json!({"mediaType": layer.media_type, "digest": layer.digest, "size": layer.size});
-        let manifest = json!({
-            "schemaVersion": 2,
-            "mediaType": "application/vnd.oci.image.manifest.v1+json",
-            "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": config.digest, "size": config.size},
-            "layers": layers.iter().map(descriptor).collect::<Vec<_>>(),
-        });
-        let manifest = lease.write_blob(&mut manifest.to_string().as_bytes())?.digest;
+        let manifest = lease.write_blob(&mut manifest_of(&config.digest, config.size, layers).as_bytes())?.digest;
         let mut named: Vec<_> = names.iter().map(|name| (name.clone(), manifest.clone())).collect();
         if named.is_empty() {
             if let Some(existing) = self.catalog.details(&config.digest)? {
@@ -238,4 +230,17 @@ impl Tagger {
         }
         Ok(Some(targets))
     }
+}
+
+/// Returns the OCI manifest of an image whose layers are listed lowest first.
+#[must_use]
+pub fn manifest_of(config_digest: &str, config_size: u64, layers: &[Layer]) -> String {
+    let descriptor = |layer: &Layer| json!({"mediaType": layer.media_type, "digest": layer.digest, "size": layer.size});
+    let manifest = json!({
+        "schemaVersion": 2,
+        "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": config_digest, "size": config_size},
+        "layers": layers.iter().map(descriptor).collect::<Vec<_>>(),
+    });
+    manifest.to_string()
 }

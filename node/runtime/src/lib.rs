@@ -35,7 +35,7 @@ mod used_images;
 pub use app_armor::default_app_armor_profile;
 pub use capabilities::for_container as container_capabilities;
 pub use cgroup::{can_limit_memory, cgroup_root};
-pub use connect::connect;
+pub use connect::{connect, in_network_namespace};
 pub use corten_shim::{
     ContainerOptions, ExecOptions, Executable, Limit, LogLimits, MASKED_PATHS, PodOptions, READ_ONLY_PATHS,
     SharedMemory, Tmpfs, WritableLayer, normalize,

@@ -10,6 +10,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-typed", &[]),
     ("corten-api", &["corten-typed"]),
     ("corten-admin-api", &["corten-api"]),
+    ("corten-build-api", &[]),
     ("corten-grpc", &[]),
     ("corten-http", &[]),
     ("corten-pki", &[]),
@@ -65,6 +66,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "corten-agent",
         &[
             "corten-api",
+            "corten-build-api",
             "corten-client",
             "corten-grpc",
             "corten-http",
@@ -77,13 +79,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-join", &["corten-admin-api", "corten-api", "corten-client", "corten-http", "corten-pki"]),
     ("corten-cri", &["corten-agent", "corten-api", "corten-grpc"]),
     ("corten-hollow", &["corten-agent", "corten-api", "corten-client"]),
-    ("corten-build", &["corten-http", "corten-image", "corten-runtime"]),
+    ("corten-build", &["corten-build-api", "corten-http", "corten-image", "corten-runtime"]),
     ("corten-registry", &["corten-admin-api", "corten-image", "corten-store"]),
     (
         "corten-docker",
         &[
             "corten-api",
             "corten-build",
+            "corten-build-api",
             "corten-client",
             "corten-image",
             "corten-network",
@@ -97,6 +100,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "corten-admin-api",
             "corten-api",
+            "corten-build-api",
             "corten-client",
             "corten-join",
             "corten-log-query",

@@ -7,11 +7,11 @@ use anyhow::bail;
 use async_trait::async_trait;
 use clap::Args;
 use corten_api::api::core::v1::Node;
-use corten_cli::build::Dockerfile;
+use corten_cli::build::{Dockerfile, remote};
 use corten_cli::connection::ClusterOptions;
 use corten_cli::credentials;
 use corten_client::Api;
-use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage, Registries};
+use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage, Registries, RemoteImages};
 use corten_config::{Settings, registries};
 use corten_image::{ImageRef, ImageStore, Origin, PullOptions};
 use kube::api::ListParams;
@@ -46,7 +46,8 @@ impl Host for Arguments {
     }
 
     async fn connect(&self) -> anyhow::Result<Connection> {
-        let client = self.cluster.connect(&ThisMachine).await?.client;
+        let remote = Box::new(ClusterBuilder(self.cluster.connect(&ThisMachine).await?));
+        let client = remote.0.client.clone();
         // The boot ID identifies this machine among the nodes of any cluster.
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let is_here = |node: &Node| {
@@ -64,7 +65,7 @@ impl Host for Arguments {
             let store = ImageStore::open(settings.paths.images_dir()).ok()?;
             Some(Box::new(NodeImages { store, settings }) as Box<dyn Images>)
         });
-        Ok(Connection { client, node, images, docker_api, docker_dirs, registries })
+        Ok(Connection { client, node, images, remote, docker_api, docker_dirs, registries })
     }
 }
 
@@ -174,23 +175,43 @@ impl Images for NodeImages {
     }
 
     async fn build(&self, request: &BuildRequest) -> anyhow::Result<String> {
-        let request = request.clone();
-        let inline = request.dockerfile_inline.map(|text| Dockerfile::Inline(text.into_bytes()));
-        let options = corten_cli::build::Options {
-            context: request.context.into(),
-            dockerfile: inline.or(request.dockerfile.map(Dockerfile::Path)).unwrap_or_default(),
-            tags: request.tags,
-            target: request.target,
-            build_args: request.args,
-            labels: request.labels,
-            secrets: request.secrets,
-            contexts: request.additional_contexts,
-            extra_hosts: request.extra_hosts,
-            network: request.network,
-            no_cache: request.no_cache,
-            pull: request.pull,
-            ..Default::default()
-        };
-        corten_cli::build(&corten_cli::Client::new(self.settings.paths.docker_socket()), &options).await
+        corten_cli::build(&corten_cli::Client::new(self.settings.paths.docker_socket()), &build_options(request)).await
+    }
+}
+
+struct ClusterBuilder(corten_cli::connection::Connection);
+
+#[async_trait(?Send)]
+impl RemoteImages for ClusterBuilder {
+    async fn find(&self, namespace: &str, name: &str) -> anyhow::Result<Option<LocalImage>> {
+        Ok(remote::find(&self.0, namespace, name).await?.map(pushed))
+    }
+
+    async fn build(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<LocalImage> {
+        remote::build(&self.0, namespace, &build_options(request)).await.map(pushed)
+    }
+}
+
+fn pushed(image: corten_cli::build::Image) -> LocalImage {
+    LocalImage { id: image.id, pinned: Some(image.reference), config: image.config, ..LocalImage::default() }
+}
+
+fn build_options(request: &BuildRequest) -> corten_cli::build::Options {
+    let request = request.clone();
+    let inline = request.dockerfile_inline.map(|text| Dockerfile::Inline(text.into_bytes()));
+    corten_cli::build::Options {
+        context: request.context.into(),
+        dockerfile: inline.or(request.dockerfile.map(Dockerfile::Path)).unwrap_or_default(),
+        tags: request.tags,
+        target: request.target,
+        build_args: request.args,
+        labels: request.labels,
+        secrets: request.secrets,
+        contexts: request.additional_contexts,
+        extra_hosts: request.extra_hosts,
+        network: request.network,
+        no_cache: request.no_cache,
+        pull: request.pull,
+        ..Default::default()
     }
 }

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use corten_agent::ports::DockerSocket;
+use corten_agent::ports::{self, BaseImage, DockerSocket};
 use corten_agent::{ListDockerContainers, Lookup};
 use corten_api::api::core::v1::Pod;
 use corten_base::Tasks;
 use corten_client::Informers;
 use corten_config::paths::Paths;
-use corten_docker::{Config, LocalPods, Server};
-use corten_image::ImageStore;
+use corten_docker::{BuildPod, Config, Confinement, LocalPods, Server};
+use corten_image::{DiskReserve, ImageStore};
 use corten_network::Network;
 use tokio::sync::SetOnce;
 
@@ -82,6 +82,38 @@ pub(super) struct Socket(pub(super) Arc<Server>);
 impl DockerSocket for Socket {
     async fn substitute(&self, source: &Path, has_view: bool) -> Result<Option<PathBuf>, String> {
         Arc::clone(&self.0).socket_for_pod(source.to_owned(), has_view).await
+    }
+}
+
+/// Adapts the builder to the agent.
+pub(super) struct Builder {
+    pub(super) server: Arc<Server>,
+    /// The engine of pods.
+    pub(super) engine: Arc<corten_runtime::Engine>,
+    pub(super) reserve: DiskReserve,
+}
+
+#[async_trait]
+impl ports::Builder for Builder {
+    async fn serve(&self, pod: ports::BuildPod, connection: hyper::upgrade::Upgraded) {
+        let ports::BuildPod { container, netns, resolv_conf, max_disk_bytes, fetch_image } = pod;
+        let engine = Arc::clone(&self.engine);
+        let reserve = self.reserve.clone();
+        let pod = BuildPod {
+            confinement: Confinement {
+                scope: String::new(),
+                engine,
+                container,
+                netns,
+                resolv_conf,
+                max_disk_bytes,
+                reserve,
+            },
+            fetch_image: Box::new(move |reference, always_pull, login| {
+                fetch_image(BaseImage { reference, always_pull, login })
+            }),
+        };
+        Arc::clone(&self.server).build_in_pod(pod, connection).await;
     }
 }
 

@@ -82,6 +82,8 @@ impl OpeningNode {
                 let (store, network) = (images.store.clone(), Arc::clone(&network));
                 docker::serve(config, store, cluster, network, informers.clone(), Arc::clone(&pods), tasks)
             });
+            let reserve = crate::disk_reserve::for_pushes(config.options().node_settings()?.eviction);
+            let builder = docker.clone().zip(containers.engine.clone());
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),
                 data_dir: config.paths().agent_dir(),
@@ -97,6 +99,7 @@ impl OpeningNode {
                 images: Arc::clone(&containers.images),
                 network: agent_network,
                 docker_socket: docker.clone().map(|server| Arc::new(docker::Socket(server)) as _),
+                builder: builder.map(|(server, engine)| Arc::new(docker::Builder { server, engine, reserve }) as _),
                 node_ip: config.network.node_ip,
                 cluster_dns: vec![IpAddr::V4(config.network.dns_address)],
                 cluster_domain: config.network.cluster_domain.clone(),

@@ -70,6 +70,7 @@ pub(crate) fn start(
     tokio::spawn(tasks.cancelled().run_until_cancelled_owned(Box::pin(record)));
     image_users::serve(server, store.clone(), Arc::clone(&names));
     repositories::serve(server, Arc::clone(&registry), Arc::clone(&names), name);
+    crate::builds::serve(server, Arc::clone(&registry), Arc::clone(&names));
     server.add_extension("/v2", Arc::new(RegistryExtension(registry)));
     Ok(names)
 }

@@ -40,6 +40,11 @@ impl Names {
         self.own().chain(others).chain(recorded(&snapshot)).filter(|name| seen.insert(name.clone())).collect()
     }
 
+    /// Returns `host` if it is a name of the registry, and otherwise one that is.
+    pub(crate) fn preferring(&self, host: &str) -> String {
+        if self.all().iter().any(|name| name == host) { host.to_owned() } else { self.with_port("localhost") }
+    }
+
     /// Whether the registry has a tag with this full name.
     pub(crate) fn has_tag(&self, name: &str) -> bool {
         self.parse(name)

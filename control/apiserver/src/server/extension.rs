@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use corten_api::api::core::v1::Node;
 use corten_api::status::Status;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, CONNECTION, UPGRADE};
 use http::{HeaderMap, HeaderValue};
 use http_body_util::BodyExt;
+use hyper::upgrade::Upgraded;
 
 use super::Server;
 use crate::audit;
@@ -48,6 +50,12 @@ impl Caller {
         &self.user.name
     }
 
+    /// Returns the user.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.user
+    }
+
     /// Authorizes a verb on a resource, which need not be served. The error is the message of the denial.
     pub fn authorize(
         &self,
@@ -72,6 +80,16 @@ impl Server {
     #[must_use]
     pub fn caller(&self, user: Identity) -> Caller {
         Caller { user, authorizer: Arc::clone(&self.handlers.authorizer) }
+    }
+
+    /// Opens a connection with another protocol to a node's agent.
+    pub async fn upgrade_to_node(&self, node: &Node, path: &str, protocol: &'static str) -> Result<Upgraded, Status> {
+        let headers = [(CONNECTION, "Upgrade"), (UPGRADE, protocol)];
+        let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        let response =
+            crate::kubelet::send(&*self.handlers.dialer, node, http::Method::POST, path, &headers).boxed().await?;
+        let refused = Status::internal(format!("the node responded to {protocol} with {}", response.status()));
+        hyper::upgrade::on(response).await.map_err(|_| refused)
     }
 
     pub(super) fn extension(&self, path: &str) -> Option<Arc<dyn Extension>> {

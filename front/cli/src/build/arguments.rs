@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{ErrorKind, Write};
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{Dockerfile, Options, Progress, build, read, read_file};
-use crate::Client;
+use super::{Dockerfile, Options, Progress, build, read, read_file, remote};
+use crate::connection::{Remote, has_default_kubeconfig, parse_namespace};
+use crate::{Client, ClusterDirs, Machine};
 
 /// The shell's exit code for a command that SIGINT ended.
 const INTERRUPTED: u8 = 130;
@@ -60,7 +60,7 @@ pub struct Arguments {
     /// Entry for /etc/hosts in RUN steps
     #[arg(long, value_name = "HOST=ADDRESS")]
     add_host: Vec<String>,
-    /// Target platform; stages with RUN steps must be for this machine's
+    /// Target platform; stages with RUN steps must be for the builder's
     #[arg(long, value_name = "OS/ARCH")]
     platform: Option<String>,
     /// Progress format
@@ -72,11 +72,18 @@ pub struct Arguments {
     /// Write the image ID to a file
     #[arg(long, value_name = "FILE")]
     iidfile: Option<PathBuf>,
+    /// Build remotely in this namespace, and push to its registry [default for a remote build: the context's]
+    #[arg(short, long, value_name = "NAME", value_parser = parse_namespace, conflicts_with_all = ["data_dir", "run_dir", "config"])]
+    namespace: Option<String>,
+    #[command(flatten)]
+    remote: Remote,
+    #[command(flatten)]
+    dirs: ClusterDirs,
 }
 
 impl Arguments {
     /// Runs the build until it ends or the user presses Ctrl-C.
-    pub async fn run(&self, client: &Client) -> Result<ExitCode> {
+    pub async fn run(&self, machine: &dyn Machine) -> Result<ExitCode> {
         let options = self.options(&|name| std::env::var_os(name))?;
         // A failed build must not leave the ID of an earlier one.
         if let Some(path) = &self.iidfile
@@ -87,7 +94,7 @@ impl Arguments {
             bail!("cannot remove {}: {error}", path.display());
         }
         let id = tokio::select! {
-            id = Box::pin(build(client, &options)) => id?,
+            id = Box::pin(self.build(machine, &options)) => id?,
             Ok(()) = tokio::signal::ctrl_c() => {
                 eprintln!("\nerror: the build was cancelled");
                 return Ok(ExitCode::from(INTERRUPTED));
@@ -100,6 +107,17 @@ impl Arguments {
             let _ = writeln!(std::io::stdout(), "{id}");
         }
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// Returns the image ID. A cluster on this machine takes precedence over KUBECONFIG, which scripts on servers set.
+    async fn build(&self, machine: &dyn Machine, options: &Options) -> Result<String> {
+        let is_named = self.remote.is_given() || self.namespace.is_some();
+        if !is_named && (machine.has_cluster(&self.dirs) || !has_default_kubeconfig()) {
+            return build(&Client::new(machine.docker_socket(&self.dirs)?), options).await;
+        }
+        let connection = self.remote.connect().await?;
+        let namespace = self.namespace.as_deref().unwrap_or(connection.client.default_namespace());
+        Ok(remote::build(&connection, namespace, options).await?.id)
     }
 
     fn options(&self, environment: Environment<'_>) -> Result<Options> {
@@ -169,7 +187,7 @@ fn secret(text: &str, environment: Environment<'_>) -> Result<(String, Vec<u8>)>
     let is_variable =
         variable.is_some() || kind == Some("env") || (kind.is_none() && source.is_none() && environment(id).is_some());
     let content = if is_variable {
-        environment(name).with_context(|| format!("the environment variable {name} is not set"))?.into_vec()
+        environment(name).with_context(|| format!("the environment variable {name} is not set"))?.into_encoded_bytes()
     } else {
         read_file(Path::new(name))?
     };

@@ -1,11 +1,13 @@
-//! `corten build`: a client of `POST /corten/build`, which reads contexts from this machine's file system.
+//! `corten build`: a client of `POST /corten/build`, which reads contexts from this machine's file system, or of a
+//! [`remote`] build.
 
 mod arguments;
 mod plain;
 mod progress;
+pub mod remote;
 mod tty;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -15,8 +17,10 @@ use anyhow::{Context, Result, bail, ensure};
 pub use arguments::Arguments;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+pub use corten_build_api::Image;
+use corten_build_api::{Location, Message, Start};
+use progress::Display;
 pub use progress::Progress;
-use progress::{Display, Location, Message};
 use serde_json::{Value, json};
 
 use crate::{Client, credentials};
@@ -77,38 +81,82 @@ pub enum Dockerfile {
 pub async fn build(client: &Client, options: &Options) -> Result<String> {
     let context = directory(&options.context)?;
     let source = Source::read(options)?;
-    let body = request(options, &context, &source)?;
+    let body = json!(request(options, &context, &source)?);
     let mut response = client.post("/corten/build").query("logins", true).json(&body).send().await?;
-    let (mut display, start) = (Display::new(options.progress), Instant::now());
-    let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
-    redraw.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut reporter = Reporter::new(options.progress);
     loop {
         let message = tokio::select! {
             message = response.next_json() => message?.context("the daemon stopped during the build")?,
-            _ = redraw.tick(), if display.is_live() => {
-                print(&display.redraw(start.elapsed()));
-                continue;
-            }
+            () = reporter.redraw() => continue,
         };
-        print(&display.update(&message, start.elapsed()));
+        reporter.show(&message, &source)?;
         match message {
             Message::Login { id, registry } => {
-                let login = tokio::task::spawn_blocking(move || credentials::find(&registry)).await?;
-                let login = login.unwrap_or_else(|error| {
-                    let message = format!("pulling without Docker's credentials: {error:#}");
-                    print(&display.update(&Message::Warning { message }, start.elapsed()));
-                    None
-                });
-                let request = client.post("/corten/build/login").query("id", id);
-                request.json(&login.unwrap_or_else(|| json!({}))).send().await?;
+                client
+                    .post("/corten/build/login")
+                    .query("id", id)
+                    .json(&reporter.login(registry).await?)
+                    .send()
+                    .await?;
             }
             Message::Built { id } => return Ok(id),
-            Message::Failed { message, location: None } => bail!(message),
-            Message::Failed { message, location: Some(location) } => {
-                bail!("{}:{}: {message}\n{}", source.name, location.line, excerpt(&source.content, &location))
-            }
             _ => {}
         }
+    }
+}
+
+/// Prints the progress of a build.
+struct Reporter {
+    display: Display,
+    start: Instant,
+    redraw: tokio::time::Interval,
+}
+
+impl Reporter {
+    fn new(progress: Progress) -> Self {
+        let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
+        redraw.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        Self { display: Display::new(progress), start: Instant::now(), redraw }
+    }
+
+    /// Waits until a live display is due, and draws it.
+    async fn redraw(&mut self) {
+        if !self.display.is_live() {
+            return std::future::pending().await;
+        }
+        self.redraw.tick().await;
+        print(&self.display.redraw(self.start.elapsed()));
+    }
+
+    /// Prints a message. Fails if that reports the failure of the build.
+    fn show(&mut self, message: &Message, source: &Source) -> Result<()> {
+        self.update(message);
+        match message {
+            Message::Failed { message, location: None } => bail!("{message}"),
+            Message::Failed { message, location: Some(location) } => {
+                bail!("{}:{}: {message}\n{}", source.name, location.line, excerpt(&source.content, location))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Shows a finished step of the client.
+    fn note(&mut self, name: String) {
+        self.update(&Message::Started { step: name.clone(), name: name.clone() });
+        self.update(&Message::Finished { step: name, cached: false, error: None });
+    }
+
+    /// Returns the credentials of `docker login`, or an empty object.
+    async fn login(&mut self, registry: String) -> Result<Value> {
+        let login = tokio::task::spawn_blocking(move || credentials::find(&registry)).await?.unwrap_or_else(|error| {
+            self.update(&Message::Warning { message: format!("pulling without Docker's credentials: {error:#}") });
+            None
+        });
+        Ok(login.unwrap_or_else(|| json!({})))
+    }
+
+    fn update(&mut self, message: &Message) {
+        print(&self.display.update(message, self.start.elapsed()));
     }
 }
 
@@ -168,8 +216,8 @@ fn directory(path: &Path) -> Result<String> {
 }
 
 /// Returns the request's body. Its `options` are those of BuildKit's Dockerfile frontend.
-fn request(options: &Options, context: &str, source: &Source) -> Result<Value> {
-    let mut directories = BTreeMap::from([("context".to_owned(), context.to_owned())]);
+fn request(options: &Options, context: &str, source: &Source) -> Result<Start> {
+    let mut directories = BTreeMap::from([("context".to_owned(), context.into())]);
     let simple = [
         ("filename", Some(source.name.clone())),
         ("target", options.target.clone()),
@@ -180,7 +228,7 @@ fn request(options: &Options, context: &str, source: &Source) -> Result<Value> {
         ("no-cache", options.no_cache.then(String::new)),
         ("image-resolve-mode", options.pull.then(|| "pull".to_owned())),
     ];
-    let mut frontend: BTreeMap<_, _> =
+    let mut frontend: HashMap<_, _> =
         simple.into_iter().filter_map(|(key, value)| Some((key.into(), value?))).collect();
     frontend.extend(options.build_args.iter().map(|(name, value)| (format!("build-arg:{name}"), value.clone())));
     frontend.extend(options.labels.iter().map(|(name, value)| (format!("label:{name}"), value.clone())));
@@ -191,18 +239,17 @@ fn request(options: &Options, context: &str, source: &Source) -> Result<Value> {
             // The main context's directory has the name `context`.
             let local = if name.trim_start_matches('_') == "context" { format!("_{name}") } else { name.clone() };
             frontend.insert(format!("context:{name}"), format!("local:{local}"));
-            directories.insert(local, directory(Path::new(value))?);
+            directories.insert(local, directory(Path::new(value))?.into());
         }
     }
-    let secrets: BTreeMap<_, _> = options.secrets.iter().map(|(id, data)| (id, BASE64_STANDARD.encode(data))).collect();
-    Ok(json!({
-        "dockerfile": BASE64_STANDARD.encode(&source.content),
-        "dockerignore": source.ignore.as_ref().map(|content| BASE64_STANDARD.encode(content)),
-        "directories": directories,
-        "options": frontend,
-        "tags": options.tags,
-        "secrets": secrets,
-    }))
+    Ok(Start {
+        dockerfile: BASE64_STANDARD.encode(&source.content),
+        dockerignore: source.ignore.as_ref().map(|content| BASE64_STANDARD.encode(content)),
+        directories,
+        options: frontend,
+        tags: options.tags.clone(),
+        secrets: options.secrets.iter().map(|(id, data)| (id.clone(), BASE64_STANDARD.encode(data))).collect(),
+    })
 }
 
 /// Returns the numbered lines of an instruction.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use serde::Deserialize;
+use corten_build_api::Message;
 
 use super::plain::Plain;
 use super::tty::Tty;
@@ -28,26 +28,6 @@ pub enum Progress {
     Plain,
     /// Only the output of a step that fails
     Quiet,
-}
-
-/// A line of the response.
-#[derive(Debug, Deserialize)]
-#[serde(tag = "type", rename_all = "camelCase")]
-pub(super) enum Message {
-    Started { step: String, name: String },
-    Log { step: String, data: String },
-    Finished { step: String, cached: bool, error: Option<String> },
-    Warning { message: String },
-    Login { id: String, registry: String },
-    Built { id: String },
-    Failed { message: String, location: Option<Location> },
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Location {
-    pub(super) line: usize,
-    pub(super) end_line: usize,
 }
 
 #[derive(Default)]
@@ -145,9 +125,18 @@ impl Display {
                 self.warnings += &format!("warning: {message}\n");
                 if self.is_live() { String::new() } else { std::mem::take(&mut self.warnings) }
             }
-            Message::Login { .. } => String::new(),
-            Message::Built { .. } if matches!(self.format, Format::Quiet) => String::new(),
+            Message::Login { .. } | Message::Context(_) => String::new(),
+            Message::Built { .. } | Message::Pushed(_) if matches!(self.format, Format::Quiet) => String::new(),
             Message::Built { id } => format!("{}{}Built {id}\n", self.draw("Finished", now), self.warnings),
+            Message::Pushed(image) => {
+                format!(
+                    "{}{}Built {}\nPushed {}\n",
+                    self.draw("Finished", now),
+                    self.warnings,
+                    image.id,
+                    image.tags.join(", ")
+                )
+            }
             Message::Failed { .. } => format!("{}{}{}", self.draw("Failed", now), self.warnings, self.failed_output()),
         }
     }

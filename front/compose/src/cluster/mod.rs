@@ -38,6 +38,14 @@ impl Cluster {
         Self { client, namespace: names::dns_label(project), project: names::label_value(project) }
     }
 
+    /// Creates the namespace unless it exists.
+    pub(crate) async fn ensure_namespace(&self) -> anyhow::Result<()> {
+        if self.get(Kind::Namespace, &self.namespace).await?.is_none() {
+            self.apply(&self.object(Kind::Namespace, &self.namespace, serde_json::json!({}))).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn request(&self, kind: Kind) -> Request {
         Request::new(kind.path(Some(&self.namespace)))
     }

@@ -1,6 +1,6 @@
 //! `build`.
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::Args;
 
 use super::up::build;
@@ -42,14 +42,13 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         eprintln!("warning: no service has a `build` section");
         return Ok(());
     }
-    let images = invocation.host.connect().await?.images.context("cannot build: run this command as root on a node")?;
+    let (cluster, connection) = invocation.connect().await?;
     for name in services {
         let mut request = build::request(&project, name)?;
         request.args.extend(args.iter().cloned());
         request.no_cache |= arguments.no_cache;
         request.pull |= arguments.pull;
-        eprintln!("{name}: building {}", project.image(name));
-        images.build(&request).await.with_context(|| format!("cannot build {name}"))?;
+        build::run(&cluster, &connection, name, &request).await?;
     }
     Ok(())
 }

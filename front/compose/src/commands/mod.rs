@@ -33,7 +33,7 @@ use clap::{Args, Subcommand};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cluster::{Cluster, Kind, pods};
-use crate::images::{Images, Registries};
+use crate::images::{Images, Registries, RemoteImages};
 use crate::load::{self, Environment};
 use crate::translate::names;
 
@@ -116,6 +116,8 @@ pub struct Connection {
     pub node: Option<String>,
     /// That node's images, if they are accessible.
     pub images: Option<Box<dyn Images>>,
+    /// The cluster's builder, which is used without `images`.
+    pub remote: Box<dyn RemoteImages>,
     /// That node's Docker API, if it has one and is accessible.
     pub docker_api: Option<Box<dyn DockerApi>>,
     /// The data directories that Docker engines on that node may have, if they are accessible.

@@ -155,7 +155,7 @@ impl Translator<'_> {
         if name == "root" || self.target.images_pending {
             return Ok(0);
         }
-        let Some(image) = self.target.images.get(service.name) else {
+        let Some(image) = self.target.images.get(service.name).filter(|image| !image.layers.is_empty()) else {
             return Err(service.error(key, &format!("cannot look up `{name}` without the image: use the numeric ID")));
         };
         let text = image.read(database).unwrap_or_default();

@@ -11,7 +11,7 @@ use crate::container::ContainerImages;
 use crate::pods::credentials::{Credential, PullSecrets, pull_secrets};
 use crate::pods::events::Events;
 use crate::pods::puller::{ImagePuller, Pulled};
-use crate::ports::{Image, PortError};
+use crate::ports::{BaseImage, Image, PortError};
 use crate::sources::Sources;
 
 /// Initial and maximum backoff after a failed pull.
@@ -76,6 +76,28 @@ pub(crate) async fn fetch(
     }
     let image = fetch_one(puller, sources, pod, &ImageRequest::for_container(container), events).await?;
     Ok(ContainerImages { image, volumes })
+}
+
+/// Finds or pulls a base image of the pod's build, and returns its ID.
+pub(crate) async fn fetch_base(
+    puller: &ImagePuller,
+    sources: &Sources,
+    pod: &Pod,
+    base: BaseImage,
+    events: &Events,
+) -> Result<String, String> {
+    let policy = if base.always_pull { "Always" } else { "IfNotPresent" };
+    let request = ImageRequest { reference: &base.reference, policy, container: None };
+    let image = match base.login {
+        Some(login) => {
+            // No Secret has an empty name.
+            let secret = format!("{}//", pod.metadata.namespace.as_deref().unwrap_or_default());
+            let secrets = PullSecrets { credentials: vec![Credential { login, secret }], ..PullSecrets::default() };
+            pull(puller, pod, &request, &secrets, events).await.map_err(|error| error.message)
+        }
+        None => fetch_one(puller, sources, pod, &request, events).await.map_err(|failure| failure.message),
+    };
+    Ok(image?.id)
 }
 
 async fn fetch_one(

@@ -6,6 +6,7 @@
 
 mod auth;
 mod budget;
+mod build;
 mod data_directories;
 mod endpoints;
 mod exec;
@@ -177,6 +178,7 @@ async fn route(node: Node, request: Request<Incoming>) -> HttpResponse {
             log_search::handle(&node, request.uri().query().unwrap_or_default()).await
         }
         _ if path == corten_api::well_known::TRANSFER_PATH => transfer::handle(&node, request),
+        _ if let Some(uid) = path.strip_prefix(corten_build_api::NODE_PATH) => build::handle(&node, uid, request),
         ["dataDirectories", namespace, pod] => data_directories::handle(&node, namespace, pod).await,
         ["sockets", namespace, pod] => sockets::handle(&node, namespace, pod).await,
         ["inventory", name] => inventory::handle(&node, request.method(), name, request.uri().query()).await,
@@ -243,6 +245,14 @@ fn pod_not_found(namespace: &str, pod: &str) -> HttpResponse {
 pub(crate) fn text(code: StatusCode, message: impl Into<Bytes>) -> HttpResponse {
     let mut response = Response::new(Full::new(message.into()).map_err(|never: Infallible| match never {}).boxed());
     *response.status_mut() = code;
+    response
+}
+
+/// Accepts an upgrade to a protocol.
+fn switch_to(protocol: &'static str) -> HttpResponse {
+    let mut response = text(StatusCode::SWITCHING_PROTOCOLS, "");
+    response.headers_mut().insert(http::header::CONNECTION, http::HeaderValue::from_static("Upgrade"));
+    response.headers_mut().insert(http::header::UPGRADE, http::HeaderValue::from_static(protocol));
     response
 }
 

@@ -4,14 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use corten_api::well_known::TRANSFER_PROTOCOL;
-use http::header::{CONNECTION, UPGRADE};
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::header::UPGRADE;
+use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
 
-use super::{HttpResponse, Node, text};
+use super::{HttpResponse, Node, switch_to, text};
 
 /// Starts the process, which exits when the returned connection closes.
 pub type StartTransfer = Box<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;
@@ -51,8 +51,5 @@ pub(super) fn handle(node: &Node, mut request: Request<Incoming>) -> HttpRespons
         let mut client = TokioIo::new(client);
         let _ = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut process, BUFFER_BYTES, BUFFER_BYTES).await;
     });
-    let mut response = text(StatusCode::SWITCHING_PROTOCOLS, "");
-    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    response.headers_mut().insert(UPGRADE, HeaderValue::from_static(TRANSFER_PROTOCOL));
-    response
+    switch_to(TRANSFER_PROTOCOL)
 }

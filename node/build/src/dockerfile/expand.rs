@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::str::Chars;
 
+use corten_build_api::glob::Glob;
+
 use super::Budget;
-use crate::glob::Glob;
 use crate::{Error, Result};
 
 /// Limit for the result, which repeated doubling would otherwise grow without bound.
@@ -251,7 +252,7 @@ struct Pattern<'a> {
 
 impl<'a> Pattern<'a> {
     fn new(text: &str, budget: &'a Budget) -> Result<Self, String> {
-        Ok(Self { glob: Glob::text(text).map_err(|error| error.message)?, budget })
+        Ok(Self { glob: Glob::text(text).map_err(|error| error.to_string())?, budget })
     }
 
     fn prefixes(&self, text: &str) -> Result<Vec<usize>, String> {

@@ -115,8 +115,13 @@ pub(crate) fn parse(file: &str, content: &[u8]) -> Result<Dockerfile> {
     Ok(dockerfile)
 }
 
+/// Parses the content of a `.dockerignore` file.
+pub fn parse_ignore_file(content: &[u8]) -> Result<crate::Patterns> {
+    Ok(crate::Patterns::parse(&decode(".dockerignore", content)?)?)
+}
+
 /// Decodes UTF-8, or UTF-16 with a byte order mark, and converts line endings to LF.
-pub(crate) fn decode(file: &str, content: &[u8]) -> Result<String> {
+fn decode(file: &str, content: &[u8]) -> Result<String> {
     if content.len() > MAX_DOCKERFILE_BYTES {
         return Err(Error::invalid(format!("{file} is larger than {MAX_DOCKERFILE_BYTES} bytes")));
     }

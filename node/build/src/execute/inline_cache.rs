@@ -71,7 +71,7 @@ impl Build {
     /// build: the first run of a pipeline has no cache.
     async fn import(self: &Arc<Self>, name: &str, epoch: Option<Timestamp>) -> Result<Result<Imported, String>> {
         let Ok(image) = name.parse() else { return Ok(Err("it is not a valid image name".to_owned())) };
-        let local = self.find_image(name).await?.map(|image| steps_of(&image, epoch));
+        let local = self.find_present(name).await?.map(|image| steps_of(&image, epoch));
         if let Some(Ok(steps)) = local {
             return Ok(Ok(steps));
         }

@@ -3,6 +3,7 @@
 //! Cancellation is cooperative: every long wait watches one token, and no operation of the engine is dropped halfway.
 //! When the stages have returned, nothing is running, and the sandboxes and files can be removed.
 
+mod confinement;
 mod copy;
 mod fetch;
 mod image;
@@ -24,11 +25,11 @@ use tracing::{Instrument, Span};
 
 use corten_base::{blocking, try_blocking};
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select};
 use image::Snapshot;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::sync::{OnceCell, SetOnce};
+use tokio::sync::{OnceCell, RwLock, SetOnce};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -57,6 +58,10 @@ pub(crate) struct Build {
     sandboxes: Mutex<sandbox::Sandboxes>,
     /// Removals of temporary files, which overlap with later steps.
     removals: TaskTracker,
+    /// The size of the layers that it has written.
+    layer_bytes: AtomicU64,
+    /// A confined step outside its pod's cgroup runs alone, so that the build keeps the pod's limits.
+    steps: RwLock<()>,
 }
 
 /// The plan of a build, and the file systems that its steps read.
@@ -102,8 +107,11 @@ pub(crate) async fn run<T>(
         emptied: Mutex::default(),
         sandboxes: Mutex::default(),
         removals: TaskTracker::new(),
+        layer_bytes: AtomicU64::new(0),
+        steps: RwLock::default(),
     });
     let work = Box::pin(async { goal(&build, &build.plan().await?).await });
+    let work = select(work, Box::pin(build.watch_disk())).map(|either| either.factor_first().0);
     let result = AssertUnwindSafe(work).catch_unwind().instrument(span.clone()).await;
     build.clean_up().instrument(span.clone()).await;
     let result = result.unwrap_or_else(|_| Err(Error::failed("internal error: the build panicked")));

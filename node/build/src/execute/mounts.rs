@@ -80,7 +80,7 @@ impl Build {
     ) -> Result<Mounts> {
         let mut mounts = Mounts::default();
         let locked = specs.iter().filter_map(|spec| match &spec.kind {
-            MountKind::Cache { id, sharing: Sharing::Locked, .. } => Some(format!("locked {id}")),
+            MountKind::Cache { id, sharing: Sharing::Locked, .. } => Some(self.scoped(format!("locked {id}"))),
             _ => None,
         });
         // In sorted order, so that two steps cannot wait for each other.
@@ -177,6 +177,7 @@ impl Build {
             return Err(Error::invalid(format!("the source of cache mount {id} is not a directory")));
         }
         let key = digest(&[id, &describe(&access)?, content.as_ref().map_or("", |content| &content.digest)]);
+        let key = self.scoped(key);
         let _guard = self.or_cancel(self.shared.locks.lock(&key)).await?;
         let description = format!("cached mount {id}");
         self.blocking(move |build| {

@@ -6,15 +6,17 @@ use std::sync::Arc;
 
 use corten_image::{DiffOptions, Layer, Tree, write_diff};
 use corten_runtime::{ContainerOptions, ContainerSpec, ImageLayers, Limit, Session, Tmpfs, User, WritableLayer};
+use futures::future::Either;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
+use super::confinement::refusal;
 use super::mounts::{Content, Directories, Mounts, set_access};
 use super::stages::{Produced, Task};
 use super::{Build, describe};
 use crate::files::{create_private_directory, remove_stubs};
 use crate::plan::{Access, Run};
-use crate::{Error, ErrorKind, Event, Request, Result, Ulimit};
+use crate::{Error, ErrorKind, Event, NetworkMode, Request, Result, Ulimit};
 
 /// The mount points that the runtime creates in every container.
 const KERNEL_MOUNTS: [&str; 3] = ["/proc", "/dev", "/sys"];
@@ -25,6 +27,9 @@ const IMAGE: &str = "build";
 
 impl Build {
     pub(super) async fn run(self: &Arc<Self>, task: Task<'_>, run: &Run) -> Result<Produced> {
+        if run.network == NetworkMode::Host && self.confinement().is_some() {
+            return Err(refusal("the host's network", "remove the network mode `host`"));
+        }
         let mut contents = Vec::new();
         for mount in &run.mounts {
             contents.push(self.mount_content(task, mount).await?);
@@ -63,6 +68,11 @@ impl Build {
         directories: &Directories,
     ) -> Result<Layer> {
         let mut mounts = self.prepare_mounts(task, &run.mounts, contents, directories).await?;
+        let _turn = if self.confinement().is_some() && self.pod_for(run.network).is_none() {
+            Either::Left(self.or_cancel(self.steps.write()).await?)
+        } else {
+            Either::Right(self.or_cancel(self.steps.read()).await?)
+        };
         let sandbox = self.take_sandbox(run.network).await?;
         for (target, content) in [("/etc/hosts", self.hosts()), ("/etc/resolv.conf", sandbox.resolv_conf.clone())] {
             if run.mounts.iter().all(|mount| mount.target != target) {
@@ -85,7 +95,7 @@ impl Build {
         targets.extend(mounts.binds.iter().map(|mount| mount.target.clone()));
         targets.extend(mounts.tmpfs.iter().map(|mount| mount.target.clone()));
 
-        let (engine, id, command) = (&self.shared.config.engine, spec.id.clone(), run.args.join(" "));
+        let (engine, id, command) = (self.engine_for(run.network), spec.id.clone(), run.args.join(" "));
         let failed = |why: String| format!("process {command:?} did not complete successfully: {why}");
         let started = Box::pin(engine.start_with(spec, &images, options)).await;
         let (_, session) = started.map_err(|error| Error::failed(failed(error.message)))?;
@@ -149,7 +159,7 @@ impl Build {
             exact_output: true,
             ..ContainerOptions::default()
         };
-        Ok((spec, options))
+        Ok((self.confine(spec), options))
     }
 
     pub(super) fn rlimits(&self) -> Result<Vec<Limit>> {

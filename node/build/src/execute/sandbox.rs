@@ -26,6 +26,9 @@ pub(super) struct Sandbox {
 impl Build {
     /// Returns a sandbox that no other step is using.
     pub(super) async fn take_sandbox(self: &Arc<Self>, network: NetworkMode) -> Result<Sandbox> {
+        if let Some(pod) = self.pod_for(network) {
+            return Ok(Sandbox { id: pod.container.pod_uid.clone(), network, resolv_conf: pod.resolv_conf.clone() });
+        }
         let id = format!("build-{:.24}", self.unique_id());
         {
             let mut sandboxes = self.sandboxes.lock();
@@ -57,7 +60,9 @@ impl Build {
     }
 
     pub(super) fn return_sandbox(&self, sandbox: Sandbox) {
-        self.sandboxes.lock().idle.push(sandbox);
+        if self.pod_for(sandbox.network).is_none() {
+            self.sandboxes.lock().idle.push(sandbox);
+        }
     }
 
     pub(super) async fn remove_sandboxes(&self) {

@@ -10,11 +10,12 @@ use futures::future::join_all;
 use serde_json::Value;
 use tokio::sync::{OnceCell, SetOnce};
 
+use super::confinement::refusal;
 use super::{Build, Graph, Snapshot};
-use crate::dockerfile::{Budget, Dockerfile};
+use crate::dockerfile::{Budget, Dockerfile, parse_ignore_file};
 use crate::files::{Root, open_file};
 use crate::plan::{NeededImage, Planned, Source, built_key, is_image_id, plan};
-use crate::{ContextRequest, Error, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, Patterns, PullRequest, Result};
+use crate::{ContextRequest, Error, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, PullRequest, Result};
 
 const IGNORE_FILE: &str = ".dockerignore";
 
@@ -53,11 +54,14 @@ impl Build {
     async fn load_image(self: &Arc<Self>, key: &str, needed: &NeededImage) -> Result<ImageDetails> {
         let NeededImage { name, platform, location } = needed;
         let failed = |why: String| Error::failed(format!("failed to resolve source metadata for {name}: {why}"));
+        let has_platform = |image: &ImageDetails| {
+            platform.as_ref().is_none_or(|wanted| Platform::of_config(&image.config).runs_on(wanted))
+        };
         let load = async {
             let is_id = is_image_id(name);
             if (is_id || !self.request.pull)
-                && let Some(image) = self.find_image(name).await?
-                && platform.as_ref().is_none_or(|wanted| Platform::of_config(&image.config).runs_on(wanted))
+                && let Some(image) = self.find_present(name).await?
+                && has_platform(&image)
             {
                 return Ok(image);
             }
@@ -67,10 +71,20 @@ impl Build {
             let by_digest_only = platform.as_ref().is_some_and(|platform| *platform != Platform::native());
             let request = PullRequest { image: name.parse()?, platform: platform.clone(), by_digest_only };
             let id = self.or_cancel(self.client.pull(request)).await?.map_err(failed)?;
-            self.find_image(&id).await?.ok_or_else(|| failed("it was removed after the pull".to_owned()))
+            let image =
+                self.find_image(&id).await?.ok_or_else(|| failed("it was removed after the pull".to_owned()))?;
+            if self.confinement().is_some() && !has_platform(&image) {
+                return Err(refusal("a base image for another platform than its node's", "remove --platform"));
+            }
+            Ok(image)
         };
         let step = format!("[internal] load metadata for {key}");
         self.internal_step(step, async { load.await.map_err(|error: Error| error.at(location)) }).await
+    }
+
+    /// Finds an image that the build may use without asking its client.
+    pub(super) async fn find_present(self: &Arc<Self>, name: &str) -> Result<Option<ImageDetails>> {
+        if self.confinement().is_some() { Ok(None) } else { self.find_image(name).await }
     }
 
     pub(super) async fn find_image(self: &Arc<Self>, name: &str) -> Result<Option<ImageDetails>> {
@@ -116,11 +130,11 @@ impl Build {
         let request =
             |paths, excludes, skips_cache| ContextRequest { name: name.to_owned(), paths, excludes, skips_cache };
         let patterns = match &self.request.dockerignore {
-            Some(content) if name == MAIN_CONTEXT => Patterns::parse(content)?,
+            Some(content) if name == MAIN_CONTEXT => parse_ignore_file(content)?,
             _ => {
                 let tree = self.request_context(request(vec![IGNORE_FILE.to_owned()], Vec::new(), true)).await?;
                 self.blocking(move |_| {
-                    Patterns::parse(&read_ignore_file(&tree).map_err(Error::context("cannot read .dockerignore"))?)
+                    parse_ignore_file(&read_ignore_file(&tree).map_err(Error::context("cannot read .dockerignore"))?)
                 })
                 .await?
             }

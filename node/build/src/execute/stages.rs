@@ -151,8 +151,9 @@ impl Build {
         make: impl Future<Output = Result<Layer>>,
     ) -> Result<Produced> {
         let key = digest(&[&[CACHE_VERSION], inputs].concat());
-        let _guard = self.or_cancel(self.shared.locks.lock(&key)).await?;
-        let (id, ignores_cache) = (key.clone(), task.ignores_cache);
+        let entry = self.scoped(key.clone());
+        let _guard = self.or_cancel(self.shared.locks.lock(&entry)).await?;
+        let (id, ignores_cache) = (entry.clone(), task.ignores_cache);
         let found = self
             .blocking(move |build| if ignores_cache { Ok(None) } else { build.shared.cache.layer(&id, &build.lease) });
         let (layer, used, outcome) = match found.await? {
@@ -170,7 +171,7 @@ impl Build {
                     None => (make.await?, None, Outcome::Done),
                 };
                 let layers = [&task.parent.layers[..], std::slice::from_ref(&layer)].concat();
-                let (id, description) = (key.clone(), redact(task.description));
+                let (id, description) = (entry.clone(), redact(task.description));
                 let used = self.blocking(move |build| {
                     build.lease.add_layers(&layers)?;
                     build.shared.cache.insert(&id, &description, &layers, created)
@@ -188,6 +189,7 @@ impl Build {
         let mut writer = self.lease.blob_writer()?;
         write(&mut Cancellable(&mut writer, &self.cancel))?;
         let blob = writer.commit(&self.lease)?;
+        self.charge_layer(blob.size)?;
         let media_type = "application/vnd.oci.image.layer.v1.tar".to_owned();
         Ok(Layer { diff_id: blob.digest.clone(), digest: blob.digest, size: blob.size, media_type })
     }

@@ -7,13 +7,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_build_api::glob::{Glob, has_wildcards};
 use corten_image::{FileInfo, FileKind, Tree};
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::{Hashes, Stamp, Verified};
 use super::{Opener, check, info_at};
-use crate::glob::{Glob, has_wildcards};
 use crate::{Error, ErrorKind, Patterns, Result};
 
 /// Files in one source. Their list is held in memory.

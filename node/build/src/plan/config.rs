@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use corten_build_api::glob::clean;
 use corten_image::Platform;
 use serde_json::{Map, Value, json};
 
 use crate::dockerfile::{self, Budget, Command, CommandLine, Expander, Instruction, Variables};
-use crate::glob::clean;
 use crate::{Error, Result};
 
 type TypeTest = fn(&Value) -> bool;

@@ -1,12 +1,12 @@
 //! Plans `COPY` and `ADD`.
 
+use corten_build_api::glob::{Glob, clean, has_wildcards};
 use serde::{Serialize, Serializer};
 
 use super::stage::Scope;
 use super::{Planner, Source};
 use crate::dockerfile::{Heredoc, Instruction};
 use crate::files::Chmod;
-use crate::glob::{Glob, clean, has_wildcards};
 use crate::remote::{Repository, file_name, is_http, without_credentials};
 use crate::{Error, Location, MAIN_CONTEXT, Patterns, Result};
 

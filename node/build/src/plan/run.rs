@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use corten_build_api::glob::clean;
 use serde::Serialize;
 
 use super::stage::Scope;
 use super::{PROXY_ARGS, Planner, Source, config, copy};
 use crate::dockerfile::{CommandLine, Heredoc, Instruction, Variables};
-use crate::glob::clean;
 use crate::{Error, Location, NetworkMode, Result};
 
 /// A `RUN` step. Its serialized form is part of the cache key.

@@ -5,7 +5,7 @@ mod http;
 
 pub use git::Repository;
 pub use http::download;
-pub(crate) use http::file_name;
+pub(crate) use http::{download_from, file_name};
 
 /// Whether a source is an HTTP or HTTPS URL.
 #[must_use]

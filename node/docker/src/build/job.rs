@@ -220,8 +220,3 @@ pub(super) async fn read_file(directory: &Path, name: &str) -> Result<Option<Vec
         Err(error) => Err(Error::bad_request(format!("cannot read {name}: {error}"))),
     }
 }
-
-/// Returns a pattern that matches only this path.
-pub(super) fn literal_pattern(path: &str) -> String {
-    path.chars().flat_map(|letter| "\\*?[".contains(letter).then_some('\\').into_iter().chain([letter])).collect()
-}

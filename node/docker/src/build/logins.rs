@@ -3,6 +3,7 @@
 //! The request is a message in the build's response, and the client responds with `POST /corten/build/login`. So no
 //! credential helper runs, and no credentials are sent, for other registries.
 
+use corten_build_api::Message;
 use corten_image::Login;
 use http::StatusCode;
 use serde_json::json;
@@ -18,7 +19,7 @@ pub(super) async fn ask(builds: &Builds, client: &response::Sender, registry: &s
     let id = ids::generate(&builds.config.random);
     let (sender, mut receiver) = mpsc::channel(1);
     let _registration = builds.logins.insert(&id, sender)?;
-    client.send_json(&json!({"type": "login", "id": id, "registry": registry})).await;
+    client.send_json(&json!(Message::Login { id: id.clone(), registry: registry.to_owned() })).await;
     Ok(receiver.recv().await.unwrap_or_default())
 }
 

@@ -1,11 +1,12 @@
 //! Builds. Three protocols lead to the same builder: `POST /build`, BuildKit's gRPC methods, and `POST /corten/build`.
 //!
 //! Each translates its options into those of BuildKit's Dockerfile frontend, which [`options`] parses, and runs a
-//! [`job::Job`].
+//! [`job::Job`]. Remote builds use the same builder and options, in [`in_pod`].
 
 mod buildkit;
 mod cache;
 mod classic;
+pub(crate) mod in_pod;
 mod job;
 mod logins;
 mod native;
@@ -58,6 +59,7 @@ pub(crate) struct Builds {
     cancellable: Table<CancellationToken>,
     /// The pulls that wait for credentials from `corten build`.
     logins: Table<mpsc::Sender<Login>>,
+    slots: in_pod::Slots,
 }
 
 struct Backend {
@@ -85,6 +87,7 @@ impl Builds {
             solves: Table::default(),
             cancellable: Table::default(),
             logins: Table::default(),
+            slots: in_pod::Slots::new(),
         }
     }
 }

@@ -84,6 +84,13 @@ impl Login {
         self.credential().is_none()
     }
 
+    /// Returns the user and the password, unless it is a token.
+    #[must_use]
+    pub fn password(&self) -> Option<(String, String)> {
+        let Credential::Password { user, password } = self.credential()? else { return None };
+        Some((user, password))
+    }
+
     fn credential(&self) -> Option<Credential> {
         let Self { username, password, auth, identitytoken, registrytoken } = self.clone();
         let given = |text: Option<String>| text.filter(|text| !text.is_empty());

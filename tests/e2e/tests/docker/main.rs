@@ -18,6 +18,7 @@ mod images;
 mod networks;
 mod recovery;
 mod registry;
+mod remote_builds;
 mod server;
 mod smoke;
 mod socket;

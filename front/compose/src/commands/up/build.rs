@@ -3,8 +3,30 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::images::BuildRequest;
+use anyhow::Context;
+
+use crate::cluster::Cluster;
+use crate::commands::Connection;
+use crate::images::{BuildRequest, LocalImage};
 use crate::load::Project;
+
+/// Builds on this node, or else remotely. Returns the image of a remote build.
+pub(in crate::commands) async fn run(
+    cluster: &Cluster,
+    connection: &Connection,
+    service: &str,
+    request: &BuildRequest,
+) -> anyhow::Result<Option<LocalImage>> {
+    eprintln!("{service}: building {}", request.tags[0]);
+    let result = match &connection.images {
+        Some(images) => images.build(request).await.map(|_| None),
+        None => {
+            cluster.ensure_namespace().await?;
+            connection.remote.build(&cluster.namespace, request).await.map(Some)
+        }
+    };
+    result.with_context(|| format!("cannot build {service}"))
+}
 
 /// Returns the services, each after those whose images are its additional contexts.
 pub(in crate::commands) fn order<'a>(project: &'a Project, services: &'a [String]) -> anyhow::Result<Vec<&'a str>> {

@@ -1,6 +1,6 @@
 //! Builds, pulls or resolves the image of each service, so that a failure changes nothing and a moved tag is noticed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -32,6 +32,13 @@ pub(in crate::commands) struct Options {
     /// When to pull images [default: the `pull_policy` of each service]
     #[arg(long, value_enum, value_name = "WHEN")]
     pull: Option<When>,
+}
+
+impl Options {
+    /// Returns the options of `--build`.
+    pub(in crate::commands) fn always_build() -> Self {
+        Self { build: true, ..Self::default() }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -88,6 +95,16 @@ impl Image {
             None => return,
         };
         template["spec"]["containers"][0]["imagePullPolicy"] = json!(policy);
+    }
+
+    /// Keeps the deployed name if it has the same digest. Each server has its own name for the registry.
+    fn keeping(mut self, deployed: Option<&str>) -> Self {
+        if let Some((pinned, deployed)) = self.local.as_mut().and_then(|local| local.pinned.as_mut()).zip(deployed)
+            && pinned.split('/').skip(1).eq(deployed.split('/').skip(1))
+        {
+            deployed.clone_into(pinned);
+        }
+        self
     }
 
     /// Returns whether nothing is known but its name.
@@ -162,15 +179,14 @@ impl<'a> Resolver<'a> {
         has_other_nodes: bool,
     ) -> anyhow::Result<BTreeMap<String, Image>> {
         let project = self.project;
-        let built = Box::pin(self.build(selected, options)).await?;
+        let built = Box::pin(self.build(selected, options, live)).await?;
         let mut found = BTreeMap::new();
         for (service, node) in project.services() {
             let name = project.image(service);
             let deployed = deployed_reference(live, service, &name);
             let location = node.get("image").unwrap_or(node);
-            let mut image = if built.contains(&name) {
-                let local = self.find(&name).await?;
-                Image { local, is_internal: true, is_unbuilt: self.is_dry_run, ..Image::default() }
+            let mut image = if let Some(image) = built.get(&name) {
+                image.clone().keeping(deployed.filter(|_| self.connection.images.is_none()))
             } else if selected.iter().any(|other| other == service) {
                 let policy = policy(node, options.pull)?;
                 let image = Box::pin(self.choose(service, policy, deployed, has_other_nodes)).await;
@@ -191,36 +207,51 @@ impl<'a> Resolver<'a> {
         Ok(found)
     }
 
-    /// Returns the names of the images that it has built.
-    async fn build(&mut self, selected: &[String], options: &Options) -> anyhow::Result<BTreeSet<String>> {
+    /// Returns the images that it has built, and those of earlier remote builds, by name.
+    async fn build(
+        &mut self,
+        selected: &[String],
+        options: &Options,
+        live: &[Value],
+    ) -> anyhow::Result<BTreeMap<String, Image>> {
         let project = self.project;
-        let mut built = BTreeSet::new();
+        let mut built = BTreeMap::new();
         for name in build::order(project, selected)? {
             let service = &project.defined[name];
-            if service.get("build").is_none() || options.no_build {
+            if service.get("build").is_none() {
                 continue;
             }
-            let wants_build = options.build || service.text("pull_policy") == Some("build");
-            let Some(images) = &self.connection.images else {
-                if wants_build || service.get("image").is_none() {
-                    bail!("cannot build {name}: run this command as root on a node, or use --no-build");
-                }
-                continue;
-            };
             let image = project.image(name);
-            let is_missing = images.find(&image).await.map_err(|error| service.error(format!("{error:#}")))?.is_none();
-            // As in Compose, a named image is pulled if possible, and built otherwise.
-            let may_pull = service.get("image").is_some() && policy(service, options.pull)? != Policy::Never;
-            if wants_build || (is_missing && !(may_pull && self.pull(name).await.is_ok())) {
-                if !self.is_dry_run {
-                    eprintln!("{name}: building {image}");
-                    images
-                        .build(&build::request(project, name)?)
-                        .await
-                        .with_context(|| format!("cannot build {name}"))?;
+            let is_named = service.get("image").is_some();
+            let policy = policy(service, options.pull)?;
+            if options.no_build || !(options.build || service.text("pull_policy") == Some("build")) {
+                let is_remote = self.connection.images.is_none();
+                if is_remote && let Some(found) = self.connection.remote.find(&self.cluster.namespace, &image).await? {
+                    if !(is_named && policy == Policy::Always && self.pull(name).await.is_ok()) {
+                        built.insert(image, Image { local: Some(found), is_internal: true, ..Image::default() });
+                    }
+                    continue;
                 }
-                built.insert(image);
+                let is_present = match &self.connection.images {
+                    Some(images) => {
+                        images.find(&image).await.map_err(|error| service.error(format!("{error:#}")))?.is_some()
+                    }
+                    None => is_named && is_deployed(live, name, &image),
+                };
+                // As in Compose, a named image is pulled if possible, and built otherwise.
+                if options.no_build
+                    || is_present
+                    || is_named && policy != Policy::Never && self.pull(name).await.is_ok()
+                {
+                    continue;
+                }
             }
+            let mut remote = None;
+            if !self.is_dry_run {
+                remote = build::run(self.cluster, self.connection, name, &build::request(project, name)?).await?;
+            }
+            let local = remote.or(self.find(&image).await?);
+            built.insert(image, Image { local, is_internal: true, is_unbuilt: self.is_dry_run, ..Image::default() });
         }
         Ok(built)
     }
@@ -370,6 +401,11 @@ fn stored(name: &str, local: Option<LocalImage>) -> Image {
 fn deployed_reference<'a>(live: &'a [Value], service: &str, image: &str) -> Option<&'a str> {
     let template = &live.iter().find(|workload| name(workload) == names::dns_label(service))?["spec"]["template"];
     (annotation(template, names::IMAGE) == image).then(|| pods::image(template))
+}
+
+fn is_deployed(live: &[Value], service: &str, image: &str) -> bool {
+    deployed_reference(live, service, image).is_some()
+        || live.iter().any(|workload| pods::image(&workload["spec"]["template"]) == image)
 }
 
 /// Replaces the tag or digest of a name.

@@ -5,6 +5,7 @@
 
 mod address;
 mod allocation;
+mod build;
 mod exits;
 mod hooks;
 mod logs;
@@ -118,7 +119,7 @@ pub(crate) struct Worker {
     /// Backoff after the last failure to create or remove the sandbox.
     sandbox_delay: Option<Duration>,
     removal_delay: Option<Duration>,
-    /// Running hooks, by container ID.
+    /// Running hooks and builds, by container ID.
     hooks: HashMap<String, AbortOnDropHandle<()>>,
     /// The container whose listener is awaited, by ID, and the task that does so.
     listener: Option<(String, AbortOnDropHandle<()>)>,
@@ -131,6 +132,10 @@ pub(crate) struct Worker {
     offline: Option<BTreeMap<String, ContainerSpec>>,
     /// The pod may have a saved spec.
     is_saved: bool,
+    /// The sandbox's network namespace, unless it is the node's.
+    netns: Option<std::path::PathBuf>,
+    /// Deletes the pod of a build that has ended.
+    deletion: Option<AbortOnDropHandle<()>>,
 }
 
 impl Worker {
@@ -194,6 +199,8 @@ impl Worker {
             backoff_reported: HashMap::new(),
             offline: None,
             is_saved,
+            netns: None,
+            deletion: None,
         };
         let ended: Vec<String> = worker.observed.slots.keys().cloned().collect();
         ended.iter().for_each(|name| worker.read_termination_message(name));
@@ -306,6 +313,7 @@ impl Worker {
             self.check_address();
             self.check_network_owner();
             self.forget_if_ending();
+            self.delete_after_build();
             let Plan { actions, wake } = plan(&self.pod, &self.observed, now);
             self.sync_probes();
             self.record_backoff_events();
@@ -318,6 +326,10 @@ impl Worker {
                 match action {
                     Action::CreateSandbox if self.offline.is_some() => self.postpone_sandbox(),
                     Action::FetchImage(container) if self.offline.is_some() => self.reuse_image(&container),
+                    Action::FetchImage(container) if self.is_build(&container) => self.skip_image(&container),
+                    Action::Signal(container) | Action::Kill(container) if self.is_build(&container) => {
+                        self.stop_build(&container)
+                    }
                     Action::CreateSandbox => self.create_sandbox().await,
                     Action::FetchImage(container) => self.fetch(&container),
                     Action::LookForImage(container) => self.recheck_image(&container).await,

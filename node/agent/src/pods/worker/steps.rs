@@ -92,6 +92,7 @@ impl Worker {
         self.shared.cpus.apply_to(&mut spec.resources, &self.uid, None);
         let state = config.runtime.create_pod(spec).await.map_err(failed("cannot create namespaces"))?;
         tracing::debug!("created sandbox");
+        self.netns.clone_from(&state.netns);
         self.reconcile_containers(&state).await.map_err(failed("cannot kill a lost container"))?;
         let config = &self.shared.config;
         self.observed.ips = match (&state.netns, &owner) {
@@ -270,6 +271,9 @@ impl Worker {
         };
         let name = Some(container.name.as_str());
         self.shared.cpus.apply_to(&mut spec.resources, &self.uid, name);
+        if self.is_build(&container.name) {
+            return Box::pin(self.start_build(container, spec)).await;
+        }
         let state = self.shared.config.runtime.start_container(spec.clone()).await?;
         self.save(Some(spec));
         tracing::debug!(container = container.name, id = state.id, attempt, "started container");
@@ -315,7 +319,7 @@ impl Worker {
     }
 
     /// Records a new attempt and removes the one before the previous.
-    async fn record_start(&mut self, container: &Container, state: ContainerState) {
+    pub(super) async fn record_start(&mut self, container: &Container, state: ContainerState) {
         let attempt = state.attempt;
         let starts_ready = self.starts_ready(container);
         let slot = self.observed.slots.entry(container.name.clone()).or_default();

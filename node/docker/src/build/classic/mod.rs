@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::blocking;
-use corten_build::{ErrorKind, MAIN_CONTEXT, NoCache, Output, Patterns};
+use corten_build::{ErrorKind, MAIN_CONTEXT, NoCache, Output, parse_ignore_file};
 use output::{Format, Text};
 use query::{Context, Query};
 use serde_json::Value;
@@ -160,11 +160,11 @@ async fn has_any_image(builds: &Builds, names: Vec<String>) -> Result<bool> {
 
 /// Returns ignore patterns for the two files that clients send even if they are ignored. They have applied the rest.
 async fn leftovers(context: &Path, dockerfile: &str) -> corten_build::Result<Vec<u8>> {
-    let patterns = Patterns::parse(&job::read_file(context, ".dockerignore").await?.unwrap_or_default())?;
+    let patterns = parse_ignore_file(&job::read_file(context, ".dockerignore").await?.unwrap_or_default())?;
     let ignored = [".dockerignore", dockerfile.trim_start_matches("./")]
         .into_iter()
         .filter(|name| patterns.matches(Path::new(name)));
-    Ok(ignored.flat_map(|name| format!("/{}\n", job::literal_pattern(name)).into_bytes()).collect())
+    Ok(ignored.flat_map(|name| format!("/{}\n", corten_build_api::glob::escape(name)).into_bytes()).collect())
 }
 
 /// The response. Its head is sent with the first progress, so that an earlier error gets a status code.

@@ -1,6 +1,11 @@
 //! Wildcard patterns, matched in time proportional to the pattern's length times the text's.
 
-use crate::{Error, Result};
+/// An invalid pattern.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct PatternError(pub(crate) String);
+
+pub(crate) type Result<T> = std::result::Result<T, PatternError>;
 
 /// The longest path. A compiled pattern is 32 times as large as its text.
 const MAX_PATTERN_BYTES: usize = 4095;
@@ -9,7 +14,7 @@ const SEARCH_STRIDE: usize = 64;
 
 /// A compiled pattern.
 #[derive(Clone, Debug)]
-pub(crate) struct Glob {
+pub struct Glob {
     tokens: Vec<Token>,
     /// A string that every match contains.
     literal: String,
@@ -36,14 +41,14 @@ fn check_length(pattern: &str) -> Result<()> {
     if pattern.len() <= MAX_PATTERN_BYTES {
         return Ok(());
     }
-    Err(Error::invalid(format!("the pattern \"{pattern:.40}…\" is longer than {MAX_PATTERN_BYTES} bytes")))
+    Err(PatternError(format!("the pattern \"{pattern:.40}…\" is longer than {MAX_PATTERN_BYTES} bytes")))
 }
 
 impl Glob {
     /// Compiles a path pattern: Go's `filepath.Match`, and `**` for any number of directories.
-    pub(crate) fn path(pattern: &str) -> Result<Self> {
+    pub fn path(pattern: &str) -> Result<Self> {
         check_length(pattern)?;
-        let invalid = || Error::invalid(format!("syntax error in pattern {pattern:?}"));
+        let invalid = || PatternError(format!("syntax error in pattern {pattern:?}"));
         let (mut chars, mut tokens) = (pattern.chars().peekable(), Vec::new());
         while let Some(letter) = chars.next() {
             match letter {
@@ -70,7 +75,7 @@ impl Glob {
     }
 
     /// Compiles the pattern of a variable modifier, in which `*` and `?` match any character.
-    pub(crate) fn text(pattern: &str) -> Result<Self> {
+    pub fn text(pattern: &str) -> Result<Self> {
         check_length(pattern)?;
         let (mut chars, mut tokens) = (pattern.chars(), Vec::new());
         while let Some(letter) = chars.next() {
@@ -91,22 +96,23 @@ impl Glob {
         Self { tokens, literal }
     }
 
-    pub(crate) fn matches(&self, text: &str) -> bool {
+    /// Returns whether the pattern matches the whole text.
+    pub fn matches(&self, text: &str) -> bool {
         self.prefixes(text).last() == Some(&text.len())
     }
 
     /// Returns whether the pattern matches a path or one of its parents.
-    pub(crate) fn matches_or_parent(&self, path: &str) -> bool {
+    pub fn matches_or_parent(&self, path: &str) -> bool {
         self.prefixes(path).into_iter().any(|end| matches!(path.as_bytes().get(end), None | Some(b'/')))
     }
 
     /// Returns whether the pattern can match a path below a directory.
-    pub(crate) fn may_match_below(&self, directory: &str) -> bool {
+    pub fn may_match_below(&self, directory: &str) -> bool {
         self.run(&format!("{directory}/"), &mut Vec::new())
     }
 
     /// Returns the lengths of the matching prefixes of a text, shortest first.
-    pub(crate) fn prefixes(&self, text: &str) -> Vec<usize> {
+    pub fn prefixes(&self, text: &str) -> Vec<usize> {
         let mut ends = Vec::new();
         if text.contains(&self.literal) {
             self.run(text, &mut ends);
@@ -115,7 +121,7 @@ impl Glob {
     }
 
     /// Estimates the comparisons that [`Self::prefixes`] needs at most.
-    pub(crate) fn cost(&self, text: &str) -> usize {
+    pub fn cost(&self, text: &str) -> usize {
         let fails_at_once = matches!(self.tokens.first(), Some(Token::Char(first)) if !text.starts_with(*first));
         let repeats = !fails_at_once && self.tokens.iter().any(|token| matches!(token, Token::Name | Token::Text));
         text.len() / SEARCH_STRIDE + (self.tokens.len() + 1).saturating_mul(if repeats { text.len() } else { 1 })
@@ -186,12 +192,12 @@ fn class_member(chars: &mut impl Iterator<Item = char>) -> Option<char> {
 }
 
 /// Returns whether a source path is a pattern.
-pub(crate) fn has_wildcards(path: &str) -> bool {
+pub fn has_wildcards(path: &str) -> bool {
     path.contains(['*', '?', '['])
 }
 
 /// Removes `.`, `..` and repeated slashes, as if the path started at the root. The result has no leading slash.
-pub(crate) fn clean(path: &str) -> String {
+pub fn clean(path: &str) -> String {
     let mut names = Vec::new();
     for name in path.split('/') {
         match name {
@@ -201,4 +207,9 @@ pub(crate) fn clean(path: &str) -> String {
         }
     }
     names.join("/")
+}
+
+/// Returns a pattern that matches only this path.
+pub fn escape(path: &str) -> String {
+    path.chars().flat_map(|letter| "\\*?[".contains(letter).then_some('\\').into_iter().chain([letter])).collect()
 }

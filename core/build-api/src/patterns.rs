@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use crate::dockerfile::decode;
-use crate::glob::{Glob, clean};
-use crate::{Error, Result};
+use crate::glob::{Glob, PatternError, Result, clean};
 
 /// Every path of a context is matched against all patterns.
 const MAX_PATTERNS: usize = 20_000;
@@ -26,18 +24,19 @@ struct Pattern {
 
 impl Patterns {
     /// Parses the content of a `.dockerignore` file.
-    pub fn parse(content: &[u8]) -> Result<Self> {
+    pub fn parse(content: &str) -> Result<Self> {
         let mut patterns = Self::default();
-        for (index, line) in decode(".dockerignore", content)?.lines().enumerate() {
+        for (index, line) in content.lines().enumerate() {
             if !line.starts_with('#') {
-                let located = |error: Error| Error::invalid(format!(".dockerignore:{}: {error}", index + 1));
+                let located = |error: PatternError| PatternError(format!(".dockerignore:{}: {error}", index + 1));
                 patterns.add(line.trim()).map_err(located)?;
             }
         }
         Ok(patterns)
     }
 
-    pub(crate) fn from_list(list: &[String]) -> Result<Self> {
+    /// Compiles patterns without comments.
+    pub fn from_list(list: &[String]) -> Result<Self> {
         let mut patterns = Self::default();
         list.iter().try_for_each(|pattern| patterns.add(pattern))?;
         Ok(patterns)
@@ -45,7 +44,7 @@ impl Patterns {
 
     fn add(&mut self, line: &str) -> Result<()> {
         if line == "!" {
-            return Err(Error::invalid("illegal exclusion pattern: \"!\""));
+            return Err(PatternError("illegal exclusion pattern: \"!\"".to_owned()));
         }
         let (is_exception, pattern) = line.strip_prefix('!').map_or((false, line), |rest| (true, rest.trim()));
         let text = clean(pattern);
@@ -53,7 +52,7 @@ impl Patterns {
         if !text.is_empty() && !pattern.starts_with("../") {
             self.bytes += text.len();
             if self.list.len() == MAX_PATTERNS || self.bytes > MAX_TOTAL_BYTES {
-                return Err(Error::invalid(format!(
+                return Err(PatternError(format!(
                     "more than {MAX_PATTERNS} patterns or {MAX_TOTAL_BYTES} bytes of them; use wildcards or directories"
                 )));
             }
@@ -95,7 +94,7 @@ mod tests {
     fn the_last_matching_pattern_decides() {
         for (file, ignored, kept) in [
             ("*.md\n!README.md", "a.md", "README.md docs/a.md"),
-            ("\u{feff}# comment\r\n /target/ \r\n\r\n./a/../b", "target target/x/y b", "src/target a targets"),
+            ("# comment\r\n /target/ \r\n\r\n./a/../b", "target target/x/y b", "src/target a targets"),
             ("**/*.o", "a.o x/y/a.o a.o/inside", "a.obj"),
             ("a/**/z", "a/z a/b/c/z", "a/bz z"),
             ("a/**", "a/b a/b/c", "a ab"),
@@ -104,7 +103,7 @@ mod tests {
             ("f?o\n[a-c]x\n[^a]y\n\\*", "foo fäo bx by *", "f/o dx ay z"),
             (".\n../a", "", "a"),
         ] {
-            let patterns = Patterns::parse(file.as_bytes()).unwrap();
+            let patterns = Patterns::parse(file).unwrap();
             for (paths, expected) in [(ignored, true), (kept, false)] {
                 for path in paths.split_whitespace() {
                     assert_eq!(patterns.matches(Path::new(path)), expected, "{path} with {file:?}");
@@ -115,7 +114,7 @@ mod tests {
 
     #[test]
     fn exceptions_keep_ignored_directories_open() {
-        let patterns = Patterns::parse(b"*\n! /a/*/keep").unwrap();
+        let patterns = Patterns::parse("*\n! /a/*/keep").unwrap();
         assert_eq!(patterns.lines(), ["*", "!a/*/keep"]);
         let open = ["a", "a/b", "b", "a/b/c"].map(|path| patterns.has_exception_below(Path::new(path)));
         assert_eq!(open, [true, true, false, false]);
@@ -123,21 +122,21 @@ mod tests {
 
     #[test]
     fn invalid_patterns_name_their_line() {
-        let error = Patterns::parse(b"a\n[b").unwrap_err();
+        let error = Patterns::parse("a\n[b").unwrap_err();
         assert_eq!(error.to_string(), ".dockerignore:2: syntax error in pattern \"[b\"");
     }
 
     #[test]
     fn too_many_or_too_long_patterns_are_refused() {
         for (length, count, phrase) in [(1, 300_000, ":20001: more"), (4000, 300, ":263: more"), (5000, 1, "longer")] {
-            let error = Patterns::parse(("a".repeat(length) + "\n").repeat(count).as_bytes()).unwrap_err();
-            assert!(error.message.contains(phrase), "{error}");
+            let error = Patterns::parse(("a".repeat(length) + "\n").repeat(count).as_str()).unwrap_err();
+            assert!(error.0.contains(phrase), "{error}");
         }
     }
 
     #[test]
     fn matching_does_not_backtrack() {
-        let patterns = Patterns::parse(format!("{}b", "*a".repeat(60)).as_bytes()).unwrap();
+        let patterns = Patterns::parse(format!("{}b", "*a".repeat(60)).as_str()).unwrap();
         assert!(!patterns.matches(Path::new(&format!("ab{}", "a".repeat(200)))));
     }
 }
