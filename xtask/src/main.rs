@@ -125,7 +125,7 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     if let ("bench", Some(&"runtime")) = (program, words.first()) {
         command.envs(clients::runtimes()?);
     }
-    if let ("bench", Some(&"docker")) = (program, words.first()) {
+    if let ("bench", Some(&("docker" | "deploy"))) = (program, words.first()) {
         command.envs(docker::programs()?);
     }
     if let ("bench", Some(&"store")) = (program, words.first()) {

@@ -16,7 +16,9 @@ mount -t tmpfs none /run
 mount -t tmpfs none /opt
 mount -t overlay none -o "lowerdir=/etc,upperdir=$1/upper,workdir=$1/work" /etc
 PATH=$CORTEN_DOCKERD:$PATH exec dockerd --config-file "$1/daemon.json" --data-root "$1/data" -H "$DOCKER_HOST" \
-    --cgroup-parent "/$2" --exec-opt native.cgroupdriver=cgroupfs --group root"#;
+    --cgroup-parent "/$2" --exec-opt native.cgroupdriver=cgroupfs --group root --insecure-registry "$3""#;
+/// A registry without TLS on the second machine of a LAN, which dockerd accepts.
+pub(crate) const LAN_REGISTRY: &str = "172.30.0.2:5000";
 
 /// A running daemon that has the images `busybox:latest` and `localhost/testbox:v1`.
 pub struct Host {
@@ -78,11 +80,12 @@ impl Host {
         Ok(Some((host, dockerd, lan)))
     }
 
-    fn run_dockerd(mut host: Self) -> Result<Self> {
+    pub(crate) fn run_dockerd(mut host: Self) -> Result<Self> {
         let (dir, log) = (host.sandbox.dir().join("dockerd"), host.sandbox.dir().join("dockerd.log"));
         [&dir, &host.sandbox.run_dir()].into_iter().try_for_each(fs::create_dir_all)?;
         let private = ["unshare", "--mount", "--propagation", "private", "sh", "-ec", START_DOCKERD, "sh"];
-        let dockerd = host.program(private).args([dir.as_os_str(), OsStr::new(host.sandbox.name())]);
+        let dockerd =
+            host.program(private).args([dir.as_os_str(), OsStr::new(host.sandbox.name()), OsStr::new(LAN_REGISTRY)]);
         host.dockerd = Some(host.sandbox.in_background(&dockerd, &log)?);
         eventually("dockerd responds", DOCKERD_TIMEOUT, || host.docker(["version"]).run())
             .with_context(|| fs::read_to_string(&log).unwrap_or_default())?;
@@ -98,7 +101,7 @@ impl Host {
         Self::on(sandbox, tools).map(Some)
     }
 
-    fn on(sandbox: Sandbox, tools: PathBuf) -> Result<Self> {
+    pub(crate) fn on(sandbox: Sandbox, tools: PathBuf) -> Result<Self> {
         let host = Self { dockerd: None, sandbox, tools };
         fs::create_dir_all(host.work_dir())?;
         fs::create_dir_all(host.config_dir().join("cli-plugins"))?;

@@ -132,12 +132,11 @@ fn sample(host: &Host, case: &Case) -> Result<f64> {
     Ok(time)
 }
 
-/// Starts a registry on the host's loopback interface.
-fn start_registry(host: &Host, storage: &str) -> Result<Background> {
+/// Starts a registry on port 5000 of the host.
+pub(super) fn start_registry(host: &Host, storage: &str) -> Result<Background> {
     let program = Sandbox::tool("CORTEN_REGISTRY").context("the benchmark needs a registry")?;
-    let config = format!(
-        "{{version: 0.1, storage: {{filesystem: {{rootdirectory: {storage}}}}}, http: {{addr: '127.0.0.1:5000'}}}}"
-    );
+    let config =
+        format!("{{version: 0.1, storage: {{filesystem: {{rootdirectory: {storage}}}}}, http: {{addr: ':5000'}}}}");
     host.write("registry.yaml", &config)?;
     let serve = host.program([program]).args(["serve", "registry.yaml"]);
     let registry = host.sandbox.in_background(&serve, &host.sandbox.dir().join("registry.log"))?;

@@ -79,6 +79,12 @@ enum Benchmark {
         #[arg(long, default_value = "vxlan", value_parser = ["vxlan", "host-gw"])]
         overlay: String,
     },
+    /// `corten deploy` over a slow link, beside Docker's build, push, pull and up
+    Deploy {
+        /// Number of runs; medians are printed
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
+    },
     /// docker run, build, compose up and pull, on Corten and dockerd
     Docker {
         /// Number of runs; medians are printed
@@ -117,6 +123,7 @@ enum Benchmark {
 fn main() -> ExitCode {
     let table = match Arguments::parse().benchmark {
         Benchmark::FirstLight { runs } => bench::first_light(runs),
+        Benchmark::Deploy { runs } => bench::deploy(runs),
         Benchmark::Api(args) => bench::api(&args),
         Benchmark::Backup { parts } => bench::backup(&parts),
         Benchmark::Scheduler(args) => bench::scheduler(&args),
