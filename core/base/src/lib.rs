@@ -19,6 +19,8 @@ pub mod metrics;
 mod mountinfo;
 pub mod pause;
 mod random;
+#[cfg(target_os = "linux")]
+mod remove_tree;
 mod resolv_conf;
 pub mod size;
 mod tasks;
@@ -37,5 +39,7 @@ pub use log_stall::{MonitoredWriter, log_stuck_for};
 pub use memory::memory_limit;
 pub use mountinfo::unescape_mount;
 pub use random::Random;
+#[cfg(target_os = "linux")]
+pub use remove_tree::remove_tree;
 pub use resolv_conf::ResolvConf;
 pub use tasks::Tasks;

@@ -32,10 +32,7 @@ pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 
 /// Removes a directory with its content. Idempotent. Blocks.
 pub(crate) fn remove_dir(path: &Path) -> Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result.map_err(Error::io(format_args!("remove {}", path.display()))),
-    }
+    corten_base::remove_tree(path).map_err(Error::io(format_args!("remove {}", path.display())))
 }
 
 /// Returns the total size of the files below a directory. Blocks.

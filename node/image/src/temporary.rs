@@ -95,7 +95,7 @@ fn sweep(all: &Path) {
 /// Removes a file or directory, unless it has been renamed away.
 fn remove(path: &Path) {
     let removed =
-        fs::remove_file(path).or_else(|error| if path.is_dir() { fs::remove_dir_all(path) } else { Err(error) });
+        fs::remove_file(path).or_else(|error| if path.is_dir() { corten_base::remove_tree(path) } else { Err(error) });
     if let Err(error) = removed
         && error.kind() != io::ErrorKind::NotFound
     {

@@ -29,12 +29,8 @@ pub async fn purge(config: &EngineConfig) -> Result<()> {
         .map_err(failed("cannot remove the cgroups"))?;
     // Engines with shim protocol 3 and older kept the shim program in `shim`.
     for dir in [config.run_dir.join("pods"), config.run_dir.join("shim"), config.data_dir.join("containers")] {
-        match std::fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(Error::new("RuntimeError", format!("cannot remove {}: {error}", dir.display())));
-            }
-            _ => {}
-        }
+        corten_base::remove_tree(&dir)
+            .map_err(Error::io("RuntimeError", format!("cannot remove {}", dir.display())))?;
     }
     Ok(())
 }

@@ -140,7 +140,7 @@ impl StateDirs {
 
     /// Removes a container's directory, and the claim.
     pub(crate) fn remove_container(&self, uid: &str, id: &str) -> io::Result<()> {
-        ignore_not_found(fs::remove_dir_all(self.container(id)))?;
+        corten_base::remove_tree(&self.container(id))?;
         ignore_not_found(fs::remove_file(self.pod(uid).join(format!("{CLAIM}{id}"))))
     }
 
@@ -164,7 +164,7 @@ impl StateDirs {
     pub(crate) fn sweep(&self, except: &BTreeSet<String>) {
         let claimed: BTreeSet<String> = self.pods().iter().flat_map(|uid| self.claimed(uid)).collect();
         for id in names(&self.containers).into_iter().filter(|id| !claimed.contains(id) && !except.contains(id)) {
-            match fs::remove_dir_all(self.container(&id)) {
+            match corten_base::remove_tree(&self.container(&id)) {
                 Ok(()) => tracing::info!(container = id, "removed an orphaned container directory"),
                 Err(error) => tracing::warn!(container = id, %error, "cannot remove an orphaned container directory"),
             }

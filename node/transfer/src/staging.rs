@@ -41,7 +41,7 @@ impl StagingDir {
 
 impl Drop for StagingDir {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.path);
+        let _ = corten_base::remove_tree(&self.path);
     }
 }
 
@@ -56,7 +56,7 @@ pub fn remove_abandoned(parent: &Path) {
         .filter(|path| File::open(path).is_ok_and(|dir| dir.try_lock().is_ok()))
         .collect();
     drop(parent_lock);
-    abandoned.iter().for_each(|path| drop(fs::remove_dir_all(path)));
+    abandoned.iter().for_each(|path| drop(corten_base::remove_tree(path)));
 }
 
 /// Makes `copy` share the blocks of `source`. Returns false if the file system cannot.

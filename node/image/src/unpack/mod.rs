@@ -254,7 +254,7 @@ fn file_type(parent: BorrowedFd<'_>, name: &OsStr) -> Result<FileType, Errno> {
 fn remove(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
     match unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
-        Err(Errno::ISDIR) => std::fs::remove_dir_all(path_in(parent, name)),
+        Err(Errno::ISDIR) => corten_base::remove_tree(path_in(parent, name).as_ref()),
         Err(error) => Err(error.into()),
     }
 }
