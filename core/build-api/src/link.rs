@@ -16,6 +16,8 @@ use tokio::time::timeout;
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// For a peer that sends but does not read.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_LENGTH: usize = 4;
 const BUFFER_BYTES: usize = 32 << 10;
@@ -43,9 +45,11 @@ pub fn open<Out, In>(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (S
 async fn write(mut queue: mpsc::Receiver<Vec<u8>>, output: Box<dyn AsyncWrite + Send + Unpin>) -> io::Result<()> {
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
     while let Some(frame) = timeout(HEARTBEAT_INTERVAL, queue.recv()).await.unwrap_or_else(|_| Some(vec![0; 8])) {
-        output.write_all(&frame).await?;
+        for part in frame.chunks(BUFFER_BYTES) {
+            timeout(STALL_TIMEOUT, output.write_all(part)).await??;
+        }
         if queue.is_empty() {
-            output.flush().await?;
+            timeout(STALL_TIMEOUT, output.flush()).await??;
         }
     }
     output.shutdown().await

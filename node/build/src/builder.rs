@@ -45,6 +45,8 @@ pub(crate) struct Shared {
     pub(crate) layer_sources: Mutex<HashMap<String, String>>,
     /// Locks for steps by cache key, and for cache mounts.
     pub(crate) locks: KeyedMutex,
+    /// Remote builds extract one archive at a time, because it chooses the memory of its decoder.
+    pub(crate) extraction: Mutex<()>,
     pub(crate) clock: Clock,
 }
 
@@ -71,6 +73,7 @@ impl Builder {
                     hashes,
                     layer_sources: Mutex::default(),
                     locks,
+                    extraction: Mutex::default(),
                     clock,
                 })))
             })

@@ -10,7 +10,7 @@ use corten_image::{Layer, Lease, Tree};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use crate::files::Selection;
+use crate::files::{ListMemory, Selection};
 use crate::{Error, Result};
 
 /// The result of a build. Its layers stay in the store while a clone exists.
@@ -63,7 +63,10 @@ impl Built {
         Box::pin(async move {
             let cancel = CancellationToken::new();
             let _guard = cancel.clone().drop_guard();
-            try_blocking(move || write(&Selection::all(built.lease.tree(&built.layers)?, &cancel)?, &cancel)).await
+            try_blocking(move || {
+                write(&Selection::all(built.lease.tree(&built.layers)?, &cancel, &ListMemory::new(None))?, &cancel)
+            })
+            .await
         })
     }
 }

@@ -21,6 +21,7 @@ use crate::{Error, Result};
 const LEASE_PREFIX: &str = "build-";
 /// Charged for each entry's record and lease, so that the limit also bounds the number of entries.
 const ENTRY_OVERHEAD_BYTES: u64 = 16 << 10;
+const UNMEASURABLE: u64 = 1 << 44;
 const MAX_DESCRIPTION_CHARS: usize = 200;
 
 /// An entry of the build cache.
@@ -244,6 +245,10 @@ impl Cache {
         let _pruning = self.pruning.lock();
         self.measure_mounts();
         let mut removed = Vec::new();
+        // First, or they would displace all older entries.
+        for entry in self.entries().iter().filter(|entry| entry.size >= UNMEASURABLE) {
+            self.remove(entry)?;
+        }
         for entry in select(self.entries(), options, self.clock.now()) {
             if self.remove(&entry)? {
                 removed.push(entry);
@@ -316,9 +321,15 @@ fn names(dir: &Path) -> Result<Vec<String>> {
     Ok(entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect())
 }
 
+/// A tree that is too deep to measure exceeds every limit.
 pub(crate) fn disk_usage(root: PathBuf) -> u64 {
+    const PATH_MAX: usize = 4096;
+
     let (mut pending, mut bytes) = (vec![root], 0);
     while let Some(directory) = pending.pop() {
+        if directory.as_os_str().len() >= PATH_MAX {
+            return UNMEASURABLE;
+        }
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
             bytes += metadata.blocks() * 512 / if metadata.is_dir() { 1 } else { metadata.nlink().max(1) };

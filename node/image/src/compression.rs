@@ -13,7 +13,8 @@ use crate::limits::max_window_log;
 /// OCI media type of a layer with zstd compression.
 pub const ZSTD_LAYER: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
 const BUFFER_BYTES: usize = 128 << 10;
-const MAX_XZ_DICTIONARY_BYTES: usize = 512 << 20;
+/// The dictionary of `xz -9`, which even a small machine accepts.
+const XZ_WINDOW_LOG: u32 = 26;
 
 #[derive(Clone, Copy)]
 enum Compression {
@@ -93,7 +94,8 @@ impl Compression {
             }
             Self::Bzip2 => Box::new(MultiBzDecoder::new(input)),
             Self::Xz => {
-                let decoder = XzDecoder::in_heap_with_alloc_dict_size(1 << 20, MAX_XZ_DICTIONARY_BYTES);
+                let decoder =
+                    XzDecoder::in_heap_with_alloc_dict_size(1 << 20, 1 << max_window_log().max(XZ_WINDOW_LOG));
                 Box::new(Xz { input, decoder, is_in_stream: false })
             }
         })

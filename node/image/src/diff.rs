@@ -12,8 +12,9 @@ use crate::error::{Error, Result};
 use crate::tar_writer::TarWriter;
 use crate::tree::{FileInfo, FileKind, Tree};
 
-/// `PATH_MAX`. Longer paths could not be unpacked, and it bounds the recursion.
+/// `PATH_MAX`. Longer paths could not be unpacked.
 const MAX_PATH_BYTES: usize = 4096;
+const MAX_DEPTH: usize = 512;
 
 /// Options of [`write_diff`].
 #[derive(Clone, Debug, Default)]
@@ -116,6 +117,14 @@ fn walk(upper: &Path, excluded: &[PathBuf], lower: &Tree, visit: &mut Visitor<'_
         .map_err(|error| Error::io("archive", upper.join(&path))(error))
 }
 
+/// Bounds the stack of a recursive walk.
+pub fn check_depth(directory: &Path) -> io::Result<()> {
+    match directory.components().nth(MAX_DEPTH) {
+        Some(_) => Err(io::Error::other(format!("it is more than {MAX_DEPTH} directories deep"))),
+        None => Ok(()),
+    }
+}
+
 /// After an error, `path` is the entry that caused it.
 fn walk_directory(
     parent: &Tree,
@@ -124,6 +133,7 @@ fn walk_directory(
     excluded: &[&Path],
     visit: &mut Visitor<'_>,
 ) -> io::Result<()> {
+    check_depth(path)?;
     for name in &parent.names()? {
         path.push(name);
         if path.as_os_str().len() >= MAX_PATH_BYTES {

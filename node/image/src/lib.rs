@@ -89,7 +89,7 @@ pub use catalog::{
     Catalog, Image, ImageDetails, ImageKeys, ImageUsers, NamedImage, SharedName, image_key, image_keys_in,
 };
 pub use compression::{ZSTD_LAYER, decompress, recompress_zstd};
-pub use diff::{Change, ChangeKind, DiffOptions, list_changes, write_diff};
+pub use diff::{Change, ChangeKind, DiffOptions, check_depth, list_changes, write_diff};
 pub use error::{Error, Result};
 pub use extract::{extract_tar, is_tar};
 pub use layers::{Layer, LayerStore};

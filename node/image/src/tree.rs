@@ -80,10 +80,16 @@ impl Tree {
 
     /// Returns the sorted names in this directory. [`Self::stat`] returns `None` for those that a layer deleted.
     pub fn names(&self) -> io::Result<BTreeSet<OsString>> {
+        const MAX_BYTES: usize = 128 << 20;
         let mut names = BTreeSet::new();
+        let mut bytes = 0;
         for part in &self.parts {
             for entry in rustix::fs::Dir::read_from(part)? {
                 let name = OsStr::from_bytes(entry?.file_name().to_bytes()).to_owned();
+                bytes += size_of::<OsString>() + name.len();
+                if bytes > MAX_BYTES {
+                    return Err(io::Error::other("the directory has too many files"));
+                }
                 if name != "." && name != ".." {
                     names.insert(name);
                 }

@@ -47,11 +47,12 @@ pub(super) async fn run(connection: Upgraded, pod: &BuildPod, images: &Images, t
 
 /// Passes the client's messages on. The other direction reports the loss of the node.
 async fn forward(input: &mut Receiver<Input>, node: &SetOnce<Sender<ToNode>>) -> io::Result<()> {
-    let mut max_bytes = MAX_FRAME_BYTES - CHUNK_BYTES;
+    let mut frame = input.next(MAX_FRAME_BYTES - CHUNK_BYTES).await?;
     loop {
-        let (message, data) = input.next(max_bytes).await?;
-        let _ = node.wait().await.send(ToNode::Client(message), &data).await;
-        max_bytes = MAX_CHUNK_FRAME_BYTES;
+        let (message, data) = frame;
+        let send = async { Ok(node.wait().await.send(ToNode::Client(message), &data).await) };
+        // Reading ahead notices a client that leaves before the pod has started.
+        (_, frame) = tokio::try_join!(send, input.next(MAX_CHUNK_FRAME_BYTES))?;
     }
 }
 

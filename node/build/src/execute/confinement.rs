@@ -1,15 +1,24 @@
 //! Applies the limits of a pod to the parts of a build that run outside its containers.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use corten_base::try_blocking;
 use corten_runtime::{ContainerSpec, Engine};
 use tokio::time::Instant;
 
 use super::{Build, digest};
 use crate::cache::disk_usage;
-use crate::{Confinement, Error, NetworkMode, Result};
+use crate::{Confinement, Error, NetworkMode, Prune, Result};
+
+// These bound the memory and the threads that a build takes from the node's process.
+pub(super) const MAX_PARALLEL_STEPS: usize = 4;
+pub(super) const MAX_LIST_BYTES: usize = 96 << 20;
+pub(super) const MAX_SOURCES: usize = 32;
+pub(super) const MAX_MOUNTS: usize = 64;
+pub(super) const MAX_SECRET_MIB: usize = 8;
 
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Measuring a directory takes at most this fraction of the time.
@@ -64,7 +73,9 @@ impl Build {
 
     async fn watch_reserve(&self, pod: &Confinement) -> Result<()> {
         loop {
-            pod.reserve.check(&self.shared.temporary_dir, 0).map_err(Error::context("the node stopped the build"))?;
+            let checked = pod.reserve.check(&self.shared.temporary_dir, 0);
+            self.has_filled_disk.store(checked.is_err(), Ordering::Relaxed);
+            checked.map_err(Error::context("the node stopped the build"))?;
             tokio::time::sleep(DISK_CHECK_INTERVAL).await;
         }
     }
@@ -78,9 +89,24 @@ impl Build {
         Ok(())
     }
 
-    /// Counts a new layer against the pod's limit.
-    pub(super) fn charge_layer(&self, bytes: u64) -> Result<()> {
-        self.check_disk(self.layer_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes)
+    /// Removes the cache mounts of a build that has filled the disk, because they would outlast it.
+    pub(super) async fn free_reserve(&self) {
+        let ids = Vec::from_iter(std::mem::take(&mut *self.cache_mounts.lock()));
+        let is_full = |pod: &Confinement| pod.reserve.check(&self.shared.temporary_dir, 0).is_err();
+        if !ids.is_empty() && (self.has_filled_disk.load(Ordering::Relaxed) || self.confinement().is_some_and(is_full))
+        {
+            let cache = Arc::clone(&self.shared.cache);
+            if let Err(error) = try_blocking(move || cache.prune(&Prune { ids, ..Prune::default() })).await {
+                tracing::warn!(%error, "cannot remove the cache mounts of a build");
+            }
+        }
+    }
+
+    pub(super) fn check_limit(&self, count: usize, limit: usize, what: &str) -> Result<()> {
+        if count > limit && self.confinement().is_some() {
+            return Err(refusal(&format!("more than {limit} {what}"), "split the build"));
+        }
+        Ok(())
     }
 
     fn check_disk(&self, bytes: u64) -> Result<()> {
@@ -91,6 +117,21 @@ impl Build {
             ))),
             _ => Ok(()),
         }
+    }
+}
+
+/// Counts a new layer against the pod's limit while it is written. A sparse file is much larger in a tar.
+pub(super) struct Charged<'a, W>(pub(super) W, pub(super) &'a Build);
+
+impl<W: Write> Write for Charged<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = self.0.write(bytes)?;
+        let total = self.1.layer_bytes.fetch_add(length as u64, Ordering::Relaxed) + length as u64;
+        self.1.check_disk(total).inspect_err(|error| self.1.fail(error)).map(|()| length).map_err(io::Error::other)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

@@ -75,7 +75,7 @@ impl Build {
         // Layers never change. The key of `--link` needs the files.
         if !matches!(copy.from, Source::Context(_)) && !copy.link {
             let layers = self.snapshot(task.graph, &copy.from).await?.key;
-            name = Some(digest(&[&layers, &format!("{source:?} {:?}", copy.excludes)]));
+            name = Some(self.scoped(digest(&[&layers, &format!("{source:?} {:?}", copy.excludes)])));
         }
         if let Some(known) = name.as_ref().and_then(|name| self.shared.layer_sources.lock().get(name).cloned()) {
             return Ok((known, None));
@@ -100,7 +100,7 @@ impl Build {
             (root, commit) = Box::pin(self.check_out(repository, checksum.as_deref())).await?;
         }
         self.blocking(move |build| {
-            let selector = Selector { root: &root, excludes: &excludes, cancel: &build.cancel };
+            let selector = Selector { root: &root, excludes: &excludes, cancel: &build.cancel, memory: &build.lists };
             let files = match &source {
                 CopySource::Path { path, .. } => selector.matching(path)?,
                 CopySource::Parents { root, pattern } => selector.with_parents(root, pattern)?,
@@ -134,7 +134,8 @@ impl Build {
             for files in input.files.iter() {
                 let directory = temporary.join(extracted.len().to_string());
                 extracted.push(if unpacks {
-                    files.extract(&directory, &directory_at(&base, path)?, &self.cancel)?
+                    let _turn = self.confinement().map(|_| self.shared.extraction.lock());
+                    files.extract(&directory, &directory_at(&base, path)?, &self.cancel, &self.lists)?
                 } else {
                     None
                 });

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tracing::{Instrument, Span};
 
@@ -29,13 +29,13 @@ use futures::future::{BoxFuture, select};
 use image::Snapshot;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::sync::{OnceCell, RwLock, SetOnce};
+use tokio::sync::{OnceCell, RwLock, Semaphore, SetOnce};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::builder::Shared;
 use crate::built::BuildLease;
-use crate::files::{Root, remove_directory};
+use crate::files::{ListMemory, Root, remove_directory};
 use crate::plan::Plan;
 use crate::{Built, Client, Error, Event, Finding, Outcome, Request, Result, Step, cache, dockerfile};
 
@@ -62,6 +62,13 @@ pub(crate) struct Build {
     layer_bytes: AtomicU64,
     /// A confined step outside its pod's cgroup runs alone, so that the build keeps the pod's limits.
     steps: RwLock<()>,
+    /// Limits the steps that run at a time.
+    parallelism: Semaphore,
+    lists: ListMemory,
+    /// The cache mounts that its steps have used.
+    cache_mounts: Mutex<BTreeSet<String>>,
+    /// It was stopped to protect the disk's reserve.
+    has_filled_disk: AtomicBool,
 }
 
 /// The plan of a build, and the file systems that its steps read.
@@ -93,7 +100,12 @@ pub(crate) async fn run<T>(
         .to_owned();
     let span = tracing::debug_span!("build", %id);
     tracing::debug!(parent: &span, tags = ?Vec::from_iter(request.tags.iter().map(ToString::to_string)), "starting build");
+    let is_confined = request.confinement.is_some();
     let build = Arc::new(Build {
+        parallelism: Semaphore::new(if is_confined { confinement::MAX_PARALLEL_STEPS } else { Semaphore::MAX_PERMITS }),
+        lists: ListMemory::new(is_confined.then_some(confinement::MAX_LIST_BYTES)),
+        cache_mounts: Mutex::default(),
+        has_filled_disk: AtomicBool::new(false),
         shared,
         request,
         client,
@@ -154,6 +166,7 @@ impl Build {
         self.remove_later(self.shared.config.run_dir.join(&self.id));
         self.removals.wait().await;
         self.used.lock().clear();
+        self.free_reserve().await;
     }
 
     fn remove_later(&self, directory: PathBuf) {

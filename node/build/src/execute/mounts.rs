@@ -11,6 +11,7 @@ use corten_runtime::{Mount, Tmpfs};
 use tokio::sync::OwnedMutexGuard;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::confinement::{MAX_MOUNTS, MAX_SECRET_MIB};
 use super::stages::Task;
 use super::{Build, describe, digest};
 use crate::files::{Selection, Selector, create_private_directory};
@@ -64,7 +65,9 @@ impl Build {
         let Some((source, path)) = &mount.content else { return Ok(None) };
         let (root, path) = (self.root(task.graph, source).await?, path.clone());
         self.blocking(move |build| {
-            let files = Selector { root: &root, excludes: &Patterns::default(), cancel: &build.cancel }.path(&path)?;
+            let files =
+                Selector { root: &root, excludes: &Patterns::default(), cancel: &build.cancel, memory: &build.lists }
+                    .path(&path)?;
             let digest = digest(&[&files.digest(&build.shared.hashes, &build.cancel)?, &files.access()]);
             Ok(Some(Content { digest, files: Arc::new(files) }))
         })
@@ -78,7 +81,9 @@ impl Build {
         contents: &[Option<Content>],
         directories: &Directories,
     ) -> Result<Mounts> {
+        self.check_limit(specs.len(), MAX_MOUNTS, "mounts in a step")?;
         let mut mounts = Mounts::default();
+        let mut secret_bytes = 0;
         let locked = specs.iter().filter_map(|spec| match &spec.kind {
             MountKind::Cache { id, sharing: Sharing::Locked, .. } => Some(self.scoped(format!("locked {id}"))),
             _ => None,
@@ -100,6 +105,7 @@ impl Build {
                 MountKind::Cache { id, sharing, access } => {
                     let used = self.cache_mount(id, *sharing, *access, content.clone(), task.ignores_cache).await?;
                     mounts.bind(self.shared.cache.mount_directory(&used.id), target, *read_only);
+                    self.cache_mounts.lock().insert(used.id.clone());
                     mounts.caches.push(used);
                 }
                 MountKind::Secret { id, is_required, env, access } => {
@@ -112,6 +118,8 @@ impl Build {
                             "secret {id}: not found; pass it with --secret id={id},src=FILE"
                         )));
                     }
+                    secret_bytes += secret.as_ref().map_or(0, Vec::len);
+                    self.check_limit(secret_bytes >> 20, MAX_SECRET_MIB, "MiB of secrets in a step")?;
                     // The variable of a missing secret is empty, and its file does not exist.
                     if let Some(name) = env {
                         let text = str::from_utf8(secret.as_deref().unwrap_or_default())

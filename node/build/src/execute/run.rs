@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use corten_image::{DiffOptions, Layer, Tree, write_diff};
-use corten_runtime::{ContainerOptions, ContainerSpec, ImageLayers, Limit, Session, Tmpfs, User, WritableLayer};
+use corten_runtime::{
+    ContainerOptions, ContainerSpec, ImageLayers, Limit, LogLimits, Session, Tmpfs, User, WritableLayer,
+};
 use futures::future::Either;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
@@ -21,6 +23,8 @@ use crate::{Error, ErrorKind, Event, NetworkMode, Request, Result, Ulimit};
 /// The mount points that the runtime creates in every container.
 const KERNEL_MOUNTS: [&str; 3] = ["/proc", "/dev", "/sys"];
 const MAX_LOG_CHUNK_BYTES: usize = 64 << 10;
+/// The output goes to the client, and the run directory is in memory.
+const UNREAD_LOG: LogLimits = LogLimits { size: 256 << 10, files: 2 };
 const DEFAULT_SHM_BYTES: u64 = 64 << 20;
 /// The name under which the engine gets the step's layers.
 const IMAGE: &str = "build";
@@ -118,7 +122,10 @@ impl Build {
                 .map_err(Error::context("cannot remove mount points"))?;
             let layer = build.write_layer(|output| Ok(write_diff(&upper, &DiffOptions::default(), output)?))?;
             layers.push(layer.clone());
-            build.lease.adopt_upper(&layers, &upper)?;
+            // Other images with this layer would share the directory, which can have more than its tar, such as sockets.
+            if build.confinement().is_none() {
+                build.lease.adopt_upper(&layers, &upper)?;
+            }
             Ok(layer)
         })
         .await
@@ -157,6 +164,7 @@ impl Build {
             rlimits: self.rlimits()?,
             attach: true,
             exact_output: true,
+            log_limits: Some(UNREAD_LOG),
             ..ContainerOptions::default()
         };
         Ok((self.confine(spec), options))

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use serde_json::Value;
 use tokio::sync::{OnceCell, SetOnce};
 
-use super::confinement::refusal;
+use super::confinement::{MAX_SOURCES, refusal};
 use super::{Build, Graph, Snapshot};
 use crate::dockerfile::{Budget, Dockerfile, parse_ignore_file};
 use crate::files::{Root, open_file};
@@ -36,11 +36,13 @@ impl Build {
             let missing = match self.blocking(move |build| plan(&dockerfile, &build.request, &known, &budget)).await? {
                 Planned::NeedsImages(missing) => missing,
                 Planned::Done(plan) => {
+                    self.check_limit(plan.contexts.len(), MAX_SOURCES, "contexts")?;
                     let contexts = plan.contexts.keys().map(|name| (name.clone(), OnceCell::new())).collect();
                     let stages = plan.stages.iter().map(|_| SetOnce::new()).collect();
                     return Ok(Graph { plan, images, contexts, stages });
                 }
             };
+            self.check_limit(images.len() + missing.len() + self.request.cache_from.len(), MAX_SOURCES, "images")?;
             let loaded = join_all(missing.iter().map(|(key, needed)| self.load_image(key, needed))).await;
             for (name, image) in missing.into_keys().zip(loaded) {
                 let ImageDetails { id, config, layers, .. } = image?;

@@ -8,6 +8,7 @@ use corten_image::Layer;
 use futures::future::join_all;
 use jiff::Timestamp;
 
+use super::confinement::Charged;
 use super::inline_cache::InlineStep;
 use super::{Build, Graph, Snapshot, digest};
 use crate::files::{Cancellable, Layout, resolve_owner};
@@ -68,6 +69,7 @@ impl Build {
             for source in planned.action.sources() {
                 self.snapshot(graph, source).await?;
             }
+            let _permit = self.or_cancel(self.parallelism.acquire()).await?;
             let id = format!("sha256:{}", self.unique_id());
             let instruction = (!planned.is_trigger).then(|| {
                 number += 1;
@@ -187,9 +189,8 @@ impl Build {
     /// Stores the tar that `write` produces. Blocks.
     pub(super) fn write_layer(&self, write: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<Layer> {
         let mut writer = self.lease.blob_writer()?;
-        write(&mut Cancellable(&mut writer, &self.cancel))?;
+        write(&mut Cancellable(Charged(&mut writer, self), &self.cancel))?;
         let blob = writer.commit(&self.lease)?;
-        self.charge_layer(blob.size)?;
         let media_type = "application/vnd.oci.image.layer.v1.tar".to_owned();
         Ok(Layer { diff_id: blob.digest.clone(), digest: blob.digest, size: blob.size, media_type })
     }

@@ -7,7 +7,7 @@ use corten_image::{FileKind, TarWriter, Tree, decompress, extract_tar, is_tar};
 use tokio_util::sync::CancellationToken;
 
 use super::select::unreadable;
-use super::{Cancellable, Opener, Selection, create_private_directory};
+use super::{Cancellable, ListMemory, Opener, Selection, create_private_directory};
 use crate::{Error, Result};
 
 impl Selection {
@@ -18,6 +18,7 @@ impl Selection {
         directory: &Path,
         destination: &Tree,
         cancel: &CancellationToken,
+        memory: &ListMemory,
     ) -> Result<Option<Self>> {
         let file = &self.entries[0];
         let open = || self.open(file, &mut Opener::default()).and_then(decompress).map_err(unreadable(&self.path));
@@ -38,7 +39,7 @@ impl Selection {
         create_private_directory(directory)?;
         extract_tar(Cancellable(open()?, cancel), directory, destination)
             .map_err(|error| failed(corten_base::chain(&error)))?;
-        Self::all(Tree::open(&[directory.to_owned()]).map_err(unreadable(directory))?, cancel).map(Some)
+        Self::all(Tree::open(&[directory.to_owned()]).map_err(unreadable(directory))?, cancel, memory).map(Some)
     }
 
     /// Writes a tar in which the selection has the path `name`. With an empty name, only its content is written.

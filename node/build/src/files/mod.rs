@@ -4,6 +4,7 @@ mod archive;
 mod chmod;
 mod hashes;
 mod layout;
+mod memory;
 mod select;
 mod stubs;
 mod users;
@@ -17,6 +18,7 @@ pub(crate) use chmod::Chmod;
 use corten_image::{FileInfo, Tree};
 pub(crate) use hashes::Hashes;
 pub(crate) use layout::{Destination, Layout};
+pub(crate) use memory::ListMemory;
 use rustix::fs::Stat;
 pub(crate) use select::{Root, Selection, Selector};
 pub(crate) use stubs::remove_stubs;
@@ -83,12 +85,7 @@ pub(crate) fn create_private_directory(path: &Path) -> Result<()> {
 
 /// Removes a directory and its content, if it exists.
 pub(crate) fn remove_directory(path: &Path) -> Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Error::failed(format!("cannot remove {}: {error}", path.display())))
-        }
-        _ => Ok(()),
-    }
+    corten_base::remove_tree(path).map_err(Error::context(format!("cannot remove {}", path.display())))
 }
 
 pub(crate) fn recreate_directory(path: &Path) -> Result<()> {

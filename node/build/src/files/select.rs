@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::{Hashes, Stamp, Verified};
+use super::memory::{Charge, ListMemory};
 use super::{Opener, check, info_at};
 use crate::{Error, ErrorKind, Patterns, Result};
 
@@ -37,6 +38,7 @@ pub(crate) struct Selection {
     pub(crate) name: OsString,
     /// The file or directory itself, then what is below it, each directory before its content.
     pub(super) entries: Vec<Entry>,
+    charge: Charge,
 }
 
 pub(super) struct Entry {
@@ -52,6 +54,7 @@ pub(crate) struct Selector<'a> {
     /// Patterns that are relative to each source path.
     pub(crate) excludes: &'a Patterns,
     pub(crate) cancel: &'a CancellationToken,
+    pub(crate) memory: &'a ListMemory,
 }
 
 impl Selector<'_> {
@@ -76,13 +79,18 @@ impl Selector<'_> {
     /// Returns the paths that a pattern matches.
     fn expand(&self, pattern: &str) -> Result<Vec<PathBuf>> {
         let mut paths = vec![PathBuf::new()];
+        // Links to parents multiply the matches with each component.
+        let mut charge = self.memory.charge();
         for component in pattern.split('/') {
             let (glob, mut matches) = (Glob::path(component)?, Vec::new());
             for parent in &paths {
                 let names = self.root.tree.resolve(parent).and_then(|path| self.root.tree.descend(&path)?.names());
                 let names = names.map_err(unreadable(parent))?.into_iter();
-                matches
-                    .extend(names.filter(|name| glob.matches(&name.to_string_lossy())).map(|name| parent.join(name)));
+                check(self.cancel).map_err(unreadable(parent))?;
+                for path in names.filter(|name| glob.matches(&name.to_string_lossy())).map(|name| parent.join(name)) {
+                    charge.add(size_of::<Selection>() + path.capacity()).map_err(unreadable(parent))?;
+                    matches.push(path);
+                }
             }
             paths = matches;
         }
@@ -143,8 +151,10 @@ impl Selector<'_> {
             return Ok(path.as_os_str().is_empty().then(Selection::empty));
         };
         let name = named.file_name().unwrap_or_default().to_owned();
-        let entries = vec![self.entry(PathBuf::new(), info, Stamp::of(&stat))];
-        let mut found = Selection { tree: tree.clone(), path, name, entries };
+        let mut charge = self.memory.charge();
+        charge.add(size_of::<Selection>() + path.capacity()).map_err(unreadable(named))?;
+        let mut found = Selection { tree: tree.clone(), path, name, entries: Vec::with_capacity(1), charge };
+        found.push(self.entry(PathBuf::new(), info, Stamp::of(&stat))).map_err(unreadable(named))?;
         if found.is_directory() {
             let mut current = PathBuf::new();
             let walked = tree
@@ -165,6 +175,7 @@ impl Selector<'_> {
         include: Option<&Glob>,
         found: &mut Selection,
     ) -> io::Result<()> {
+        corten_image::check_depth(current)?;
         for name in &directory.names()? {
             check(self.cancel)?;
             current.push(name);
@@ -176,7 +187,7 @@ impl Selector<'_> {
             let (is_selected, is_searched) = self.filter(&found.path.join(&*current), current, include);
             if is_searched && let Some((info, stat)) = directory.info(name)? {
                 let (is_directory, count) = (info.kind == FileKind::Directory, found.entries.len());
-                found.entries.push(self.entry(current.clone(), info, Stamp::of(&stat)));
+                found.push(self.entry(current.clone(), info, Stamp::of(&stat)))?;
                 if is_directory {
                     self.walk(&directory.child(name)?, current, include, found)?;
                 }
@@ -214,15 +225,30 @@ impl Selector<'_> {
 
 impl Selection {
     /// Selects everything in a tree.
-    pub(crate) fn all(tree: Tree, cancel: &CancellationToken) -> Result<Self> {
-        let selector = Selector { root: &Root { tree, ignored: None }, excludes: &Patterns::default(), cancel };
+    pub(crate) fn all(tree: Tree, cancel: &CancellationToken, memory: &ListMemory) -> Result<Self> {
+        let selector = Selector { root: &Root { tree, ignored: None }, excludes: &Patterns::default(), cancel, memory };
         selector.path("")
     }
 
     fn empty() -> Self {
         let entry =
             Entry { path: PathBuf::new(), info: FileInfo::new(FileKind::Directory, 0o755, 0), stamp: Stamp::default() };
-        Self { tree: Tree::default(), path: PathBuf::new(), name: OsString::new(), entries: vec![entry] }
+        Self {
+            tree: Tree::default(),
+            path: PathBuf::new(),
+            name: OsString::new(),
+            entries: vec![entry],
+            charge: ListMemory::new(None).charge(),
+        }
+    }
+
+    fn push(&mut self, entry: Entry) -> io::Result<()> {
+        let link =
+            if let FileKind::Symlink(target) = &entry.info.kind { Path::new(target).as_os_str().len() } else { 0 };
+        let xattrs: usize = entry.info.xattrs.iter().map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len()).sum();
+        self.charge.add(size_of::<Entry>() + entry.path.capacity() + link + xattrs)?;
+        self.entries.push(entry);
+        Ok(())
     }
 
     pub(crate) fn is_directory(&self) -> bool {

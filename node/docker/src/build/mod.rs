@@ -41,6 +41,7 @@ use crate::networks::Networks;
 
 /// By default, the build cache may use a tenth of its file system, up to this size.
 const MAX_CACHE_BYTES: u64 = 20 << 30;
+const SECRETS_DIR: &str = "secrets";
 const CACHE_DIR: &str = "build";
 
 /// The builder, which is opened on first use, and the sessions of clients.
@@ -109,9 +110,11 @@ pub(crate) async fn handle(builds: &Arc<Builds>, request: Request) -> Result<Res
     }
 }
 
-/// Whether an earlier process ended during a `RUN` step, whose command may still be running.
+/// Whether an earlier process ended during a step, whose command or files may remain.
 pub(crate) fn was_interrupted(config: &Config) -> bool {
-    std::fs::read_dir(config.build_engine.run_dir.join("pods")).is_ok_and(|mut steps| steps.next().is_some())
+    let run_dir = &config.build_engine.run_dir;
+    let used = [run_dir.join("pods"), run_dir.join(SECRETS_DIR), config.data_dir.join(CACHE_DIR).join("tmp")];
+    used.iter().any(|dir| std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()))
 }
 
 /// Removes the steps of interrupted builds, which opening the builder does.
@@ -132,7 +135,7 @@ async fn open(builds: &Builds) -> Result<Backend> {
     let (contexts, clock) = (config.data_dir.join("contexts"), config.clock.clone());
     let workspaces = try_blocking(move || Workspaces::open(contexts, clock)).await?;
     let (size, _) = file_system_bytes(&config.data_dir)?;
-    let run_dir = config.build_engine.run_dir.join("secrets");
+    let run_dir = config.build_engine.run_dir.join(SECRETS_DIR);
     let network = network::StepNetwork { networks: Arc::clone(&builds.networks), run_dir: run_dir.clone() };
     let builder = Builder::open(corten_build::Config {
         dir: config.data_dir.join(CACHE_DIR),

@@ -15,6 +15,7 @@ pub(super) type Options = HashMap<String, String>;
 /// Options that say where the client's files are, or that only describe the build.
 const TRANSPORT: [&str; 4] = ["context", "dockerfilekey", "frontend.caps", "multi-platform"];
 const TRANSPORT_PREFIXES: [&str; 4] = ["local-sessionid", "sharedkey", "input-metadata", "vcs"];
+const MAX_CACHE_IMAGES: usize = 256;
 const REGISTRY_CACHE: &str = "registry";
 
 /// Returns a request without its Dockerfile and tags. `inputs` are the builds that `input:NAME` contexts refer to.
@@ -69,6 +70,9 @@ pub(super) fn parse(
     for name in names.chain(imports.filter_map(|import| import.attrs?.remove("ref"))) {
         if !name.is_empty() && !request.cache_from.contains(&name) {
             request.cache_from.push(name);
+        }
+        if request.cache_from.len() > MAX_CACHE_IMAGES {
+            return Err(Error::bad_request(format!("--cache-from names more than {MAX_CACHE_IMAGES} images")));
         }
     }
     Ok(request)

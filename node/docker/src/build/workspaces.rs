@@ -53,7 +53,7 @@ impl Workspaces {
     /// Blocks while it removes the directories of an earlier process.
     pub(super) fn open(root: PathBuf, clock: Clock) -> Result<Arc<Self>> {
         if root.exists() {
-            std::fs::remove_dir_all(&root).map_err(Error::io(format_args!("remove {}", root.display())))?;
+            corten_base::remove_tree(&root).map_err(Error::io(format_args!("remove {}", root.display())))?;
         }
         std::fs::create_dir(&root).map_err(Error::io(format_args!("create {}", root.display())))?;
         Ok(Arc::new(Self { root, clock, next_number: AtomicU64::new(1), idle: Mutex::default() }))
@@ -93,7 +93,7 @@ impl Workspaces {
         let path = self.root.join(&entry.id);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn_blocking(move || {
-                if let Err(error) = std::fs::remove_dir_all(&path) {
+                if let Err(error) = corten_base::remove_tree(&path) {
                     tracing::warn!(%error, path = %path.display(), "cannot remove a build context");
                 }
             });

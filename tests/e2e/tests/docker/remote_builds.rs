@@ -15,13 +15,12 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// An unprivileged user with `~/.kube/config`, and a context in `~/app`.
 struct User<'a> {
-    host: &'a Host,
     machine: &'a Sandbox,
     home: PathBuf,
 }
 
 impl<'a> User<'a> {
-    fn new(host: &'a Host, machine: &'a Sandbox, namespace: &str, role: &str) -> Result<Self> {
+    fn new(host: &Host, machine: &'a Sandbox, namespace: &str, role: &str) -> Result<Self> {
         let home = machine.dir().join(format!("{namespace}-{role}"));
         host.sh(&format!(
             "kubectl create namespace {namespace} --dry-run=client -o yaml | kubectl apply -f -
@@ -29,20 +28,21 @@ impl<'a> User<'a> {
              kubectl -n {namespace} create serviceaccount {role}
              kubectl -n {namespace} create rolebinding {role} --clusterrole {role} --serviceaccount {namespace}:{role}
              token=$(kubectl -n {namespace} create token {role})
-             mkdir -p {home}/{{.kube,app,bin}}; cd {home}; ln -s {corten} bin/corten; cp $KUBECONFIG .kube/config
+             mkdir -p {home}/{{.kube,app,bin}}; cd {home}; cp $KUBECONFIG .kube/config
              export KUBECONFIG=.kube/config; kubectl config unset users; kubectl config set-credentials user --token $token
-             kubectl config set-context --current --user user --namespace {namespace}; chown -hR 4242 .; chmod o+x ..",
+             kubectl config set-context --current --user user --namespace {namespace}; chown -hR 4242 .; chmod o+x ..
+             for program in {corten} $(which kubectl crane); do ln -L $program bin || cp $program bin; done",
             home = home.display(),
             corten = machine.program().display(),
         ))?;
-        Ok(Self { host, machine, home })
+        Ok(Self { machine, home })
     }
 
     fn program(&self, script: &str) -> Program {
         let home = self.home.display();
         self.machine
             .inside(["setpriv", "--reuid=4242", "--regid=4242", "--clear-groups", "env", "-i"])
-            .args([format!("HOME={home}"), format!("PATH={home}/bin:{}/bin:/usr/bin", self.host.tools.display())])
+            .args([format!("HOME={home}"), format!("PATH={home}/bin:/usr/bin")])
             .args(["bash", "-euo", "pipefail", "-c", &format!("exec 2>&1; cd ~/app\n{script}")])
             .timeout(TIMEOUT)
     }
@@ -173,9 +173,47 @@ fn a_build_has_the_limits_of_a_pod() -> Result<()> {
     for rest in ["", "; sleep 1000"] {
         user.fails(&format!("FROM busybox\nRUN head -c 9000000 /dev/zero > /a{rest}"), "", "limit of 8 MiB")?;
     }
+    user.fails("FROM busybox\nRUN truncate -s 1G /sparse", "", "limit of 8 MiB")?;
     host.sh("kubectl label namespace other pod-security.kubernetes.io/enforce=restricted --overwrite")?;
     other.fails("FROM busybox", "", "violates PodSecurity")?;
     expect_no_builds(&host)
+}
+
+#[test]
+fn excessive_builds_and_pods_do_not_harm_the_node() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let user = User::new(&host, &host.sandbox, "shop", "edit")?;
+    let pid = host.sandbox.pid()?;
+    // Each round makes the tree 1,000 directories deeper.
+    let nest =
+        "p=$(yes d/ | head -1000 | tr -cd d/); mkdir t; for i in $(seq 25); do mkdir -p n/$p; mv t n/$p; mv n t; done";
+    user.fails(&format!("FROM busybox\nRUN {nest}"), "", "directories deep")?;
+    user.sh(&format!(
+        "kubectl run deep --image busybox --restart Never -- sh -ec '{nest}'
+         kubectl wait pod/deep --for jsonpath={{.status.phase}}=Succeeded --timeout 60s; kubectl delete pod deep"
+    ))?;
+    user.sh("for i in $(seq 100); do ln -s . $(printf %0200d $i); done")?;
+    user.fails("FROM scratch\nCOPY */*/*/*/*/* /x/", "", "the lists of files exceed")?;
+    user.sh("head -c 2000000 /dev/zero > key")?;
+    let mounts = String::from_iter((0..9).map(|index| format!("--mount=type=secret,id=key,dst=/{index} ")));
+    user.fails(&format!("FROM busybox\nRUN {mounts} true"), "--secret id=key,src=key", "8 MiB of secrets")?;
+    // A socket is not part of a layer, so it must not be in the directory that other images may share.
+    let socket = "FROM busybox\nRUN ln -s /socket /dev/log; syslogd -O /dev/null; until [ -S /socket ]; do :; done";
+    user.build(&format!("{socket}\nRUN test ! -e /socket"), "").run()?;
+    assert_eq!(host.sandbox.pid()?, pid);
+    expect_no_builds(&host)
+}
+
+#[test]
+fn a_build_stops_before_it_fills_the_disk() -> Result<()> {
+    let Some(host) = Host::create()? else { return Ok(()) };
+    host.sandbox.limit_disk(800)?;
+    host.import_images()?;
+    host.sandbox.start()?;
+    let user = User::new(&host, &host.sandbox, "shop", "edit")?;
+    let fill = "FROM busybox\nRUN --mount=type=cache,dst=/c fallocate -l 400M /c/a; sleep 1000";
+    user.fails(fill, "", "not enough disk space")?;
+    user.build("FROM busybox\nRUN --mount=type=cache,dst=/c test ! -e /c/a", "").run().map(drop)
 }
 
 #[test]

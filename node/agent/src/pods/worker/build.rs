@@ -75,7 +75,9 @@ impl Worker {
         Ok(())
     }
 
-    async fn build_pod(&self, container: &Container, spec: ContainerSpec) -> Result<BuildPod, PortError> {
+    async fn build_pod(&self, container: &Container, mut spec: ContainerSpec) -> Result<BuildPod, PortError> {
+        // A step without a network is outside the pod's cgroup.
+        spec.resources.pids_limit = spec.resources.pids_limit.or(self.shared.node.pod_max_pids);
         let has_host_users = self.pod.spec.as_ref().is_some_and(|spec| spec.host_users != Some(false));
         let netns = self.netns.clone().filter(|_| has_host_users);
         let resolv_conf = self.shared.config.pod_dir(&self.uid).join(PodFiles::RESOLV_CONF);

@@ -13,6 +13,7 @@ use corten_build_api::{Entry, EntryKind, Fingerprint, Hasher, MAX_ENTRIES};
 use corten_image::DiskReserve;
 use serde::{Deserialize, Serialize};
 
+const BLOCK_BYTES: u64 = 4096;
 const MAX_INDEX_BYTES: usize = 64 << 20;
 /// Approximate memory of an indexed entry, without its path.
 const ENTRY_OVERHEAD_BYTES: usize = 100;
@@ -121,14 +122,15 @@ impl ContextCopy {
         self.check_size(self.size())
     }
 
-    /// Writes the index, and returns the size of the files.
+    /// Writes the index, and returns an estimate of the disk space in use.
     pub(super) fn save(&self) -> io::Result<u64> {
         if self.index.len() > MAX_ENTRIES {
             return Err(too_many_files());
         }
         let mut file = BufWriter::new(File::create(self.root.join("index"))?);
         serde_json::to_writer(&mut file, &self.index)?;
-        file.flush().map(|()| self.size())
+        let blocks = self.index.values().map(|entry| entry.size.unwrap_or_default().div_ceil(BLOCK_BYTES).max(1));
+        file.flush().map(|()| blocks.sum::<u64>() * BLOCK_BYTES + self.index_bytes as u64)
     }
 
     fn size(&self) -> u64 {
@@ -146,7 +148,7 @@ impl ContextCopy {
             Some(_) => {
                 // `0` is the character after `/`.
                 self.index.extract_if(format!("{path}/")..format!("{path}0"), |_, _| true).for_each(drop);
-                fs::remove_dir_all(self.files().join(path))
+                corten_base::remove_tree(&self.files().join(path))
             }
         }
     }
@@ -209,7 +211,7 @@ mod tests {
         put(&mut copy, "b", EntryKind::File(2)).unwrap();
         let partial = Entry { path: "c".to_owned(), kind: EntryKind::File(1), mode: 0, modified: 0 };
         copy.put(&partial, || Err(ErrorKind::BrokenPipe.into())).unwrap_err();
-        assert_eq!(copy.save().unwrap(), 3);
+        assert_eq!(copy.save().unwrap() / BLOCK_BYTES, 2);
 
         let mut copy = open(root.path());
         assert_eq!(copy.fingerprints().len(), 2 * size_of::<Fingerprint>());

@@ -5,7 +5,7 @@
 mod context;
 mod session;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::Read;
 use std::sync::{Arc, Weak};
 
@@ -26,6 +26,8 @@ use crate::error::{Error, Result};
 /// Planning and copying use the memory of this process, so further builds wait.
 const MAX_BUILDS: usize = 6;
 const MAX_BUILDS_PER_SCOPE: usize = 2;
+const MAX_OPTIONS: usize = 1000;
+const MAX_OPTION_BYTES: usize = 64 << 10;
 const KILLED: i32 = 137;
 
 /// Gets an image as the pod would, and returns its ID. The arguments are its name, whether to ask its registry even if
@@ -104,12 +106,7 @@ async fn run(builds: &Builds, pod: BuildPod, server: &Sender<FromNode>, mut inbo
     let Some((ToNode::Begin { scope, repository }, _)) = inbox.recv().await else { return Err(unexpected().into()) };
     let Some((ToNode::Client(Input::Start), start)) = inbox.recv().await else { return Err(unexpected().into()) };
     let _permits = builds.slots.take(&scope, server).await;
-    let start: Start =
-        serde_json::from_slice(&start).map_err(|error| Error::bad_request(format!("invalid request: {error}")))?;
-    let (request, secrets) = native::parse(&start, None)?;
-    if request.network_name.is_some() || !request.ulimits.is_empty() || request.shm_size.is_some() {
-        return Err(Error::bad_request("a remote build cannot set a network's name, ulimits or shm_size").into());
-    }
+    let (request, secrets) = try_blocking(move || parse(&start)).await?;
     let confinement = Arc::new(Confinement { scope, ..pod.confinement });
     let backend = backend(builds).await?;
     let session = Arc::new(Session {
@@ -123,10 +120,26 @@ async fn run(builds: &Builds, pod: BuildPod, server: &Sender<FromNode>, mut inbo
         workspaces: Arc::clone(&backend.workspaces),
         contexts: Mutex::default(),
     });
-    let request = Request { confinement: Some(confinement), output: Output::None, tags: Vec::new(), ..request };
+    let request = Request { confinement: Some(confinement), output: Output::None, ..request };
     let built = backend.builder.build(request, Arc::clone(&session) as _).await?;
     session.contexts.lock().clear();
     Ok(offer(builds, &session, &built).await?)
+}
+
+fn parse(start: &[u8]) -> Result<(Request, BTreeMap<String, Vec<u8>>)> {
+    let invalid = |error| Error::bad_request(format!("invalid request: {error}"));
+    if corten_image::count_values(start) > MAX_OPTIONS {
+        return Err(Error::bad_request(format!("a remote build has at most {MAX_OPTIONS} options")));
+    }
+    let start = Start { tags: Vec::new(), ..serde_json::from_slice(start).map_err(invalid)? };
+    if start.options.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > MAX_OPTION_BYTES {
+        return Err(Error::bad_request(format!("the build's options exceed {} KiB", MAX_OPTION_BYTES >> 10)));
+    }
+    let (request, secrets) = native::parse(&start, None)?;
+    if request.network_name.is_some() || !request.ulimits.is_empty() || request.shm_size.is_some() {
+        return Err(Error::bad_request("a remote build cannot set a network's name, ulimits or shm_size"));
+    }
+    Ok((request, secrets))
 }
 
 /// Sends the manifest, and the layers that the server asks for.
