@@ -5,7 +5,7 @@ use clap::Command;
 /// The headings and their commands.
 pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
     ("This machine", &["up", "join", "install", "uninstall", "down", "shutdown", "reset"]),
-    ("Cluster", &["config", "token", "member", "backup", "volume", "snapshot", "store", "registry"]),
+    ("Cluster", &["config", "user", "token", "node", "member", "backup", "volume", "snapshot", "store", "registry"]),
     ("Applications", &["compose", "build", "image", "dashboard"]),
     (
         "Troubleshooting",

@@ -227,6 +227,7 @@ fn start_server(settings: &Settings, control_plane: ControlPlane) -> (Role, Node
         informers: control_plane.informers().clone(),
         pki: control_plane.pki().node(),
         recreate_node: true,
+        revocations: Arc::clone(control_plane.server().revocations()),
     };
     (Role::Server(control_plane), connection)
 }
@@ -248,8 +249,15 @@ fn start_worker(
     tasks.spawn("renewal", async move {
         cancel.run_until_cancelled(shared.renew_certificates(&dir, address)).await;
     });
+    let revocations = corten_roles::worker_revocations(&settings.paths.pki_dir(), tasks)?;
     let informers = Informers::new(worker.network_client(), tasks.cancelled());
-    let connection =
-        NodeConnection { url: url.to_string(), client: worker.client(), informers, pki, recreate_node: false };
+    let connection = NodeConnection {
+        url: url.to_string(),
+        client: worker.client(),
+        informers,
+        pki,
+        recreate_node: false,
+        revocations,
+    };
     Ok((Role::Worker(worker), connection))
 }

@@ -53,6 +53,7 @@ pub(crate) fn concerns_cluster<B>(request: &http::Request<B>) -> bool {
         Some(routes::ALERTS | routes::HISTORY | routes::LOGS | routes::METRICS | routes::SCHEDULING | routes::WHY) => {
             true
         }
+        Some(routes::USERS | routes::REMOVE_NODE) => true,
         Some(routes::CONFIG | routes::MEMBERS) => request.method() != http::Method::GET,
         _ => path.starts_with("/api") && !request.headers().contains_key(http::header::UPGRADE),
     }

@@ -23,7 +23,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns the members according to the server at `url`, which needs no quorum for that.
 pub(crate) async fn members(pki_dir: &Path, url: &ServerUrl) -> Option<Vec<MemberInfo>> {
     let read = |name| std::fs::read_to_string(pki_dir.join(name)).ok();
-    let admin = Credentials { certificate: read("admin.crt")?, key: read("admin.key")? };
+    // The administrator's certificate may have been revoked while this server was down.
+    let admin =
+        Credentials { certificate: read("apiserver-kubelet-client.crt")?, key: read("apiserver-kubelet-client.key")? };
     let tls = ClusterCa::parse(read("ca.crt")?).ok()?.api_tls(Some(admin)).ok()?;
     probe(url, &tls, MEMBERS, TIMEOUT).await
 }

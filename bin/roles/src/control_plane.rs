@@ -105,7 +105,7 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts the components as `tasks`. The API server is serving on `listener` when this returns.
     pub fn start(
-        config: ControlPlaneConfig,
+        mut config: ControlPlaneConfig,
         listener: TcpListener,
         tasks: &Tasks,
     ) -> BoxFuture<'_, anyhow::Result<Self>> {
@@ -130,6 +130,7 @@ impl ControlPlane {
             }
             crate::history::start(&server, &config, &pki).await?;
             datastore::record_cluster_id(&config, &store);
+            crate::revocation::start(&server, &mut config, &pki, tasks)?;
             (config.save_credentials)(&pki)?;
             members.serve(&server);
             serve_cluster_info(&server, store.clone(), Arc::clone(&pki));
@@ -233,7 +234,7 @@ impl ControlPlane {
             random: config.random.clone(),
             root_ca_pem: self.pki.ca_pem().to_owned(),
             apiserver_addresses: self.pki.apiserver_addresses().to_vec(),
-            signer: signer(Arc::clone(&self.pki)),
+            signer: signer(Arc::clone(&self.pki), self.store.clone()),
             cluster_cidr: config.ranges().cluster_cidr,
             node_cidr_mask_size: config.options().node_cidr_mask_size,
             load_balancer_pool: config.options().load_balancer_pool.clone(),
@@ -289,7 +290,11 @@ impl ControlPlane {
         let client_url = format!("https://{}", SocketAddr::new(ip, address.port()));
         let (member, tls) =
             (LocalMember { name: config.node().name.clone(), client_url }, self.pki.administrators_tls(&[b"h2"])?);
-        tasks.spawn("etcd", corten_etcd::serve(self.store.clone(), listener, tls, member, tasks.cancelled()));
+        let revocations = Arc::clone(self.server.revocations());
+        tasks.spawn(
+            "etcd",
+            corten_etcd::serve(self.store.clone(), listener, tls, revocations, member, tasks.cancelled()),
+        );
         Ok(())
     }
 
@@ -343,8 +348,9 @@ async fn open_pki(config: &ControlPlaneConfig) -> anyhow::Result<Arc<Pki>> {
 }
 
 /// Adapts the cluster CA to the controllers' signer interface.
-fn signer(pki: Arc<Pki>) -> Signer {
+fn signer(pki: Arc<Pki>, store: Store) -> Signer {
     Signer::new(move |CertificateOrder { request, usages, lifetime, serial, now }| {
+        let serial = crate::revocation::serial(&store, &request, serial);
         pki.sign(&SigningParams { request: &request, usages: &usages, lifetime, serial, now })
     })
 }

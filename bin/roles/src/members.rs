@@ -73,7 +73,7 @@ pub fn peer_config(peer: Peer, pki: &Pki) -> anyhow::Result<PeerConfig> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| {
         format!("cannot listen on port {port} of the server {}; free it, or choose another with --peer-port", peer.name)
     })?;
-    let (server_tls, client_tls) = (pki.administrators_tls(&[])?, pki.kubelet_client_tls()?);
+    let (server_tls, client_tls) = (pki.servers_tls()?, pki.kubelet_client_tls()?);
     Ok(PeerConfig { peer, listener, server_tls, client_tls, server_name: SERVER_NAME.try_into()? })
 }
 

@@ -85,6 +85,11 @@ impl Identity {
         self.groups.iter().any(|existing| existing == group)
     }
 
+    /// Returns the first value of an extra attribute.
+    pub(crate) fn first_extra(&self, key: &str) -> Option<&str> {
+        self.extra.get(key)?.first().map(String::as_str)
+    }
+
     /// Returns the identity as `UserInfo` JSON.
     pub(crate) fn to_json(&self) -> Value {
         let mut info = json!({"username": self.name});

@@ -23,6 +23,8 @@ use corten_grpc::etcd::lease_server::LeaseServer;
 use corten_grpc::etcd::maintenance_server::MaintenanceServer;
 use corten_grpc::etcd::watch_server::WatchServer;
 use corten_grpc::tonic::service::Routes;
+use corten_revocation::Revocations;
+use corten_revocation::certificate::Holder;
 use corten_store::Store;
 use futures::future::BoxFuture;
 use hyper::server::conn::http2;
@@ -59,6 +61,7 @@ pub fn serve(
     store: Store,
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
+    revocations: Arc<Revocations>,
     member: LocalMember,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
@@ -75,14 +78,20 @@ pub fn serve(
     Box::pin(async move {
         let handle = |stream: TcpStream| {
             let (acceptor, routes, cancel) = (acceptor.clone(), routes.clone(), cancel.clone());
+            let revocations = Arc::clone(&revocations);
             limiter.spawn(stream, |stream, slot| async move {
                 let _ = stream.set_nodelay(true);
+                let (stream, tracked) = revocations.track(stream);
                 let stream = match acceptor.accept(stream).await {
                     Ok(stream) => stream,
                     Err(error) => {
                         return tracing::debug!(%error, client = %slot.address(), "etcd API: handshake failed");
                     }
                 };
+                let holder = stream.get_ref().1.peer_certificates().and_then(|chain| Holder::from_der(chain.first()?));
+                if holder.is_some_and(|holder| !revocations.admit(&tracked, &holder.name, holder.generation)) {
+                    return tracing::debug!(client = %slot.address(), "etcd API: the certificate is revoked");
+                }
                 slot.mark_authenticated();
                 let connection = http2::Builder::new(TokioExecutor::new())
                     .timer(TokioTimer::new())

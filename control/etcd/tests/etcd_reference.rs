@@ -132,6 +132,7 @@ async fn corten() -> Channel {
         store,
         listener,
         pki.apiserver_tls().expect("TLS"),
+        std::sync::Arc::default(),
         member,
         CancellationToken::new(),
     ));

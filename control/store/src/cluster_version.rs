@@ -13,6 +13,8 @@ pub const FIRST: u32 = 1;
 pub const CLUSTER_OPTIONS: u32 = 2;
 /// The store records the holders of images and the registry's tags, and servers copy the registry's content.
 pub const IMAGE_COPIES: u32 = 3;
+/// Servers accept the tokens of users, and enforce the revocation list.
+pub const REVOCATION: u32 = 3;
 /// Servers send each other their history records.
 pub const HISTORY_COPIES: u32 = 3;
 /// The highest version that this release supports.

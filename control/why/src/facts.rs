@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use corten_admin_api::alerts::{ClientCertificate, TargetStatus};
 use corten_admin_api::problem::Problem;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The cluster as one server sees it.
@@ -21,6 +22,8 @@ pub struct Facts {
     pub backups: Vec<Problem>,
     /// The client certificates that need to be replaced.
     pub client_certificates: Vec<ClientCertificate>,
+    /// The users whose last kubeconfig expires soon, with that time.
+    pub expiring_users: Vec<(String, Timestamp)>,
     /// The images in use that only one machine has, with that machine.
     pub single_images: Vec<(String, String)>,
     /// The targets of alerts.

@@ -12,5 +12,6 @@ pub mod problem;
 pub mod repositories;
 pub mod routes;
 pub mod snapshots;
+pub mod users;
 
 pub use routes::Route;

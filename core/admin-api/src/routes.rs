@@ -53,8 +53,12 @@ routes! {
     PROBLEMS = "problems";
     /// The names of the cluster's registry.
     REGISTRY = "registry";
+    /// POST removes a worker, and revokes its credentials.
+    REMOVE_NODE = "remove-node";
     /// The disk usage of the registry. POST prunes it.
     REPOSITORIES = "repositories";
+    /// A stream of the revocation list.
+    REVOCATIONS = "revocations";
     /// POST rotates the encryption key.
     ROTATE_KEY = "rotate-key";
     /// The scheduler's decisions.
@@ -63,6 +67,8 @@ routes! {
     SNAPSHOT = "snapshot";
     /// The result of the last scheduled snapshot. Its subpath `files` lists the scheduled snapshots.
     SNAPSHOT_SCHEDULE = "snapshot-schedule";
+    /// The users. POST adds, renews, revokes or unblocks one.
+    USERS = "users";
     /// Root cause analysis.
     WHY = "why";
 }

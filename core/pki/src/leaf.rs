@@ -31,6 +31,8 @@ pub(super) struct CertSpec {
     pub(super) names: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
     usage: ExtendedKeyUsagePurpose,
+    /// `None` derives it from the key.
+    serial: Option<[u8; 16]>,
 }
 
 impl CertSpec {
@@ -42,6 +44,7 @@ impl CertSpec {
             names: Vec::new(),
             addresses: Vec::new(),
             usage: ExtendedKeyUsagePurpose::ClientAuth,
+            serial: None,
         }
     }
 
@@ -53,7 +56,14 @@ impl CertSpec {
         let mut addresses = addresses.to_vec();
         addresses.sort_unstable();
         addresses.dedup();
-        Self { name: name.to_owned(), group: None, names, addresses, usage: ExtendedKeyUsagePurpose::ServerAuth }
+        Self {
+            name: name.to_owned(),
+            group: None,
+            names,
+            addresses,
+            usage: ExtendedKeyUsagePurpose::ServerAuth,
+            serial: None,
+        }
     }
 
     pub(super) fn params(&self, now: Timestamp) -> Result<CertificateParams, rcgen::Error> {
@@ -65,6 +75,7 @@ impl CertSpec {
         }
         subject.push(DnType::CommonName, self.name.as_str());
         params.distinguished_name = subject;
+        params.serial_number = self.serial.map(|serial| serial.to_vec().into());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![self.usage.clone()];
         params.use_authority_key_identifier_extension = true;
@@ -151,6 +162,20 @@ impl Leaf {
     /// Returns the current certificate and key.
     pub(super) fn credentials(&self) -> Credentials {
         self.live.credentials()
+    }
+
+    /// Replaces the certificate if `serial` returns a new serial number for its PEM.
+    pub(super) fn reissue(
+        &self,
+        serial: &dyn Fn(&str) -> Option<[u8; 16]>,
+        authority: &Authority,
+        now: Timestamp,
+    ) -> Result<bool, PkiError> {
+        let spec = CertSpec { serial: serial(&self.credentials().certificate), ..self.spec.clone() };
+        if spec.serial.is_some() {
+            self.live.replace(issue_and_save(self.file.as_deref(), &spec, authority, now)?)?;
+        }
+        Ok(spec.serial.is_some())
     }
 
     /// A handle that follows renewals.

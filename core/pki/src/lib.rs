@@ -28,7 +28,7 @@ use corten_base::Timestamp;
 use authority::Authority;
 pub use authority::{valid_from, valid_until};
 pub use csr::SigningParams;
-pub use kubeconfig::SERVERS_EXTENSION;
+pub use kubeconfig::{SERVERS_EXTENSION, UserKubeconfig};
 use leaf::{CertSpec, Leaf};
 pub use node::{NodePki, NodeUsage, SigningRequest};
 pub use trust::ClusterCa;
@@ -231,6 +231,13 @@ impl Pki {
         csr::sign(params, &self.authority)
     }
 
+    /// Replaces the client certificates of the node and the administrator for whose PEM `serial` returns a new serial
+    /// number. Returns whether the administrator's was replaced.
+    pub fn reissue_clients(&self, serial: &dyn Fn(&str) -> Option<[u8; 16]>, now: Timestamp) -> Result<bool, PkiError> {
+        self.node_client.reissue(serial, &self.authority, now)?;
+        self.admin.reissue(serial, &self.authority, now)
+    }
+
     /// The administrator's credentials.
     #[must_use]
     pub fn admin(&self) -> Credentials {
@@ -254,6 +261,11 @@ impl Pki {
     /// `system:masters`, for ports that give unrestricted access to the store.
     pub fn administrators_tls(&self, protocols: &[&[u8]]) -> Result<Arc<rustls::ServerConfig>, PkiError> {
         tls::administrators(self.authority.certificate(), self.apiserver.live(), protocols)
+    }
+
+    /// Like [`Pki::administrators_tls`], but only for other servers, whose certificates never leave their machines.
+    pub fn servers_tls(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
+        tls::servers(self.authority.certificate(), self.apiserver.live())
     }
 
     /// Returns the addresses in the API server's certificate.
@@ -283,9 +295,10 @@ impl Pki {
         tls::client(self.authority.certificate(), Some(self.kubelet_client.live()), tls::HTTP1)
     }
 
-    /// Returns the TLS configuration for the administrator's connections to API servers. Follows [`Pki::renew`].
+    /// Returns the TLS configuration for a server's unrestricted connections to the others, which the revocation of
+    /// `admin.conf` does not affect. Follows [`Pki::renew`].
     pub fn admin_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
-        tls::client(self.authority.certificate(), Some(self.admin.live()), tls::HTTP2)
+        tls::client(self.authority.certificate(), Some(self.kubelet_client.live()), tls::HTTP2)
     }
 
     /// Returns a verifier that checks client certificates against the CA. It accepts a node's certificate before its

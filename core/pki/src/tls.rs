@@ -88,6 +88,11 @@ pub(super) fn administrators(
     Ok(Arc::new(config))
 }
 
+/// A configuration that requires the client certificate of a server.
+pub(super) fn servers(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
+    server(Arc::new(Verifier { ca: client_verifier(ca)?, policy: Policy::Servers }), key).map(Arc::new)
+}
+
 /// The kubelet's configuration: HTTP/1.1 only, since it serves upgrades and log streams.
 pub(super) fn kubelet(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
     let mut config = server(client_verifier(ca)?, key)?;
@@ -123,6 +128,8 @@ enum Policy {
     Deferred,
     /// Only valid certificates of [`ADMINISTRATORS`].
     Administrators,
+    /// Of those, only the ones of [`super::API_SERVER_USER`].
+    Servers,
     /// Valid certificates, and those of nodes that are not valid yet.
     Api,
 }
@@ -135,7 +142,7 @@ struct Verifier {
 
 impl ClientCertVerifier for Verifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.policy == Policy::Administrators
+        matches!(self.policy, Policy::Administrators | Policy::Servers)
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -156,8 +163,16 @@ impl ClientCertVerifier for Verifier {
                 certificate.subject().iter_organization().any(|group| group.as_str() == Ok(name))
             })
         };
+        let is_server = || {
+            x509_parser::parse_x509_certificate(end_entity).is_ok_and(|(_, certificate)| {
+                certificate.subject().iter_common_name().any(|name| name.as_str() == Ok(super::API_SERVER_USER))
+            })
+        };
         match (&self.policy, self.ca.verify_client_cert(end_entity, intermediates, now)) {
             (Policy::Administrators, Ok(_)) if !is_in(ADMINISTRATORS) => Err(ApplicationVerificationFailure.into()),
+            (Policy::Servers, Ok(_)) if !is_in(ADMINISTRATORS) || !is_server() => {
+                Err(ApplicationVerificationFailure.into())
+            }
             // The CA never postdates a certificate, so its clock was ahead.
             (Policy::Api, Err(Error::InvalidCertificate(NotValidYetContext { not_before, .. }))) if is_in(NODES) => {
                 self.ca.verify_client_cert(end_entity, intermediates, not_before)

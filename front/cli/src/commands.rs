@@ -19,6 +19,12 @@ pub enum Command {
     /// Manage the tokens with which machines join the cluster
     #[command(subcommand)]
     Token(token::Token),
+    /// Add users and print their kubeconfigs, or revoke their access
+    #[command(subcommand)]
+    User(crate::user::Command),
+    /// Remove a worker, and revoke its access
+    #[command(subcommand)]
+    Node(crate::node::Command),
     /// Print a one-time link that signs in to the web dashboard
     Dashboard(dashboard::Arguments),
     /// Explain why an object is unhealthy, or list everything that is, with causes and next steps
@@ -45,6 +51,8 @@ impl Command {
             Self::SearchLogs(arguments) => search_logs::run(&arguments, machine).map(|()| ExitCode::SUCCESS),
             Self::Tail(arguments) => search_logs::tail(*arguments, machine).map(|()| ExitCode::SUCCESS),
             Self::Token(token) => token::run(&token, machine),
+            Self::User(command) => crate::user::run(&command, machine),
+            Self::Node(command) => crate::node::run(command, machine),
             Self::Dashboard(arguments) => dashboard::run(&arguments, machine),
             Self::Why(arguments) => why::run(&arguments, machine),
             Self::Alert(arguments) => alert::run(&arguments, machine),

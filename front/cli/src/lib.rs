@@ -30,11 +30,13 @@ mod history;
 pub mod last_copies;
 mod machine;
 pub mod member;
+mod node;
 mod output;
 mod registry;
 mod search_logs;
 pub mod status;
 mod token;
+mod user;
 mod why;
 
 pub use build::build;

@@ -123,6 +123,7 @@ pub struct Agent {
     log_catalog: Arc<Catalog>,
     extra_metrics: Arc<std::sync::OnceLock<ExtraMetrics>>,
     transfers: Arc<std::sync::OnceLock<serve::Transfers>>,
+    revocations: std::sync::OnceLock<Arc<corten_revocation::Revocations>>,
     ready: watch::Sender<bool>,
     shutdown: NodeShutdown,
     suspension: Suspension,
@@ -147,6 +148,7 @@ impl Agent {
             log_catalog,
             extra_metrics: Arc::default(),
             transfers: Arc::default(),
+            revocations: std::sync::OnceLock::new(),
             ready: watch::Sender::new(false),
             shutdown: NodeShutdown::default(),
             suspension: Suspension::default(),
@@ -314,7 +316,13 @@ impl Agent {
             self.lookup(),
             Arc::clone(&self.stats),
             Arc::clone(&self.log_catalog),
+            self.revocations.get().cloned().unwrap_or_default(),
         )
+    }
+
+    /// Sets the list that a later [`Agent::serve`] enforces. Only the first call has an effect.
+    pub fn set_revocations(&self, revocations: Arc<corten_revocation::Revocations>) {
+        let _ = self.revocations.set(revocations);
     }
 
     /// Adds to the response of `/metrics`. Only the first call has an effect.

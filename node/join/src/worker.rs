@@ -193,8 +193,8 @@ impl Worker {
         let validity = self.pki.validity(NodeUsage::Client);
         let validity = validity.map_or_else(String::new, |(from, to)| format!(", which is valid from {from} to {to}"));
         let remedy = format!(
-            "check the server's clock; if the certificate has expired, run `kubectl delete node {name}`, and here \
-             `corten down` and `corten join {url} --token TOKEN`"
+            "check the server's clock; if the certificate has expired, run `kubectl delete node {name}`; then, or after \
+             `corten node remove`, run here `corten down` and `corten join {url} --token TOKEN`"
         );
         Error::new("CertificateRejected", format!("the server rejects the node's certificate{validity}"), remedy)
     }

@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::ensure;
 use corten_admin_api::routes;
 use corten_base::{Backoff, blocking};
 use corten_config::cluster::{Cache, Document};
@@ -12,13 +11,12 @@ use corten_config::network::NetworkDocument;
 use corten_config::options::Workers;
 use corten_config::{Configuration, Settings};
 use corten_join::Worker;
-use futures::{AsyncBufReadExt, AsyncReadExt};
 use serde::{Deserialize, Serialize};
 
 use super::live::Phase;
 use super::{LiveConfig, records};
+use crate::json_lines::next_line;
 
-const MAX_LINE_BYTES: usize = 8 << 20;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), 2, Duration::from_secs(3));
 
 /// A line of [`routes::NODE_CONFIG`].
@@ -65,10 +63,7 @@ async fn read(live: &LiveConfig, worker: &Worker, backoff: &mut Backoff) -> anyh
     };
     let mut body = pin!(body);
     loop {
-        let mut line = Vec::new();
-        let length = body.as_mut().take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut line).await?;
-        ensure!((1..MAX_LINE_BYTES).contains(&length), "the stream has ended, or its line is too long");
-        apply(live, serde_json::from_slice(&line)?).await?;
+        apply(live, next_line(&mut body).await?).await?;
         backoff.reset();
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use corten_admin_api::alerts::ClientCertificate;
-use corten_apiserver::{CertificateUse, Identity};
+use corten_apiserver::{CertificateUse, Identity, stored_revocation};
 use corten_base::Timestamp;
 use corten_store::{Snapshot, Store, StoreError};
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,10 @@ enum State {
 
 /// Returns the earliest certificate of each user, for the users whose access ends first.
 pub(super) fn expiring(snapshot: &Snapshot, now: Timestamp) -> Vec<ClientCertificate> {
-    select(read(snapshot, KEY).0, now)
+    let (mut entries, _) = read::<Vec<Entry>>(snapshot, KEY);
+    entries
+        .retain(|entry| stored_revocation(snapshot, &entry.user).is_none_or(|revoked| revoked.time < entry.last_use));
+    select(entries, now)
 }
 
 /// Records the connections to this server. Without an expiring certificate, it writes nothing.

@@ -104,6 +104,7 @@ impl Health {
             }
             if caller.authorize("list", "certificates.k8s.io", "certificatesigningrequests", "", "").is_err() {
                 facts.client_certificates.clear();
+                facts.expiring_users.clear();
             }
         }
         let client = kube::Client::new(server.service(user), "default");
@@ -132,6 +133,7 @@ impl Health {
             clock_offsets: heartbeats.clock_offsets(),
             backups: self.backup_problems(&snapshot),
             client_certificates: client_certificates::expiring(&snapshot, self.clock.now()),
+            expiring_users: corten_apiserver::expiring_users(&snapshot, self.clock.now()),
             single_images: image_copies::single_copies(&snapshot),
             alert_targets: alerts::read_ledger(&snapshot).0.statuses(&alerts::settings(self).targets),
         }

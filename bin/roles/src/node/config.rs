@@ -111,6 +111,8 @@ pub struct NodeConnection {
     pub pki: NodePki,
     /// Whether a deleted Node is recreated at once. Otherwise only the next start registers it again.
     pub recreate_node: bool,
+    /// This machine's revocation list.
+    pub revocations: std::sync::Arc<corten_revocation::Revocations>,
 }
 
 fn network(config: &Configuration) -> corten_network::Config {

@@ -59,7 +59,7 @@ impl OpeningNode {
         tasks: &Tasks,
     ) -> BoxFuture<'_, anyhow::Result<Node>> {
         Box::pin(async move {
-            let NodeConnection { url, client, informers, pki, recreate_node } = connection;
+            let NodeConnection { url, client, informers, pki, recreate_node, revocations } = connection;
             let config = &*self.config;
             let mut containers = join(self.containers).await.context("cannot start the container runtime")?;
             let cluster = containers.use_cluster_registry(&url, client.clone(), informers.get(), &pki)?;
@@ -115,6 +115,8 @@ impl OpeningNode {
                 recreate_node,
                 shutdown: config.shutdown(),
             });
+            agent.set_revocations(Arc::clone(&revocations));
+            crate::revocation::follow(revocations, client.clone(), tasks);
             // Nothing else sets it.
             let _ = pods.0.set(agent.lookup());
             crate::transfer::serve(&agent, config.transfer_layout()?);

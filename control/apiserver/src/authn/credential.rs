@@ -10,7 +10,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::jwt::Claims;
-use super::{Authenticator, Peer, token, tokens};
+use super::{Authenticator, Peer, token, tokens, user_token};
 use crate::identity::Identity;
 use crate::storage;
 
@@ -18,15 +18,20 @@ use crate::storage;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "camelCase")]
 pub(crate) enum Credential {
-    /// Root's access to the control socket.
-    ControlSocket,
-    /// A client certificate, which cannot be revoked.
+    /// Root's access to the control socket. Its sessions end with the copies of `admin.conf`.
+    ControlSocket {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        generation: Option<corten_revocation::Generation>,
+    },
+    /// A client certificate.
     Certificate { user: Identity, expires: i64 },
+    /// A token of `corten user`.
+    UserToken { name: String, sha256: String },
     /// A service account token that is bound to objects.
     BoundToken { claims: Box<Claims> },
     /// A legacy service account token or a bootstrap token, which is valid while a Secret contains it.
     SecretToken { namespace: String, name: String, sha256: String },
-    /// An ID token of the OpenID provider, which cannot be revoked.
+    /// An ID token of the OpenID provider.
     IdToken { claims: corten_oidc::Claims },
 }
 
@@ -38,6 +43,9 @@ impl Authenticator {
             return Some(Credential::Certificate { user, expires: peer.valid_until()? });
         }
         let token = tokens(headers).ok()?.into_iter().find(|token| self.bearer(token, &[]).is_ok())?;
+        if let Some((name, sha256)) = user_token::parse(&token) {
+            return Some(Credential::UserToken { name: name.to_owned(), sha256 });
+        }
         if let Some(claims) = self.tokens.verify(&token, now) {
             return Some(Credential::BoundToken { claims: Box::new(claims) });
         }
@@ -51,7 +59,12 @@ impl Authenticator {
     /// Returns the user of a credential that is still valid, and the Unix time at which it expires.
     pub(crate) fn verify(&self, credential: &Credential) -> Option<(Identity, i64)> {
         let (user, expires) = match credential {
-            Credential::ControlSocket => (Identity::admin(), i64::MAX),
+            Credential::ControlSocket { generation } => {
+                let admin = Identity::admin();
+                let is_valid = self.revocation(&admin.name).is_none_or(|revocation| !revocation.covers(*generation));
+                return is_valid.then_some((admin, i64::MAX));
+            }
+            Credential::UserToken { name, sha256 } => self.token_user(name, sha256).ok()?,
             Credential::Certificate { user, expires } => (user.clone(), *expires),
             Credential::IdToken { claims } => (self.oidc.get()?.user(claims)?, claims.expires()),
             Credential::BoundToken { claims } => (token::bound_user(&self.storage, claims).ok()?, claims.exp),
@@ -62,6 +75,7 @@ impl Authenticator {
                 (self.bearer(&token, &[]).ok()?.user, expires)
             }
         };
+        self.check_revocation(&user).ok()?;
         (self.storage.clock().now().as_second() < expires).then_some((user, expires))
     }
 }

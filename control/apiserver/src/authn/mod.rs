@@ -1,4 +1,5 @@
-//! Authentication: client certificates, service account tokens, bootstrap tokens, ID tokens and anonymous requests.
+//! Authentication: client certificates, ID tokens, the tokens of users, service accounts and joining nodes, and anonymous
+//! requests.
 
 mod bootstrap_token;
 mod credential;
@@ -6,7 +7,9 @@ pub(crate) mod jwt;
 pub(crate) mod legacy_token_usage;
 mod oidc;
 mod peer;
+pub(crate) mod revocation;
 mod token;
+pub(crate) mod user_token;
 
 use std::sync::{Arc, OnceLock};
 
@@ -38,6 +41,7 @@ pub(crate) struct Authenticator {
     pub(crate) storage: Arc<Storage>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) oidc: Arc<OnceLock<Oidc>>,
+    pub(crate) revocations: Arc<corten_revocation::Revocations>,
     pub(crate) expirations: Arc<peer::Expirations>,
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     /// Receives the Secrets whose legacy token was used and whose last-used label is out of date.
@@ -52,6 +56,7 @@ impl Authenticator {
             let now = self.storage.clock().now();
             match peer.user(&*self.verifier, now.as_second()) {
                 Some(user) => {
+                    self.check_revocation(&user)?;
                     self.expirations.observe(peer, now);
                     return Ok(user);
                 }
@@ -59,6 +64,9 @@ impl Authenticator {
             }
         }
         for token in tokens(headers)? {
+            if let Some((name, sha256)) = user_token::parse(&token) {
+                return self.token_user(name, &sha256).map(|(user, _)| user);
+            }
             match self.bearer(&token, &[]) {
                 Ok(Bearer { user, .. }) => return Ok(user),
                 Err(_) => rejected = true,
@@ -69,6 +77,11 @@ impl Authenticator {
 
     /// Verifies a bearer token for one of `audiences`, or for this server if there are none.
     pub(crate) fn bearer(&self, token: &str, audiences: &[String]) -> Result<Bearer, String> {
+        let is_for_this_server = audiences.is_empty() || audiences.iter().any(|audience| audience == jwt::ISSUER);
+        if let Some((name, sha256)) = user_token::parse(token).filter(|_| is_for_this_server) {
+            let (user, _) = self.token_user(name, &sha256).map_err(|status| status.message)?;
+            return Ok(Bearer { user, audiences: vec![jwt::ISSUER.to_owned()] });
+        }
         token::bearer(self, token, audiences)
     }
 }

@@ -1,12 +1,14 @@
 //! The client certificate of a connection.
 
 use std::net::IpAddr;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corten_base::Timestamp;
 use corten_base::metrics::{Exposition, Histogram, MetricType};
+use corten_revocation::Connection;
+use corten_revocation::certificate::Holder;
 use parking_lot::Mutex;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -14,7 +16,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::broadcast;
 use x509_parser::parse_x509_certificate;
 
-use super::CREDENTIAL_ID_KEY;
+use super::{CREDENTIAL_ID_KEY, revocation};
 use crate::identity::Identity;
 
 const EXPIRATION_BUCKETS: [f64; 14] = [
@@ -37,6 +39,9 @@ const EXPIRATION_BUCKETS: [f64; 14] = [
 /// The uses that wait for a subscriber. Older ones are dropped.
 const MAX_QUEUED_USES: usize = 128;
 const MAX_USER_BYTES: usize = 128;
+/// The start of a credential ID, which the certificate's hash follows.
+pub(super) const ID_PREFIX: &str = "X509SHA256=";
+const MAX_WARNING_SECONDS: i64 = 30 * 86_400;
 
 /// A connection that a client certificate has authenticated.
 #[derive(Clone, Debug)]
@@ -91,12 +96,23 @@ pub(crate) struct Peer {
     verified: OnceLock<(Identity, i64)>,
     address: IpAddr,
     is_used: AtomicBool,
+    /// The Unix time from which the client is warned, and the end of its certificate.
+    expiry: Option<(i64, Timestamp)>,
+    pub(crate) connection: Arc<Connection>,
 }
 
 impl Peer {
-    pub(crate) fn new(certificates: &[CertificateDer<'_>], address: IpAddr) -> Self {
+    pub(crate) fn new(certificates: &[CertificateDer<'_>], address: IpAddr, connection: Arc<Connection>) -> Self {
+        let expiry = certificates.first().and_then(|leaf| warning_period(leaf));
         let certificates = certificates.iter().map(|one| one.clone().into_owned()).collect();
-        Self { certificates, verified: OnceLock::new(), address, is_used: AtomicBool::new(false) }
+        Self { certificates, verified: OnceLock::new(), address, is_used: AtomicBool::new(false), expiry, connection }
+    }
+
+    /// Returns a warning if the certificate expires soon, or has expired.
+    pub(crate) fn warning(&self, now: Timestamp) -> Option<String> {
+        let (_, end) = self.expiry.filter(|(from, _)| *from <= now.as_second())?;
+        let verb = if end < now { "expired" } else { "expires" };
+        Some(format!("the client certificate {verb} at {end}; ask an administrator for a new kubeconfig"))
     }
 
     /// Returns whether the client presented no certificate.
@@ -138,11 +154,10 @@ impl Peer {
         let [leaf, intermediates @ ..] = self.certificates.as_slice() else { return None };
         let at = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(now).ok()?));
         verifier.verify_client_cert(leaf, intermediates, at).ok()?;
-        let (_, parsed) = parse_x509_certificate(leaf).ok()?;
-        let name = parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
-        let groups: Vec<&str> = parsed.subject().iter_organization().filter_map(|group| group.as_str().ok()).collect();
-        let mut user = Identity::new(name, &groups);
-        let fingerprint = format!("X509SHA256={}", hex::encode(Sha256::digest(leaf)));
+        let Holder { name, groups, generation } = Holder::from_der(leaf)?;
+        let mut user = Identity::new(name, &groups.iter().map(String::as_str).collect::<Vec<_>>());
+        revocation::set_generation(&mut user, generation);
+        let fingerprint = format!("{ID_PREFIX}{}", hex::encode(Sha256::digest(leaf)));
         user.extra.insert(CREDENTIAL_ID_KEY.to_owned(), vec![fingerprint]);
         let ends = self
             .certificates
@@ -150,4 +165,12 @@ impl Peer {
             .map(|one| parse_x509_certificate(one).map_or(now, |(_, parsed)| parsed.validity().not_after.timestamp()));
         Some((user, ends.min().unwrap_or(now)))
     }
+}
+
+/// Clients that rotate their certificates do so before the last tenth of the lifetime.
+fn warning_period(certificate: &[u8]) -> Option<(i64, Timestamp)> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let end = parsed.validity().not_after.timestamp();
+    let lifetime = end - parsed.validity().not_before.timestamp();
+    Some((end - MAX_WARNING_SECONDS.min(lifetime / 10), Timestamp::from_second(end).ok()?))
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod components;
 pub(crate) mod documents;
-mod fan_out;
+pub(crate) mod fan_out;
 pub(crate) mod health;
 pub(crate) mod log_search;
 mod metrics_history;

@@ -53,8 +53,9 @@ impl Server {
         cancel: CancellationToken,
     ) {
         let Ok(address) = stream.peer_addr().map(|address| address.ip().to_canonical()) else { return };
+        let (stream, tracked) = self.revocations().track(stream);
         let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
-        let peer = Arc::new(Peer::new(stream.get_ref().1.peer_certificates().unwrap_or_default(), address));
+        let peer = Arc::new(Peer::new(stream.get_ref().1.peer_certificates().unwrap_or_default(), address, tracked));
         let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
             let (server, peer, visit) = (Arc::clone(&self), Arc::clone(&peer), Arc::clone(&visit));
             // Boxed, because a watch would keep this future's memory until it ends.

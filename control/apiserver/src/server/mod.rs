@@ -1,5 +1,6 @@
 //! The server: builds the stages from a [`Config`], and connects them to the transports.
 
+mod access;
 mod auditing;
 mod background;
 mod dispatch;
@@ -162,6 +163,7 @@ impl Server {
             storage: Arc::clone(&storage),
             tokens,
             oidc: Arc::default(),
+            revocations: Arc::default(),
             expirations,
             verifier,
             used_legacy_tokens,

@@ -2,18 +2,21 @@
 
 use corten_api::status::Status;
 use corten_base::ConnectionSlot;
+use corten_revocation::{Version, node_user};
 use futures::FutureExt;
 
 use super::Server;
 use super::extension::use_password_as_token;
 use super::listener::compressed;
 use super::shared_store::Transport;
+use crate::authn::revocation::NODE_NAME_KEY;
 use crate::authn::{Peer, strip_credentials, tokens};
 use crate::handlers::sign_in::{self, SESSION_PATH};
 use crate::http::browser::{self, Authentication, Protection};
 use crate::http::negotiate::accepts_gzip;
 use crate::http::request::{NetworkBody, PeerAddress};
 use crate::http::response::{self, Response};
+use crate::http::warnings;
 use crate::identity::{AUTHENTICATED, Identity};
 use crate::sessions::{self, Grant};
 
@@ -31,7 +34,9 @@ impl Server {
             use_password_as_token(request.headers_mut());
         }
         let session = sessions::token(request.headers());
-        let user = match self.catch_up(&request, Transport::Network).await {
+        let caught_up = self.catch_up(&request, Transport::Network).await;
+        let verified = self.revocations().version();
+        let user = match caught_up {
             // A session takes precedence over a certificate that happens to be installed in the browser.
             Ok(()) => match &session {
                 Some(token) => self.handlers.sessions.authenticate(token, request.headers()).boxed().await,
@@ -41,6 +46,10 @@ impl Server {
             Err(status) => Err(status),
         };
         strip_credentials(request.headers_mut());
+        if let Ok(user) = &user {
+            self.bind_connection(peer, user, verified);
+        }
+        let warning = self.credential_warning(peer, &user);
         let is_valid = user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED));
         if is_valid {
             slot.mark_authenticated();
@@ -74,7 +83,29 @@ impl Server {
             }
         };
         applied.apply(response.headers_mut());
-        response
+        warnings::attach(response, &Vec::from_iter(warning))
+    }
+
+    /// Makes a connection end with the revocation of its user, of the user behind a session, or of a token's node.
+    fn bind_connection(&self, peer: &Peer, user: &Identity, verified: Version) {
+        let node = user.first_extra(NODE_NAME_KEY).map(node_user);
+        for name in
+            [Some(&*user.name), user.first_extra(sessions::IMPERSONATOR_KEY), node.as_deref()].into_iter().flatten()
+        {
+            self.revocations().bind(&peer.connection, name, verified);
+        }
+    }
+
+    /// Describes a credential that ends soon or has ended. During discovery, kubectl hides the message of a 401.
+    fn credential_warning(&self, peer: &Peer, user: &Result<Identity, Status>) -> Option<String> {
+        let authenticator = &self.handlers.authenticator;
+        let warning = match user {
+            Ok(user) => authenticator.token_warning(user),
+            Err(status) => {
+                (status.code == 401 && status.message != Status::unauthorized().message).then(|| status.message.clone())
+            }
+        };
+        warning.or_else(|| peer.warning(authenticator.storage.clock().now()))
     }
 
     /// Authenticates a request without a session token. Only such a request can create a sign-in code.
@@ -89,6 +120,7 @@ impl Server {
             }
             (result, _) => (result?, None),
         };
+        authenticator.check_revocation(&user)?;
         if request.uri().path() == sessions::CODE_PATH
             && let Some(credential) = id_token.or_else(|| authenticator.credential(peer, request.headers()))
             && let Some(grant) = Grant::new(credential, request.headers())

@@ -11,6 +11,7 @@ use http::Method;
 use tokio::sync::watch;
 
 use super::Server;
+use crate::authn::{tokens, user_token};
 use crate::bootstrap::endpoints;
 use crate::http::request::{Query, decode_path};
 use crate::storage;
@@ -72,6 +73,10 @@ fn needs_barrier<B>(request: &http::Request<B>, transport: Transport) -> bool {
         Some("healthz" | "livez" | "readyz" | "metrics" | "version") => return false,
         // A token may have been created on another server a moment ago.
         _ => return request.headers().contains_key(http::header::AUTHORIZATION),
+    }
+    // A user may have been revoked on the other side of a partition.
+    if tokens(request.headers()).is_ok_and(|all| all.iter().any(|token| user_token::parse(token).is_some())) {
+        return true;
     }
     let query = Query::parse(request.uri().query());
     match query.get("resourceVersion").filter(|_| request.method() == Method::GET) {

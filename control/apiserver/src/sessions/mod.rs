@@ -33,7 +33,7 @@ const TOKEN_PREFIX: &str = "corten-session.";
 const CODE_SECONDS: i64 = 5 * 60;
 const SESSION_SECONDS: i64 = 12 * 60 * 60;
 /// Key in the `extra` of an impersonated session's user that names the real user, for the audit log.
-const IMPERSONATOR_KEY: &str = "corten.dev/impersonator";
+pub(crate) const IMPERSONATOR_KEY: &str = "corten.dev/impersonator";
 
 /// The source of a session's identity. As a request extension, it allows the request to create a code.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ mod sessions;
 mod special_kinds;
 mod tenants;
 mod upstream_parity;
+mod users;
 mod webhook_server;
 mod webhooks;
 mod workloads;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use corten_admin_api::alerts::ClientCertificate;
 use corten_admin_api::problem::Problem;
+use jiff::Timestamp;
 
 use super::{Context, NODE, nodes, text};
 use crate::facts::{Facts, Server, ServerFault};
@@ -18,7 +19,8 @@ pub(super) fn complete(cx: &Context<'_>, facts: &Facts, report: &mut Report) {
     let orphans = orphans.map(|finding| finding.with(Source::Status, "it has no Node, but is still a member"));
     let (risks, failures): (Vec<_>, Vec<_>) =
         facts.backups.iter().map(backup).partition(|finding| finding.cause == Cause::BackupMissing);
-    let certificates = facts.client_certificates.iter().map(client_certificate);
+    let certificates =
+        facts.client_certificates.iter().map(client_certificate).chain(facts.expiring_users.iter().map(expiring_user));
     let findings: Vec<Finding> = orphans.chain(failures).chain(certificates).chain(failing_targets(facts)).collect();
     if !findings.is_empty() {
         report.items.insert(0, item(findings));
@@ -133,6 +135,17 @@ fn client_certificate(ClientCertificate { user, is_admin, expiry, last_use, addr
             false => "Issue a new one with a CertificateSigningRequest, and use it on all clients of that user.",
         });
     finding.origin.reason = format!("user {user}");
+    finding
+}
+
+fn expiring_user((user, expiry): &(String, Timestamp)) -> Finding {
+    let mut finding = warning(
+        Cause::CertificateExpiring,
+        format!("The kubeconfig of user {user:?} is valid only until {expiry:.0}."),
+    )
+    .with(Source::Status, "the user has no later one")
+    .next(format!("Give the user a new one from `corten user renew {user}`."));
+    finding.origin.reason = format!("kubeconfig of {user}");
     finding
 }
 

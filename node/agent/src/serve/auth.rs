@@ -6,19 +6,21 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use corten_api::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use corten_base::{Clock, Timestamp, chain};
 use corten_client::{Api, Client};
+use corten_revocation::certificate::Holder;
+use corten_revocation::{Connection, Generation, Revocations, Version, node_user};
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use kube::api::PostParams;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::serve::{HttpResponse, text};
 
@@ -26,6 +28,7 @@ use crate::serve::{HttpResponse, text};
 const AUTHENTICATION_TTL: Duration = Duration::from_secs(120);
 const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
 const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of entries per cache.
 const MAX_CACHE_ENTRIES: usize = 1000;
 
@@ -36,18 +39,16 @@ pub(crate) struct User {
     uid: String,
     groups: Vec<String>,
     extra: BTreeMap<String, Vec<String>>,
+    /// The generation of its certificate.
+    generation: Option<Generation>,
 }
 
 impl User {
     /// Extracts the user from a verified client certificate: the common name, with the organizations as groups.
     pub(crate) fn from_certificates(certificates: Option<&[CertificateDer<'_>]>) -> Option<Self> {
-        let (_, certificate) = X509Certificate::from_der(certificates?.first()?).ok()?;
-        let subject = certificate.subject();
-        let name = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
-        let mut groups: Vec<String> =
-            subject.iter_organization().filter_map(|group| group.as_str().ok()).map(str::to_owned).collect();
+        let Holder { name, mut groups, generation } = Holder::from_der(certificates?.first()?)?;
         groups.push("system:authenticated".to_owned());
-        Some(Self { name, groups, ..Self::default() })
+        Some(Self { name, groups, generation, ..Self::default() })
     }
 
     /// Returns the node's name if this is a node's identity.
@@ -61,34 +62,59 @@ pub(crate) struct WebhookAuth {
     client: Client,
     node: String,
     clock: Clock,
-    users: TtlCache<[u8; 32], Option<User>>,
+    pub(super) revocations: Arc<Revocations>,
+    /// A change to the revocation list invalidates all entries.
+    users: TtlCache<([u8; 32], Version), Option<User>>,
     decisions: TtlCache<(User, &'static str, &'static str), bool>,
 }
 
 impl WebhookAuth {
-    pub(crate) fn new(client: Client, node: String, clock: Clock) -> Self {
-        Self { client, node, clock, users: TtlCache::default(), decisions: TtlCache::default() }
+    pub(crate) fn new(client: Client, node: String, clock: Clock, revocations: Arc<Revocations>) -> Self {
+        Self { client, node, clock, revocations, users: TtlCache::default(), decisions: TtlCache::default() }
+    }
+
+    /// Whether the user of a certificate is not revoked. The connection ends once it is.
+    pub(crate) fn admit(&self, connection: &Connection, user: &User) -> bool {
+        self.revocations.admit(connection, &user.name, user.generation)
+    }
+
+    /// Responds once a revocation is in effect. The body is the error with which saving it failed, if any.
+    pub(crate) async fn confirm(&self, generation: &str) -> HttpResponse {
+        let Ok(generation) = generation.to_owned().try_into() else {
+            return text(StatusCode::BAD_REQUEST, "invalid generation");
+        };
+        match tokio::time::timeout(CONFIRMATION_TIMEOUT, self.revocations.confirm(generation)).await {
+            Ok(error) => text(StatusCode::OK, error.unwrap_or_default()),
+            Err(_) => text(StatusCode::GATEWAY_TIMEOUT, "the node has not received the revocation"),
+        }
     }
 
     /// Authenticates and authorizes a request; the error is the response to send. `certificate_user` comes from the
     /// connection's client certificate.
     pub(crate) async fn check<B>(
         &self,
+        connection: &Connection,
         certificate_user: Option<&User>,
         request: &Request<B>,
     ) -> Result<(), Box<HttpResponse>> {
         let refuse = |code, why: String| Box::new(text(code, why));
+        let version = self.revocations.version();
         let user = match certificate_user {
             Some(user) => Some(user.clone()),
             None => match bearer_token(request) {
                 None => None,
-                Some(token) => self.authenticate(token).await.map_err(|error| {
+                Some(token) => self.authenticate(token, version).await.map_err(|error| {
                     tracing::warn!(error = chain(&error), "TokenReview failed");
                     refuse(StatusCode::INTERNAL_SERVER_ERROR, "token review failed".to_owned())
                 })?,
             },
         };
         let user = user.ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "Unauthorized".to_owned()))?;
+        // The token of a pod ends with the pod's node.
+        let nodes = user.extra.get("authentication.kubernetes.io/node-name").into_iter().flatten();
+        for name in nodes.map(|node| node_user(node)).chain([user.name.clone()]) {
+            self.revocations.bind(connection, &name, version);
+        }
         let verb = verb(request.method());
         let candidates = subresources(request.uri().path());
         for subresource in candidates {
@@ -110,8 +136,9 @@ impl WebhookAuth {
         Err(refuse(StatusCode::FORBIDDEN, why))
     }
 
-    async fn authenticate(&self, token: &str) -> Result<Option<User>, kube::Error> {
-        let (key, now) = (Sha256::digest(token).into(), self.clock.now());
+    async fn authenticate(&self, token: &str, version: Version) -> Result<Option<User>, kube::Error> {
+        let key = (Sha256::digest(token).into(), version);
+        let now = self.clock.now();
         if let Some(cached) = self.users.get(&key, now) {
             return Ok(cached);
         }
@@ -124,6 +151,7 @@ impl WebhookAuth {
             uid: user.uid.unwrap_or_default(),
             groups: user.groups.unwrap_or_default(),
             extra: user.extra.unwrap_or_default(),
+            generation: None,
         });
         self.users.insert(key, user.clone(), now, AUTHENTICATION_TTL);
         Ok(user)
@@ -142,7 +170,7 @@ impl WebhookAuth {
             name: Some(self.node.clone()),
             ..ResourceAttributes::default()
         };
-        let User { name, uid, groups, extra } = user.clone();
+        let User { name, uid, groups, extra, .. } = user.clone();
         let spec = SubjectAccessReviewSpec {
             user: Some(name),
             uid: Some(uid).filter(|uid| !uid.is_empty()),
@@ -218,7 +246,6 @@ impl<K: Eq + Hash, V: Clone> TtlCache<K, V> {
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use bytes::Bytes;
@@ -250,12 +277,14 @@ mod tests {
                 Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(review.to_string()))))
             }
         });
-        (WebhookAuth::new(Client::new(service, "default"), "n1".to_owned(), Clock::system()), reviews)
+        (WebhookAuth::new(Client::new(service, "default"), "n1".to_owned(), Clock::system(), Arc::default()), reviews)
     }
 
     async fn status_code(auth: &WebhookAuth, path: &str, token: &str) -> u16 {
         let request = Request::get(path).header(AUTHORIZATION, token).body(()).expect("a request");
-        auth.check(None, &request).await.map_or_else(|response| response.status().as_u16(), |()| 200)
+        auth.check(&Connection::default(), None, &request)
+            .await
+            .map_or_else(|response| response.status().as_u16(), |()| 200)
     }
 
     #[tokio::test]

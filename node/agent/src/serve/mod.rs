@@ -83,9 +83,16 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(config: Arc<Config>, lookup: Lookup, stats: Arc<Stats>, log_catalog: Arc<Catalog>) -> Self {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        lookup: Lookup,
+        stats: Arc<Stats>,
+        log_catalog: Arc<Catalog>,
+        revocations: Arc<corten_revocation::Revocations>,
+    ) -> Self {
         let clock = config.clock.clone();
-        let auth = Arc::new(WebhookAuth::new(config.client.clone(), config.node_name.clone(), clock.clone()));
+        let auth =
+            Arc::new(WebhookAuth::new(config.client.clone(), config.node_name.clone(), clock.clone(), revocations));
         let log_searcher = Arc::new(Searcher::new(clock.clone()));
         Self {
             lookup,
@@ -115,15 +122,20 @@ pub(crate) async fn serve(
     corten_base::accept(&listener, "the node", &cancel, |stream| {
         let (acceptor, node, cancel) = (acceptor.clone(), node.clone(), cancel.clone());
         limiter.spawn(stream, |stream, slot| async move {
+            let (stream, tracked) = node.auth.revocations.track(stream);
             let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
             let user = User::from_certificates(stream.get_ref().1.peer_certificates());
             let service = hyper::service::service_fn(move |request| {
                 let (node, user, slot) = (node.clone(), user.clone(), Arc::clone(&slot));
+                let tracked = Arc::clone(&tracked);
                 async move {
+                    if user.as_ref().is_some_and(|user| !node.auth.admit(&tracked, user)) {
+                        return Ok(text(StatusCode::UNAUTHORIZED, "Unauthorized: the certificate was revoked"));
+                    }
                     if let Some(target) = images::target(&request) {
                         return Ok(images::handle(&node, user.as_ref(), &slot, target, &request).await);
                     }
-                    Ok::<_, Infallible>(match node.auth.check(user.as_ref(), &request).await {
+                    Ok::<_, Infallible>(match node.auth.check(&tracked, user.as_ref(), &request).await {
                         Ok(()) => {
                             slot.mark_authenticated();
                             route(node, request).await
@@ -179,6 +191,7 @@ async fn route(node: Node, request: Request<Incoming>) -> HttpResponse {
         }
         _ if path == corten_api::well_known::TRANSFER_PATH => transfer::handle(&node, request),
         _ if let Some(uid) = path.strip_prefix(corten_build_api::NODE_PATH) => build::handle(&node, uid, request),
+        [_, _, generation] if path.starts_with(corten_revocation::NODE_PATH) => node.auth.confirm(generation).await,
         ["dataDirectories", namespace, pod] => data_directories::handle(&node, namespace, pod).await,
         ["sockets", namespace, pod] => sockets::handle(&node, namespace, pod).await,
         ["inventory", name] => inventory::handle(&node, request.method(), name, request.uri().query()).await,

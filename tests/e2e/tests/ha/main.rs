@@ -15,5 +15,6 @@ mod manual;
 mod objects;
 mod recovery;
 mod repair;
+mod revocation;
 mod servers;
 mod upgrade;

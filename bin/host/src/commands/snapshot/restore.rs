@@ -55,7 +55,18 @@ pub(in crate::commands) fn install(server: &ServerDir, backup: &mut Backup) -> a
     if let Some(archive) = replaced.archive {
         say!("The previous store is in {}; delete it when you no longer need it.", archive.display());
     }
+    describe_revocations(server);
     warn_of_alert_targets(backup)
+}
+
+fn describe_revocations(server: &ServerDir) {
+    let path = server.settings.paths.pki_dir().join(corten_roles::REVOCATIONS_FILE);
+    if path.exists() {
+        say!("The revocations that this machine knows stay in effect; `corten user list` shows them.");
+    } else {
+        say!("Users and nodes that were revoked after that time have access again, unless you first copy");
+        say!("{} from another node.", path.display());
+    }
 }
 
 /// A trial cannot be told from a recovery, which needs its alerts. The URLs are credentials, and are not printed.

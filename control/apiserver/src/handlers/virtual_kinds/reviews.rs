@@ -213,6 +213,13 @@ async fn token(authenticator: &Authenticator, sessions: &Sessions, spec: &Value)
         let verified = oidc.authenticate(token).await.map_err(|status| format!("[{why}, oidc: {}]", status.message));
         result = verified.map(|(user, _)| Bearer { user, audiences: vec![ISSUER.to_owned()] });
     }
+    // A session has checked the credential behind it.
+    if let Ok(bearer) = &result
+        && !sessions::is_token(token)
+        && let Err(status) = authenticator.check_revocation(&bearer.user)
+    {
+        result = Err(status.message);
+    }
     Ok(match result {
         Ok(Bearer { user, audiences }) => {
             json!({"audiences": audiences, "authenticated": true, "user": user.to_json()})

@@ -14,6 +14,7 @@ use super::list::Filter;
 use super::undo::Undo;
 use super::{History, Server};
 use crate::identity::Identity;
+use crate::server::service::status_from_json;
 
 /// The path segment under which a server accepts a [`Call`] from another.
 pub(super) const LOCAL: &str = "local";
@@ -97,25 +98,4 @@ impl History {
 /// Wraps the outcome of a call, so that a failure differs from that of a server without this route.
 pub(super) fn reply(outcome: Result<Value, Status>) -> Value {
     outcome.map_or_else(|status| json!({"status": status.to_json()}), |result| json!({"result": result}))
-}
-
-pub(super) fn status_from_json(status: &Value) -> Status {
-    const REASONS: [&str; 10] = [
-        "AlreadyExists",
-        "BadRequest",
-        "Conflict",
-        "Forbidden",
-        "InternalError",
-        "Invalid",
-        "NotFound",
-        "ServiceUnavailable",
-        "Timeout",
-        "TooManyRequests",
-    ];
-    Status {
-        code: status["code"].as_u64().and_then(|code| code.try_into().ok()).unwrap_or(500),
-        reason: REASONS.into_iter().find(|reason| status["reason"] == *reason).unwrap_or_default(),
-        message: status["message"].as_str().unwrap_or("the response is not a Status").to_owned(),
-        details: status.get("details").cloned(),
-    }
 }

@@ -1,18 +1,14 @@
 //! The writes of an undo.
 
-use bytes::Bytes;
 use corten_api::names::Scope;
 use corten_api::status::Status;
 use corten_journal::Header;
 use corten_store::Snapshot;
 use http::Method;
-use http::header::{CONTENT_TYPE, USER_AGENT};
-use http_body_util::{BodyExt, Full};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::Server;
-use super::peers::status_from_json;
 use crate::identity::Identity;
 use crate::storage::kinds::Kinds;
 use crate::storage::{self, claims};
@@ -20,7 +16,7 @@ use crate::storage::{self, claims};
 /// The field manager of an undo.
 const MANAGER: &str = "corten-undo";
 
-/// Sends a request as the user, through flow control, authorization, admission and the audit log.
+/// Sends a request for the object of a record, as the user.
 pub(super) async fn send(
     server: &Server,
     user: &Identity,
@@ -35,14 +31,7 @@ pub(super) async fn send(
     let namespace = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
     let name = if method == Method::POST { String::new() } else { format!("/{}", utf8_percent_encode(name, ESCAPED)) };
     let uri = format!("{root}/{version}{namespace}/{resource}{name}{}", if dry_run { "?dryRun=All" } else { "" });
-    let media = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-    let request = http::Request::builder().method(method).uri(uri);
-    let request = request.header(CONTENT_TYPE, media).header(USER_AGENT, MANAGER);
-    let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(Status::internal)?;
-    let (head, body) = server.handle(Ok(user.clone()), request).await.into_parts();
-    let Ok(body) = body.collect().await;
-    let body = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
-    if head.status.is_success() { Ok(body) } else { Err(status_from_json(&body)) }
+    server.send_as(user, MANAGER, method, &uri, body).await
 }
 
 /// Returns a deleted object as it can be created now.

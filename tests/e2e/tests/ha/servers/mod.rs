@@ -24,7 +24,7 @@ use serde_json::json;
 const NONE: [&str; 0] = [];
 
 /// Runs a test with this many machines, none of them started, and panics if it fails.
-fn check(hosts: usize, test: impl FnOnce(&mut Lan) -> Result<()>) {
+pub(crate) fn check(hosts: usize, test: impl FnOnce(&mut Lan) -> Result<()>) {
     let Some(mut lan) = Lan::new(hosts) else { return };
     if let Err(error) = test(&mut lan) {
         panic!("{error:?}");
@@ -119,6 +119,6 @@ fn live_addresses(servers: &[Sandbox]) -> Vec<&'static str> {
 }
 
 #[track_caller]
-fn assert_mentions(text: &str, phrases: &[&str]) {
+pub(crate) fn assert_mentions(text: &str, phrases: &[&str]) {
     assert!(phrases.iter().all(|phrase| text.contains(phrase)), "expected {phrases:?} in: {text}");
 }

@@ -1,0 +1,129 @@
+//! The tokens of `corten user`: `corten-user.NAME.SECRET`. The store has only their hashes, under a prefix that the API
+//! can neither read nor write.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_base::{Random, Timestamp};
+use corten_revocation::{Generation, Revocation};
+use corten_store::Snapshot;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::{Authenticator, CREDENTIAL_ID_KEY, revocation};
+use crate::identity::Identity;
+
+const KEY_PREFIX: &str = "/registry/corten-access/v1/users/";
+const TOKEN_PREFIX: &str = "corten-user.";
+/// The start of a credential ID, which the token's hash follows.
+pub(super) const ID_PREFIX: &str = "TokenSHA256=";
+const MAX_WARNING_PERIOD: Duration = Duration::from_hours(30 * 24);
+/// A token with a shorter lifetime is meant to expire, and causes no finding.
+const MIN_REPORTED_LIFETIME: Duration = Duration::from_hours(14 * 24);
+const MAX_REPORTED: usize = 10;
+
+/// A user.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The namespace of its kubeconfig's context.
+    pub(crate) namespace: Option<String>,
+    /// Oldest first. Those that have ended stay, so that their holders learn why.
+    pub(crate) tokens: Vec<Token>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Token {
+    sha256: String,
+    pub(crate) generation: Option<Generation>,
+    issued: Timestamp,
+    pub(crate) expires: Timestamp,
+}
+
+impl Record {
+    pub(crate) fn key(name: &str) -> Bytes {
+        format!("{KEY_PREFIX}{name}").into()
+    }
+
+    pub(crate) fn find(snapshot: &Snapshot, name: &str) -> Option<Self> {
+        serde_json::from_slice(&snapshot.get(&Self::key(name))?.value).ok()
+    }
+
+    pub(crate) fn all(snapshot: &Snapshot) -> impl Iterator<Item = (String, Self)> {
+        revocation::records(snapshot, KEY_PREFIX)
+    }
+
+    /// Returns the token that expires last, of those that are not revoked.
+    pub(crate) fn last_token(&self, revocation: Option<Revocation>) -> Option<&Token> {
+        self.tokens.iter().filter(|token| !token.is_revoked(revocation)).max_by_key(|token| token.expires)
+    }
+}
+
+impl Token {
+    /// Returns a secret and its stored form.
+    pub(crate) fn generate(name: &str, issued: Timestamp, expires: Timestamp, random: &Random) -> (String, Self) {
+        let secret = format!("{TOKEN_PREFIX}{name}.{}", hex::encode([random.bytes16(), random.bytes16()].concat()));
+        let sha256 = hex::encode(Sha256::digest(&secret));
+        (secret, Self { sha256, generation: None, issued, expires })
+    }
+
+    pub(crate) fn is_revoked(&self, revocation: Option<Revocation>) -> bool {
+        revocation.is_some_and(|revocation| revocation.covers(self.generation))
+    }
+
+    pub(crate) fn expires_soon(&self, now: Timestamp) -> bool {
+        now < self.expires && self.expires <= now + MAX_WARNING_PERIOD.min(self.lifetime() / 5)
+    }
+
+    fn lifetime(&self) -> Duration {
+        self.expires.duration_since(self.issued).unsigned_abs()
+    }
+}
+
+/// Returns the user name and the hash of a token of this form.
+pub(crate) fn parse(token: &str) -> Option<(&str, String)> {
+    let (name, _) = token.strip_prefix(TOKEN_PREFIX)?.rsplit_once('.')?;
+    Some((name, hex::encode(Sha256::digest(token))))
+}
+
+/// Returns the users whose last token expires soon, earliest first.
+#[must_use]
+pub fn expiring_users(snapshot: &Snapshot, now: Timestamp) -> Vec<(String, Timestamp)> {
+    let expiring = Record::all(snapshot).filter_map(|(name, record)| {
+        let token = record.last_token(revocation::stored(snapshot, &name))?;
+        (token.expires_soon(now) && token.lifetime() >= MIN_REPORTED_LIFETIME).then_some((name, token.expires))
+    });
+    let mut users: Vec<_> = expiring.collect();
+    users.sort_by_key(|(_, expires)| *expires);
+    users.truncate(MAX_REPORTED);
+    users
+}
+
+impl Authenticator {
+    /// Returns the user of a token, and the Unix time at which it expires.
+    pub(super) fn token_user(&self, name: &str, sha256: &str) -> Result<(Identity, i64), Status> {
+        let token = self.find_token(name, sha256).ok_or_else(Status::unauthorized)?;
+        let mut user = Identity::new(name, &[]);
+        user.extra.insert(CREDENTIAL_ID_KEY.to_owned(), vec![format!("{ID_PREFIX}{sha256}")]);
+        revocation::set_generation(&mut user, token.generation);
+        self.check_revocation(&user)?;
+        if token.expires <= self.storage.clock().now() {
+            return Err(Status::failure(401, "Unauthorized", describe_expiry(name, "expired", &token)));
+        }
+        Ok((user, token.expires.as_second()))
+    }
+
+    /// Returns a warning if the user's token expires soon.
+    pub(crate) fn token_warning(&self, user: &Identity) -> Option<String> {
+        let token = self.find_token(&user.name, user.first_extra(CREDENTIAL_ID_KEY)?.strip_prefix(ID_PREFIX)?)?;
+        token.expires_soon(self.storage.clock().now()).then(|| describe_expiry(&user.name, "expires", &token))
+    }
+
+    fn find_token(&self, name: &str, sha256: &str) -> Option<Token> {
+        Record::find(&self.storage.snapshot(), name)?.tokens.into_iter().find(|token| token.sha256 == sha256)
+    }
+}
+
+fn describe_expiry(name: &str, verb: &str, Token { expires, .. }: &Token) -> String {
+    format!("the credential of user {name} {verb} at {expires:.0}; ask an administrator for `corten user renew {name}`")
+}

@@ -1,0 +1,168 @@
+//! The permissions, expiry and input of `corten user`, over TLS.
+
+use corten_apiserver::expiring_users;
+use corten_base::Clock;
+use corten_store::{Txn, cluster_version};
+use serde_json::{Value, json};
+
+use crate::common::{Api, NoNodes, TlsServer};
+
+const USERS: &str = "/corten/v1/users";
+const PODS: &str = "/api/v1/namespaces/shop/pods";
+const DAY: i64 = 86_400;
+
+struct Cluster {
+    api: Api,
+    tls: TlsServer,
+    clock: Clock,
+}
+
+impl Cluster {
+    async fn new() -> Self {
+        let clock = Clock::virtual_from(Clock::system().now());
+        let api = Api::with_clock(None, NoNodes, clock.clone()).await;
+        api.server.serve_access(&api.pki, |_| Vec::new());
+        let (_, raise) = cluster_version::raise(&api.store.snapshot(), cluster_version::REVOCATION);
+        api.store.transact(Txn { compare: Vec::new(), then: vec![raise] }).await.unwrap();
+        Self { tls: api.listen().await, api, clock }
+    }
+
+    /// Returns the token that the administrator gets for a change.
+    async fn issue(&self, change: &Value) -> String {
+        let (_, outcome) = self.api.post(USERS, change).await;
+        let kubeconfig = outcome["kubeconfig"].as_str().unwrap_or_else(|| panic!("{outcome}"));
+        kubeconfig.lines().find_map(|line| line.trim().strip_prefix("token: ")).unwrap().to_owned()
+    }
+
+    async fn send(&self, token: &str, target: (&str, &str), body: &str) -> http::Response<Value> {
+        self.tls.request(None, target, &[("authorization", &format!("Bearer {token}"))], body).await
+    }
+
+    async fn read(&self, token: &str) -> (u16, String) {
+        summary(&self.send(token, ("GET", PODS), "").await)
+    }
+}
+
+fn summary(response: &http::Response<Value>) -> (u16, String) {
+    let warning = response.headers().get("warning").map_or("", |value| value.to_str().unwrap());
+    (response.status().as_u16(), warning.to_owned())
+}
+
+fn kubeconfig() -> Value {
+    json!({"server": "https://localhost:6443", "ttlSeconds": 90 * DAY})
+}
+
+/// A grant is `NAMESPACE/ROLE` or `ROLE`.
+fn add(name: &str, grants: &[&str]) -> Value {
+    let grant = |text: &&str| json!({"role": text.rsplit('/').next(), "namespace": text.rsplit('/').nth(1)});
+    json!({"name": name, "action": {"add": {"grants": Vec::from_iter(grants.iter().map(grant)), "kubeconfig": kubeconfig()}}})
+}
+
+fn renew(name: &str, revoke_old: bool) -> Value {
+    json!({"name": name, "action": {"renew": {"kubeconfig": kubeconfig(), "revokeOld": revoke_old}}})
+}
+
+fn revoke(name: &str) -> Value {
+    json!({"name": name, "action": {"revoke": {"force": true}}})
+}
+
+#[tokio::test]
+async fn a_manager_gains_no_permission() {
+    let cluster = Cluster::new().await;
+    let lead = cluster.issue(&add("lead", &["shop/admin", "corten:user-manager"])).await;
+    let other = cluster.issue(&add("other", &["blog/admin"])).await;
+    let binding = json!({"metadata": {"name": "ops"}, "subjects": [{"kind": "User", "name": "ops"}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}});
+    assert_eq!(cluster.api.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await.0, 201);
+    for (token, change, code) in [
+        (&other, add("dev", &["blog/view"]), 403),
+        (&lead, add("dev", &["shop/cluster-admin"]), 403),
+        (&lead, add("dev", &["shop/view", "blog/view"]), 403),
+        (&lead, add("dev", &["view"]), 403),
+        (&lead, add("ops", &["shop/view"]), 403),
+        (&lead, renew("other", false), 403),
+        (&lead, renew("lead", false), 403),
+        (&lead, revoke("other"), 403),
+        (&lead, revoke("admin.conf"), 403),
+        (&lead, revoke("dev@example.com"), 403),
+        (&lead, add("dev", &["shop/edit"]), 200),
+        (&lead, renew("dev", true), 200),
+        (&lead, revoke("dev"), 200),
+        (&lead, renew("dev", false), 409),
+        (&lead, json!({"name": "dev", "action": "unblock"}), 403),
+    ] {
+        let response = cluster.send(token, ("POST", USERS), &change.to_string()).await;
+        assert_eq!(response.status(), code, "{change}: {}", response.body());
+    }
+    let warnings = cluster.api.post(USERS, &add("ops", &["shop/view"])).await.1["warnings"].to_string();
+    assert!(warnings.contains("ClusterRoleBinding ops"), "{warnings}");
+    for (name, grant, warns) in [("a", "default/edit", true), ("b", "default/view", false), ("c", "shop/edit", false)] {
+        let (_, outcome) = cluster.api.post(USERS, &add(name, &[grant])).await;
+        assert_eq!(outcome["warnings"].to_string().contains("become root"), warns, "{grant}");
+    }
+}
+
+#[tokio::test]
+async fn a_credential_warns_expires_and_is_renewed() {
+    let cluster = Cluster::new().await;
+    let findings = || expiring_users(&cluster.api.store.snapshot(), cluster.clock.now()).len();
+    let first = cluster.issue(&add("dev", &["shop/edit"])).await;
+    assert_eq!((cluster.read(&first).await, findings()), ((200, String::new()), 0));
+    assert_eq!(cluster.read(&format!("{first}0")).await, (401, String::new()));
+    cluster.clock.jump(80 * DAY);
+    assert_eq!(findings(), 1);
+    let second = cluster.issue(&renew("dev", false)).await;
+    assert!(matches!(cluster.read(&first).await, (200, warning) if warning.contains("expires at")));
+    assert_eq!((cluster.read(&second).await, findings()), ((200, String::new()), 0));
+    cluster.clock.jump(11 * DAY);
+    assert!(matches!(cluster.read(&first).await, (401, warning) if warning.contains("expired at")));
+
+    // The revocation is earlier than the token that it ends.
+    cluster.clock.jump(-91 * DAY);
+    let third = cluster.issue(&renew("dev", true)).await;
+    assert!(matches!(cluster.read(&second).await, (401, warning) if warning.contains("was revoked")));
+    assert_eq!(cluster.read(&third).await.0, 200);
+
+    for (days, code, text) in [(350, 200, "expires at"), (20, 401, "expired at")] {
+        cluster.clock.jump(days * DAY);
+        let found = summary(&cluster.tls.request(Some(&cluster.api.pki.admin()), ("GET", PODS), &[], "").await);
+        assert!(found.0 == code && found.1.contains(text), "{found:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_change_leaves_nothing_behind() {
+    let cluster = Cluster::new().await;
+    cluster.issue(&add("first", &["shop/view", "terminating/view"])).await;
+    cluster.api.delete("/api/v1/namespaces/terminating").await;
+    let state = async || {
+        (cluster.api.get(USERS).await, cluster.api.store.snapshot().prefix(b"/registry/rolebindings/").count())
+    };
+    let before = state().await;
+    let with = |field: &str, value: Value| {
+        let mut change = add("dev", &["shop/view"]);
+        change["action"]["add"]["kubeconfig"][field] = value;
+        change
+    };
+    for (change, text) in [
+        (add("first", &["shop/edit"]), "exists"),
+        (add("kubernetes-admin", &["view"]), "reserved"),
+        (add("system:node:a", &["view"]), "reserved"),
+        (add("dev@example.com", &["view"]), "not a valid user name"),
+        (add("dev", &[]), "role bindings"),
+        (add("dev", &["shop/editor"]), "no role"),
+        (add("dev", &["Shop?/edit"]), "name of a namespace"),
+        (add("dev", &["shop/edit", "terminating/edit"]), "being terminated"),
+        (with("server", "http://localhost".into()), "--server"),
+        (with("server", "https://localhost:99999".into()), "--server"),
+        (with("ttlSeconds", 0.into()), "--ttl"),
+        (with("ttlSeconds", u64::MAX.into()), "--ttl"),
+        (renew("dev", false), "no user"),
+        (revoke("kube-apiserver-kubelet-client"), "part of the cluster"),
+        (revoke("system:node:a"), "corten node remove"),
+    ] {
+        let (_, status) = cluster.api.post(USERS, &change).await;
+        assert!(status["message"].to_string().contains(text), "{change}: {status}");
+        assert_eq!(state().await, before, "{change}");
+    }
+}

@@ -1,0 +1,110 @@
+//! Revocation with a restore, a partition, a machine that is down, and an upgrade.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use corten_e2e::cluster::TIMEOUT;
+use corten_e2e::releases;
+use corten_e2e::servers::leader;
+use corten_testkit::{Sandbox, eventually};
+
+use super::{ADD_DEV, Client, DEADLINE, PODS, root, token};
+use crate::servers::{assert_mentions, check};
+
+fn wait_for_refusal(client: &Client<'_>, host: &Sandbox, target: &str) -> Result<()> {
+    eventually("the credential is refused", TIMEOUT, || {
+        let status = client.status(host, target)?;
+        ensure!(status == 401, "{status}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restore_does_not_bring_credentials_back() {
+    check(2, |lan| {
+        let [server, fresh] = &lan.hosts[..] else { unreachable!() };
+        server.start()?;
+        let dev = Client::with_token(lan, token(&root(server, ADD_DEV).run()?)?);
+        let copy = Client::with_certificate(lan, &server.data_dir().join("pki/admin"))?;
+        let [older, later] = ["older", "later"].map(|name| lan.outside.dir().join(name));
+        root(server, "snapshot save").args([&older]).run()?;
+        root(server, "user revoke dev").run()?;
+        root(server, "user revoke admin.conf").run()?;
+        server.terminate()?;
+        assert_mentions(&root(server, "snapshot restore").args([&older]).run()?, &["stay in effect"]);
+        server.resume()?;
+        assert_eq!([dev.status(server, PODS)?, copy.status(server, PODS)?], [401; 2]);
+
+        // The binding has returned with the snapshot.
+        fs::write(lan.outside.kubeconfig(), root(server, "user add dev --role view -n demo").run()?)?;
+        assert_mentions(&lan.outside.kubectl(["get", "secrets"]).fail()?, &["Forbidden"]);
+
+        root(server, "snapshot save").args([&later]).run()?;
+        server.terminate()?;
+        assert_mentions(
+            &root(fresh, "snapshot restore").args([&later]).run()?,
+            &["have access again", "revocations.json"],
+        );
+        fresh.start()?;
+        assert_eq!([dev.status(fresh, PODS)?, copy.status(fresh, PODS)?], [401; 2]);
+        fresh.kubectl(["get", "nodes"]).run().map(drop)
+    });
+}
+
+#[test]
+fn machines_that_miss_a_revocation_are_named_and_catch_up() {
+    check(4, |lan| {
+        lan.start_servers(3, &[])?;
+        let worker = &lan.hosts[3];
+        lan.join(worker)?;
+        let first = leader(&lan.hosts[..3])?;
+        let [healthy, isolated] = [first, (first + 1) % 3].map(|index| &lan.hosts[index]);
+        let dev = Client::with_token(lan, token(&root(healthy, ADD_DEV).run()?)?);
+        let copy = Client::with_certificate(lan, &isolated.data_dir().join("pki/admin"))?;
+        super::start_pod(healthy, isolated)?;
+        let log = dev.stream(isolated, &format!("{PODS}/web/log?follow=true"))?;
+        worker.kill()?;
+        lan.isolate((first + 1) % 3)?;
+
+        let server = format!("error: the server {} has not confirmed", isolated.node_name());
+        for command in ["user revoke dev", "user revoke admin.conf"] {
+            assert_mentions(&root(healthy, command).fail()?, &["2 of 4", &server, "warning: the worker node-4"]);
+        }
+        log.wait(DEADLINE)?;
+        assert_eq!(dev.status(isolated, &format!("{PODS}?resourceVersion=0"))?, 503);
+        assert_eq!(copy.status(isolated, PODS)?, 503);
+
+        lan.unblock_all()?;
+        wait_for_refusal(&copy, isolated, PODS)?;
+        eventually("it replaces its admin.conf", TIMEOUT, || isolated.kubectl(["get", "nodes"]).run())?;
+        worker.resume()?;
+        wait_for_refusal(&copy, worker, "10250/pods")
+    });
+}
+
+#[test]
+fn an_upgrade_must_reach_all_servers_first() {
+    let Some(released) = releases::binary(releases::SECOND) else { return };
+    check(3, |lan| {
+        let current = lan.server().program().to_owned();
+        lan.hosts.iter_mut().for_each(|host| drop(host.set_program(&released)));
+        lan.start_servers(2, &[])?;
+        lan.join(&lan.hosts[2])?;
+        let copy = lan.outside.kubeconfig();
+        fs::copy(lan.server().kubeconfig(), copy)?;
+        for index in 0..2 {
+            lan.hosts[index].terminate()?;
+            lan.hosts[index].set_program(&current);
+            lan.hosts[index].resume()?;
+            leader(&lan.hosts[..2])?;
+            for command in [ADD_DEV, "user revoke admin.conf", "node remove node-3"].iter().filter(|_| index == 0) {
+                assert_mentions(&root(lan.server(), command).fail()?, &["all servers to run this release"]);
+            }
+        }
+        eventually("the cluster version rises", TIMEOUT, || root(lan.server(), ADD_DEV).run())?;
+        let output = root(lan.server(), "user revoke admin.conf").output()?;
+        assert_mentions(&output.all(), &["2 of 3", "node-3", "upgrade it"]);
+        assert_mentions(&lan.outside.kubectl(["get", "nodes"]).fail()?, &["was revoked"]);
+        Ok(())
+    });
+}
