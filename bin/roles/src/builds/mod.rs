@@ -53,6 +53,10 @@ struct Parameters {
 }
 
 impl Extension for Builds {
+    fn needs_credentials(&self) -> bool {
+        true
+    }
+
     fn handle(&self, caller: Option<Caller>, request: Request<Incoming>) -> BoxFuture<'_, Response<Body>> {
         Box::pin(async move {
             let result = self.respond(caller, request.map(drop)).await;

@@ -31,6 +31,11 @@ pub trait Extension: Send + Sync {
     /// Handles a request. `caller` is `None` if it has no valid credentials.
     fn handle(&self, caller: Option<Caller>, request: http::Request<Incoming>) -> BoxFuture<'_, http::Response<Body>>;
 
+    /// Whether the server refuses invalid credentials itself, with the reason.
+    fn needs_credentials(&self) -> bool {
+        false
+    }
+
     /// Whether a browser may run the responses with the server's origin. No user may control their content.
     fn is_trusted(&self) -> bool {
         false
@@ -104,6 +109,9 @@ impl Server {
         user: Result<Identity, Status>,
         request: http::Request<NetworkBody>,
     ) -> Response {
+        if let Some(refusal) = user.as_ref().err().filter(|_| extension.needs_credentials()) {
+            return response::status(refusal);
+        }
         let (mut head, body) = request.into_parts();
         let authorizer = Arc::clone(&self.handlers.authorizer);
         let mut caller = None;

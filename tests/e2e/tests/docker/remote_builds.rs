@@ -23,14 +23,9 @@ impl<'a> User<'a> {
     fn new(host: &Host, machine: &'a Sandbox, namespace: &str, role: &str) -> Result<Self> {
         let home = machine.dir().join(format!("{namespace}-{role}"));
         host.sh(&format!(
-            "kubectl create namespace {namespace} --dry-run=client -o yaml | kubectl apply -f -
-             kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=baseline
-             kubectl -n {namespace} create serviceaccount {role}
-             kubectl -n {namespace} create rolebinding {role} --clusterrole {role} --serviceaccount {namespace}:{role}
-             token=$(kubectl -n {namespace} create token {role})
-             mkdir -p {home}/{{.kube,app,bin}}; cd {home}; cp $KUBECONFIG .kube/config
-             export KUBECONFIG=.kube/config; kubectl config unset users; kubectl config set-credentials user --token $token
-             kubectl config set-context --current --user user --namespace {namespace}; chown -hR 4242 .; chmod o+x ..
+            "mkdir -p {home}/{{.kube,app,bin}}; cd {home}
+             {corten} user add {namespace}-{role} --role {role} -n {namespace} --kubeconfig $KUBECONFIG > .kube/config
+             chown -R 4242 .; chmod o+x ..
              for program in {corten} $(which kubectl crane); do ln -L $program bin || cp $program bin; done",
             home = home.display(),
             corten = machine.program().display(),
@@ -125,6 +120,11 @@ fn a_kubeconfig_is_enough_and_only_changes_are_uploaded() -> Result<()> {
     user.fails("FROM busybox\nRUN false", "-t app:1", "Dockerfile:2: process")?;
     user.sh("truncate -s 3G src/large")?;
     user.fails(dockerfile, "", "in src; the limit is 2 GiB")?;
+
+    let build = user.start_endless()?;
+    host.sh(&format!("{} user revoke shop-edit --kubeconfig $KUBECONFIG", host.sandbox.program().display()))?;
+    user.expect_failure(build, "lost the connection")?;
+    user.fails("FROM busybox", "", "revoked")?;
     expect_no_builds(&host)
 }
 
