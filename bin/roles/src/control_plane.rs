@@ -125,9 +125,7 @@ impl ControlPlane {
                 let started = server.start_audit_log(audit);
                 started.with_context(|| format!("cannot open --audit-log-path {}", path.display()))?;
             }
-            if let Some(oidc) = config.options().oidc()? {
-                server.enable_oidc(oidc).map_err(anyhow::Error::msg).context("cannot use --oidc-issuer-url")?;
-            }
+            server.set_oidc_providers(config.options().oidc()?)?;
             crate::history::start(&server, &config, &pki).await?;
             datastore::record_cluster_id(&config, &store);
             crate::revocation::start(&server, &mut config, &pki, tasks)?;

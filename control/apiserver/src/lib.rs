@@ -51,7 +51,7 @@ pub use admission::{OptionalPlugin, SystemWrite};
 pub use audit::{AuditConfig, AuditFile, AuditPolicy, AuditPolicyError};
 pub use authn::revocation::stored as stored_revocation;
 pub use authn::user_token::expiring_users;
-pub use authn::{CertificateUse, OidcConfig};
+pub use authn::{CertificateUse, ClaimMapping, OidcConfig, OidcConfigError, PrefixedClaim};
 pub use bootstrap::endpoints::PREFIX as SERVERS_PREFIX;
 pub use corten_journal::Config as JournalConfig;
 pub use handlers::documents::RouteRequest;

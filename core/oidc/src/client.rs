@@ -53,7 +53,12 @@ pub struct HttpClient {
 impl HttpClient {
     /// Creates a client for a server that the cluster's administrator chose. It uses the environment's proxy.
     pub fn new(remote: &Remote) -> Result<Self, String> {
-        Self::build(remote, Proxies::environment(), None)
+        Self::build(remote, remote.trust()?, Proxies::environment(), None)
+    }
+
+    /// Like [`Self::new`], but accepts any certificate. The caller must verify the response, and send no secret.
+    pub fn unverified(remote: &Remote) -> Result<Self, String> {
+        Self::build(remote, Trust::Insecure, Proxies::environment(), None)
     }
 
     /// Creates a client for a server that a user of a namespace chose. It reaches neither the host's loopback
@@ -68,12 +73,17 @@ impl HttpClient {
             is_local(address) || (is_internal(address.to_canonical()) && Some(address) != granted)
         }));
         // A proxy would resolve names itself, and evade the restriction.
-        Self::build(remote, Proxies::none(), Some(restriction))
+        Self::build(remote, remote.trust()?, Proxies::none(), Some(restriction))
     }
 
-    fn build(remote: &Remote, proxies: Proxies, restriction: Option<Restriction>) -> Result<Self, String> {
+    fn build(
+        remote: &Remote,
+        trust: Trust,
+        proxies: Proxies,
+        restriction: Option<Restriction>,
+    ) -> Result<Self, String> {
         let url = remote.validate(&["https", "http"])?;
-        let mut builder = corten_http::client_builder(remote.trust()?.tls_config(&[]), proxies);
+        let mut builder = corten_http::client_builder(trust.tls_config(&[]), proxies);
         if let Some(restriction) = &restriction {
             builder = builder.dns_resolver(restriction.clone());
         }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use url::{Url, form_urlencoded};
 
-use crate::token::{GOOGLE, Token};
+use crate::token::GOOGLE;
 use crate::{Claims, Error, Expected, Provider, reject};
 
 /// The longest extension of claims by a refresh that brings no new ID token.
@@ -37,7 +37,7 @@ pub struct Attempt {
     /// The provider sends this back. The caller must compare it.
     pub state: String,
     nonce: String,
-    verifier: String,
+    pub(crate) verifier: String,
     redirect_uri: String,
 }
 
@@ -48,12 +48,18 @@ impl Attempt {
         let secret = || URL_SAFE_NO_PAD.encode(random.bytes16());
         Self { state: secret(), nonce: secret(), verifier: secret() + &secret(), redirect_uri }
     }
+
+    pub(crate) fn challenge(&self) -> String {
+        URL_SAFE_NO_PAD.encode(Sha256::digest(&self.verifier))
+    }
 }
 
 /// The result of a sign-in.
 pub struct SignedIn {
     /// The claims of the verified ID token.
     pub claims: Claims,
+    /// The ID token. A refresh may bring none.
+    pub id_token: Option<String>,
     /// Extends the sign-in, if the provider allows that.
     pub refresh_token: Option<String>,
     access_token: Option<String>,
@@ -71,7 +77,7 @@ impl Provider {
             ("scope", &scopes(document, client)),
             ("state", &attempt.state),
             ("nonce", &attempt.nonce),
-            ("code_challenge", &URL_SAFE_NO_PAD.encode(Sha256::digest(&attempt.verifier))),
+            ("code_challenge", &attempt.challenge()),
             ("code_challenge_method", "S256"),
         ]);
         Ok(url)
@@ -84,12 +90,9 @@ impl Provider {
         attempt: &Attempt,
     ) -> Result<Url, Error> {
         let document = &self.discover().await?.document;
-        let issuer = document["issuer"].as_str().unwrap_or_default();
-        // Keycloak always sends one. With the scope, it would outlive the user's session there.
-        let needs_scope = lists(&document["scopes_supported"], "offline_access") && !issuer.contains("/realms/");
-        let scopes = scopes(document, client) + if needs_scope { " offline_access" } else { "" };
+        let scopes = lasting_scopes(document, client);
         let mut url = self.authorization_url(&Registration { scopes: Some(scopes), ..client.clone() }, attempt).await?;
-        if issuer == GOOGLE {
+        if document["issuer"] == GOOGLE {
             url.query_pairs_mut().extend_pairs([("access_type", "offline"), ("prompt", "consent")]);
         }
         Ok(url)
@@ -110,12 +113,17 @@ impl Provider {
             ("code_verifier", &attempt.verifier),
         ];
         let tokens = self.request_tokens(client, form).await?;
-        let id_token = tokens["id_token"].as_str().ok_or(Error::Unavailable("it returned no ID token".to_owned()))?;
-        let claims = self.verify(id_token, expected).await?;
-        if claims.text("nonce") != Some(&attempt.nonce) {
+        let signed_in = self.accept(&tokens, expected).await?;
+        if signed_in.claims.text("nonce") != Some(&attempt.nonce) {
             return reject("the ID token belongs to another sign-in");
         }
-        Ok(SignedIn::new(claims, &tokens))
+        Ok(signed_in)
+    }
+
+    /// Verifies the ID token in a response of the token endpoint.
+    pub(crate) async fn accept(self: &Arc<Self>, tokens: &Value, expected: Expected<'_>) -> Result<SignedIn, Error> {
+        let id_token = tokens["id_token"].as_str().ok_or(Error::Unavailable("it returned no ID token".to_owned()))?;
+        Ok(SignedIn::new(self.verify(id_token, expected).await?, tokens))
     }
 
     /// Returns the current claims of a user who signed in earlier.
@@ -151,7 +159,7 @@ impl Provider {
             return Err(Error::Unavailable(format!("{url} returned {}", response.status())));
         }
         // The connection proves the origin of a signed response too.
-        let signed = || Token::unverified_claims(str::from_utf8(response.body()).ok()?.trim());
+        let signed = || Claims::unverified(str::from_utf8(response.body()).ok()?.trim());
         match serde_json::from_slice(response.body()).ok().or_else(signed).filter(|_| response.status().is_success()) {
             Some(Claims(mut all)) if all.get("sub") == claims.0.get("sub") => {
                 all.append(&mut claims.0);
@@ -164,24 +172,50 @@ impl Provider {
     }
 
     async fn request_tokens(self: &Arc<Self>, client: &Registration, form: Vec<(&str, &str)>) -> Result<Value, Error> {
-        let request = token_request(&self.discover().await?.document, client, form)?;
+        self.post("token_endpoint", client, form).await?.granted()
+    }
+
+    /// Sends a form to an endpoint, as the client.
+    pub(crate) async fn post(
+        self: &Arc<Self>,
+        name: &str,
+        client: &Registration,
+        form: Vec<(&str, &str)>,
+    ) -> Result<Reply, Error> {
+        let request = form_request(&self.discover().await?.document, name, client, form)?;
         let response = self.client.send(request).await.map_err(Error::Unavailable)?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         match body["error"].as_str() {
-            Some(error) if !response.status().is_server_error() => {
-                reject(&describe_refusal(error, body["error_description"].as_str()))
-            }
-            None if response.status().is_success() && body.is_object() => Ok(body),
-            _ => Err(Error::Unavailable(format!("its token endpoint returned {}", response.status()))),
+            Some(error) if !response.status().is_server_error() => Ok(Reply::Refused {
+                error: error.to_owned(),
+                message: describe_refusal(error, body["error_description"].as_str()),
+            }),
+            None if response.status().is_success() && body.is_object() => Ok(Reply::Granted(body)),
+            _ => Err(Error::Unavailable(format!("its {} returned {}", name.replace('_', " "), response.status()))),
+        }
+    }
+}
+
+/// A provider's response to a form.
+pub(crate) enum Reply {
+    Granted(Value),
+    Refused { error: String, message: String },
+}
+
+impl Reply {
+    pub(crate) fn granted(self) -> Result<Value, Error> {
+        match self {
+            Self::Granted(body) => Ok(body),
+            Self::Refused { message, .. } => Err(Error::Rejected(message)),
         }
     }
 }
 
 impl SignedIn {
     fn new(claims: Claims, tokens: &Value) -> Self {
-        let [refresh_token, access_token] =
-            ["refresh_token", "access_token"].map(|name| tokens[name].as_str().map(str::to_owned));
-        Self { claims, refresh_token, access_token }
+        let [id_token, refresh_token, access_token] =
+            ["id_token", "refresh_token", "access_token"].map(|name| tokens[name].as_str().map(str::to_owned));
+        Self { claims, id_token, refresh_token, access_token }
     }
 }
 
@@ -197,12 +231,21 @@ fn scopes(document: &Value, client: &Registration) -> String {
     client.scopes.clone().unwrap_or_else(|| format!("openid email profile{groups}"))
 }
 
-fn token_request<'a>(
+/// Returns the scopes with which the provider also issues a refresh token.
+pub(crate) fn lasting_scopes(document: &Value, client: &Registration) -> String {
+    let issuer = document["issuer"].as_str().unwrap_or_default();
+    // Keycloak always sends one. With the scope, it would outlive the user's session there.
+    let needs_scope = lists(&document["scopes_supported"], "offline_access") && !issuer.contains("/realms/");
+    scopes(document, client) + if needs_scope { " offline_access" } else { "" }
+}
+
+fn form_request<'a>(
     document: &Value,
+    name: &str,
     client: &'a Registration,
     mut form: Vec<(&'a str, &'a str)>,
 ) -> Result<http::Request<Bytes>, Error> {
-    let mut request = http::Request::post(endpoint(document, "token_endpoint")?.as_str())
+    let mut request = http::Request::post(endpoint(document, name)?.as_str())
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
     let methods = &document["token_endpoint_auth_methods_supported"];
     match &client.client_secret {

@@ -1,15 +1,16 @@
-//! OpenID Connect client: discovery, token verification and the authorization code flow.
+//! OpenID Connect client: discovery, token verification, and the authorization code and device flows.
 //!
 //! Architecture invariant: keys come only from the configured issuer, never from a URL in a token.
 
 mod client;
 mod code_flow;
+mod device_flow;
 mod provider;
 mod token;
 
 pub use client::{HttpClient, Remote};
 pub use code_flow::{Attempt, Registration, SignedIn, describe_refusal};
-pub use provider::Provider;
+pub use provider::{Provider, SignInOptions};
 pub use token::{ALGORITHMS, Claims, Expected};
 
 /// Why a user was not authenticated.

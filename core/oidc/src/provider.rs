@@ -21,9 +21,22 @@ const REFRESH_AGE: Duration = Duration::from_mins(10);
 const MAX_AGE: Duration = Duration::from_hours(24);
 const MAX_REDIRECTS: usize = 3;
 
+/// The public settings with which a client signs in at a cluster's provider.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SignInOptions {
+    /// The issuer's URL.
+    pub issuer: String,
+    /// The client ID.
+    pub client_id: String,
+    /// PEM certificates to trust instead of the system's.
+    pub certificate_authority: Option<String>,
+}
+
 /// An OpenID provider.
 pub struct Provider {
     issuer: String,
+    discovery_url: String,
     pub(crate) client: HttpClient,
     discovered: Mutex<Option<Arc<Discovered>>>,
     /// Held during a fetch, so that concurrent requests share it.
@@ -42,7 +55,15 @@ impl Provider {
     /// Creates a provider without contacting it.
     #[must_use]
     pub fn new(issuer: String, client: HttpClient) -> Arc<Self> {
-        Arc::new(Self { issuer, client, discovered: Mutex::default(), last_fetch: Arc::default() })
+        Self::discovered_at(issuer, None, client)
+    }
+
+    /// Like [`Self::new`], optionally with another location of the discovery document.
+    #[must_use]
+    pub fn discovered_at(issuer: String, url: Option<String>, client: HttpClient) -> Arc<Self> {
+        let discovery_url =
+            url.unwrap_or_else(|| format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')));
+        Arc::new(Self { issuer, discovery_url, client, discovered: Mutex::default(), last_fetch: Arc::default() })
     }
 
     /// Verifies a token. Fetches the keys again if none of the known ones has signed it.
@@ -89,8 +110,7 @@ impl Provider {
     }
 
     async fn fetch(&self) -> Result<Arc<Discovered>, String> {
-        let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        let document = self.get(&url).await?;
+        let document = self.get(&self.discovery_url).await?;
         let named = document["issuer"].as_str().unwrap_or_default();
         if named.contains("{tenantid}") {
             return Err("that issuer stands for every tenant of Entra ID; put your tenant's ID in its place".to_owned());

@@ -34,6 +34,12 @@ pub struct Expected<'a> {
 pub struct Claims(pub Map<String, Value>);
 
 impl Claims {
+    /// Decodes a token without verifying it.
+    #[must_use]
+    pub fn unverified(token: &str) -> Option<Self> {
+        Token::decode(token).map(|token| token.claims)
+    }
+
     /// Returns a claim that is a string.
     #[must_use]
     pub fn text(&self, name: &str) -> Option<&str> {
@@ -115,10 +121,7 @@ pub(crate) struct Token<'a> {
 
 impl<'a> Token<'a> {
     pub(crate) fn parse(text: &'a str, issuer: &str, expected: Expected<'_>) -> Result<Self, Error> {
-        let Some(mut token) = Self::decode(text) else { return reject("the token is not a signed JWT") };
-        if issuer == GOOGLE && token.claims.text("iss") == GOOGLE.strip_prefix("https://") {
-            token.claims.0.insert("iss".to_owned(), GOOGLE.into());
-        }
+        let Some(token) = Self::decode(text) else { return reject("the token is not a signed JWT") };
         let (claims, algorithm) = (&token.claims, token.algorithm());
         let is_allowed = expected.algorithms.is_empty() || expected.algorithms.iter().any(|name| name == algorithm);
         if claims.text("iss") != Some(issuer) {
@@ -136,15 +139,15 @@ impl<'a> Token<'a> {
         }
     }
 
-    pub(crate) fn unverified_claims(text: &'a str) -> Option<Claims> {
-        Self::decode(text).map(|token| token.claims)
-    }
-
     fn decode(text: &'a str) -> Option<Self> {
         let (message, signature) = text.rsplit_once('.').filter(|_| text.len() <= MAX_TOKEN_BYTES)?;
         let (header, claims) = message.split_once('.')?;
         let decode = |part| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
-        Some(Self { header: decode(header)?, claims: decode(claims)?, message, signature })
+        let mut claims: Claims = decode(claims)?;
+        if claims.text("iss") == GOOGLE.strip_prefix("https://") {
+            claims.0.insert("iss".to_owned(), GOOGLE.into());
+        }
+        Some(Self { header: decode(header)?, claims, message, signature })
     }
 
     fn algorithm(&self) -> &str {

@@ -332,6 +332,9 @@ options! {
         ingress_trusted_proxies: Vec<IpNet> = CLUSTER.inherited();
     }
     "OpenID Connect" {
+        /// Accept the tokens of the issuers in this AuthenticationConfiguration, such as those of CI jobs
+        #[arg(value_name = "FILE")]
+        authentication_config: Option<PathBuf> = CLUSTER.live();
         /// Accept the ID tokens of this provider, in the API and the dashboard
         #[arg(value_name = "URL")]
         oidc_issuer_url: Option<String> = CLUSTER.inherited();

@@ -1,14 +1,36 @@
 //! Options of OpenID Connect authentication. All but the client secret are kube-apiserver's.
 
 use anyhow::{anyhow, ensure};
-use corten_apiserver::OidcConfig;
+use corten_apiserver::{ClaimMapping, OidcConfig, PrefixedClaim};
 use corten_oidc::{Registration, Remote};
 
 use super::Options;
 
 impl Options {
-    /// Returns `None` if no provider is configured.
-    pub fn oidc(&self) -> anyhow::Result<Option<OidcConfig>> {
+    /// Returns the providers of `--authentication-config` and of the `--oidc` options.
+    pub fn oidc(&self) -> anyhow::Result<Vec<OidcConfig>> {
+        let parse = |content: &[u8]| Ok(OidcConfig::parse_file(content)?);
+        let mut providers =
+            self.parse_file("authentication-config", self.authentication_config.as_deref(), parse)?.unwrap_or_default();
+        let Some(flags) = self.provider_of_flags()? else { return Ok(providers) };
+        let is_same = |listed: &&mut OidcConfig| {
+            listed.issuer.url == flags.issuer.url && flags.audiences.iter().all(|id| listed.audiences.contains(id))
+        };
+        if let Some(listed) = providers.iter_mut().find(is_same) {
+            ensure!(
+                !self.has_token_options(),
+                "--authentication-config has the rules for {} and this client: unset the --oidc options other than the \
+                 issuer, the client ID and the client secret",
+                flags.issuer.url
+            );
+            listed.registration = flags.registration;
+        } else {
+            providers.push(flags);
+        }
+        Ok(providers)
+    }
+
+    fn provider_of_flags(&self) -> anyhow::Result<Option<OidcConfig>> {
         let given = |value: &Option<String>| value.clone().filter(|value| !value.is_empty());
         let (Some(url), Some(client_id)) = (given(&self.oidc_issuer_url), given(&self.oidc_client_id)) else {
             ensure!(!self.has_oidc_options(), "the --oidc options require both --oidc-issuer-url and --oidc-client-id");
@@ -26,12 +48,14 @@ impl Options {
         let client_secret = self.text("oidc-client-secret-file", self.oidc_client_secret_file.as_deref())?;
         Ok(Some(OidcConfig {
             issuer,
-            registration: Registration { client_id, client_secret, scopes: None },
-            username_claim,
-            username_prefix,
-            groups_claim,
-            groups_prefix: groups_prefix.unwrap_or_default(),
-            required_claims: self.oidc_required_claim.clone(),
+            discovery_url: None,
+            audiences: vec![client_id.clone()],
+            registration: Some(Registration { client_id, client_secret, scopes: None }),
+            mapping: ClaimMapping::new(
+                PrefixedClaim { claim: username_claim, prefix: username_prefix },
+                groups_claim.map(|claim| PrefixedClaim { claim, prefix: groups_prefix.unwrap_or_default() }),
+                self.oidc_required_claim.clone(),
+            ),
             algorithms: Some(self.oidc_signing_algs.clone())
                 .filter(|it| !it.is_empty())
                 .unwrap_or(vec!["RS256".into()]),
@@ -39,10 +63,17 @@ impl Options {
     }
 
     fn has_oidc_options(&self) -> bool {
-        let names =
-            [&self.oidc_issuer_url, &self.oidc_client_id, &self.oidc_username_claim, &self.oidc_username_prefix];
-        names.into_iter().chain([&self.oidc_groups_claim, &self.oidc_groups_prefix]).any(Option::is_some)
+        self.oidc_issuer_url.is_some()
+            || self.oidc_client_id.is_some()
             || self.oidc_client_secret_file.is_some()
+            || self.has_token_options()
+    }
+
+    /// Whether an option affects how tokens are verified or mapped.
+    fn has_token_options(&self) -> bool {
+        let names =
+            [&self.oidc_username_claim, &self.oidc_username_prefix, &self.oidc_groups_claim, &self.oidc_groups_prefix];
+        names.into_iter().any(Option::is_some)
             || self.oidc_ca_file.is_some()
             || !self.oidc_required_claim.is_empty()
             || !self.oidc_signing_algs.is_empty()

@@ -209,14 +209,15 @@ impl Reconciler {
             anyhow::Ok(cache.save(&paths.data_dir))
         };
         let saved = blocking(save).await??;
-        self.servers
-            .server()
-            .map_err(|status| anyhow!(status.message))?
-            .set_admission_plugins(&desired.options.enable_admission_plugins);
+        let server = self.servers.server().map_err(|status| anyhow!(status.message))?;
+        server.set_admission_plugins(&desired.options.enable_admission_plugins);
+        // An invalid file leaves the previous providers in effect.
+        let providers = desired.options.oidc().and_then(|providers| Ok(server.set_oidc_providers(providers)?));
         live.replace(desired);
         if let Some(document) = &self.cache.document {
             document.remove_other_files(&started.paths().run_dir)?;
         }
+        providers?;
         // On a full disk, the live options apply all the same.
         saved.map(|()| reasons)
     }

@@ -66,7 +66,7 @@ impl Authenticator {
             }
             Credential::UserToken { name, sha256 } => self.token_user(name, sha256).ok()?,
             Credential::Certificate { user, expires } => (user.clone(), *expires),
-            Credential::IdToken { claims } => (self.oidc.get()?.user(claims)?, claims.expires()),
+            Credential::IdToken { claims } => (self.oidc.user(claims)?, claims.expires()),
             Credential::BoundToken { claims } => (token::bound_user(&self.storage, claims).ok()?, claims.exp),
             Credential::SecretToken { namespace, name, sha256 } => {
                 let secret = storage::find(&self.storage.snapshot(), "secrets", Some(namespace), name).ok()??;

@@ -11,7 +11,7 @@ pub(crate) mod revocation;
 mod token;
 pub(crate) mod user_token;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use corten_api::status::Status;
 use http::header::{AUTHORIZATION, HeaderName, SEC_WEBSOCKET_PROTOCOL};
@@ -24,8 +24,7 @@ use crate::identity::Identity;
 use crate::storage::Storage;
 
 pub(crate) use credential::Credential;
-pub(crate) use oidc::Oidc;
-pub use oidc::OidcConfig;
+pub use oidc::{ClaimMapping, OidcConfig, OidcConfigError, PrefixedClaim};
 pub use peer::CertificateUse;
 pub(crate) use peer::Peer;
 pub(crate) use token::{Bearer, SECRET_TYPE};
@@ -40,7 +39,7 @@ const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 pub(crate) struct Authenticator {
     pub(crate) storage: Arc<Storage>,
     pub(crate) tokens: Arc<Tokens>,
-    pub(crate) oidc: Arc<OnceLock<Oidc>>,
+    pub(crate) oidc: Arc<oidc::Issuers>,
     pub(crate) revocations: Arc<corten_revocation::Revocations>,
     pub(crate) expirations: Arc<peer::Expirations>,
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,

@@ -10,7 +10,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Handlers;
-use crate::authn::Oidc;
 use crate::http::browser;
 use crate::http::request::{NetworkBody, Request, read_with_timeout};
 use crate::http::response::{self, Response};
@@ -63,7 +62,10 @@ pub(crate) async fn session(
         return Err(Status::bad_request(format!("{SESSION_PATH} takes no query parameters")));
     }
     match *request.method() {
-        Method::GET => Ok(uncached(&json!({"issuer": handlers.authenticator.oidc.get().map(Oidc::issuer)}))),
+        Method::GET => {
+            let options = handlers.authenticator.oidc.interactive().and_then(|issuer| issuer.sign_in_options());
+            Ok(uncached(&options.map_or_else(|| json!({"issuer": null}), |options| json!(options))))
+        }
         Method::POST => {
             let body =
                 read_with_timeout(Limited::new(request.into_body(), MAX_BODY_BYTES).boxed_unsync(), |_| Ok(())).await?;
@@ -84,7 +86,8 @@ pub(crate) async fn session(
 }
 
 async fn sign_in(Handlers { sessions, authenticator, .. }: &Handlers, step: SignIn) -> Result<Value, Status> {
-    let oidc = || authenticator.oidc.get().ok_or_else(|| Status::bad_request("this server has no --oidc-issuer-url"));
+    let oidc =
+        || authenticator.oidc.interactive().ok_or_else(|| Status::bad_request("this server has no --oidc-issuer-url"));
     let (code, refresh_token) = match step {
         SignIn::Link { code } => (code, None),
         SignIn::ToProvider { redirect } => {

@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use crate::admission::{Admission, OptionalPlugin, SystemWrite};
 use crate::aggregator::Aggregator;
 use crate::authn::jwt::Tokens;
-use crate::authn::{Authenticator, CertificateUse, Oidc, OidcConfig, legacy_token_usage};
+use crate::authn::{Authenticator, CertificateUse, OidcConfig, OidcConfigError, legacy_token_usage};
 use crate::authz::Authorizer;
 use crate::bootstrap;
 use crate::discovery::openapi;
@@ -202,10 +202,10 @@ impl Server {
         Service { server: Arc::clone(self), user }
     }
 
-    /// Accepts the users of an OpenID provider, which is first contacted when one of them arrives.
-    pub fn enable_oidc(&self, config: OidcConfig) -> Result<(), String> {
+    /// Replaces the OpenID providers. Each is first contacted when one of its users arrives.
+    pub fn set_oidc_providers(&self, configs: Vec<OidcConfig>) -> Result<(), OidcConfigError> {
         let Authenticator { oidc, storage, .. } = &self.handlers.authenticator;
-        oidc.set(Oidc::new(config, storage.clock().clone())?).map_err(|_| "a provider is already set".to_owned())
+        oidc.replace(configs, storage.clock())
     }
 
     /// Subscribes to the connections of clients with certificates, except nodes.

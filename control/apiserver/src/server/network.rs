@@ -111,14 +111,15 @@ impl Server {
     /// Authenticates a request without a session token. Only such a request can create a sign-in code.
     async fn authenticate(&self, peer: &Peer, request: &mut http::Request<NetworkBody>) -> Result<Identity, Status> {
         let authenticator = &self.handlers.authenticator;
-        let (user, id_token) = match (authenticator.authenticate(peer, request.headers()), authenticator.oidc.get()) {
-            (Err(refusal), Some(oidc)) => {
+        let (user, id_token) = match authenticator.authenticate(peer, request.headers()) {
+            Err(refusal) => {
                 let token = tokens(request.headers())?.pop().unwrap_or_default();
+                let Some(oidc) = authenticator.oidc.of_token(&token) else { return Err(refusal) };
                 // Only the holder of a genuine token learns why it is refused.
                 let (user, credential) = oidc.accept(oidc.verify(&token).boxed().await.map_err(|_| refusal)?)?;
                 (user, Some(credential))
             }
-            (result, _) => (result?, None),
+            Ok(user) => (user, None),
         };
         authenticator.check_revocation(&user)?;
         if request.uri().path() == sessions::CODE_PATH

@@ -45,7 +45,7 @@ async fn refresh(Authenticator { storage, oidc, .. }: &Authenticator, token: &st
     else {
         return Ok(record.grant);
     };
-    let (oidc, current) = oidc.get().zip(open(sealed, token)).ok_or_else(Status::unauthorized)?;
+    let (oidc, current) = oidc.interactive().zip(open(sealed, token)).ok_or_else(Status::unauthorized)?;
     match oidc.refresh(claims, &current).await {
         Ok((credential, next)) => {
             record.grant.credential = credential;

@@ -209,7 +209,7 @@ async fn token(authenticator: &Authenticator, sessions: &Sessions, spec: &Value)
         false => authenticator.bearer(token, &audiences),
     };
     let is_for_this_server = audiences.is_empty() || audiences.iter().any(|audience| audience == ISSUER);
-    if let (Err(why), Some(oidc), true) = (&result, authenticator.oidc.get(), is_for_this_server) {
+    if let (Err(why), Some(oidc), true) = (&result, authenticator.oidc.of_token(token), is_for_this_server) {
         let verified = oidc.authenticate(token).await.map_err(|status| format!("[{why}, oidc: {}]", status.message));
         result = verified.map(|(user, _)| Bearer { user, audiences: vec![ISSUER.to_owned()] });
     }
