@@ -28,7 +28,12 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_OIDC_PROVIDER",
         description: "oidc-provider",
-        tests: &[(E2E, "ingress::id_tokens::"), (E2E, "ingress::oauth2_proxy::"), (E2E, "ingress::sign_in::")],
+        tests: &[
+            (E2E, "ingress::id_tokens::"),
+            (E2E, "ingress::login::"),
+            (E2E, "ingress::oauth2_proxy::"),
+            (E2E, "ingress::sign_in::"),
+        ],
         fetch: || npm::packages("oidc-provider"),
     },
 ];

@@ -6,7 +6,7 @@ use clap::Command;
 pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
     ("This machine", &["up", "join", "install", "uninstall", "down", "shutdown", "reset"]),
     ("Cluster", &["config", "user", "token", "node", "member", "backup", "volume", "snapshot", "store", "registry"]),
-    ("Applications", &["compose", "build", "image", "dashboard"]),
+    ("Applications", &["compose", "build", "image", "dashboard", "login"]),
     (
         "Troubleshooting",
         &["why", "alert", "status", "doctor", "search-logs", "tail", "history", "undo", "explain-scheduling"],

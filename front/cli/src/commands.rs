@@ -25,6 +25,8 @@ pub enum Command {
     /// Remove a worker, and revoke its access
     #[command(subcommand)]
     Node(crate::node::Command),
+    /// Sign in through the cluster's identity provider or as a CI job, and write a kubeconfig entry
+    Login(Box<crate::login::Arguments>),
     /// Print a one-time link that signs in to the web dashboard
     Dashboard(dashboard::Arguments),
     /// Explain why an object is unhealthy, or list everything that is, with causes and next steps
@@ -53,6 +55,7 @@ impl Command {
             Self::Token(token) => token::run(&token, machine),
             Self::User(command) => crate::user::run(&command, machine),
             Self::Node(command) => crate::node::run(command, machine),
+            Self::Login(arguments) => crate::login::run(&arguments),
             Self::Dashboard(arguments) => dashboard::run(&arguments, machine),
             Self::Why(arguments) => why::run(&arguments, machine),
             Self::Alert(arguments) => alert::run(&arguments, machine),

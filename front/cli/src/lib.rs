@@ -28,6 +28,7 @@ mod failover;
 pub mod health;
 mod history;
 pub mod last_copies;
+mod login;
 mod machine;
 pub mod member;
 mod node;

@@ -107,6 +107,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corten-client",
             "corten-join",
             "corten-log-query",
+            "corten-oidc",
             "corten-pki",
             "corten-why",
         ],

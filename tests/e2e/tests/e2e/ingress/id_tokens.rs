@@ -1,4 +1,4 @@
-//! Compares the `--oidc-*` options with those of kube-apiserver.
+//! Compares the `--oidc-*` options and `--authentication-config` with those of kube-apiserver.
 
 use std::os::unix::fs::symlink;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use corten_e2e::upstream::Upstream;
 use corten_testkit::Sandbox;
 
+use super::login::client_script;
 use super::{check, create_certificates, script};
 
 #[test]
@@ -28,4 +29,18 @@ fn a_token_is_the_same_user_as_at_kube_apiserver() {
             node.timeout(Duration::from_mins(2)).run().map(drop)
         });
     }
+}
+
+#[test]
+fn an_authentication_configuration_means_the_same_as_at_kube_apiserver() {
+    check(2, |lan| {
+        create_certificates(lan)?;
+        let file = lan.server().dir().join("authentication.json");
+        std::fs::write(&file, "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration")?;
+        let upstream =
+            Upstream::start_in(lan.hosts.remove(1), &[&format!("--authentication-config={}", file.display())])?;
+        lan.start(&[])?;
+        println!("{}", client_script(lan, "authentication-config.mjs")?.args([upstream.sandbox.url()]).run()?);
+        Ok(())
+    });
 }

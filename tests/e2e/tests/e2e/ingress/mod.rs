@@ -5,6 +5,7 @@ mod differential;
 mod early_responses;
 pub(crate) mod gateway;
 mod id_tokens;
+mod login;
 mod nodes;
 mod oauth2_proxy;
 mod protocols;
