@@ -18,19 +18,21 @@ use crate::registry::{ClusterUser, Names};
 pub(crate) fn serve(server: &Arc<Server>, registry: Arc<Registry>, names: Arc<Names>, server_name: String) {
     let weak = Arc::downgrade(server);
     server.add_route(REPOSITORIES, move |request| {
-        let user = weak.upgrade().map(|server| ClusterUser(server.caller(request.user.clone())));
+        let server = weak.upgrade();
         let registry = Arc::clone(&registry);
         let names = Arc::clone(&names);
         let server_name = server_name.clone();
         async move {
-            let user = user.filter(|_| request.path.is_empty()).ok_or_else(Status::no_such_path)?;
+            let server = server.filter(|_| request.path.is_empty()).ok_or_else(Status::no_such_path)?;
+            let user = ClusterUser::new(server.caller(request.user.clone()), &names);
             let parameter = |name: &str| {
                 let mut pairs = url::form_urlencoded::parse(request.query.as_bytes());
                 pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
             };
             let mut document = match parameter("image").filter(|_| request.method == Method::GET) {
                 Some(image) => {
-                    resolve(&registry, &names, user, &image, &parameter("namespace").unwrap_or_default()).await?
+                    resolve(&server, &registry, &names, user, &image, &parameter("namespace").unwrap_or_default())
+                        .await?
                 }
                 None => handle(&registry, &user, &request).await?,
             };

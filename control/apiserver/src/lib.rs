@@ -47,7 +47,7 @@ mod handlers;
 
 mod server;
 
-pub use admission::{OptionalPlugin, SystemWrite};
+pub use admission::{ImagePolicy, ImageUse, OptionalPlugin, SystemWrite};
 pub use audit::{AuditConfig, AuditFile, AuditPolicy, AuditPolicyError};
 pub use authn::revocation::stored as stored_revocation;
 pub use authn::user_token::expiring_users;

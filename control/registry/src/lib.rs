@@ -15,6 +15,7 @@ mod graph;
 mod handlers;
 mod manifest;
 mod names;
+mod orphans;
 mod prune;
 mod ranges;
 mod repository;
@@ -34,9 +35,10 @@ use corten_image::DiskReserve;
 use http_body_util::combinators::UnsyncBoxBody;
 
 pub use cluster::{Cluster, Members, Pushed, Servers, find, find_digests, is_recorded, only_on};
+pub use orphans::{former_owner, had_other_owner, had_predecessor};
 pub use prune::Prune;
 pub use server::Registry;
-pub use storage::has_tag;
+pub use storage::{has_tag, stored_digest};
 pub use usage::stored_bytes;
 
 /// A request body.
@@ -54,6 +56,14 @@ pub trait User: Send + Sync {
     fn authorize(&self, verb: Verb, repository: &str) -> Result<(), String>;
     /// Whether it has the rights of another server of the cluster, which include acting for any user.
     fn is_server(&self) -> bool;
+    /// Returns the UIDs of the Namespaces whose content belongs to the repository's current one; `None` for all.
+    fn owners(&self, _repository: &str) -> Option<Vec<String>> {
+        None
+    }
+    /// Whether it also sees the content that other Namespaces have left in the repository.
+    fn sees_orphans(&self, _repository: &str) -> bool {
+        false
+    }
 }
 
 /// The objects that run images, or may run them again.

@@ -12,6 +12,7 @@ use crate::error::Result;
 use crate::graph::{Digests, Graph};
 use crate::handlers::Handlers;
 use crate::names::{Digest, Name};
+use crate::orphans::Hidden;
 use crate::repository::Repository;
 use crate::{Registry, User, Verb};
 
@@ -53,10 +54,22 @@ impl Registry {
         let policy =
             Policy { untagged: request.older_than, never_tagged: request.older_than.max(push_grace), push_grace };
         let mut results = Vec::new();
+        let is_named = |name: &Name| {
+            request.prefix.as_ref().is_none_or(|prefix| format!("{name}/").starts_with(&format!("{prefix}/")))
+        };
         for name in self.repositories(user, Verb::Delete).await? {
-            if request.prefix.as_ref().is_none_or(|prefix| format!("{name}/").starts_with(&format!("{prefix}/"))) {
-                results.push(prune(&self.handlers, &name, policy, request.dry_run).await);
+            if is_named(&name) {
+                let hidden = self.handlers.hidden(&name, user);
+                results.push(prune(&self.handlers, &name, policy, Some(hidden), request.dry_run).await);
             }
+        }
+        let is_selected = |name: &Name| {
+            is_named(name) && user.sees_orphans(name.as_str()) && user.authorize(Verb::Delete, name.as_str()).is_ok()
+        };
+        if !request.dry_run
+            && let Err(error) = self.handlers.forget_deleted_orphans(&is_selected).await
+        {
+            tracing::warn!(error = error.message, "cannot remove the records of deleted images");
         }
         Ok(results)
     }
@@ -70,20 +83,22 @@ pub(crate) async fn enforce_retention(handlers: Arc<Handlers>, retention: Durati
         let names = handlers.storage.repositories(|_| Ok(true)).await;
         let names = names.inspect_err(|error| tracing::warn!(error = error.message, "cannot list the repositories"));
         for name in names.unwrap_or_default() {
-            if let Some(error) = prune(&handlers, &name, policy, false).await.error {
+            if let Some(error) = prune(&handlers, &name, policy, None, false).await.error {
                 tracing::warn!(repository = %name, error, "cannot apply --registry-retention");
             }
         }
     }
 }
 
-async fn prune(handlers: &Handlers, name: &Name, policy: Policy, dry_run: bool) -> Pruned {
+async fn prune(handlers: &Handlers, name: &Name, policy: Policy, hidden: Option<Hidden>, dry_run: bool) -> Pruned {
     let collector = Arc::clone(&handlers.collector);
     let work = move |repository: &Repository| {
         let graph = Graph::read(repository)?;
         // File times come from the system's clock.
         let ages = ages(repository, &graph, Clock::system().now().into())?;
-        let expired = graph.unreferenced(&expired(&graph, &ages, policy));
+        let mut expired = expired(&graph, &ages, policy);
+        expired.retain(|digest| hidden.as_ref().is_none_or(|hidden| !hidden.contains(digest)));
+        let expired = graph.unreferenced(&expired);
         let unused = graph.unused(&expired, &*collector.workloads)?;
         let garbage = collector.garbage(repository, &graph, unused, Digests::new())?;
         let bytes = repository.size_of(&garbage.blobs)?;

@@ -53,9 +53,13 @@ pub(crate) fn names(parent: &Path) -> Result<Vec<Name>> {
     entries(parent, |entry| Name::parse(&entry.replace('+', "/")).ok())
 }
 
-/// Whether the repository in `parent` has a tag.
-pub(crate) fn has_tag(parent: &Path, name: &Name, tag: &Tag) -> bool {
-    parent.join(directory_name(name)).join(TAGS).join(tag.as_str()).exists()
+/// Returns the digest of a manifest that the repository in `parent` has.
+pub(crate) fn stored_digest(parent: &Path, name: &Name, reference: &Reference) -> Option<String> {
+    let dir = parent.join(directory_name(name));
+    match reference {
+        Reference::Tag(tag) => fs::read_to_string(dir.join(TAGS).join(tag.as_str())).ok(),
+        Reference::Digest(digest) => dir.join(MANIFESTS).join(digest.as_str()).exists().then(|| digest.to_string()),
+    }
 }
 
 impl Repository {
@@ -308,7 +312,7 @@ impl Repository {
         Ok(())
     }
 
-    fn resolve(&self, tag: &Tag) -> Result<Option<Digest>> {
+    pub(crate) fn resolve(&self, tag: &Tag) -> Result<Option<Digest>> {
         let digest = none_if_missing(fs::read_to_string(self.tag_path(tag)))?;
         Ok(digest.and_then(|digest| Digest::parse(&digest).ok()))
     }

@@ -48,6 +48,7 @@ impl Registry {
         cancel: CancellationToken,
     ) -> Self {
         let storage = Storage::new(images_dir, limits.reserve.clone());
+        let store = cluster.as_ref().map(|cluster| cluster.store.clone());
         let ledger = cluster.map(|cluster| Arc::new(Ledger::new(cluster)));
         let collector = Collector::new(workloads, ledger.clone());
         let replica = ledger
@@ -59,7 +60,7 @@ impl Registry {
         tokio::spawn(cancel.clone().run_until_cancelled_owned(collect));
         let uploads = Uploads::new(limits.clone(), random);
         let list_bytes = Arc::new(Semaphore::new(limits.list_bytes));
-        let handlers = Arc::new(Handlers { storage, collector, replica, uploads, list_bytes, limits });
+        let handlers = Arc::new(Handlers { storage, store, collector, replica, uploads, list_bytes, limits });
         if let Some(retention) = handlers.limits.retention {
             tokio::spawn(cancel.run_until_cancelled_owned(enforce_retention(Arc::clone(&handlers), retention)));
         }

@@ -11,7 +11,7 @@ use corten_image::{BlobWriter, DiskReserve, DiskSpace, ImageStore};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
 use crate::error::{Code, Result};
-use crate::names::{Name, Tag};
+use crate::names::{Name, Reference, Tag};
 use crate::repository::{self, Repository};
 
 /// The directory of repositories, inside that of the image store.
@@ -37,8 +37,17 @@ pub(crate) struct Storage {
 /// Whether the registry in an image store has a tag. It need not be running.
 #[must_use]
 pub fn has_tag(images_dir: &Path, repository: &str, tag: &str) -> bool {
-    let parsed = Name::parse(repository).ok().zip(Tag::parse(tag));
-    parsed.is_some_and(|(name, tag)| repository::has_tag(&images_dir.join(DIRECTORY), &name, &tag))
+    Tag::parse(tag).is_some() && stored_digest(images_dir, repository, tag).is_some()
+}
+
+/// Returns the manifest that the registry in an image store has for a tag or digest. It need not be running.
+#[must_use]
+pub fn stored_digest(images_dir: &Path, repository: &str, version: &str) -> Option<String> {
+    repository::stored_digest(
+        &images_dir.join(DIRECTORY),
+        &Name::parse(repository).ok()?,
+        &Reference::parse(version).ok()??,
+    )
 }
 
 impl Storage {

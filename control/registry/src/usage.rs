@@ -9,6 +9,7 @@ use corten_base::try_blocking;
 use corten_image::ImageStore;
 
 use crate::error::Result;
+use crate::orphans::Hidden;
 use crate::repository::{LEASE_PREFIX, Repository};
 use crate::{Registry, User, Verb};
 
@@ -19,6 +20,8 @@ impl Registry {
         let mut repositories = Vec::new();
         for name in self.repositories(user, Verb::List).await? {
             let copies = self.handlers.replica().and_then(|replica| replica.fewest_copies(&name));
+            let orphaned = self.handlers.orphaned(&name, user);
+            let measure = move |repository: &Repository| measure(repository, &orphaned);
             repositories.push(RepositoryUsage { copies, ..storage.read(&name, measure).await? });
         }
         let (free, reserved) = try_blocking(move || storage.space()).await?;
@@ -35,12 +38,14 @@ pub fn stored_bytes(store: &ImageStore) -> corten_image::Result<u64> {
     Ok(digests.iter().filter_map(|digest| Some(store.catalog().open_blob(digest).ok()?.metadata().ok()?.len())).sum())
 }
 
-fn measure(repository: &Repository) -> Result<RepositoryUsage> {
+fn measure(repository: &Repository, orphaned: &Hidden) -> Result<RepositoryUsage> {
+    let manifests = repository.manifest_digests()?;
     Ok(RepositoryUsage {
         name: repository.name.to_string(),
         tags: repository.tags()?.len(),
-        manifests: repository.manifest_digests()?.len(),
+        manifests: manifests.len(),
         bytes: repository.size_of(&repository.blobs()?)?,
         copies: None,
+        orphaned: manifests.iter().filter(|digest| orphaned.contains(digest)).count(),
     })
 }

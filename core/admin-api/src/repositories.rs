@@ -1,6 +1,23 @@
 //! The documents of [`crate::routes::REPOSITORIES`].
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// A Namespace's annotation with the UIDs, separated by commas, of the deleted ones of its name whose images it has.
+pub const INHERIT_ANNOTATION: &str = "registry.corten.dev/inherit-from";
+
+/// Returns the UIDs of the Namespaces whose images belong to this one, its own last.
+#[must_use]
+pub fn image_owners(namespace: &Value) -> Vec<String> {
+    let metadata = &namespace["metadata"];
+    let inherited = metadata["annotations"][INHERIT_ANNOTATION].as_str().unwrap_or_default().split(',');
+    inherited.chain(metadata["uid"].as_str()).map(str::trim).filter(|uid| !uid.is_empty()).map(str::to_owned).collect()
+}
+
+/// Gives a restored Namespace the images of its original.
+pub fn inherit_images(restored: &mut Value, original: &Value) {
+    restored["metadata"]["annotations"][INHERIT_ANNOTATION] = image_owners(original).join(",").into();
+}
 
 /// The repositories that a user may list, and their disk.
 #[derive(Debug, Serialize, Deserialize)]
@@ -28,6 +45,9 @@ pub struct RepositoryUsage {
     /// The lowest number of live servers that have one of its images; `None` if the registry is not replicated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,
+    /// Number of manifests that belong to deleted namespaces.
+    #[serde(default)]
+    pub orphaned: usize,
 }
 
 /// The result for one repository.

@@ -83,9 +83,15 @@ fn print_usage(usage: &Usage, server: &str) {
     let is_replicated = usage.repositories.iter().any(|repository| repository.copies.is_some());
     let column = |text: &str| if is_replicated { format!("  {text:>6}") } else { String::new() };
     say!("{:width$}  {:>5}  {:>9}  {:>10}{}", "REPOSITORY", "TAGS", "MANIFESTS", "SIZE", column("COPIES"));
-    for RepositoryUsage { name, tags, manifests, bytes, copies } in &usage.repositories {
+    for RepositoryUsage { name, tags, manifests, bytes, copies, .. } in &usage.repositories {
         let copies = column(&copies.map_or_else(|| "-".to_owned(), |copies| copies.to_string()));
         say!("{:width$}  {tags:>5}  {manifests:>9}  {:>10}{copies}", printable(name), format_size(*bytes));
+    }
+    let orphaned = usage.repositories.iter().filter(|repository| repository.orphaned > 0);
+    let orphaned: Vec<_> =
+        orphaned.map(|repository| format!("{} ({})", repository.name, repository.orphaned)).collect();
+    if !orphaned.is_empty() {
+        say!("\nManifests of deleted namespaces: {}.", printable(&orphaned.join(", ")));
     }
     say!(
         "\nServer {server} has {} free, and refuses pushes below {}.",

@@ -21,7 +21,7 @@ const PUBLIC: &str = "*";
 
 /// The clients that could download a stored blob again.
 pub(crate) enum BlobSource {
-    /// Any pod: it needed no credentials but the node's.
+    /// Any pod: it needed no credentials but those of registries.yaml.
     Public,
     /// Some users of this registry.
     Registry(String),
@@ -52,7 +52,7 @@ impl Provenance {
 
     /// Returns the manifests and blobs that the readers of a repository can get anyway: its own, and imported ones.
     pub(crate) fn readable_with(&self, repository: &ImageRef) -> Result<BTreeSet<String>> {
-        let mut digests = self.catalog.shared_blobs()?;
+        let mut digests = self.catalog.imported_blobs(|target| !target.is_registry_copy())?;
         for target in self.references.all()? {
             if target.name.parse::<ImageRef>().is_ok_and(|name| name.is_same_repository(repository)) {
                 let manifest = self.blobs.manifest(&target.manifest);

@@ -373,7 +373,8 @@ impl<'a> Pull<'a> {
                 Ok(()) => {
                     self.store.blobs.commit(&temporary, &blob.digest)?;
                     tracing::debug!(digest = blob.digest, bytes = blob.size, "downloaded blob");
-                    let private = self.options.login.as_ref().map(|_| BlobSource::Registry(registry.to_owned()));
+                    let is_private = self.options.login.is_some() || is_cluster || self.is_shared;
+                    let private = is_private.then(|| BlobSource::Registry(registry.to_owned()));
                     self.store.provenance.record_source(&blob.digest, &private.unwrap_or(BlobSource::Public));
                     feed.inspect(|feed| feed.complete(&path));
                     return Ok(());

@@ -91,6 +91,11 @@ impl Target {
         self.remote.is_none() && self.import().is_some_and(|import| !import.is_copy)
     }
 
+    /// Whether it is a worker's copy of an image in the cluster's registry. Nodes share it, but not all pods may use it.
+    pub(crate) fn is_registry_copy(&self) -> bool {
+        self.name.contains('@') && self.import.as_ref().is_some_and(|import| import.is_copy && import.time == 0)
+    }
+
     /// Whether the name has an import that the cluster has not ordered yet.
     pub(crate) fn is_pending(&self) -> bool {
         self.import.as_ref().is_some_and(|import| import.is_pending)

@@ -163,6 +163,10 @@ options! {
         /// Number of machines that keep each pushed image, and each built or imported one that a workload names
         #[arg(value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=9))]
         image_copies: u8 = CLUSTER;
+        /// Restrict the images of the cluster's registry to their namespace, unless RBAC shares them
+        #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
+        #[arg(hide_default_value = true, hide_possible_values = true)]
+        image_isolation: bool = CLUSTER.live();
         /// Do not exchange imported images with other nodes
         #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
         #[arg(hide_default_value = true, hide_possible_values = true)]

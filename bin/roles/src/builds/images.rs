@@ -132,7 +132,7 @@ impl Images {
     }
 
     fn user(&self) -> ClusterUser {
-        ClusterUser(self.server.caller(self.user.clone()))
+        ClusterUser::new(self.server.caller(self.user.clone()), &self.names)
     }
 }
 

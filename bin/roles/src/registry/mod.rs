@@ -1,5 +1,6 @@
 //! Serves the image registry on the API server's port, with the cluster's users and RBAC.
 
+mod isolation;
 mod names;
 pub(crate) mod resolve;
 mod servers;
@@ -71,23 +72,47 @@ pub(crate) fn start(
     image_users::serve(server, store.clone(), Arc::clone(&names));
     repositories::serve(server, Arc::clone(&registry), Arc::clone(&names), name);
     crate::builds::serve(server, Arc::clone(&registry), Arc::clone(&names));
-    server.add_extension("/v2", Arc::new(RegistryExtension(registry)));
+    server.set_image_policy(Box::new(isolation::Isolation {
+        live: config.live.clone(),
+        server: Arc::downgrade(server),
+        names: Arc::clone(&names),
+        registry: Arc::clone(&registry),
+    }));
+    server.add_extension("/v2", Arc::new(RegistryExtension { registry, names: Arc::clone(&names) }));
     Ok(names)
 }
 
-struct RegistryExtension(Arc<Registry>);
+/// Returns a repository's namespace, and its name there.
+fn split(repository: &str) -> (&str, &str) {
+    repository.split_once('/').unwrap_or((repository, ""))
+}
+
+struct RegistryExtension {
+    registry: Arc<Registry>,
+    names: Arc<Names>,
+}
 
 impl Extension for RegistryExtension {
     fn handle(&self, caller: Option<Caller>, request: http::Request<Incoming>) -> BoxFuture<'_, http::Response<Body>> {
-        self.0.handle(caller.map(|caller| Box::new(ClusterUser(caller)) as Box<dyn User>), request)
+        self.registry
+            .handle(caller.map(|caller| Box::new(ClusterUser::new(caller, &self.names)) as Box<dyn User>), request)
     }
 }
 
-pub(crate) struct ClusterUser(pub(crate) Caller);
+pub(crate) struct ClusterUser {
+    caller: Caller,
+    store: Store,
+}
+
+impl ClusterUser {
+    pub(crate) fn new(caller: Caller, names: &Names) -> Self {
+        Self { caller, store: names.store.clone() }
+    }
+}
 
 impl User for ClusterUser {
     fn name(&self) -> &str {
-        self.0.name()
+        self.caller.name()
     }
 
     /// An editor can create any number of service accounts, so those of a namespace count as one.
@@ -99,17 +124,26 @@ impl User for ClusterUser {
     }
 
     fn authorize(&self, verb: Verb, repository: &str) -> Result<(), String> {
-        let (namespace, name) = repository.split_once('/').unwrap_or((repository, ""));
+        let (namespace, name) = split(repository);
         let verb = match verb {
             Verb::Pull => "get",
             Verb::List => "list",
             Verb::Push => "create",
             Verb::Delete => "delete",
         };
-        self.0.authorize(verb, GROUP, RESOURCE, namespace, name)
+        self.caller.authorize(verb, GROUP, RESOURCE, namespace, name)
+    }
+
+    fn owners(&self, repository: &str) -> Option<Vec<String>> {
+        Some(isolation::owners(&self.store.snapshot(), split(repository).0))
+    }
+
+    /// A cluster-wide permission also applied to the deleted namespace.
+    fn sees_orphans(&self, repository: &str) -> bool {
+        self.caller.authorize("get", GROUP, RESOURCE, "", split(repository).1).is_ok()
     }
 
     fn is_server(&self) -> bool {
-        self.0.authorize("impersonate", "", "users", "", "").is_ok()
+        self.caller.authorize("impersonate", "", "users", "", "").is_ok()
     }
 }

@@ -125,6 +125,15 @@ impl Names {
         self.all().iter().any(|known| corten_image::is_named(name.registry(), known)).then_some(name)
     }
 
+    /// Whether the registry of an image is a server's host, on any port.
+    pub(super) fn has_host(&self, registry: &str) -> bool {
+        let host = |name: &str| name.rsplit_once(':').map_or(name, |(host, _)| host).to_ascii_lowercase();
+        let wanted = host(registry);
+        let matches =
+            |known: String| known.strip_prefix('*').map_or(known == wanted, |domain| wanted.ends_with(domain));
+        registry != "localhost" && self.all().iter().map(|name| host(name)).any(matches)
+    }
+
     fn own(&self) -> impl Iterator<Item = String> {
         self.hosts.iter().map(|host| self.with_port(host))
     }

@@ -1,8 +1,9 @@
 //! `GET /corten/v1/repositories?image=NAME&namespace=NAMESPACE`: the digest that a pod would get for an image.
 //!
-//! Whoever may create pods can run any image of the registry, so that permission is enough to learn its digest.
+//! The permission to create pods is enough to learn the digest of an image that those pods may run.
 
 use corten_api::status::Status;
+use corten_apiserver::{ImageUse, Server};
 use corten_registry::{Registry, User, Verb};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
@@ -12,6 +13,7 @@ use super::{ClusterUser, Names};
 
 /// Returns `isLocal`, which says whether the name is of this registry, and `digest` if the registry has the image.
 pub(crate) async fn resolve(
+    server: &Server,
     registry: &Registry,
     names: &Names,
     user: ClusterUser,
@@ -21,6 +23,12 @@ pub(crate) async fn resolve(
     let Some(image) = names.parse(image) else { return Ok(json!({"isLocal": false})) };
     let user = PodCreator { user, namespace: namespace.to_owned() };
     user.authorize(Verb::Pull, image.repository()).map_err(|denial| Status::failure(403, "Forbidden", denial))?;
+    if user.creates_pods()
+        && !namespace.is_empty()
+        && let ImageUse::Denied(why) = server.may_use_image(namespace, &image.to_string())
+    {
+        return Err(Status::failure(403, "Forbidden", why));
+    }
     let request = Request::head(format!("/v2/{}/manifests/{}", image.repository(), image.version()));
     let request = request.body(Empty::new().map_err(Into::into).boxed_unsync()).map_err(Status::internal)?;
     let response = registry.handle(Some(Box::new(user)), request).await;
@@ -37,6 +45,14 @@ struct PodCreator {
     namespace: String,
 }
 
+impl PodCreator {
+    fn creates_pods(&self) -> bool {
+        let may_create =
+            |group, resource| self.user.caller.authorize("create", group, resource, &self.namespace, "").is_ok();
+        may_create("", "pods") || may_create("apps", "deployments")
+    }
+}
+
 impl User for PodCreator {
     fn name(&self) -> &str {
         self.user.name()
@@ -47,10 +63,15 @@ impl User for PodCreator {
     }
 
     fn authorize(&self, verb: Verb, repository: &str) -> Result<(), String> {
-        let may_create = |group, resource| self.user.0.authorize("create", group, resource, &self.namespace, "");
-        may_create("", "pods")
-            .or_else(|_| may_create("apps", "deployments"))
-            .or_else(|_| self.user.authorize(verb, repository))
+        if self.creates_pods() { Ok(()) } else { self.user.authorize(verb, repository) }
+    }
+
+    fn owners(&self, repository: &str) -> Option<Vec<String>> {
+        self.user.owners(repository)
+    }
+
+    fn sees_orphans(&self, repository: &str) -> bool {
+        self.creates_pods() || self.user.sees_orphans(repository)
     }
 
     fn is_server(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The admission chain: runs the built-in plugins and dynamic admission, phase by phase.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use corten_api::status::Status;
 use corten_base::metrics::Exposition;
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::dynamic::{self, Dynamic};
 use super::{
-    AdmissionOperation, AdmissionRequest, Attempt, OptionalPlugin, PLUGINS, guards, namespace_lifecycle, quota,
+    AdmissionOperation, AdmissionRequest, Attempt, OptionalPlugin, PLUGINS, guards, images, namespace_lifecycle, quota,
 };
 use crate::authn::jwt::Tokens;
 use crate::authz::Authorizer;
@@ -29,6 +29,7 @@ pub(crate) struct Admission {
     pub(super) dynamic: Dynamic,
     enabled: RwLock<Vec<OptionalPlugin>>,
     pub(crate) system_guard: RwLock<Option<guards::SystemGuard>>,
+    pub(crate) image_policy: OnceLock<Box<dyn images::ImagePolicy>>,
 }
 
 impl Admission {
@@ -47,6 +48,7 @@ impl Admission {
             dynamic: Dynamic::new(outbound),
             enabled: RwLock::default(),
             system_guard: RwLock::default(),
+            image_policy: OnceLock::new(),
         }
     }
 
@@ -122,7 +124,8 @@ impl Admission {
                 PLUGINS.iter().try_for_each(|plugin| plugin.validate(attempt, object))
             })?;
         }
-        dynamic::validate(self, request, object).await
+        dynamic::validate(self, request, object).await?;
+        images::before_removal(self, request, object).await
     }
 
     /// Computes the quota charges of an admitted write at `snapshot`. `object` is `None` if the write removes it.

@@ -4,7 +4,7 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use super::dynamic::param_access;
-use super::{AdmissionOperation, Attempt, certificate_signers, namespace_lifecycle, node_restriction};
+use super::{AdmissionOperation, Attempt, certificate_signers, images, namespace_lifecycle, node_restriction};
 use crate::authz::escalation;
 use crate::identity::Identity;
 
@@ -34,6 +34,7 @@ static GUARDS: &[Guard] = &[
     rbac_escalation,
     signer_permission,
     param_access::check,
+    images::check_inheritance,
     system_object,
 ];
 

@@ -10,6 +10,7 @@ mod chain;
 mod dynamic;
 mod external_ips;
 mod guards;
+mod images;
 mod ingress_class;
 mod legacy_tokens;
 mod limit_ranger;
@@ -39,6 +40,7 @@ use crate::storage;
 pub(crate) use chain::Admission;
 pub(crate) use dynamic::type_checking;
 pub use guards::SystemWrite;
+pub use images::{ImagePolicy, ImageUse};
 pub(crate) use pod_security::is_restricted;
 pub(crate) use request::{AdmissionOperation, AdmissionRequest, Origin};
 
@@ -58,6 +60,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &external_ips::DenyServiceExternalIps,
     &topology_labels::PodTopologyLabels,
     &legacy_tokens::LegacyTokens,
+    &images::ImageIsolation,
 ];
 
 /// An admission plugin that is off by default.

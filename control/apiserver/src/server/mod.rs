@@ -29,7 +29,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Admission, OptionalPlugin, SystemWrite};
+use crate::admission::{Admission, ImagePolicy, ImageUse, OptionalPlugin, SystemWrite};
 use crate::aggregator::Aggregator;
 use crate::authn::jwt::Tokens;
 use crate::authn::{Authenticator, CertificateUse, OidcConfig, OidcConfigError, legacy_token_usage};
@@ -217,6 +217,18 @@ impl Server {
     /// Sets the admission plugins that run in addition to the default ones.
     pub fn set_admission_plugins(&self, plugins: &[OptionalPlugin]) {
         self.handlers.pipeline.admission().set_enabled(plugins);
+    }
+
+    /// Sets the rules of the cluster's registry. Only the first call has an effect.
+    pub fn set_image_policy(&self, policy: Box<dyn ImagePolicy>) {
+        self.handlers.pipeline.admission().image_policy.get_or_init(|| policy);
+    }
+
+    /// Decides whether a namespace may use an image name, as admission does for its pods.
+    #[must_use]
+    pub fn may_use_image(&self, namespace: &str, image: &str) -> ImageUse {
+        let policy = self.handlers.pipeline.admission().image_policy.get();
+        policy.map_or(ImageUse::Allowed, |policy| policy.may_use(namespace, image))
     }
 
     /// Sets the check of every write to a ConfigMap or a Secret in `kube-system`. It must not block for long.

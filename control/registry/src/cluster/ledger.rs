@@ -19,7 +19,7 @@ use crate::repository::Repository;
 /// Shorter than the time that a node gives a server, so that one without a quorum can still serve a pull.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// An external etcd accepts 128 operations in a transaction. The largest push needs 102.
-const MAX_CHANGES: usize = 120;
+pub(crate) const MAX_CHANGES: usize = 120;
 /// Each conflict means that another server has changed the repository.
 pub(super) const MAX_ATTEMPTS: usize = 64;
 

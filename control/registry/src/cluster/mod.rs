@@ -26,9 +26,10 @@ use tokio::sync::Notify;
 use crate::collector::Collector;
 use crate::storage::Storage;
 use crate::{Incoming, Limits};
-pub(crate) use ledger::Ledger;
+pub(crate) use ledger::{Ledger, MAX_CHANGES};
 pub(crate) use peers::FORWARDED_FOR;
 pub use records::{Pushed, find, find_digests, is_recorded, only_on};
+pub(crate) use records::{manifests as recorded_manifests, repositories as recorded_repositories};
 
 /// The servers by name, each with whether it is alive.
 pub type Members = BTreeMap<String, bool>;

@@ -128,8 +128,13 @@ pub(super) fn head(snapshot: &Snapshot, name: &Name) -> u64 {
 }
 
 /// Returns the repositories that have records.
-pub(super) fn repositories(snapshot: &Snapshot) -> impl Iterator<Item = Name> {
+pub(crate) fn repositories(snapshot: &Snapshot) -> impl Iterator<Item = Name> {
     below(snapshot, REPOSITORIES).filter_map(|(name, _)| Name::parse(name).ok())
+}
+
+/// Returns the recorded manifests of a repository.
+pub(crate) fn manifests(snapshot: &Snapshot, name: &Name) -> BTreeSet<Digest> {
+    Records::read(snapshot, name, Members::new()).present().map(|(digest, _)| digest.clone()).collect()
 }
 
 /// Whether the store has records of any repository.

@@ -39,10 +39,15 @@ impl Handlers {
 
     pub(super) async fn list_tags(&self, name: &Name, request: Request<'_>) -> Result<Response> {
         let page = Page::parse(&request)?;
+        let hidden = self.hidden(name, request.user);
         let list = move |repository: &Repository| {
             repository.require()?;
             let path = format!("/v2/{}/tags/list", repository.name);
-            page.fill(&path, &repository.tags()?, Tag::as_str, |tag| Ok(Some(json!(tag.as_str()))))
+            page.fill(&path, &repository.tags()?, Tag::as_str, |tag| {
+                let is_hidden =
+                    !hidden.is_empty() && repository.resolve(tag)?.is_some_and(|digest| hidden.contains(&digest));
+                Ok((!is_hidden).then(|| json!(tag.as_str())))
+            })
         };
         let (entries, headers) = self.storage.read(name, list).await?;
         Ok(response::json(JSON, headers, &json!({"name": name.as_str(), "tags": entries})))
@@ -53,6 +58,7 @@ impl Handlers {
         // Media types have no spaces, but some clients do not escape their `+`.
         let filter = request.parameter(ARTIFACT_TYPE).map(|filter| filter.replace(' ', "+"));
         let applied = filter.is_some().then(|| (FILTERS_APPLIED, ARTIFACT_TYPE.to_owned()));
+        let hidden = self.hidden(name, request.user);
         let page = Page { filter, ..Page::parse(&request)? };
         let budget = Arc::clone(&self.list_bytes);
         let list = move |repository: &Repository| {
@@ -62,7 +68,7 @@ impl Handlers {
                     let referrer =
                         repository.manifest(digest)?.filter(|found| found.subject.as_ref() == Some(&subject));
                     let referrer = referrer.filter(|found| page.filter.is_none() || found.artifact_type == page.filter);
-                    Ok(referrer.map(|referrer| referrer.descriptor(digest)))
+                    Ok(referrer.filter(|_| !hidden.contains(digest)).map(|referrer| referrer.descriptor(digest)))
                 })?;
             headers.extend(applied);
             respond(budget, OCI_INDEX, headers, json!({"schemaVersion": 2, "mediaType": OCI_INDEX}), entries)
@@ -73,13 +79,16 @@ impl Handlers {
     /// Lists all manifests with their tags.
     pub(super) async fn list_manifests(&self, name: &Name, request: Request<'_>) -> Result<Response> {
         let budget = Arc::clone(&self.list_bytes);
+        let hidden = self.hidden(name, request.user);
         let page = Page::parse(&request)?;
         let list = move |repository: &Repository| {
             repository.require()?;
             let path = format!("/v2/{}/_corten/manifests/list", repository.name);
             let tags = repository.tags_by_manifest()?;
             let (entries, headers) = page.fill(&path, &repository.manifest_digests()?, Digest::as_str, |digest| {
-                let Some(manifest) = repository.manifest(digest)? else { return Ok(None) };
+                let Some(manifest) = repository.manifest(digest)?.filter(|_| !hidden.contains(digest)) else {
+                    return Ok(None);
+                };
                 let mut entry = manifest.descriptor(digest);
                 entry["tags"] = tags.get(digest).into_iter().flatten().map(Tag::as_str).collect();
                 Ok(Some(entry))

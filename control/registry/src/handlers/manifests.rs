@@ -12,6 +12,7 @@ use crate::cluster::Replica;
 use crate::error::{Code, Error, Result};
 use crate::manifest::Manifest;
 use crate::names::{Digest, Name, Reference, Tag};
+use crate::orphans::Hidden;
 use crate::repository::{Repository, Stored};
 use crate::response::{self, CONTENT_DIGEST, Response};
 
@@ -67,6 +68,8 @@ impl Handlers {
         let local_tags = if replica.is_some() { Vec::new() } else { tags.clone() };
         let collector = Arc::clone(&self.collector);
         let grace = self.limits.delete_grace;
+        let hidden = self.hidden(name, request.user);
+        let recorded = self.hidden_unless(name, || Some(Vec::new()));
         let put = move |repository: &Repository| -> Result<_> {
             let name = &repository.name;
             let content = std::fs::read(writer.path())?;
@@ -76,18 +79,20 @@ impl Handlers {
                 Reference::Digest(digest) => digest.verify_content(content.as_slice()).map(|()| digest)?,
             };
             let manifest = Manifest::parse(&content_type, &content)?;
-            check_references(repository, &manifest)?;
+            check_references(repository, &manifest, &hidden)?;
             // In case the content is stored, but not its record.
             collector.keep(name, &digest, grace);
             repository.put_manifest(&digest, manifest.media_type, writer, &local_tags)?;
             collector.manifest_pushed(name, &digest, &manifest);
-            Ok((digest, manifest.subject))
+            let orphans: Vec<_> = manifest.required_blobs.into_iter().filter(|blob| recorded.contains(blob)).collect();
+            Ok((digest, (manifest.subject, orphans)))
         };
         let store = self.storage.with_manifests(name, put);
-        let (digest, subject) = match replica {
+        let (digest, (subject, orphans)) = match replica {
             Some(replica) => replica.lock(name).await?.push(&tags, store).await?,
             None => store.await?,
         };
+        self.release(name, Some(&digest), &orphans).await?;
         match (replica, self.replica()) {
             (Some(replica), _) => {
                 if let Err(error) = replica.replicate(name, &digest).await {
@@ -189,8 +194,11 @@ fn tag_parameters(request: &Request<'_>) -> Result<Vec<Tag>> {
 }
 
 /// Fails unless the repository has all that a manifest requires. The subject may be pushed later.
-fn check_references(repository: &Repository, manifest: &Manifest) -> Result<()> {
+fn check_references(repository: &Repository, manifest: &Manifest, hidden: &Hidden) -> Result<()> {
     let missing = |digest| Code::ManifestBlobUnknown.error(format!("push {digest} to {} first", repository.name));
+    if let Some(digest) = manifest.blobs.iter().chain(&manifest.children).find(|digest| hidden.contains(digest)) {
+        return Err(missing(digest));
+    }
     for digest in &manifest.required_blobs {
         repository.blob(digest)?.ok_or_else(|| missing(digest))?;
     }

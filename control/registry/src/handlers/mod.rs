@@ -28,6 +28,8 @@ use crate::{Incoming, Limits, User};
 /// The state that handlers share.
 pub(crate) struct Handlers {
     pub(crate) storage: Arc<Storage>,
+    /// The cluster's store.
+    pub(crate) store: Option<corten_store::Store>,
     pub(crate) collector: Arc<Collector>,
     /// Use it through [`Self::replica`].
     pub(crate) replica: Option<Arc<Replica>>,
@@ -56,7 +58,18 @@ impl Handlers {
                 replica.catch_up(name).await?;
             }
         }
+        if let Operation::GetManifest(reference) | Operation::DeleteManifest(reference) = &operation
+            && self.is_manifest_hidden(name, reference, request.user).await?
+        {
+            let why = format!("{} of {name} belongs to a deleted namespace; push it again", reference.as_str());
+            return Err(Code::ManifestUnknown.error(why));
+        }
         match operation {
+            Operation::GetBlob(digest) | Operation::DeleteBlob(digest)
+                if self.hidden(name, request.user).contains(&digest) =>
+            {
+                Err(Code::BlobUnknown.error(digest))
+            }
             Operation::GetBlob(digest) => self.get_blob(name, digest, request).await,
             Operation::DeleteBlob(digest) => self.delete_blob(name, digest, request).await,
             Operation::StartUpload => self.start_upload(name, request).await,

@@ -24,6 +24,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 impl Handlers {
     pub(super) async fn start_upload(&self, name: &Name, mut request: Request<'_>) -> Result<Response> {
         if let Some(digest) = self.mount(name, &mut request).await? {
+            self.release(name, None, std::slice::from_ref(&digest)).await?;
             return Ok(created(name, &digest));
         }
         request.parameter("digest-algorithm").as_deref().map_or(Ok(()), Digest::check_algorithm)?;
@@ -82,7 +83,10 @@ impl Handlers {
             Some(Ok(source)) => Vec::from_iter(self.storage.read(&source, has_blob).await?.then_some(source)),
             Some(Err(_)) => Vec::new(),
         };
-        let may_read = |source: &Name| request.user.authorize(Verb::Pull, source.as_str()).is_ok();
+        let may_read = |source: &Name| {
+            request.user.authorize(Verb::Pull, source.as_str()).is_ok()
+                && !self.hidden(source, request.user).contains(&digest)
+        };
         let Some(source) = sources.into_iter().find(may_read) else { return Ok(None) };
         let (collector, grace) = (Arc::clone(&self.collector), self.limits.push_grace);
         let storage = Arc::clone(&self.storage);
@@ -163,6 +167,7 @@ impl Handlers {
             Ok(writer)
         });
         let writer = writer.await?;
+        self.release(name, None, std::slice::from_ref(&digest)).await?;
         let (response, collector, grace) =
             (created(name, &digest), Arc::clone(&self.collector), self.limits.push_grace);
         let link = move |repository: &Repository| {

@@ -271,8 +271,12 @@ impl Restore<'_> {
 
     fn create_namespace(&self) -> anyhow::Result<()> {
         let Some((from, to)) = self.namespaces() else { return Ok(()) };
-        let mut namespace = self.saved.get("namespaces", from).unwrap_or_default();
+        let original = self.saved.get("namespaces", from).unwrap_or_default();
+        let mut namespace = original.clone();
         json::renew(&mut namespace);
+        if from == to {
+            corten_admin_api::repositories::inherit_images(&mut namespace, &original);
+        }
         namespace["metadata"]["name"] = json!(to);
         namespace::rename_project(&mut namespace, from, to);
         match self.cluster.create(&namespace) {

@@ -66,6 +66,12 @@ impl Catalog {
         let name = reference.to_string();
         Ok(self.references.all()?.into_iter().find_map(|target| {
             let Import { time, manifest, .. } = target.import()?;
+            // Admission recognizes the registry's images by their host or their repository.
+            let is_related =
+                |own: ImageRef| own.registry() == reference.registry() || own.repository() == reference.repository();
+            if target.is_registry_copy() && !target.name.parse().is_ok_and(is_related) {
+                return None;
+            }
             let digest = match reference.digest() {
                 None => (target.name == name).then(|| manifest.clone())?,
                 Some(digest) => (digest == manifest || target.index() == Some(digest)).then(|| digest.to_owned())?,
@@ -78,8 +84,18 @@ impl Catalog {
 
     /// Returns the digests of the configs and layers of all imported images.
     pub(crate) fn shared_blobs(&self) -> Result<BTreeSet<String>> {
-        let manifests: BTreeSet<_> =
-            self.references.all()?.iter().filter_map(|target| Some(target.import()?.manifest)).collect();
+        self.imported_blobs(|_| true)
+    }
+
+    /// Like [`Self::shared_blobs`], for the selected names.
+    pub(crate) fn imported_blobs(&self, is_selected: fn(&&Target) -> bool) -> Result<BTreeSet<String>> {
+        let manifests: BTreeSet<_> = self
+            .references
+            .all()?
+            .iter()
+            .filter(is_selected)
+            .filter_map(|target| Some(target.import()?.manifest))
+            .collect();
         let mut blobs = BTreeSet::new();
         for manifest in manifests.iter().filter_map(|digest| self.blobs.manifest(digest).ok()) {
             blobs.extend(manifest.blobs().map(|blob| blob.digest.clone()));

@@ -315,3 +315,17 @@ fn unusable_replies_are_described() {
     let why = summary(["a", "b", "c"].into_iter().zip(&replies));
     assert!(why.ends_with("(3 asked; a: invalid response; b: 403 forbidden)"), "{why}");
 }
+
+#[test]
+fn a_copy_from_the_registry_is_not_available_under_other_names() {
+    let node = Node::new("worker");
+    let manifest = node.blob(&json!({"config": node.blob(&config("private"))}));
+    let digest = manifest["digest"].as_str().unwrap();
+    let own: ImageRef = reference().with_digest(digest).parse().unwrap();
+    let other: ImageRef = format!("other.test/app@{digest}").parse().unwrap();
+    node.store.tagger.tag(&[(own.clone(), digest.to_owned())], Source::RegistryForPeers).unwrap();
+    for (name, is_available) in [(own, true), (other, false)] {
+        assert_eq!(node.store.catalog.find_import(&name).unwrap().is_some(), is_available, "{name}");
+        assert_eq!(!node.store.provenance.readable_with(&name).unwrap().is_empty(), is_available, "{name}");
+    }
+}

@@ -154,6 +154,22 @@ impl ClusterImages {
         name.filter(|name| name.digest().is_none() && self.may_be_in_registry(name)).zip(self.store.clone())
     }
 
+    /// Whether a digest has matched an image that the node has only from other repositories of the cluster's registry.
+    /// Admission judges an image by its name, so such a one must be pulled.
+    fn is_of_other_repository(&self, reference: &str, image: &Image) -> bool {
+        let Some(wanted) = reference.parse::<ImageRef>().ok().filter(|name| name.digest().is_some()) else {
+            return false;
+        };
+        let is_alias = self.registry.has_name(wanted.registry(), &self.names.lock());
+        let is_same = |name: &ImageRef| {
+            name.is_same_repository(&wanted) || (is_alias && name.repository() == wanted.repository())
+        };
+        let is_other = |name: &String| {
+            name.parse::<ImageRef>().is_ok_and(|name| self.may_be_in_registry(&name) && !is_same(&name))
+        };
+        self.store.is_some() && !image.digests.is_empty() && image.digests.iter().all(is_other)
+    }
+
     /// Whether an image can be pulled again. That is assumed for other registries than the cluster's.
     async fn is_replaceable(&self, image: &ImageKeys) -> bool {
         for name in &image.pulled_as {
@@ -265,7 +281,7 @@ impl ports::Images for ClusterImages {
         {
             return Ok(Some(image(pushed)));
         }
-        self.local.find(reference).await
+        Ok(self.local.find(reference).await?.filter(|image| !self.is_of_other_repository(reference, image)))
     }
 
     async fn list(&self) -> Result<Vec<Image>, PortError> {

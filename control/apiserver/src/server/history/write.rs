@@ -37,7 +37,11 @@ pub(super) async fn send(
 /// Returns a deleted object as it can be created now.
 pub(super) fn restorable(kinds: &Kinds, snapshot: &Snapshot, header: &Header, old: &Value) -> Value {
     let is_alive = |owner: &Value| is_alive(kinds, snapshot, &header.namespace, owner);
-    corten_journal::restorable(old, &is_alive, &|claim| snapshot.get(&claims::key(claim)).is_none())
+    let mut object = corten_journal::restorable(old, &is_alive, &|claim| snapshot.get(&claims::key(claim)).is_none());
+    if header.group.is_empty() && header.kind == "Namespace" {
+        corten_admin_api::repositories::inherit_images(&mut object, old);
+    }
+    object
 }
 
 /// Explains that the kind of a record no longer exists.

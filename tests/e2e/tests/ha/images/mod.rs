@@ -1,6 +1,7 @@
 //! Built, imported and pushed images outlive the machines that received them.
 
 mod imports;
+mod isolation;
 mod registry;
 mod replacement;
 mod smoke;

@@ -1,0 +1,116 @@
+//! Writes and removes the records of orphaned content.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use bytes::Bytes;
+use corten_store::cluster_version::{self, IMAGE_COPIES};
+use corten_store::{Op, Store, Txn};
+
+use super::{CONTENT, Orphan, REPOSITORIES, key, read};
+use crate::Registry;
+use crate::cluster::{MAX_CHANGES, recorded_manifests, recorded_repositories};
+use crate::error::{Code, Result};
+use crate::handlers::Handlers;
+use crate::names::{Digest, Name};
+use crate::repository::Repository;
+
+impl Registry {
+    /// Records that the content of a namespace's repositories belongs to the Namespace with this UID, which is about to
+    /// be removed. Content that an earlier one has left keeps its owner.
+    pub async fn orphan(&self, namespace: &str, uid: &str) -> io::Result<()> {
+        let handlers = &self.handlers;
+        // Older servers would neither hide the content nor release it after a push.
+        let is_supported = |store: &&Store| cluster_version::of(&store.snapshot()) >= IMAGE_COPIES;
+        let Some(store) = handlers.store.as_ref().filter(is_supported) else { return Ok(()) };
+        let mut names: BTreeSet<Name> = recorded_repositories(&store.snapshot()).collect();
+        if handlers.storage.exists() {
+            names.extend(handlers.storage.repositories(|_| Ok(true)).await?);
+        }
+        names.retain(|name| name.namespace() == namespace);
+        for name in names {
+            let put = |key, value| Op::Put { key, value, stamp: None, lease: 0 };
+            let (content, _) = handlers.content(store, &name).await?;
+            let mut ops = vec![put(Bytes::from(format!("{REPOSITORIES}{name}")), Bytes::new())];
+            for (digest, is_manifest) in content {
+                if read(&store.snapshot(), name.as_str(), digest.as_str()).is_none() {
+                    let value = serde_json::to_vec(&Orphan { namespace_uid: uid.to_owned(), is_manifest })?;
+                    ops.push(put(key(name.as_str(), digest.as_str()), value.into()));
+                }
+            }
+            write(store, ops).await?;
+            tracing::info!(repository = %name, uid, "keeping the images of a deleted namespace");
+        }
+        Ok(())
+    }
+}
+
+impl Handlers {
+    /// Gives content that was pushed again to the current namespace. The text of a manifest, pushed as a blob, does not
+    /// prove that the client has its layers.
+    pub(crate) async fn release(&self, name: &Name, manifest: Option<&Digest>, blobs: &[Digest]) -> Result<()> {
+        let Some(store) = &self.store else { return Ok(()) };
+        let delete = |digest: &Digest| {
+            let orphan = read(&store.snapshot(), name.as_str(), digest.as_str())?;
+            (!orphan.is_manifest || manifest == Some(digest))
+                .then(|| Op::Delete { key: key(name.as_str(), digest.as_str()) })
+        };
+        let ops = blobs.iter().chain(manifest).collect::<BTreeSet<_>>().into_iter().filter_map(delete).collect();
+        write(store, ops).await
+    }
+
+    /// Removes the records of content that no longer exists, in the selected repositories.
+    pub(crate) async fn forget_deleted_orphans(&self, is_selected: &(dyn Fn(&Name) -> bool + Sync)) -> Result<()> {
+        let Some(store) = &self.store else { return Ok(()) };
+        for name in suffixes(store, REPOSITORIES) {
+            let name = Name::parse(&name)?;
+            let mut digests = suffixes(store, &format!("{CONTENT}{name}@"));
+            if digests.is_empty() || !is_selected(&name) {
+                continue;
+            }
+            let (content, true) = self.content(store, &name).await? else { continue };
+            digests.retain(|digest| Digest::parse(digest).is_ok_and(|digest| !content.contains_key(&digest)));
+            let ops = digests.iter().map(|digest| Op::Delete { key: key(name.as_str(), digest) }).collect();
+            write(store, ops).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a repository's digests, each with whether it is a manifest, and whether all manifests could be read.
+    async fn content(&self, store: &Store, name: &Name) -> Result<(BTreeMap<Digest, bool>, bool)> {
+        self.catch_up(name).await?;
+        let mut manifests = recorded_manifests(&store.snapshot(), name);
+        let list = move |repository: &Repository| {
+            manifests.extend(repository.manifest_digests()?);
+            let mut blobs = BTreeSet::from_iter(repository.blobs()?);
+            let mut is_complete = true;
+            for digest in &manifests {
+                match repository.manifest(digest) {
+                    // Other servers may hold them.
+                    Ok(Some(manifest)) => blobs.extend(manifest.required_blobs),
+                    _ => is_complete = false,
+                }
+            }
+            let mut content: BTreeMap<_, _> = blobs.into_iter().map(|digest| (digest, false)).collect();
+            content.extend(manifests.into_iter().map(|digest| (digest, true)));
+            Ok((content, is_complete))
+        };
+        self.storage.with_manifests(name, list).await
+    }
+}
+
+fn suffixes(store: &Store, prefix: &str) -> Vec<String> {
+    store
+        .snapshot()
+        .prefix(prefix.as_bytes())
+        .map(|(key, _)| String::from_utf8_lossy(&key[prefix.len()..]).into_owned())
+        .collect()
+}
+
+async fn write(store: &Store, ops: Vec<Op>) -> Result<()> {
+    for batch in ops.chunks(MAX_CHANGES) {
+        let outcome = store.transact(Txn { compare: Vec::new(), then: batch.to_vec() }).await;
+        outcome.map_err(|error| Code::Unavailable.error(format!("cannot record the owner of the content: {error}")))?;
+    }
+    Ok(())
+}
