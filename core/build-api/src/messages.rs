@@ -114,8 +114,8 @@ pub enum ToNode {
     },
     /// A relayed message.
     Client(Input),
-    /// Responds to [`FromNode::Resolve`] with the name to pull, or the reason for a refusal.
-    Resolved(Result<String, String>),
+    /// Responds to [`FromNode::Resolve`] with the image to get, or the reason for a refusal.
+    Resolved(Result<BaseImage, String>),
     /// Asks for the layer with this digest.
     Layer(String),
 }
@@ -127,14 +127,18 @@ pub enum FromNode {
     /// A message to relay.
     Client(Message),
     /// Asks whether the build may use an image, and under which name.
-    Resolve {
-        /// The name in the Dockerfile.
-        image: String,
-        /// An earlier build of that name does not count.
-        pull: bool,
-    },
+    Resolve(BaseImage),
     /// The build has succeeded with this manifest. The data is the image's config.
     Built(String),
     /// The data is a part of the requested layer. An empty one ends it.
     Chunk,
+}
+
+/// An image that a build needs.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct BaseImage {
+    /// Its name.
+    pub name: String,
+    /// Its registry is asked even if the image is present.
+    pub pull: bool,
 }

@@ -10,7 +10,6 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use corten_api::pod_options::Resolver;
 use corten_base::Timestamp;
-use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 
 pub use corten_spec::{
@@ -279,17 +278,7 @@ pub struct BuildPod {
     /// The container's limit of ephemeral storage.
     pub max_disk_bytes: Option<u64>,
     /// Gets an image as for a container of the pod, and returns its ID.
-    pub fetch_image: Box<dyn Fn(BaseImage) -> BoxFuture<'static, Result<String, String>> + Send + Sync>,
-}
-
-/// An image that a build needs.
-pub struct BaseImage {
-    /// Its name.
-    pub reference: String,
-    /// The pull policy is `Always` instead of `IfNotPresent`.
-    pub always_pull: bool,
-    /// A user and a password, in place of the pod's pull secrets.
-    pub login: Option<(String, String)>,
+    pub fetch_image: corten_build_api::FetchImage,
 }
 
 /// The node's Docker API, for the pods that mount its socket.

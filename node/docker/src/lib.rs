@@ -47,7 +47,7 @@ mod router;
 mod server;
 
 pub use api_socket::{DEFAULT_SOCKET, is_socket_of};
-pub use build::in_pod::{BuildPod, FetchImage};
+pub use build::in_pod::BuildPod;
 pub use config::{Config, LocalPods};
 pub use corten_build::Confinement;
 pub use server::Server;

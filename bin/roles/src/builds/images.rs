@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use corten_apiserver::{Identity, Incoming, Server};
-use corten_build_api::Image;
+use corten_apiserver::{Identity, ImageUse, Incoming, Server};
+use corten_build_api::{BaseImage, Image};
 use corten_image::ImageRef;
 use corten_registry::{Registry, User, Verb};
 use http::header::CONTENT_TYPE;
@@ -78,9 +78,19 @@ impl Images {
         Ok(config.map(|config| image(&[name], &manifest, &config)))
     }
 
-    /// Returns the name under which the build's pod gets a base image. As on a node, an earlier build with that name
-    /// takes precedence over another registry, unless the user asks for a pull.
-    pub(super) async fn resolve(&self, base: &str, pull: bool) -> Result<String, Status> {
+    /// Decides whether the build's pod may use a base image, and how it gets it.
+    pub(super) async fn resolve(&self, base: &str, pull: bool) -> Result<BaseImage, String> {
+        let name = self.pin(base, pull).await.map_err(|status| status.message)?;
+        match self.server.may_use_image(&self.namespace, &name) {
+            ImageUse::Allowed => Ok(BaseImage { name, pull }),
+            ImageUse::AfterPull => Ok(BaseImage { name, pull: true }),
+            ImageUse::Denied(why) => Err(why),
+        }
+    }
+
+    /// Names an image of the registry by its digest. As on a node, an earlier build with that name takes precedence over
+    /// another registry, unless the user asks for a pull.
+    async fn pin(&self, base: &str, pull: bool) -> Result<String, Status> {
         let name = if pull { self.names.parse(base) } else { self.qualify(base).ok() };
         if let Some(name) = name.filter(|name| self.user().authorize(Verb::Pull, name.repository()).is_ok())
             && let Some(manifest) = self.manifest(&name).await?

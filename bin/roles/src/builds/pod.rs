@@ -20,6 +20,8 @@ const LABEL: &str = "corten.dev/build";
 const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
 const CONTAINER: &str = "build";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_PROBES: usize = 4;
 const MAX_BUILD_SECONDS: u32 = 4 * 60 * 60;
 
 /// The user's requirements for the pod.
@@ -50,7 +52,7 @@ impl BuildPod {
         if nodes.is_empty() {
             return Err(Status::bad_request("no node can build: one must have this release and the built-in runtime"));
         }
-        let preferred = preferred_node(&nodes, namespace, requirements.architecture.as_deref());
+        let preferred = first_responding(&ranked(&nodes, namespace, requirements.architecture.as_deref())).await;
         let pod = Pod::from_json(manifest(preferred, requirements).to_string().as_bytes()).map_err(Status::internal)?;
         let pod =
             Api::<Pod>::namespaced(user, namespace).create(&PostParams::default(), &pod).await.map_err(|error| {
@@ -137,8 +139,20 @@ fn manifest(preferred_node: Option<&str>, requirements: &Requirements) -> Value 
     })
 }
 
-/// Returns the same node for each build of a namespace, because that has its cache.
-fn preferred_node<'a>(nodes: &'a [Node], namespace: &str, architecture: Option<&str>) -> Option<&'a str> {
+/// A failed node has no taint for its first seconds.
+async fn first_responding<'a>(nodes: &[&'a Node]) -> Option<&'a str> {
+    for node in nodes.iter().take(MAX_PROBES) {
+        if let Some(endpoint) = crate::dialer::endpoint(node)
+            && let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, tokio::net::TcpStream::connect(endpoint)).await
+        {
+            return node.metadata.name.as_deref();
+        }
+    }
+    None
+}
+
+/// Returns the nodes in the same order for each build of a namespace, so that the first has its cache.
+fn ranked<'a>(nodes: &'a [Node], namespace: &str, architecture: Option<&str>) -> Vec<&'a Node> {
     let accepts_builds = |node: &&Node| {
         let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         taints.all(|taint| taint.key == LABEL || taint.effect == "PreferNoSchedule")
@@ -148,7 +162,9 @@ fn preferred_node<'a>(nodes: &'a [Node], namespace: &str, architecture: Option<&
         let hash: [u8; 32] = Sha256::digest(format!("{namespace}/{}", node.name_any())).into();
         (label(ARCHITECTURE_LABEL) == architecture, label(LABEL) == Some("true"), hash)
     };
-    nodes.iter().filter(accepts_builds).max_by_key(rank)?.metadata.name.as_deref()
+    let mut nodes = Vec::from_iter(nodes.iter().filter(accepts_builds));
+    nodes.sort_by_cached_key(|node| std::cmp::Reverse(rank(node)));
+    nodes
 }
 
 enum Progress {
@@ -186,6 +202,10 @@ mod tests {
         let taints = Vec::from_iter(taint.map(|key| json!({"key": key, "effect": "NoSchedule"})));
         let node = json!({"metadata": {"name": name, "labels": labels}, "spec": {"taints": taints}});
         Node::from_json(node.to_string().as_bytes()).unwrap()
+    }
+
+    fn preferred_node<'a>(nodes: &'a [Node], namespace: &str, architecture: Option<&str>) -> Option<&'a str> {
+        ranked(nodes, namespace, architecture)[0].metadata.name.as_deref()
     }
 
     #[test]

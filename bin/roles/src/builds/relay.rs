@@ -99,9 +99,8 @@ impl NodeLink {
             match self.receive(MAX_FRAME_BYTES).await? {
                 (FromNode::Client(failed @ Message::Failed { .. }), _) => return Ok(failed),
                 (FromNode::Client(message), data) => client.send(message, &data).await?,
-                (FromNode::Resolve { image, pull }, _) => {
-                    let name = images.resolve(&image, pull).await.map_err(|status| status.message);
-                    self.send(ToNode::Resolved(name)).await?;
+                (FromNode::Resolve(base), _) => {
+                    self.send(ToNode::Resolved(images.resolve(&base.name, base.pull).await)).await?
                 }
                 (FromNode::Built(manifest), config) => {
                     let manifest = Bytes::from(manifest);

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use corten_agent::ports::{self, BaseImage, DockerSocket};
+use corten_agent::ports::{self, DockerSocket};
 use corten_agent::{ListDockerContainers, Lookup};
 use corten_api::api::core::v1::Pod;
 use corten_base::Tasks;
@@ -99,21 +99,9 @@ impl ports::Builder for Builder {
         let ports::BuildPod { container, netns, resolv_conf, max_disk_bytes, fetch_image } = pod;
         let engine = Arc::clone(&self.engine);
         let reserve = self.reserve.clone();
-        let pod = BuildPod {
-            confinement: Confinement {
-                scope: String::new(),
-                engine,
-                container,
-                netns,
-                resolv_conf,
-                max_disk_bytes,
-                reserve,
-            },
-            fetch_image: Box::new(move |reference, always_pull, login| {
-                fetch_image(BaseImage { reference, always_pull, login })
-            }),
-        };
-        Arc::clone(&self.server).build_in_pod(pod, connection).await;
+        let confinement =
+            Confinement { scope: String::new(), engine, container, netns, resolv_conf, max_disk_bytes, reserve };
+        Arc::clone(&self.server).build_in_pod(BuildPod { confinement, fetch_image }, connection).await;
     }
 }
 

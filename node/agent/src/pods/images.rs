@@ -11,7 +11,7 @@ use crate::container::ContainerImages;
 use crate::pods::credentials::{Credential, PullSecrets, pull_secrets};
 use crate::pods::events::Events;
 use crate::pods::puller::{ImagePuller, Pulled};
-use crate::ports::{BaseImage, Image, PortError};
+use crate::ports::{Image, PortError};
 use crate::sources::Sources;
 
 /// Initial and maximum backoff after a failed pull.
@@ -83,12 +83,13 @@ pub(crate) async fn fetch_base(
     puller: &ImagePuller,
     sources: &Sources,
     pod: &Pod,
-    base: BaseImage,
+    base: corten_build_api::BaseImage,
+    login: Option<(String, String)>,
     events: &Events,
 ) -> Result<String, String> {
-    let policy = if base.always_pull { "Always" } else { "IfNotPresent" };
-    let request = ImageRequest { reference: &base.reference, policy, container: None };
-    let image = match base.login {
+    let policy = if base.pull { "Always" } else { "IfNotPresent" };
+    let request = ImageRequest { reference: &base.name, policy, container: None };
+    let image = match login {
         Some(login) => {
             // No Secret has an empty name.
             let secret = format!("{}//", pod.metadata.namespace.as_deref().unwrap_or_default());

@@ -145,6 +145,16 @@ fn a_build_has_the_limits_of_a_pod() -> Result<()> {
     assert_contains(&user.build(&format!("{cached} /again"), "").run()?, &["found-1"]);
     assert_contains(&other.build(cached, "").run()?, &["found-0"]);
 
+    let foreign = "FROM localhost:6443/other/untagged";
+    user.build(foreign, "").run()?;
+    host.sh(&format!("{} config set image-isolation true --kubeconfig $KUBECONFIG", host.sandbox.program().display()))?;
+    user.fails(foreign, "", "image-isolation keeps")?;
+    host.sh("kubectl delete namespace other")?;
+    let other = User::new(&host, &host.sandbox, "other", "admin")?;
+    other.fails(foreign, "", "image-isolation keeps")?;
+    assert_contains(&other.build(cached, "").run()?, &["found-0"]);
+    other.build(foreign, "").run()?;
+
     let address = host.sh("kubectl run web --image localhost/testbox:v1 --port 8080 --expose > /dev/null
         kubectl wait pod/web --for condition=Ready > /dev/null; kubectl get pod web -o jsonpath={.status.podIP}")?;
     let add = format!("FROM scratch\nADD http://{address}:8080/healthz /");

@@ -90,11 +90,11 @@ impl Worker {
             resolv_conf: resolv_conf.map_err(|error| config_error(format!("cannot read resolv.conf: {error}")))?,
             container: spec,
             max_disk_bytes: u64::try_from(max_disk.units()).ok().filter(|bytes| *bytes > 0),
-            fetch_image: Box::new(move |request| {
+            fetch_image: Box::new(move |base, login| {
                 let inputs = Arc::clone(&inputs);
                 Box::pin(async move {
                     let (shared, pod, events) = &*inputs;
-                    images::fetch_base(&shared.puller, &shared.sources, pod, request, events).await
+                    images::fetch_base(&shared.puller, &shared.sources, pod, base, login, events).await
                 })
             }),
         })

@@ -12,8 +12,7 @@ use std::sync::{Arc, Weak};
 use corten_base::try_blocking;
 use corten_build::{Built, Confinement, ErrorKind, Output, Request};
 use corten_build_api::link::{self, MAX_FRAME_BYTES, Sender};
-use corten_build_api::{CHUNK_BYTES, FromNode, Input, Message, Start, ToNode};
-use futures::future::BoxFuture;
+use corten_build_api::{CHUNK_BYTES, FetchImage, FromNode, Input, Message, Start, ToNode};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -29,11 +28,6 @@ const MAX_BUILDS_PER_SCOPE: usize = 2;
 const MAX_OPTIONS: usize = 1000;
 const MAX_OPTION_BYTES: usize = 64 << 10;
 const KILLED: i32 = 137;
-
-/// Gets an image as the pod would, and returns its ID. The arguments are its name, whether to ask its registry even if
-/// it is present, and a user and password in place of the pod's pull secrets.
-pub type FetchImage =
-    Box<dyn Fn(String, bool, Option<(String, String)>) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
 /// The pod of a remote build.
 pub struct BuildPod {

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use corten_base::blocking;
 use corten_build::{Confinement, ContextRequest, Event, PullRequest};
 use corten_build_api::link::Sender;
-use corten_build_api::{ContextFiles, FromNode, Input, MAX_CONTEXT_BYTES, Message, ToNode, decompress};
+use corten_build_api::{BaseImage, ContextFiles, FromNode, Input, MAX_CONTEXT_BYTES, Message, ToNode, decompress};
 use corten_image::Login;
 use parking_lot::Mutex;
 use tokio::net::UnixStream;
@@ -96,15 +96,15 @@ impl corten_build::Client for Session {
 
     async fn pull(&self, request: PullRequest) -> Result<String, String> {
         let given = request.image.to_string();
-        let resolve = FromNode::Resolve { image: given.clone(), pull: self.always_pulls };
-        let Some((ToNode::Resolved(name), _)) = self.ask(resolve).await else { return Err(unexpected().message) };
-        let name = name?;
-        let fetched = (self.fetch_image)(name.clone(), self.always_pulls, None).await;
+        let resolve = FromNode::Resolve(BaseImage { name: given.clone(), pull: self.always_pulls });
+        let Some((ToNode::Resolved(base), _)) = self.ask(resolve).await else { return Err(unexpected().message) };
+        let base = base?;
+        let fetched = (self.fetch_image)(base.clone(), None).await;
         if fetched.is_err()
-            && name == given
+            && base.name == given
             && let Some(login) = self.login(request.image.registry()).await
         {
-            return (self.fetch_image)(name, true, Some(login)).await;
+            return (self.fetch_image)(base, Some(login)).await;
         }
         fetched
     }
