@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use corten_kinds::Requester;
 use serde_json::{Value, json};
 
 pub(crate) const AUTHENTICATED: &str = "system:authenticated";
 const SERVICE_ACCOUNTS_GROUP: &str = "system:serviceaccounts";
 pub(crate) const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
-use corten_kinds::Requester;
+/// Key in the `extra` of an impersonated session's user that names the real user, for the audit log.
+pub(crate) const IMPERSONATOR_KEY: &str = "corten.dev/impersonator";
 
 /// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -18,6 +18,9 @@ pub use record::{Generation, List, Revocation};
 /// The path of the kubelet API below which a node confirms a generation.
 pub const NODE_PATH: &str = "/corten/revocations/";
 
+/// The key in the `extra` of a service account that names the user who requested its token.
+pub const REQUESTER_KEY: &str = "corten.dev/requester";
+
 /// Returns the user name of a node.
 #[must_use]
 pub fn node_user(node: &str) -> String {

@@ -66,6 +66,8 @@ pub(crate) struct Subject {
     /// Time by which the client should have refreshed the token, although it remains valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) warnafter: Option<i64>,
+    #[serde(default, rename = "corten.dev/origin", skip_serializing_if = "super::origin::Origin::is_empty")]
+    pub(crate) origin: super::origin::Origin,
 }
 
 /// Claims of a legacy token. It does not expire, and is valid as long as its Secret exists.

@@ -6,6 +6,7 @@ mod credential;
 pub(crate) mod jwt;
 pub(crate) mod legacy_token_usage;
 mod oidc;
+pub(crate) mod origin;
 mod peer;
 pub(crate) mod revocation;
 mod token;

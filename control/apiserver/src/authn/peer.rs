@@ -156,7 +156,7 @@ impl Peer {
         verifier.verify_client_cert(leaf, intermediates, at).ok()?;
         let Holder { name, groups, generation } = Holder::from_der(leaf)?;
         let mut user = Identity::new(name, &groups.iter().map(String::as_str).collect::<Vec<_>>());
-        revocation::set_generation(&mut user, generation);
+        revocation::set_generations(&mut user, generation.as_slice());
         let fingerprint = format!("{ID_PREFIX}{}", hex::encode(Sha256::digest(leaf)));
         user.extra.insert(CREDENTIAL_ID_KEY.to_owned(), vec![fingerprint]);
         let ends = self

@@ -2,20 +2,16 @@
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use corten_revocation::{Generation, List, Revocation, node_user};
+use corten_revocation::{Generation, List, Revocation};
 use corten_store::Snapshot;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
-use super::{Authenticator, CREDENTIAL_ID_KEY, peer, user_token};
+use super::{Authenticator, CREDENTIAL_ID_KEY, origin, peer, user_token};
 use crate::identity::Identity;
-use crate::storage;
 
 pub(crate) const PREFIX: &str = "/registry/corten-access/v1/revocations/";
-/// Keys in a user's `extra`.
+/// A key in a user's `extra`.
 const GENERATION_KEY: &str = "corten.dev/credential-generation";
-pub(crate) const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
-const NODE_UID_KEY: &str = "authentication.kubernetes.io/node-uid";
 
 pub(crate) fn key(name: &str) -> Bytes {
     format!("{PREFIX}{name}").into()
@@ -41,8 +37,15 @@ pub(super) fn records<T: DeserializeOwned>(
     })
 }
 
-pub(super) fn set_generation(user: &mut Identity, generation: Option<Generation>) {
-    user.extra.extend(generation.map(|generation| (GENERATION_KEY.to_owned(), vec![generation.to_string()])));
+/// Whether a name belongs to the cluster itself, and not to a person.
+pub(crate) fn is_component(name: &str) -> bool {
+    name.starts_with("system:") || [corten_pki::API_SERVER_USER, corten_pki::FRONT_PROXY_CLIENT].contains(&name)
+}
+
+pub(super) fn set_generations(user: &mut Identity, generations: &[Generation]) {
+    if !generations.is_empty() {
+        user.extra.insert(GENERATION_KEY.to_owned(), generations.iter().map(ToString::to_string).collect());
+    }
 }
 
 impl Authenticator {
@@ -54,25 +57,30 @@ impl Authenticator {
 
     /// Fails if the credential that authenticated this user is revoked.
     pub(crate) fn check_revocation(&self, user: &Identity) -> Result<(), Status> {
-        let own = self.revocation(&user.name).filter(|revocation| is_revoked(user, revocation));
-        let Some(Revocation { time, .. }) = own.or_else(|| self.node_revocation(user)) else { return Ok(()) };
-        let message = format!("this credential of user {} was revoked at {time:.0}", user.name);
-        Err(Status::failure(401, "Unauthorized", message))
+        let refuse = |Revocation { time, .. }, cause: &str| {
+            let message = format!("this credential of user {} was revoked at {time:.0}{cause}", user.name);
+            Err(Status::failure(401, "Unauthorized", message))
+        };
+        if let Some(own) = self.revocation(&user.name).filter(|revocation| is_revoked(user, revocation)) {
+            return refuse(own, "");
+        }
+        for name in origin::names_of(user) {
+            if let Some(other) = self.revocation(&name).filter(|revocation| predates(user, revocation)) {
+                return refuse(other, &format!(", with those of {name}"));
+            }
+        }
+        Ok(())
     }
+}
 
-    /// A removed node has the tokens of its pods, which exist for a while longer.
-    fn node_revocation(&self, user: &Identity) -> Option<Revocation> {
-        let name = user.first_extra(NODE_NAME_KEY)?;
-        let revocation = self.revocation(&node_user(name))?;
-        let node = storage::find::<Value>(&self.storage.snapshot(), "minions", None, name).ok().flatten();
-        node.is_none_or(|node| node["metadata"]["uid"].as_str() != user.first_extra(NODE_UID_KEY)).then_some(revocation)
-    }
+fn predates(user: &Identity, revocation: &Revocation) -> bool {
+    user.extra.get(GENERATION_KEY).is_none_or(|carried| !carried.contains(&revocation.generation.to_string()))
 }
 
 fn is_revoked(user: &Identity, revocation: &Revocation) -> bool {
     let id = user.first_extra(CREDENTIAL_ID_KEY).unwrap_or_default();
     if id.starts_with(peer::ID_PREFIX) || id.starts_with(user_token::ID_PREFIX) {
-        revocation.covers(user.first_extra(GENERATION_KEY).and_then(|text| text.to_owned().try_into().ok()))
+        predates(user, revocation)
     } else {
         !revocation.allows_id_tokens
     }

@@ -85,6 +85,7 @@ pub(super) fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity,
             set_extra("node-uid", &node.uid);
         }
     }
+    subject.origin.apply(&mut user);
     if !claims.jti.is_empty() {
         user.extra.insert(CREDENTIAL_ID_KEY.to_owned(), vec![format!("JTI={}", claims.jti)]);
     }

@@ -105,7 +105,7 @@ impl Authenticator {
         let token = self.find_token(name, sha256).ok_or_else(Status::unauthorized)?;
         let mut user = Identity::new(name, &[]);
         user.extra.insert(CREDENTIAL_ID_KEY.to_owned(), vec![format!("{ID_PREFIX}{sha256}")]);
-        revocation::set_generation(&mut user, token.generation);
+        revocation::set_generations(&mut user, token.generation.as_slice());
         self.check_revocation(&user)?;
         if token.expires <= self.storage.clock().now() {
             return Err(Status::failure(401, "Unauthorized", describe_expiry(name, "expired", &token)));

@@ -24,6 +24,10 @@ const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The constrained impersonation mode in which a pod impersonates the node that it runs on.
 const ASSOCIATED_NODE: &str = "associated-node";
 
+/// A request extension with the real user of an impersonated request.
+#[derive(Clone)]
+pub(crate) struct Impersonator(pub(crate) Identity);
+
 /// Authorizes and removes the impersonation headers. Returns the impersonated user, or `None` if there are no such
 /// headers. Constrained impersonation is tried first, then the legacy `impersonate` verb.
 pub(crate) fn impersonate(

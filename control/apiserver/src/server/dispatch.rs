@@ -17,7 +17,7 @@ use super::auditing::annotate_authorization;
 use super::request_log::RequestLog;
 use crate::aggregator::ApiService;
 use crate::audit;
-use crate::authz::impersonate::impersonate;
+use crate::authz::impersonate::{Impersonator, impersonate};
 use crate::authz::{self, Attributes, AuthzTarget};
 use crate::encoding::transcode::transcode;
 use crate::flow_control::{Flow, Permit};
@@ -182,7 +182,7 @@ impl Server {
         if let Some(impersonated) = impersonate(authorizer, &request.user, &mut request.headers, &attributes)? {
             audit::current().inspect(|trace| trace.record_impersonation(&impersonated));
             tracing::debug!(user = impersonated.name, "impersonating");
-            request.user = impersonated;
+            request.extensions.insert(Impersonator(std::mem::replace(&mut request.user, impersonated)));
         }
         *flow = self.handlers.flows.classify(&request.user, &attributes);
         let seat = match flow {

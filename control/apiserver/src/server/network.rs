@@ -2,22 +2,21 @@
 
 use corten_api::status::Status;
 use corten_base::ConnectionSlot;
-use corten_revocation::{Version, node_user};
+use corten_revocation::Version;
 use futures::FutureExt;
 
 use super::Server;
 use super::extension::use_password_as_token;
 use super::listener::compressed;
 use super::shared_store::Transport;
-use crate::authn::revocation::NODE_NAME_KEY;
-use crate::authn::{Peer, strip_credentials, tokens};
+use crate::authn::{Peer, origin, strip_credentials, tokens};
 use crate::handlers::sign_in::{self, SESSION_PATH};
 use crate::http::browser::{self, Authentication, Protection};
 use crate::http::negotiate::accepts_gzip;
 use crate::http::request::{NetworkBody, PeerAddress};
 use crate::http::response::{self, Response};
 use crate::http::warnings;
-use crate::identity::{AUTHENTICATED, Identity};
+use crate::identity::{AUTHENTICATED, IMPERSONATOR_KEY, Identity};
 use crate::sessions::{self, Grant};
 
 impl Server {
@@ -86,14 +85,11 @@ impl Server {
         warnings::attach(response, &Vec::from_iter(warning))
     }
 
-    /// Makes a connection end with the revocation of its user, of the user behind a session, or of a token's node.
+    /// Makes a connection end with the revocation of its user, of the user behind a session, or of a token's origin.
     fn bind_connection(&self, peer: &Peer, user: &Identity, verified: Version) {
-        let node = user.first_extra(NODE_NAME_KEY).map(node_user);
-        for name in
-            [Some(&*user.name), user.first_extra(sessions::IMPERSONATOR_KEY), node.as_deref()].into_iter().flatten()
-        {
-            self.revocations().bind(&peer.connection, name, verified);
-        }
+        let bind = |name: &str| self.revocations().bind(&peer.connection, name, verified);
+        [Some(&*user.name), user.first_extra(IMPERSONATOR_KEY)].into_iter().flatten().for_each(bind);
+        origin::names_of(user).for_each(|name| bind(&name));
     }
 
     /// Describes a credential that ends soon or has ended. During discovery, kubectl hides the message of a 401.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::authn::jwt::ISSUER;
 use crate::authn::{self, Authenticator, Bearer, Credential};
 use crate::authz::{Authorizer, impersonate};
-use crate::identity::Identity;
+use crate::identity::{IMPERSONATOR_KEY, Identity};
 use crate::storage::Storage;
 use crate::{audit, storage};
 use record::{Lifetime, Record};
@@ -32,8 +32,6 @@ const CODE_PREFIX: &str = "corten-code.";
 const TOKEN_PREFIX: &str = "corten-session.";
 const CODE_SECONDS: i64 = 5 * 60;
 const SESSION_SECONDS: i64 = 12 * 60 * 60;
-/// Key in the `extra` of an impersonated session's user that names the real user, for the audit log.
-pub(crate) const IMPERSONATOR_KEY: &str = "corten.dev/impersonator";
 
 /// The source of a session's identity. As a request extension, it allows the request to create a code.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -174,6 +172,7 @@ impl Sessions {
         };
         let mut user = impersonate::unconstrained(&self.authorizer, &real, requested.clone())?;
         user.extra.insert(IMPERSONATOR_KEY.to_owned(), vec![real.name.clone()]);
+        authn::origin::set_requester(&mut user, real.first_extra(corten_revocation::REQUESTER_KEY));
         Ok(Resolved { user, owner: real.name, expires })
     }
 

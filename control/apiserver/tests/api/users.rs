@@ -9,6 +9,9 @@ use crate::common::{Api, NoNodes, TlsServer};
 
 const USERS: &str = "/corten/v1/users";
 const PODS: &str = "/api/v1/namespaces/shop/pods";
+const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop/rolebindings";
+const TOKEN: &str = "/api/v1/namespaces/shop/serviceaccounts/robot/token";
+const ROBOT: &str = "system:serviceaccount:shop:robot";
 const DAY: i64 = 86_400;
 
 struct Cluster {
@@ -38,6 +41,33 @@ impl Cluster {
         self.tls.request(None, target, &[("authorization", &format!("Bearer {token}"))], body).await
     }
 
+    async fn create(&self, path: &str, object: &Value) -> Value {
+        let (code, created) = self.api.post(path, object).await;
+        assert!(code < 300, "{created}");
+        created
+    }
+
+    /// Adds the user `dev` and the service account `robot`, both with the role `edit`.
+    async fn add_editors(&self) -> String {
+        let dev = self.issue(&add("dev", &["shop/edit"])).await;
+        self.create("/api/v1/namespaces/shop/serviceaccounts", &json!({"metadata": {"name": "robot"}})).await;
+        self.create(BINDINGS, &binding("robot", &json!({"kind": "ServiceAccount", "name": "robot"}))).await;
+        dev
+    }
+
+    /// Returns a string of the response to a POST, which may impersonate a user.
+    async fn obtain(&self, (token, user): (&str, Option<&str>), path: &str, body: &Value, pointer: &str) -> String {
+        let bearer = format!("Bearer {token}");
+        let mut headers = vec![("authorization", bearer.as_str()), ("content-type", "application/json")];
+        headers.extend(user.map(|user| ("impersonate-user", user)));
+        let body = self.tls.request(None, ("POST", path), &headers, &body.to_string()).await.into_body();
+        body.pointer(pointer).and_then(Value::as_str).unwrap_or_else(|| panic!("{body}")).to_owned()
+    }
+
+    async fn request_token(&self, token: &str, user: Option<&str>) -> String {
+        self.obtain((token, user), TOKEN, &json!({"spec": {}}), "/status/token").await
+    }
+
     async fn read(&self, token: &str) -> (u16, String) {
         summary(&self.send(token, ("GET", PODS), "").await)
     }
@@ -46,6 +76,11 @@ impl Cluster {
 fn summary(response: &http::Response<Value>) -> (u16, String) {
     let warning = response.headers().get("warning").map_or("", |value| value.to_str().unwrap());
     (response.status().as_u16(), warning.to_owned())
+}
+
+fn binding(name: &str, subject: &Value) -> Value {
+    json!({"metadata": {"name": name}, "subjects": [subject],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"}})
 }
 
 fn kubeconfig() -> Value {
@@ -165,4 +200,61 @@ async fn a_refused_change_leaves_nothing_behind() {
         assert!(status["message"].to_string().contains(text), "{change}: {status}");
         assert_eq!(state().await, before, "{change}");
     }
+}
+
+#[tokio::test]
+async fn service_account_tokens_end_with_their_requester() {
+    let cluster = Cluster::new().await;
+    let dev = cluster.add_editors().await;
+    let ops = cluster.issue(&add("ops", &["shop/edit"])).await;
+    let unrelated = cluster.request_token(&ops, None).await;
+    let direct = cluster.request_token(&dev, None).await;
+    let mut tokens = Vec::new();
+    for (token, user) in [(&dev, None), (&dev, Some(ROBOT)), (&direct, None), (&direct, Some(ROBOT))] {
+        let code = cluster.obtain((token, user), "/corten/v1/dashboard", &json!({}), "/code").await;
+        let session = cluster.obtain((token, None), "/ui/session", &json!({"code": code}), "/token").await;
+        tokens.extend([cluster.request_token(token, user).await, cluster.request_token(&session, None).await, session]);
+    }
+    let expect = async |code: u16| {
+        for (index, token) in tokens.iter().enumerate() {
+            assert_eq!(cluster.read(token).await.0, code, "{index}");
+        }
+        assert_eq!(cluster.read(&unrelated).await.0, 200);
+    };
+    expect(200).await;
+    let secret = json!({"type": "kubernetes.io/service-account-token",
+        "metadata": {"name": "lasting", "annotations": {"kubernetes.io/service-account.name": "robot"}}});
+    for namespace in ["shop", "default"] {
+        cluster.create(&format!("/api/v1/namespaces/{namespace}/secrets"), &secret).await;
+    }
+    let warnings = cluster.create(USERS, &revoke("dev")).await["warnings"].to_string();
+    assert!(warnings.contains("shop/lasting") && !warnings.contains("default/"), "{warnings}");
+    expect(401).await;
+    assert!(cluster.read(&direct).await.1.ends_with("with those of dev\""));
+
+    let again = cluster.issue(&add("dev", &["shop/edit"])).await;
+    let later = cluster.request_token(&again, None).await;
+    assert_eq!(cluster.read(&later).await.0, 200);
+    expect(401).await;
+    cluster.issue(&renew("dev", true)).await;
+    assert_eq!(cluster.read(&later).await.0, 401);
+}
+
+#[tokio::test]
+async fn the_tokens_of_a_removed_node_do_not_depend_on_its_object() {
+    let cluster = Cluster::new().await;
+    cluster.add_editors().await;
+    // The Node outlasts its removal, as it does in a snapshot.
+    cluster.create("/api/v1/nodes", &json!({"metadata": {"name": "n", "finalizers": ["example.com/keep"]}})).await;
+    let spec =
+        json!({"nodeName": "n", "serviceAccountName": "robot", "containers": [{"name": "c", "image": "localhost/c"}]});
+    cluster.create(PODS, &json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    let request = json!({"spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "web"}}});
+    let token = async || cluster.create(TOKEN, &request).await["status"]["token"].as_str().unwrap().to_owned();
+    let earlier = token().await;
+    assert_eq!(cluster.read(&earlier).await.0, 200);
+    let removal = json!({"name": "n", "force": false, "keepTokens": false});
+    cluster.create(corten_admin_api::routes::REMOVE_NODE.path(), &removal).await;
+    assert_eq!(cluster.read(&earlier).await.0, 401);
+    assert_eq!(cluster.read(&token().await).await.0, 200);
 }

@@ -14,7 +14,7 @@ use corten_api::api::authorization::v1::{ResourceAttributes, SubjectAccessReview
 use corten_base::{Clock, Timestamp, chain};
 use corten_client::{Api, Client};
 use corten_revocation::certificate::Holder;
-use corten_revocation::{Connection, Generation, Revocations, Version, node_user};
+use corten_revocation::{Connection, Generation, REQUESTER_KEY, Revocations, Version, node_user};
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use kube::api::PostParams;
@@ -110,9 +110,10 @@ impl WebhookAuth {
             },
         };
         let user = user.ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "Unauthorized".to_owned()))?;
-        // The token of a pod ends with the pod's node.
+        // A service account token ends with its requester, and with the node of its pod.
+        let requesters = user.extra.get(REQUESTER_KEY).into_iter().flatten().cloned();
         let nodes = user.extra.get("authentication.kubernetes.io/node-name").into_iter().flatten();
-        for name in nodes.map(|node| node_user(node)).chain([user.name.clone()]) {
+        for name in nodes.map(|node| node_user(node)).chain(requesters).chain([user.name.clone()]) {
             self.revocations.bind(connection, &name, version);
         }
         let verb = verb(request.method());

@@ -52,9 +52,7 @@ pub(super) async fn route(
             binding::bind(pipeline, &request, target, body).await
         }
         (Subresource::Eviction, "create") => eviction::evict(pipeline, &request, target).await,
-        (Subresource::Token, "create") => {
-            token::create(pipeline, &handlers.authenticator.tokens, &request, target).await
-        }
+        (Subresource::Token, "create") => token::create(pipeline, &handlers.authenticator, &request, target).await,
         (Subresource::Log, "get")
         | (Subresource::Exec | Subresource::Attach | Subresource::PortForward, "get" | "create")
         | (Subresource::Proxy, _) => connect(handlers, request, target, subresource).await,

@@ -10,7 +10,10 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::admit_create;
-use crate::authn::jwt::{BoundObject, ISSUER, Subject, Tokens};
+use crate::authn::Authenticator;
+use crate::authn::jwt::{BoundObject, ISSUER, Subject};
+use crate::authn::origin::{self, Origin};
+use crate::authz::impersonate::Impersonator;
 use crate::encoding::decode;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
@@ -50,7 +53,7 @@ const EXTENDED_SECONDS: i64 = 365 * 86_400;
 /// Handles a POST to the `token` subresource of a ServiceAccount.
 pub(super) async fn create(
     pipeline: &Pipeline,
-    tokens: &Tokens,
+    authenticator: &Authenticator,
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
@@ -62,15 +65,17 @@ pub(super) async fn create(
     let account = pipeline.storage().get(target)?;
     admit_create(pipeline.admission(), request, target, Some(&account), &mut body).await?;
     let namespace = target.namespace.as_deref().unwrap_or_default();
-    let issued = issue(pipeline.storage(), tokens, namespace, target.name(), &account, body, request.is_dry_run())?;
+    let real = request.extensions.get::<Impersonator>().map(|real| &real.0);
+    let requester = real.into_iter().chain([&request.user]).find_map(origin::requester);
+    let issued = issue(authenticator, requester, namespace, target.name(), &account, body, request.is_dry_run())?;
     Ok(response::value(StatusCode::CREATED, &issued))
 }
 
 /// Issues a token for the account `name` in `namespace`, and returns `token_request` with defaults and status. A dry
 /// run returns an empty token.
 fn issue(
-    storage: &Storage,
-    tokens: &Tokens,
+    Authenticator { storage, tokens, revocations, .. }: &Authenticator,
+    requester: Option<&str>,
     namespace: &str,
     name: &str,
     account: &Value,
@@ -102,6 +107,7 @@ fn issue(
     if spec["boundObjectRef"].is_object() {
         bind(storage, &spec["boundObjectRef"], &mut subject)?;
     }
+    subject.origin = Origin::new(revocations, requester, subject.node.as_ref().map(|node| node.name.as_str()));
     let now = storage.clock().now();
     let mut valid = seconds;
     if subject.pod.is_some() && seconds == POD_SECONDS && audiences == [ISSUER] {

@@ -13,7 +13,7 @@ use http::Method;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::{Server, commit, names};
+use super::{Server, commit};
 use crate::authn::revocation;
 use crate::http::response::{self, Response};
 use crate::identity::Identity;
@@ -74,7 +74,7 @@ async fn disconnect_without_quorum(store: &Store, list: &Revocations) {
     let mut role = store.role();
     while role.changed().await.is_ok() {
         if *role.borrow() == Role::Disconnected {
-            list.disconnect(|name| !names::is_component(name) && name != admin);
+            list.disconnect(|name| !revocation::is_component(name) && name != admin);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use corten_api::status::Status;
 
+use crate::authn::revocation::is_component;
 use crate::identity::Identity;
 
 const MAX_NEW_BYTES: usize = 63;
@@ -47,8 +48,4 @@ pub(super) fn revocable(name: &str) -> Result<String, Status> {
         _ => return Ok(name.to_owned()),
     };
     Err(Status::bad_request(format!("{name:?} {why}")))
-}
-
-pub(super) fn is_component(name: &str) -> bool {
-    name.starts_with("system:") || [corten_pki::API_SERVER_USER, corten_pki::FRONT_PROXY_CLIENT].contains(&name)
 }

@@ -25,7 +25,7 @@ impl Operation {
             self.clean_up(&format!("/apis/{}/v1/{}", REQUESTS.0, REQUESTS.1), name_of(request)).await;
         }
         self.clean_up("/api/v1/nodes", name).await;
-        // Until now, its pods could connect again, and its pending requests could be signed.
+        // Until now, its pending requests could be signed.
         let revocation = self.revoke(&user).await?;
         self.confirm(revocation).await;
         self.warn_of_volumes(name);

@@ -7,9 +7,9 @@ use corten_revocation::{NODE_PATH, Revocation};
 use futures::StreamExt;
 use serde_json::json;
 
-use super::{Operation, bindings, commit, concurrent_change, conflict, not_found};
+use super::{Operation, bindings, commit, concurrent_change, conflict, name_of, not_found, objects};
 use crate::authn::user_token::Record;
-use crate::authn::{CREDENTIAL_ID_KEY, revocation};
+use crate::authn::{CREDENTIAL_ID_KEY, SECRET_TYPE, revocation};
 use crate::handlers::fan_out::{FanOut, NodeError};
 use crate::identity::Identity;
 use crate::storage;
@@ -35,6 +35,7 @@ impl Operation {
                  certificate or OpenID user that has its roles through groups"
             )));
         }
+        self.warn_of_token_secrets(&if is_admin { Identity::admin() } else { Identity::new(name, &[]) });
         let revocation = self.revoke(name).await?;
         self.confirm(revocation).await;
         for binding in &bound.managed {
@@ -51,11 +52,31 @@ impl Operation {
             notes.push(format!("A later user of this name would get {}.", bindings::describe(&bound.others)));
         }
         notes.push(
-            "The pods, users, role bindings and service account tokens that it created remain, and it may know the \
-             Secrets that it could read. `corten history -A` shows who changed what."
+            "The service account tokens that it requested have ended. The pods, users and role bindings that it created \
+             remain, and it may know the Secrets and the tokens of pods that it could read. `corten history -A` shows \
+             who changed what."
                 .to_owned(),
         );
         Ok(())
+    }
+
+    /// The token in a Secret belongs to no requester, and never expires.
+    fn warn_of_token_secrets(&mut self, user: &Identity) {
+        let readers = [user, &self.caller].map(|reader| self.server.caller(reader.clone()));
+        let secrets = objects(&self.snapshot, "secrets", None, |secret| secret["type"] == SECRET_TYPE);
+        let known = secrets.iter().filter_map(|secret| {
+            let namespace = secret["metadata"]["namespace"].as_str()?;
+            let name = name_of(secret);
+            let is_readable =
+                readers.iter().all(|reader| reader.authorize("get", "", "secrets", namespace, name).is_ok());
+            is_readable.then(|| format!("{namespace}/{name}"))
+        });
+        let known = known.collect::<Vec<_>>().join(", ");
+        if !known.is_empty() {
+            self.outcome.warnings.push(format!(
+                "it could read the tokens in these Secrets, which are valid until you delete them: {known}"
+            ));
+        }
     }
 
     pub(super) async fn unblock(&mut self, name: &str) -> Result<(), Status> {

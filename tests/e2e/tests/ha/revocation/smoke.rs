@@ -35,7 +35,11 @@ fn revoke_user(lan: &Lan) -> Result<()> {
     let dev = Client::with_token(lan, token(&kubeconfig)?);
     let docker = Client { lan, options: vec!["-u".to_owned(), format!("dev:{}", token(&kubeconfig)?)] };
     let browser = dev.dashboard_session()?;
+    let bind = "create clusterrolebinding robot --clusterrole=cluster-admin --serviceaccount=demo:default";
+    servers[0].kubectl(bind.split(' ')).run()?;
+    let robot = Client::with_token(lan, &kubectl("create token default --duration=8760h").run()?);
     let expect = |code| {
+        assert_eq!([robot.status(&servers[2], PODS)?, robot.status(worker, "10250/pods")?], [code; 2]);
         for server in servers {
             assert_eq!(
                 [dev.status(server, PODS)?, browser.status(server, PODS)?, docker.status(server, "6443/v2/")?],
@@ -50,6 +54,8 @@ fn revoke_user(lan: &Lan) -> Result<()> {
         browser.watch(&servers[2])?,
         dev.stream(&servers[0], &format!("{PODS}/web/log?follow=true"))?,
         dev.stream(worker, NODE_LOG)?,
+        robot.watch(&servers[2])?,
+        robot.stream(worker, NODE_LOG)?,
         open(lan, &kubectl("port-forward web 8080"), "Forwarding")?,
         open(lan, &kubectl("exec -v=6 web -- /testbox sleep"), "101 Switching")?,
         open(lan, &kubectl("attach -v=6 web").env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false"), "101 Switching")?,
