@@ -141,7 +141,7 @@ pub(crate) fn run(command: &Command, machine: &dyn Machine) -> anyhow::Result<Ex
 /// Prints the kubeconfig or else the summary on standard output, and the rest on standard error.
 pub(crate) fn report(outcome: &Outcome, summary: &str) -> anyhow::Result<ExitCode> {
     match &outcome.kubeconfig {
-        Some(text) => std::io::stdout().write_all(text.as_bytes()).with_context(|| {
+        Some(text) => print_secret(text).with_context(|| {
             format!("{summary}, but cannot write its kubeconfig; `corten user renew` prints another")
         })?,
         None => say!("{}", printable(summary)),
@@ -152,6 +152,24 @@ pub(crate) fn report(outcome: &Outcome, summary: &str) -> anyhow::Result<ExitCod
         }
     }
     Ok(if outcome.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn print_secret(text: &str) -> std::io::Result<()> {
+    #[cfg(unix)]
+    if let Err(error) = make_output_private() {
+        eprintln!("warning: other users may be able to read the kubeconfig: cannot change its mode: {error}");
+    }
+    std::io::stdout().write_all(text.as_bytes())
+}
+
+/// A shell creates the file of a redirection with its umask, which usually lets everyone read it.
+#[cfg(unix)]
+fn make_output_private() -> std::io::Result<()> {
+    use std::os::fd::AsFd;
+    use std::os::unix::fs::PermissionsExt;
+
+    let output = std::fs::File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    if output.metadata()?.is_file() { output.set_permissions(PermissionsExt::from_mode(0o600)) } else { Ok(()) }
 }
 
 fn list(cluster: &ServerOptions, machine: &dyn Machine, output: Output) -> anyhow::Result<()> {

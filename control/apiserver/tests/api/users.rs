@@ -109,7 +109,9 @@ async fn a_manager_gains_no_permission() {
     let binding = json!({"metadata": {"name": "ops"}, "subjects": [{"kind": "User", "name": "ops"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}});
     assert_eq!(cluster.api.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await.0, 201);
+    cluster.create(USERS, &revoke("certified")).await;
     for (token, change, code) in [
+        (&lead, add("certified", &["shop/view"]), 403),
         (&other, add("dev", &["blog/view"]), 403),
         (&lead, add("dev", &["shop/cluster-admin"]), 403),
         (&lead, add("dev", &["shop/view", "blog/view"]), 403),
@@ -257,4 +259,18 @@ async fn the_tokens_of_a_removed_node_do_not_depend_on_its_object() {
     cluster.create(corten_admin_api::routes::REMOVE_NODE.path(), &removal).await;
     assert_eq!(cluster.read(&earlier).await.0, 401);
     assert_eq!(cluster.read(&token().await).await.0, 200);
+}
+
+#[tokio::test]
+async fn a_reused_name_does_not_get_a_role_that_a_finalizer_keeps() {
+    let cluster = Cluster::new().await;
+    cluster.issue(&add("dev", &["shop/admin"])).await;
+    let mut kept = binding("corten:user:dev:edit", &json!({"kind": "User", "name": "dev"}));
+    kept["metadata"]["finalizers"] = json!(["example.com/keep"]);
+    cluster.create(BINDINGS, &kept).await;
+    let outcome = cluster.create(USERS, &revoke("dev")).await;
+    assert!(outcome["errors"].to_string().contains("example.com/keep"), "{outcome}");
+    assert_eq!(cluster.api.post(USERS, &add("dev", &["shop/view"])).await.0, 409);
+    let (_, status) = cluster.api.post(USERS, &renew("dev", false)).await;
+    assert!(status["message"].to_string().contains("is revoked"), "{status}");
 }

@@ -44,6 +44,9 @@ impl Operation {
                 "the cluster has {MAX_USERS} users: reuse a name, or use an OpenID provider"
             )));
         }
+        if self.revocation(name).is_some() && record.tokens.is_empty() {
+            self.authorize_impersonation(name, "is not from `corten user add`")?;
+        }
         record.namespace = grants.iter().find_map(|grant| grant.namespace.clone());
         grants.sort();
         grants.dedup();
@@ -52,8 +55,12 @@ impl Operation {
         // The record comes first: of two callers that add one name, only one may bind roles to it.
         self.issue(name, record, request, None).await?;
         if let Err(status) = self.replace_bindings(&bound.managed, &planned).await {
-            let forget = Txn { compare: Vec::new(), then: vec![Op::Delete { key: Record::key(name) }] };
-            self.storage().transact(forget).await?;
+            let key = Record::key(name);
+            let undo = match self.snapshot.get(&key) {
+                Some(earlier) => Op::Put { key: key.clone(), value: earlier.value.clone(), stamp: None, lease: 0 },
+                None => Op::Delete { key },
+            };
+            self.storage().transact(Txn { compare: Vec::new(), then: vec![undo] }).await?;
             return Err(status);
         }
         if !bound.others.is_empty() {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use corten_admin_api::Route;
 use corten_admin_api::routes::{REMOVE_NODE, USERS};
-use corten_admin_api::users::{Action, Change, Outcome, User};
+use corten_admin_api::users::{Action, Change, NodeRemoval, Outcome, User};
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use corten_pki::Pki;
@@ -64,6 +64,7 @@ impl Server {
             self.add_route(route, move |request| {
                 let server = server.upgrade();
                 let pki = Arc::clone(&pki);
+                annotate_audit_event(route, &request);
                 // A task, because a change should not stop halfway if its client goes away.
                 let task = tokio::spawn(async move {
                     let server = server.ok_or_else(Status::no_such_path)?;
@@ -178,6 +179,10 @@ impl Operation {
         let path = format!("{collection}/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
         match self.server.send_as(&self.caller, MANAGER, Method::DELETE, &path, &json!({})).boxed().await {
             Err(status) if status.code != 404 => Err(status),
+            Ok(object) if object["metadata"]["finalizers"][0].is_string() => Err(conflict(format!(
+                "{collection}/{name} remains until its finalizers {} are removed",
+                object["metadata"]["finalizers"]
+            ))),
             _ => Ok(()),
         }
     }
@@ -187,6 +192,23 @@ impl Operation {
         if let Err(status) = self.delete(collection, name).await {
             self.outcome.errors.push(format!("cannot delete {name}; run this command again: {}", status.message));
         }
+    }
+}
+
+/// The audit log has no bodies of these routes, and a renewal or a revocation may write no object.
+fn annotate_audit_event(route: Route, request: &RouteRequest) {
+    let change = if route == REMOVE_NODE {
+        decode(request).map(|removal: NodeRemoval| format!("remove {}", removal.name))
+    } else {
+        decode(request).map(|Change { name, action }| match action {
+            Action::Add { .. } => format!("add {name}"),
+            Action::Renew { .. } => format!("renew {name}"),
+            Action::Revoke { .. } => format!("revoke {name}"),
+            Action::Unblock => format!("unblock {name}"),
+        })
+    };
+    if let Ok(change) = change {
+        crate::audit::annotate("corten.dev/access-change", &change);
     }
 }
 

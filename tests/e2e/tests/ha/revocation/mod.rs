@@ -1,5 +1,6 @@
 //! Users, and the revocation of users, `admin.conf` and workers.
 
+mod clients;
 mod faults;
 mod other_users;
 mod smoke;
