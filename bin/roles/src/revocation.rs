@@ -41,7 +41,14 @@ type AfterChange = Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
 /// Returns the list of a worker.
 pub fn worker_revocations(pki_dir: &Path, tasks: &Tasks) -> anyhow::Result<Arc<Revocations>> {
     let list = Arc::<Revocations>::default();
-    persist(&list, pki_dir, Arc::new(|| Ok(())), tasks)?;
+    let path = pki_dir.join(REVOCATIONS_FILE);
+    match load(&path) {
+        Err(error) if error.is::<serde_json::Error>() => {
+            tracing::warn!(%error, path = %path.display(), "the revocation list is damaged; will get it from a server");
+        }
+        result => list.merge(result.with_context(|| format!("cannot read {}", path.display()))?),
+    }
+    persist(&list, path, Arc::new(|| Ok(())), tasks);
     Ok(list)
 }
 
@@ -85,7 +92,11 @@ pub(crate) fn start(
     config.save_credentials = Arc::new(move |pki| shared(pki, true));
     let own = Arc::clone(pki);
     let after_change = Arc::new(move || refresh(&own, false).context("cannot replace admin.conf"));
-    persist(server.revocations(), &config.paths().pki_dir(), after_change, tasks)?;
+    let path = config.paths().pki_dir().join(REVOCATIONS_FILE);
+    // After a restore, the file may be the only record of a revocation.
+    let unusable = || format!("cannot read {}; copy it from another node, or delete it", path.display());
+    server.revocations().merge(load(&path).with_context(unusable)?);
+    persist(server.revocations(), path, after_change, tasks);
     server.serve_access(pki, |snapshot| below(snapshot, SERVER_RECORDS).map(|(name, _)| name.to_owned()).collect());
     Ok(())
 }
@@ -119,14 +130,10 @@ async fn read(list: &Revocations, client: &kube::Client, backoff: &mut Backoff) 
     }
 }
 
-/// Loads the list, and saves each change.
-fn persist(list: &Arc<Revocations>, pki_dir: &Path, after_change: AfterChange, tasks: &Tasks) -> anyhow::Result<()> {
-    let path = pki_dir.join(REVOCATIONS_FILE);
-    let unusable = || format!("cannot read {}; copy it from another node, or delete it", path.display());
-    list.merge(load(&path).with_context(unusable)?);
+/// Saves each change.
+fn persist(list: &Arc<Revocations>, path: PathBuf, after_change: AfterChange, tasks: &Tasks) {
     let task = save_changes(Arc::clone(list), path, after_change);
     tasks.spawn("revocation-file", tasks.cancelled().run_until_cancelled_owned(task).map(drop));
-    Ok(())
 }
 
 fn load(path: &Path) -> anyhow::Result<List> {

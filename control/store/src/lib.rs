@@ -65,3 +65,6 @@ pub use snapshot::Snapshot;
 pub use store::Store;
 pub use topics::{Interest, Tagger};
 pub use watch::Watch;
+
+/// The prefix of the only keys that can be created on a full disk.
+pub const REVOCATIONS_PREFIX: &str = "/registry/corten-access/v1/revocations/";

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use super::{Authenticator, CREDENTIAL_ID_KEY, origin, peer, user_token};
 use crate::identity::Identity;
 
-pub(crate) const PREFIX: &str = "/registry/corten-access/v1/revocations/";
+pub(crate) const PREFIX: &str = corten_store::REVOCATIONS_PREFIX;
 /// A key in a user's `extra`.
 const GENERATION_KEY: &str = "corten.dev/credential-generation";
 

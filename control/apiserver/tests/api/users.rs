@@ -274,3 +274,21 @@ async fn a_reused_name_does_not_get_a_role_that_a_finalizer_keeps() {
     let (_, status) = cluster.api.post(USERS, &renew("dev", false)).await;
     assert!(status["message"].to_string().contains("is revoked"), "{status}");
 }
+
+#[tokio::test]
+async fn a_running_server_stores_a_lost_revocation_again() {
+    let cluster = Cluster::new().await;
+    let store = &cluster.api.store;
+    let mut changes = cluster.api.server.revocations().subscribe();
+    cluster.create(USERS, &revoke("dev")).await;
+    changes.changed().await.unwrap();
+    let key = format!("{}dev", corten_store::REVOCATIONS_PREFIX);
+    let mut watch = store.watch(key.clone().into(), store.revision()).unwrap();
+    store
+        .transact(Txn { compare: Vec::new(), then: vec![corten_store::Op::Delete { key: key.into() }] })
+        .await
+        .unwrap();
+    while corten_apiserver::stored_revocation(&store.snapshot(), "dev").is_none() {
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(10), watch.next()).await.unwrap();
+    }
+}

@@ -49,7 +49,8 @@ async fn follow(store: &Store, list: &Revocations) {
     }
 }
 
-/// Stores the revocations that this machine had saved, and that a restore or a recovery has lost.
+/// Stores the revocations that this machine had saved, and that a restore or a recovery has lost. An external etcd
+/// can be restored while the server runs.
 async fn write_back(storage: &Storage, list: &Revocations) {
     loop {
         let known = list.list();
@@ -59,7 +60,10 @@ async fn write_back(storage: &Storage, list: &Revocations) {
             lost.take(MAX_WRITES).map(|(name, record)| (revocation::key(&name), json!(record))).collect();
         let count = records.len();
         if count == 0 {
-            return;
+            let revision = snapshot.revision();
+            drop(snapshot);
+            storage::changed(storage.store(), revocation::PREFIX.into(), revision).await;
+            continue;
         }
         match commit(storage, &snapshot, &[], records).await {
             Ok(true) => tracing::info!(count, "stored revocations that the store had lost"),

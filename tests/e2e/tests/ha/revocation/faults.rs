@@ -1,4 +1,4 @@
-//! Revocation with a restore, a partition, a machine that is down, and an upgrade.
+//! Revocation with a restore, a partition, a full disk, a machine that is down, and an upgrade.
 
 use std::fs;
 
@@ -77,6 +77,7 @@ fn machines_that_miss_a_revocation_are_named_and_catch_up() {
         lan.unblock_all()?;
         wait_for_refusal(&copy, isolated, PODS)?;
         eventually("it replaces its admin.conf", TIMEOUT, || isolated.kubectl(["get", "nodes"]).run())?;
+        fs::write(worker.data_dir().join("pki/revocations.json"), "{damaged")?;
         worker.resume()?;
         wait_for_refusal(&copy, worker, "10250/pods")
     });
@@ -105,6 +106,60 @@ fn an_upgrade_must_reach_all_servers_first() {
         let output = root(lan.server(), "user revoke admin.conf").output()?;
         assert_mentions(&output.all(), &["2 of 3", "node-3", "upgrade it"]);
         assert_mentions(&lan.outside.kubectl(["get", "nodes"]).fail()?, &["was revoked"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_full_disk_does_not_prevent_a_revocation() {
+    check(1, |lan| {
+        let server = lan.server();
+        server.limit_disk(128)?;
+        lan.start_servers(1, &[])?;
+        let dev = Client::with_token(lan, token(&root(server, ADD_DEV).run()?)?);
+        let copy = Client::with_certificate(lan, &server.data_dir().join("pki/admin"))?;
+        server.fill_disk()?;
+        crate::full_disk::use_up_segment(server)?;
+        server.fill_disk()?;
+        assert_mentions(&root(server, "user add ops --cluster-role view").fail()?, &["is full"]);
+        let output = super::revoke(&root(server, "user revoke dev"), vec![dev.watch(server)?])?;
+        assert_mentions(&output, &["1 of 1", "revocations.json"]);
+        let output = super::revoke(&root(server, "user revoke admin.conf"), vec![copy.watch(server)?])?;
+        assert_mentions(&output, &["cannot replace admin.conf"]);
+
+        server.kill()?;
+        server.fill_disk()?;
+        server.resume()?;
+        assert_eq!([dev.status(server, PODS)?, copy.status(server, PODS)?], [401; 2]);
+        server.free_disk()?;
+        eventually("the files are written", TIMEOUT, || {
+            ensure!(fs::read_to_string(server.data_dir().join("pki/revocations.json"))?.contains("\"dev\""));
+            server.kubectl(["get", "nodes"]).run().map(drop)
+        })
+    });
+}
+
+#[test]
+fn root_on_a_server_without_the_store_remains_the_administrator() {
+    check(3, |lan| {
+        lan.start_servers(3, &[])?;
+        let healthy = leader(&lan.hosts)?;
+        let sick = (healthy + 1) % 3;
+        for other in [healthy, (healthy + 2) % 3] {
+            lan.block_port(sick, other, 6444)?;
+            lan.block_port(other, sick, 6444)?;
+        }
+        let [healthy, sick] = [healthy, sick].map(|index| &lan.hosts[index]);
+        eventually("it uses the other servers", TIMEOUT, || {
+            ensure!(sick.log().contains("now uses the other servers"));
+            root(sick, "user list").run()
+        })?;
+        root(sick, "user revoke admin.conf").run()?;
+        root(sick, ADD_DEV).run()?;
+        assert_mentions(
+            &root(healthy, "history rolebinding/corten:user:dev:edit -n demo").run()?,
+            &["kubernetes-admin"],
+        );
         Ok(())
     });
 }
