@@ -3,10 +3,11 @@
 use clap::Command;
 
 /// The headings and their commands.
-pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
     ("This machine", &["up", "join", "install", "uninstall", "down", "shutdown", "reset"]),
-    ("Cluster", &["config", "user", "token", "node", "member", "backup", "volume", "snapshot", "store", "registry"]),
-    ("Applications", &["compose", "build", "image", "dashboard", "login"]),
+    ("Cluster", &["config", "node", "member", "backup", "volume", "snapshot", "store", "registry"]),
+    ("Access", &["user", "login", "token", "certificate"]),
+    ("Applications", &["compose", "build", "image", "dashboard"]),
     (
         "Troubleshooting",
         &["why", "alert", "status", "doctor", "search-logs", "tail", "history", "undo", "explain-scheduling"],

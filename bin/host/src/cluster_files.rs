@@ -10,7 +10,7 @@ use corten_config::cluster::{CACHE_FILE, Cache, Document};
 use corten_config::paths::{KEY_FILE, RUN_DIR};
 use corten_config::{Configuration, Settings, Values, files, formats};
 use corten_join::KnownEpoch;
-use corten_pki::SHARED_FILES;
+use corten_pki::{ClusterCa, ROTATION_FILE, Rotation, SHARED_FILES};
 use corten_roles::{CLUSTER_ID_FILE, ClusterFiles};
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,10 @@ fn collect_with(settings: &Settings, inherited: &Values) -> anyhow::Result<Clust
     for name in SHARED_FILES {
         files.insert(name.to_owned(), read(&settings.paths.pki_dir().join(name))?.into());
     }
+    let rotation = settings.paths.pki_dir().join(ROTATION_FILE);
+    if rotation.exists() {
+        files.insert(ROTATION_FILE.to_owned(), read(&rotation)?.into());
+    }
     Ok(files)
 }
 
@@ -99,14 +103,36 @@ pub(crate) fn check(data_dir: &Path, files: &ClusterFiles) -> anyhow::Result<()>
     let pki_dir = Settings::with_dirs(data_dir, Path::new(RUN_DIR)).paths.pki_dir();
     let matches = |name: &&str| Some(fs::read(pki_dir.join(name)).ok()? == file(files, name).ok()?);
     let found: Vec<bool> = SHARED_FILES.iter().filter_map(matches).collect();
-    ensure!(found.is_empty() || found.contains(&true), "{dir} holds another cluster, with a different CA: {remedy}");
+    let own_ca = fs::read(pki_dir.join("ca.crt")).unwrap_or_default();
+    let is_rotated = rotation(files)?.is_some_and(|theirs| knows(&theirs, &own_ca)) || has_later_keys(&pki_dir, files)?;
+    ensure!(
+        found.is_empty() || found.contains(&true) || is_rotated,
+        "{dir} holds another cluster, with a different CA: {remedy}"
+    );
     Ok(())
 }
 
-/// Writes the keys, and the options for the next start.
+/// Whether this server's keys have replaced those among the files, which someone else may have.
+pub(crate) fn has_later_keys(pki_dir: &Path, files: &ClusterFiles) -> anyhow::Result<bool> {
+    let Ok(Some(own)) = Rotation::load(pki_dir) else { return Ok(false) };
+    let theirs = rotation(files)?.as_ref().map(Rotation::position);
+    Ok(knows(&own, file(files, "ca.crt")?) && Some(own.position()) > theirs)
+}
+
+fn rotation(files: &ClusterFiles) -> anyhow::Result<Option<Rotation>> {
+    Ok(files.get(ROTATION_FILE).map(|bytes| Rotation::decode(Path::new(ROTATION_FILE), bytes)).transpose()?)
+}
+
+fn knows(rotation: &Rotation, ca_pem: &[u8]) -> bool {
+    ClusterCa::parse(String::from_utf8_lossy(ca_pem).into_owned()).is_ok_and(|ca| rotation.knows(&ca.fingerprint()))
+}
+
+/// Writes the options for the next start, and the keys unless this server has later ones.
 pub(crate) fn install(data_dir: &Path, files: &ClusterFiles) -> anyhow::Result<()> {
     let pki_dir = Settings::with_dirs(data_dir, Path::new(RUN_DIR)).paths.pki_dir();
-    install_keys(&pki_dir, files)?;
+    if !has_later_keys(&pki_dir, files)? {
+        install_keys(&pki_dir, files)?;
+    }
     files::remove(&pki_dir.join(CLUSTER_ID_FILE))?;
     KnownEpoch::load(&pki_dir).forget()?;
     Cache::restored(cluster_options(files)?).save(data_dir)?;
@@ -116,7 +142,11 @@ pub(crate) fn install(data_dir: &Path, files: &ClusterFiles) -> anyhow::Result<(
 pub(crate) fn install_keys(pki_dir: &Path, files: &ClusterFiles) -> anyhow::Result<()> {
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(pki_dir);
     created.with_context(|| format!("cannot create {}", pki_dir.display()))?;
-    SHARED_FILES.iter().try_for_each(|name| files::replace(&pki_dir.join(name), file(files, name)?, 0o600))
+    SHARED_FILES.iter().try_for_each(|name| files::replace(&pki_dir.join(name), file(files, name)?, 0o600))?;
+    match rotation(files)? {
+        Some(rotation) => Ok(rotation.save(pki_dir)?),
+        None => files::remove(&pki_dir.join(ROTATION_FILE)),
+    }
 }
 
 fn parse_options(path: &Path, bytes: &[u8]) -> anyhow::Result<Values> {

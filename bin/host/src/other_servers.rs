@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use corten_admin_api::members::MemberInfo;
-use corten_admin_api::routes::MEMBERS;
+use corten_admin_api::routes::{CLUSTER_INFO, MEMBERS};
 use corten_base::Clock;
 use corten_config::Settings;
-use corten_join::{ServerUrl, probe};
+use corten_join::{ClusterInfo, ServerUrl, probe};
 use corten_pki::{ClusterCa, Credentials, Pki, PkiOptions};
 use corten_store::offline::{self, Report};
 use corten_store::{Backup, Directory};
@@ -26,8 +26,14 @@ pub(crate) async fn members(pki_dir: &Path, url: &ServerUrl) -> Option<Vec<Membe
     // The administrator's certificate may have been revoked while this server was down.
     let admin =
         Credentials { certificate: read("apiserver-kubelet-client.crt")?, key: read("apiserver-kubelet-client.key")? };
-    let tls = ClusterCa::parse(read("ca.crt")?).ok()?.api_tls(Some(admin)).ok()?;
+    let tls = ClusterCa::parse_bundle(read("ca.crt")?).ok()?.api_tls(Some(admin)).ok()?;
     probe(url, &tls, MEMBERS, TIMEOUT).await
+}
+
+/// Returns the CA certificates that the server at `url` accepts, if `ca` verifies it.
+pub(crate) async fn authorities(ca: &ClusterCa, url: &ServerUrl) -> Option<String> {
+    let info: ClusterInfo = probe(url, &ca.api_tls(None).ok()?, CLUSTER_INFO, TIMEOUT).await?;
+    Some(info.certificate_authority)
 }
 
 /// The state of this server's store, and the members according to each other server that responds.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use corten_apiserver::{Body, RouteRequest, Server};
 use corten_backup::{Owner, ScheduleStatus};
 use corten_base::{Clock, Tasks};
 use corten_config::options::BackupConfig;
-use corten_pki::ClusterCa;
+use corten_pki::cluster_fingerprint;
 use corten_store::{Backup, Store};
 use futures::FutureExt;
 use http::header::{CONTENT_TYPE, WARNING};
@@ -61,7 +60,7 @@ pub(crate) fn start(
     server.add_route(routes::SNAPSHOT_SCHEDULE, move |request| {
         Box::pin(describe(request, current.borrow().clone(), live.current().options.backup(), Arc::clone(&listings)))
     });
-    let owner = Owner::new(&config.node().name, &source.fingerprint().unwrap_or_default());
+    let owner = Owner::new(&config.node().name, &cluster_fingerprint(&config.paths().pki_dir()).unwrap_or_default());
     let results = status.subscribe();
     let schedule = run_schedule(source, owner, config.clock.clone(), status);
     tasks.spawn("snapshots", tasks.cancelled().run_until_cancelled_owned(schedule).map(drop));
@@ -128,12 +127,6 @@ impl Source {
         }
         backup.files = with_cluster_options(files.clone(), &self.live);
         Ok((backup, is_current))
-    }
-
-    /// Returns the fingerprint of the cluster's CA.
-    fn fingerprint(&self) -> Option<String> {
-        let (_, pem) = self.files.as_ref().ok()?.iter().find(|(name, _)| Path::new(name).ends_with("ca.crt"))?;
-        Some(ClusterCa::parse(String::from_utf8(pem.to_vec()).ok()?).ok()?.fingerprint())
     }
 }
 

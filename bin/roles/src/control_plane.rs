@@ -115,6 +115,7 @@ impl ControlPlane {
                 true => tokio::try_join!(datastore::open(&config), open_pki(&config))?,
                 false => (datastore::open(&config).await?, open_pki(&config).await?),
             };
+            crate::config::ca_rotation::check_keys(&store, &pki)?;
             let members = Members::start(&config, &store, &pki).await?;
             let fence = Box::new(Fence::new(&config, &store, &pki).await?);
             let server =
@@ -145,7 +146,7 @@ impl ControlPlane {
             crate::alerts::start(&server, &health, tasks);
             let copies = config.options().image_copies.into();
             crate::image_copies::start(&server, &store, &informers, registry, copies, tasks);
-            crate::config::start(&config.live, &server, &store, &informers, pki.service_account_key(), tasks);
+            crate::config::start(&config.live, &server, &store, &informers, &pki, &config.clock, tasks);
             tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));

@@ -58,7 +58,7 @@ pub use handlers::documents::RouteRequest;
 pub use identity::Identity;
 pub use kubelet::{NodeDialer, NodeStream};
 pub use server::{Caller, Config, Extension, Server, Service, StartError, decode_static_pod};
-pub use server::{HistoryConfig, PeerTransport};
+pub use server::{HistoryConfig, KeyUser, PeerTransport};
 pub use storage::encode as encode_stored;
 pub use version::KUBERNETES_VERSION;
 

@@ -15,6 +15,8 @@ pub const CLUSTER_OPTIONS: u32 = 2;
 pub const IMAGE_COPIES: u32 = 3;
 /// Servers accept the tokens of users, and enforce the revocation list.
 pub const REVOCATION: u32 = 3;
+/// Servers follow a rotation of the CA.
+pub const CA_ROTATION: u32 = 3;
 /// Servers send each other their history records.
 pub const HISTORY_COPIES: u32 = 3;
 /// The highest version that this release supports.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use corten_admin_api::alerts::{ClientCertificate, TargetStatus};
+use corten_admin_api::ca_rotation::Stage;
 use corten_admin_api::problem::Problem;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ pub struct Facts {
     pub silences: BTreeMap<String, u64>,
     /// By node, the seconds by which its clock is ahead of most others.
     pub clock_offsets: BTreeMap<String, i64>,
+    /// The stage and the start of an unfinished rotation of the CA.
+    pub ca_rotation: Option<(Stage, Timestamp)>,
     /// The problems of the backups.
     pub backups: Vec<Problem>,
     /// The client certificates that need to be replaced.

@@ -285,6 +285,7 @@ pub enum Cause {
     AlertTargetFailing,
     HealthUnknown,
 
+    CaRotationUnfinished,
     NoRedundancy,
     BackupMissing,
     SingleCopy,

@@ -4,6 +4,7 @@
 
 pub mod alerts;
 pub mod backups;
+pub mod ca_rotation;
 pub mod config;
 pub mod files;
 pub mod images;

@@ -21,6 +21,8 @@ routes! {
     ALERTS = "alerts";
     /// POST runs a remote build. GET describes a built image.
     BUILDS = "builds";
+    /// The progress of a rotation of the CA. POST advances it.
+    CA_ROTATION = "ca-rotation";
     /// The network options that a joining node needs.
     CLUSTER_CONFIG = "cluster-config";
     /// The CA certificate, version and epoch; public.

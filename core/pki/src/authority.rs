@@ -1,6 +1,6 @@
 //! The certificate authority and the key for service-account tokens.
 //!
-//! The first certificate in `ca.crt` identifies the cluster, as in join tokens, and never changes. If it is not valid
+//! The first certificate in `ca.crt` is the one that signs, and that join tokens name. If it is not valid
 //! yet, a backdated copy with the same name and key follows it, for clients that check the validity of a trust anchor.
 
 use std::path::Path;
@@ -34,6 +34,9 @@ pub(super) struct Authority {
     key: KeyPair,
     certificate: CertificateDer<'static>,
     pem: String,
+    name: String,
+    /// The cross-certificates that lead to earlier CAs, PEM.
+    pub(super) chain: String,
 }
 
 impl Authority {
@@ -74,7 +77,14 @@ impl Authority {
             pem = format!("{}\n{copy}", pem.trim_end());
             files::write(&certificate_file, &pem)?;
         }
-        Ok(Self { issuer: Issuer::new(params(&name, now), key), key: key_copy, certificate, pem })
+        Ok(Self {
+            issuer: Issuer::new(params(&name, now), key),
+            key: key_copy,
+            certificate,
+            pem,
+            name,
+            chain: String::new(),
+        })
     }
 
     fn generate(dir: Option<&Path>, now: Timestamp) -> Result<Self, PkiError> {
@@ -90,7 +100,14 @@ impl Authority {
             files::write(&dir.join("ca.crt"), &pem)?;
         }
         let key_copy = KeyPair::from_pem(&key.serialize_pem()).map_err(issue)?;
-        Ok(Self { issuer: Issuer::new(params, key), key: key_copy, certificate: certificate.into(), pem })
+        Ok(Self {
+            issuer: Issuer::new(params, key),
+            key: key_copy,
+            certificate: certificate.into(),
+            pem,
+            name,
+            chain: String::new(),
+        })
     }
 
     /// Derives the front-proxy CA from this one, so that every server that has the cluster's CA has it too.
@@ -114,7 +131,22 @@ impl Authority {
         if valid_from(&self.pem).is_some_and(|start| start.as_second() < parent.validity().not_before.timestamp()) {
             pem += &backdated(params.clone(), &key()?).map_err(issue)?;
         }
-        Ok(Self { issuer: Issuer::new(params, key()?), key: key()?, certificate: certificate.into(), pem })
+        Ok(Self {
+            issuer: Issuer::new(params, key()?),
+            key: key()?,
+            certificate: certificate.into(),
+            pem,
+            name: FRONT_PROXY_NAME.to_owned(),
+            chain: String::new(),
+        })
+    }
+
+    /// Signs a successor's name and key, so that clients that trust only this CA accept the successor's certificates.
+    pub(super) fn cross_sign(&self, successor: &Self, now: Timestamp) -> Result<String, PkiError> {
+        let mut params = params(&successor.name, now);
+        params.use_authority_key_identifier_extension = true;
+        let signed = params.signed_by(&successor.key, &self.issuer);
+        Ok(signed.map_err(|source| PkiError::Issue { subject: successor.name.clone(), source })?.pem())
     }
 
     /// The private key.
@@ -132,12 +164,12 @@ impl Authority {
         &self.certificate
     }
 
-    /// Issues a certificate.
+    /// Issues a certificate, followed by the chain.
     pub(super) fn issue(&self, spec: &CertSpec, now: Timestamp) -> Result<Credentials, PkiError> {
         let issue = |source| PkiError::Issue { subject: spec.name.clone(), source };
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue)?;
         let certificate = spec.params(now).map_err(issue)?.signed_by(&key, &self.issuer).map_err(issue)?;
-        Ok(Credentials { certificate: certificate.pem(), key: key.serialize_pem() })
+        Ok(Credentials { certificate: certificate.pem() + &self.chain, key: key.serialize_pem() })
     }
 }
 

@@ -74,7 +74,8 @@ pub(super) fn sign(params: &SigningParams<'_>, authority: &Authority) -> Result<
     );
     let signature = authority.key().sign(&body).map_err(|error| format!("unable to sign certificate: {error}"))?;
     let certificate = tlv(SEQUENCE, &[body, algorithm, bit_string(&signature, 0)].concat());
-    Ok(pem(&certificate))
+    let is_serving = params.usages.iter().any(|usage| usage == "server auth");
+    Ok(pem(&certificate) + if is_serving { &authority.chain } else { "" })
 }
 
 /// Returns the DER signature `AlgorithmIdentifier` for the CA key.

@@ -30,3 +30,18 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), PkiError> {
     corten_base::write_atomic(path, text.as_bytes(), 0o600)
         .map_err(|source| PkiError::Write { path: path.to_owned(), source })
 }
+
+/// Like [`write()`], but needs no space if the file has this content already.
+pub(super) fn write_if_changed(path: &Path, text: &str) -> Result<(), PkiError> {
+    if std::fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes()) { Ok(()) } else { write(path, text) }
+}
+
+/// Removes a file if it exists.
+pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
+    match std::fs::remove_file(path) {
+        Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+            Err(PkiError::Write { path: path.to_owned(), source })
+        }
+        _ => Ok(()),
+    }
+}

@@ -3,19 +3,21 @@
 //!
 //! Directory layout (`<data-dir>/pki`, mode 0700, files 0600): `ca`, `apiserver`, `admin`, `apiserver-kubelet-client`
 //! and `kubelet`, each a `.crt` and a `.key`, and `sa.key`, which signs service-account tokens. The front-proxy CA has
-//! no files: it is derived from `ca.key`.
+//! no files: it is derived from `ca.key`. After a [`Rotation`], `rotation.json` is the source of `ca` and `sa.key`.
 //!
 //! Invariant: a key is written before its certificate, each by atomic rename, so a crash leaves either a complete pair
 //! or a key without a certificate, which the next start replaces. An existing but unreadable file is never replaced
 //! silently: it causes an error that names the file.
 
 mod authority;
+mod bundle;
 mod csr;
 mod files;
 mod kubeconfig;
 mod leaf;
 mod live;
 mod node;
+mod rotation;
 mod tls;
 mod trust;
 
@@ -31,6 +33,7 @@ pub use csr::SigningParams;
 pub use kubeconfig::{SERVERS_EXTENSION, UserKubeconfig};
 use leaf::{CertSpec, Leaf};
 pub use node::{NodePki, NodeUsage, SigningRequest};
+pub use rotation::{KeyPhase, ROTATION_FILE, Rotation, cluster_fingerprint};
 pub use trust::ClusterCa;
 
 /// The group with unrestricted access.
@@ -84,6 +87,14 @@ pub enum PkiError {
         /// Description of the problem.
         why: String,
     },
+    /// A file has the format of a later release.
+    #[error("{} has format version {found}: run the release that wrote it", path.display())]
+    Version {
+        /// The file.
+        path: PathBuf,
+        /// Its version.
+        found: u64,
+    },
     /// A file of a worker's credentials is missing or invalid.
     #[error("cannot use {}: {why}", path.display())]
     NodeCredentials {
@@ -110,7 +121,7 @@ pub enum PkiError {
 }
 
 fn remedy(damaged: &Path) -> &'static str {
-    if SHARED_FILES.iter().any(|name| damaged.ends_with(name)) {
+    if SHARED_FILES.iter().chain(&[ROTATION_FILE]).any(|name| damaged.ends_with(name)) {
         "restore it from another server, a backup or a snapshot; or move the pki directory aside to generate new keys, \
          which cuts off all other nodes and clients"
     } else {
@@ -133,6 +144,8 @@ pub const API_SERVER_USER: &str = "kube-apiserver-kubelet-client";
 /// The keys and certificates of a server.
 pub struct Pki {
     authority: Authority,
+    trusted: ClusterCa,
+    rotation: Option<Rotation>,
     service_account_key: String,
     apiserver: Leaf,
     admin: Leaf,
@@ -141,6 +154,7 @@ pub struct Pki {
     /// Authenticates this machine's node to other nodes. Not saved.
     node_client: Leaf,
     front_proxy_authority: Authority,
+    front_proxy_bundle: String,
     /// Authenticates the API server to extension API servers. Not saved.
     front_proxy_client: Leaf,
     apiserver_addresses: Vec<IpAddr>,
@@ -167,7 +181,14 @@ impl Pki {
     }
 
     fn load(dir: Option<&Path>, options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
-        let authority = Authority::load(dir, now)?;
+        let rotation = dir.map(Rotation::load).transpose()?.flatten();
+        if let Some((rotation, dir)) = rotation.as_ref().zip(dir) {
+            rotation.export(dir)?;
+        }
+        let mut authority = Authority::load(dir, now)?;
+        authority.chain = rotation.as_ref().map(Rotation::chain).unwrap_or_default();
+        let other = rotation.as_ref().and_then(|rotation| rotation.keys().1);
+        let parse = if other.is_some() { ClusterCa::parse_bundle } else { ClusterCa::parse };
         let leaf = |file: &str, spec: CertSpec| Leaf::load(dir, file, spec, &authority, now);
         let front_proxy_authority = authority.front_proxy()?;
         let front_proxy_spec = CertSpec::client(FRONT_PROXY_CLIENT, None);
@@ -179,14 +200,18 @@ impl Pki {
             kubelet: leaf("kubelet", kubelet_spec(options))?,
             node_client: Leaf::load(None, "", node_client_spec(options), &authority, now)?,
             front_proxy_client: Leaf::load(None, "", front_proxy_spec, &front_proxy_authority, now)?,
+            front_proxy_bundle: [front_proxy_authority.pem(), other.map_or("", |keys| &keys.front_proxy_certificate)]
+                .concat(),
             front_proxy_authority,
+            trusted: parse(authority.pem().to_owned())?,
+            rotation,
             apiserver_addresses: apiserver_spec(options).addresses,
             apiserver_names: apiserver_spec(options).names,
             authority,
         })
     }
 
-    /// Returns the PEM CA certificate that clients and pods trust.
+    /// Returns the PEM CA certificate that clients and pods trust. During a rotation, the other CA follows it.
     #[must_use]
     pub fn ca_pem(&self) -> &str {
         self.authority.pem()
@@ -195,7 +220,7 @@ impl Pki {
     /// Returns the PEM certificate of the CA that extension API servers trust to name the requesting user.
     #[must_use]
     pub fn front_proxy_ca_pem(&self) -> &str {
-        self.front_proxy_authority.pem()
+        &self.front_proxy_bundle
     }
 
     /// Returns the client certificate for connections to extension API servers. Follows [`Pki::renew`].
@@ -254,18 +279,18 @@ impl Pki {
     /// verified during authentication, so an invalid one gets a 401 instead of a failed handshake. Follows
     /// [`Pki::renew`].
     pub fn apiserver_tls(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
-        tls::apiserver(self.authority.certificate(), self.apiserver.live())
+        tls::apiserver(&self.trusted, self.apiserver.live())
     }
 
     /// Returns a TLS configuration with the API server's certificate that accepts only client certificates of the group
     /// `system:masters`, for ports that give unrestricted access to the store.
     pub fn administrators_tls(&self, protocols: &[&[u8]]) -> Result<Arc<rustls::ServerConfig>, PkiError> {
-        tls::administrators(self.authority.certificate(), self.apiserver.live(), protocols)
+        tls::administrators(&self.trusted, self.apiserver.live(), protocols)
     }
 
     /// Like [`Pki::administrators_tls`], but only for other servers, whose certificates never leave their machines.
     pub fn servers_tls(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
-        tls::servers(self.authority.certificate(), self.apiserver.live())
+        tls::servers(&self.trusted, self.apiserver.live())
     }
 
     /// Returns the addresses in the API server's certificate.
@@ -283,28 +308,24 @@ impl Pki {
     /// Returns the certificates of the node on this machine. They follow [`Pki::renew`].
     #[must_use]
     pub fn node(&self) -> NodePki {
-        NodePki {
-            ca: ClusterCa { der: self.authority.certificate().clone(), pem: self.ca_pem().to_owned() },
-            client: self.node_client.live(),
-            serving: self.kubelet.live(),
-        }
+        NodePki { ca: self.trusted.clone(), client: self.node_client.live(), serving: self.kubelet.live() }
     }
 
     /// Returns the TLS configuration for connections from the API server to kubelets.
     pub fn kubelet_client_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
-        tls::client(self.authority.certificate(), Some(self.kubelet_client.live()), tls::HTTP1)
+        tls::client(&self.trusted, Some(self.kubelet_client.live()), tls::HTTP1)
     }
 
     /// Returns the TLS configuration for a server's unrestricted connections to the others, which the revocation of
     /// `admin.conf` does not affect. Follows [`Pki::renew`].
     pub fn admin_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
-        tls::client(self.authority.certificate(), Some(self.kubelet_client.live()), tls::HTTP2)
+        tls::client(&self.trusted, Some(self.kubelet_client.live()), tls::HTTP2)
     }
 
     /// Returns a verifier that checks client certificates against the CA. It accepts a node's certificate before its
     /// start, so that a node can renew one that was issued while the clock was ahead.
     pub fn client_verifier(&self) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, PkiError> {
-        tls::api_client_verifier(self.authority.certificate())
+        tls::api_client_verifier(&self.trusted)
     }
 
     /// Renews every certificate that is about to expire; new connections use the new certificates. Returns whether any

@@ -8,7 +8,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::{Credentials, PkiError};
+use super::{Credentials, PkiError, bundle};
 
 /// The current certificate; TLS configurations that hold it see its renewal.
 pub(super) struct ReloadableCert(RwLock<(Credentials, Arc<CertifiedKey>)>);
@@ -47,5 +47,6 @@ fn certified_key(credentials: &Credentials) -> Result<Arc<CertifiedKey>, PkiErro
     let certificate = CertificateDer::from_pem_slice(credentials.certificate.as_bytes()).map_err(general)?;
     let key = PrivateKeyDer::from_pem_slice(credentials.key.as_bytes()).map_err(general)?;
     let key = any_ecdsa_type(&key).map_err(PkiError::Tls)?;
-    Ok(Arc::new(CertifiedKey::new(vec![certificate], key)))
+    let intermediates = bundle::decode(&credentials.certificate).into_iter().skip(1);
+    Ok(Arc::new(CertifiedKey::new([certificate].into_iter().chain(intermediates).collect(), key)))
 }

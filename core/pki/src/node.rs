@@ -1,7 +1,8 @@
 //! A node's certificates, without the CA key.
 //!
 //! A worker keeps them in its PKI directory: `ca.crt`, and `node-client.pem` and `node-server.pem`, which each hold a
-//! certificate and its key, so that one rename replaces both.
+//! certificate and its key, so that one rename replaces both. From the first rotation on, `trusted.crt` lists the CAs that
+//! it trusts: `ca.crt` cannot, because a join has verified only its first certificate.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -17,6 +18,7 @@ use super::live::ReloadableCert;
 use super::{ClusterCa, Credentials, PkiError, files, leaf, tls};
 
 const CA_FILE: &str = "ca.crt";
+const TRUST_FILE: &str = "trusted.crt";
 
 /// The purpose of a node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +92,10 @@ impl NodePki {
             ReloadableCert::new(Credentials { certificate: certificate.to_owned(), key: key.to_owned() })
         };
         Ok(Self {
-            ca: parse(&dir.join(CA_FILE), ClusterCa::parse)?,
+            ca: match dir.join(TRUST_FILE) {
+                path if path.exists() => parse(&path, ClusterCa::parse_bundle)?,
+                _ => parse(&dir.join(CA_FILE), ClusterCa::parse)?,
+            },
             client: parse(&dir.join(CLIENT_FILE), pair)?,
             serving: parse(&dir.join(SERVER_FILE), pair)?,
         })
@@ -100,8 +105,20 @@ impl NodePki {
     pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
         files::create_private_dir(dir)?;
         files::write(&dir.join(CA_FILE), self.ca.pem())?;
+        files::remove(&dir.join(TRUST_FILE))?;
         write_pair(&dir.join(CLIENT_FILE), &self.client.credentials())?;
         write_pair(&dir.join(SERVER_FILE), &self.serving.credentials())
+    }
+
+    /// Makes the next start trust these CAs.
+    pub fn save_trust(dir: &Path, trusted: &ClusterCa) -> Result<(), PkiError> {
+        [CA_FILE, TRUST_FILE].into_iter().try_for_each(|name| files::write(&dir.join(name), trusted.pem()))
+    }
+
+    /// Whether this CA has signed a certificate of the node.
+    #[must_use]
+    pub fn is_signed_by(&self, usage: NodeUsage, ca: &ClusterCa) -> bool {
+        self.live(usage).key().cert.first().is_some_and(|certificate| ca.has_signed(certificate))
     }
 
     /// Saves a renewed certificate in `dir`, and uses it for new connections.
@@ -141,17 +158,17 @@ impl NodePki {
 
     /// Returns the kubelet's TLS configuration. A client certificate is optional, but must be issued by the CA.
     pub fn kubelet_tls(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
-        tls::kubelet(&self.ca.der, Arc::clone(&self.serving))
+        tls::kubelet(&self.ca, Arc::clone(&self.serving))
     }
 
     /// Returns the TLS configuration for HTTP/1.1 connections to the kubelet API of other nodes.
     pub fn peer_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
-        tls::client(&self.ca.der, Some(Arc::clone(&self.client)), tls::HTTP1)
+        tls::client(&self.ca, Some(Arc::clone(&self.client)), tls::HTTP1)
     }
 
     /// Returns the TLS configuration for HTTP/2 connections to the API server.
     pub fn api_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
-        tls::client(&self.ca.der, Some(Arc::clone(&self.client)), tls::HTTP2)
+        tls::client(&self.ca, Some(Arc::clone(&self.client)), tls::HTTP2)
     }
 }
 

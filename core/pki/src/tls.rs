@@ -15,7 +15,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::live::ReloadableCert;
-use super::{ADMINISTRATORS, NODES, PkiError};
+use super::{ADMINISTRATORS, ClusterCa, NODES, PkiError};
 
 /// ALPN protocol names.
 pub(super) const HTTP1: &[u8] = b"http/1.1";
@@ -41,14 +41,14 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn roots(ca: &CertificateDer<'static>) -> Result<Arc<RootCertStore>, PkiError> {
+fn roots(ca: &ClusterCa) -> Result<Arc<RootCertStore>, PkiError> {
     let mut roots = RootCertStore::empty();
-    roots.add(ca.clone()).map_err(PkiError::Tls)?;
+    [&ca.der].into_iter().chain(&ca.others).try_for_each(|der| roots.add(der.clone())).map_err(PkiError::Tls)?;
     Ok(Arc::new(roots))
 }
 
 /// Returns a client certificate verifier that also accepts clients without a certificate.
-fn client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
+fn client_verifier(ca: &ClusterCa) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
     WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider())
         .allow_unauthenticated()
         .build()
@@ -56,7 +56,7 @@ fn client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn ClientCertVer
 }
 
 /// Returns the verifier with which the API server authenticates clients.
-pub(super) fn api_client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
+pub(super) fn api_client_verifier(ca: &ClusterCa) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
     Ok(Arc::new(Verifier { ca: client_verifier(ca)?, policy: Policy::Api }))
 }
 
@@ -70,7 +70,7 @@ fn server(verifier: Arc<dyn ClientCertVerifier>, key: Arc<ReloadableCert>) -> Re
 }
 
 /// The API server's configuration.
-pub(super) fn apiserver(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
+pub(super) fn apiserver(ca: &ClusterCa, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
     let verifier = Arc::new(Verifier { ca: client_verifier(ca)?, policy: Policy::Deferred });
     let mut config = server(verifier, key)?;
     config.alpn_protocols = vec![HTTP2.to_vec(), HTTP1.to_vec()];
@@ -79,7 +79,7 @@ pub(super) fn apiserver(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) 
 
 /// A configuration that requires a client certificate of [`ADMINISTRATORS`].
 pub(super) fn administrators(
-    ca: &CertificateDer<'static>,
+    ca: &ClusterCa,
     key: Arc<ReloadableCert>,
     protocols: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, PkiError> {
@@ -89,12 +89,12 @@ pub(super) fn administrators(
 }
 
 /// A configuration that requires the client certificate of a server.
-pub(super) fn servers(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
+pub(super) fn servers(ca: &ClusterCa, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
     server(Arc::new(Verifier { ca: client_verifier(ca)?, policy: Policy::Servers }), key).map(Arc::new)
 }
 
 /// The kubelet's configuration: HTTP/1.1 only, since it serves upgrades and log streams.
-pub(super) fn kubelet(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
+pub(super) fn kubelet(ca: &ClusterCa, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
     let mut config = server(client_verifier(ca)?, key)?;
     config.alpn_protocols = vec![HTTP1.to_vec()];
     Ok(Arc::new(config))
@@ -102,7 +102,7 @@ pub(super) fn kubelet(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) ->
 
 /// Returns a client configuration that trusts the CA and may present a certificate.
 pub(super) fn client(
-    ca: &CertificateDer<'static>,
+    ca: &ClusterCa,
     key: Option<Arc<ReloadableCert>>,
     protocol: &[u8],
 ) -> Result<Arc<ClientConfig>, PkiError> {

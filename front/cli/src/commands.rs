@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use crate::{
-    Machine, alert, config, dashboard, docker, explain_scheduling, history, registry, search_logs, token, why,
+    Machine, alert, certificate, config, dashboard, docker, explain_scheduling, history, registry, search_logs, token,
+    why,
 };
 
 #[derive(clap::Subcommand)]
@@ -12,6 +13,9 @@ use crate::{
 pub enum Command {
     /// Show and change the options of the cluster
     Config(config::Arguments),
+    /// Replace the cluster's CA and service account key
+    #[command(subcommand)]
+    Certificate(certificate::Certificate),
     /// Search the logs of pods on all nodes, including deleted pods
     SearchLogs(Box<search_logs::Arguments>),
     /// Follow the logs of all pods of a Deployment or another object, including later ones
@@ -50,6 +54,7 @@ impl Command {
     pub fn run(self, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
         match self {
             Self::Config(arguments) => config::run(&arguments, machine),
+            Self::Certificate(command) => certificate::run(&command, machine),
             Self::SearchLogs(arguments) => search_logs::run(&arguments, machine).map(|()| ExitCode::SUCCESS),
             Self::Tail(arguments) => search_logs::tail(*arguments, machine).map(|()| ExitCode::SUCCESS),
             Self::Token(token) => token::run(&token, machine),

@@ -14,6 +14,7 @@ macro_rules! say {
 
 mod alert;
 pub mod build;
+mod certificate;
 mod client;
 mod commands;
 mod config;

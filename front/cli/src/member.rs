@@ -75,7 +75,7 @@ fn remove(server: &ServerOptions, machine: &dyn Machine, name: &str) -> anyhow::
     }
     eprintln!(
         "That machine still has its volumes and the cluster's keys. There, `corten join --server` adds it again, and \
-         `corten reset` deletes both."
+         `corten reset` deletes both. If someone else has it, run `corten certificate rotate-ca` here."
     );
     Ok(())
 }

@@ -78,7 +78,7 @@ pub(crate) fn run(command: &Token, machine: &dyn Machine) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
     duration::parse_lenient(text.trim()).and_then(|ttl| ttl.try_into().ok()).ok_or("expected a duration such as 1m30s")
 }
 

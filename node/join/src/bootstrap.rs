@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::connection::{Connection, RESPONSE_TIMEOUT};
-use crate::{ClusterInfo, Error, JoinToken, ServerUrl, compatibility, csr};
+use crate::{ClusterInfo, Error, JoinToken, ServerUrl, compatibility, csr, probe};
 
 /// A connection to a verified server, authenticated by a join token. Nothing that it does adds a node.
 pub struct Bootstrap {
@@ -32,26 +32,19 @@ impl Bootstrap {
             let remedy = "check the address and port, and that the server runs this version of corten or a later one";
             Error::new("VersionSkew", message, remedy)
         })?;
-        let ca = ClusterCa::parse(info.certificate_authority)?;
-        if ca.fingerprint() != token.ca_fingerprint {
+        let Some(ca) = ClusterCa::find(&info.certificate_authority, &token.ca_fingerprint) else {
             let message = format!(
                 "the CA of {url} has the fingerprint {}, but the token is for {}",
-                ca.fingerprint(),
+                ClusterCa::parse(info.certificate_authority)?.fingerprint(),
                 token.ca_fingerprint
             );
             let remedy = "check the address, and use a token from `corten token create` on that server";
             return Err(Error::new("WrongCluster", message, remedy));
-        }
+        };
         compatibility::check_version(compatibility::VERSION, &info.version)?;
         unverified.health.borrow().clock_skew.clone().map_or(Ok(()), Err)?;
         let connection = Connection::new(url, ca.api_tls(None)?, Some(&token.bearer()), clock);
         Ok(Self { connection, ca, token_id: token.id().to_owned(), clock: clock.clone() })
-    }
-
-    /// Returns the cluster's CA certificate.
-    #[must_use]
-    pub fn ca(&self) -> &ClusterCa {
-        &self.ca
     }
 
     /// Returns the server's epoch. Fails if it is older than `known`.
@@ -109,4 +102,19 @@ impl Bootstrap {
         let serving = csr::request(&as_node.client(str::to_owned), node_name, NodeUsage::Server(address)).await?;
         Ok(NodePki::new(self.ca.clone(), client, serving)?)
     }
+}
+
+/// Downloads the CA certificate with this fingerprint, and checks that it verifies the server.
+pub async fn download_ca(url: &ServerUrl, fingerprint: &str) -> Result<ClusterCa, Error> {
+    let unverified = Connection::new(url, Arc::new(Trust::Insecure.tls_config(&[b"h2"])), None, &Clock::system());
+    let info = unverified.document::<ClusterInfo>(CLUSTER_INFO).await?.ok();
+    let Some(ca) = info.and_then(|info| ClusterCa::find(&info.certificate_authority, fingerprint)) else {
+        let message = format!("{url} has no CA with the fingerprint {fingerprint}");
+        return Err(Error::new("WrongCluster", message, "check the context, and see `corten certificate status`"));
+    };
+    if probe::<ClusterInfo>(url, &ca.api_tls(None)?, CLUSTER_INFO, RESPONSE_TIMEOUT).await.is_none() {
+        let message = format!("{url} has no certificate of that CA");
+        return Err(Error::new("WrongCluster", message, "wait until the rotation has reached the stage renew"));
+    }
+    Ok(ca)
 }

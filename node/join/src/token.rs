@@ -33,10 +33,10 @@ impl JoinToken {
         &self.bootstrap.id
     }
 
-    /// Whether the token is for the cluster with this CA.
+    /// Returns the fingerprint of the CA that it is for.
     #[must_use]
-    pub fn is_for(&self, ca: &corten_pki::ClusterCa) -> bool {
-        self.ca_fingerprint == ca.fingerprint()
+    pub fn ca_fingerprint(&self) -> &str {
+        &self.ca_fingerprint
     }
 
     pub(crate) fn bearer(&self) -> String {

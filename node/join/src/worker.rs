@@ -12,7 +12,7 @@ use corten_api::api::core::v1::{Node, NodeAddress, NodeStatus};
 use corten_api::meta::ObjectMeta;
 use corten_base::{Backoff, Clock, Timestamp};
 use corten_client::{Api, Client};
-use corten_pki::{NodePki, NodeUsage};
+use corten_pki::{ClusterCa, NodePki, NodeUsage};
 use http::StatusCode;
 use kube::api::PostParams;
 use serde::de::DeserializeOwned;
@@ -140,6 +140,27 @@ impl Worker {
         }
     }
 
+    /// Renews the certificates that `ca` has not signed. Returns whether there were any.
+    pub async fn renew_under(&self, ca: &ClusterCa, dir: &Path, address: IpAddr) -> Result<bool, Error> {
+        let mut is_renewed = false;
+        for usage in [NodeUsage::Client, NodeUsage::Server(address)] {
+            if self.pki.is_signed_by(usage, ca) {
+                continue;
+            }
+            self.renew(dir, usage).await?;
+            if !self.pki.is_signed_by(usage, ca) {
+                let message = "the node's new certificate is of the old CA";
+                return Err(Error::new(
+                    "CertificateRenewalFailed",
+                    message,
+                    "see `corten certificate status` on a server",
+                ));
+            }
+            is_renewed = true;
+        }
+        Ok(is_renewed)
+    }
+
     async fn renew(&self, dir: &Path, usage: NodeUsage) -> Result<(), Error> {
         let credentials = csr::request(&self.client(), &self.node_name, usage).await.map_err(|error| Error {
             reason: "CertificateRenewalFailed",
@@ -193,8 +214,8 @@ impl Worker {
         let validity = self.pki.validity(NodeUsage::Client);
         let validity = validity.map_or_else(String::new, |(from, to)| format!(", which is valid from {from} to {to}"));
         let remedy = format!(
-            "check the server's clock; if the certificate has expired, run `kubectl delete node {name}`; then, or after \
-             `corten node remove`, run here `corten down` and `corten join {url} --token TOKEN`"
+            "check the server's clock; if the certificate has expired or the CA was rotated, run `kubectl delete node \
+             {name}`; then, or after `corten node remove`, run here `corten down` and `corten join {url} --token TOKEN`"
         );
         Error::new("CertificateRejected", format!("the server rejects the node's certificate{validity}"), remedy)
     }

@@ -81,8 +81,7 @@ impl Application {
         kubectl(builder, &["create", "namespace", NAMESPACE])?;
         kubectl(builder, &["create", "serviceaccount", "ci"])?;
         kubectl(builder, &["create", "rolebinding", "ci", "--clusterrole=edit", "--serviceaccount=demo:ci"])?;
-        let token = kubectl(builder, &["create", "token", "ci"])?;
-        self.crane(&["auth", "login", "localhost:6443", "-u", "ci", "--password-stdin"]).input(token).run()?;
+        self.log_in_to_registry()?;
         self.crane(&["push"]).args([&busybox]).args([PUSHED_IMAGE]).run()?;
 
         builder.kubectl(["-n", NAMESPACE, "apply", "-f"]).args([sources.join("cluster.yaml")]).run()?;
@@ -98,6 +97,12 @@ impl Application {
             self.tables.push(Table { host: "notes.test", name: name.to_owned(), node, rows: 0 });
         }
         self.verify("the start")
+    }
+
+    /// Gives the registry's client a new service account token.
+    pub fn log_in_to_registry(&self) -> Result<()> {
+        let token = kubectl(&self.lan.hosts[BUILDER], &["create", "token", "ci"])?;
+        self.crane(&["auth", "login", "localhost:6443", "-u", "ci", "--password-stdin"]).input(token).run().map(drop)
     }
 
     /// Adds a row to every table, and reads all rows through the ingress proxy of every running server. Also checks

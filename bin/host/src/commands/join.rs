@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use corten_base::Clock;
 use corten_config::Values;
 use corten_config::network::NetworkDocument;
@@ -89,7 +89,6 @@ impl Arguments {
 /// Makes the data directory that of a worker of `server`.
 async fn join(layers: &mut Layers, server: &ServerUrl, token: Option<&JoinToken>, force: bool) -> anyhow::Result<()> {
     let clock = Clock::system();
-    let mut saved_pki = None;
     if let Some(saved) = &layers.previous {
         let data_dir = saved.paths.data_dir.display();
         ensure!(
@@ -105,8 +104,7 @@ async fn join(layers: &mut Layers, server: &ServerUrl, token: Option<&JoinToken>
         if token.is_none() && !is_new_address {
             return Ok(());
         }
-        saved_pki = NodePki::load(&saved.paths.pki_dir()).ok();
-        if let Some(pki) = saved_pki.clone() {
+        if let Ok(pki) = NodePki::load(&saved.paths.pki_dir()) {
             let worker = Worker::new(server, pki, &saved.node.name, &clock)?;
             match worker.with_epoch(KnownEpoch::load(&saved.paths.pki_dir())).cluster_config::<NetworkDocument>().await
             {
@@ -117,7 +115,7 @@ async fn join(layers: &mut Layers, server: &ServerUrl, token: Option<&JoinToken>
                     let _lock = DataLock::acquire(saved)?;
                     return membership.apply_to(saved).save();
                 }
-                // The token replaces the certificates.
+                // The token replaces the certificates. The handshake has shown that this is the node's cluster.
                 Err(error) if error.reason == "CertificateRejected" && token.is_some() => {}
                 // The worker keeps trying, and reports the problem.
                 Err(error) if matches!(error.reason, "ServerUnreachable" | "AbandonedCluster") && !is_new_address => {
@@ -129,9 +127,6 @@ async fn join(layers: &mut Layers, server: &ServerUrl, token: Option<&JoinToken>
     }
     let token = token.ok_or_else(|| anyhow!("--token is required: run `corten token create` on the server"))?;
     let bootstrap = Bootstrap::connect(server, token, &clock).await?;
-    if saved_pki.is_some_and(|pki| pki.ca() != bootstrap.ca()) {
-        bail!("this machine is a worker of another cluster: first run `corten reset`, which deletes its volumes");
-    }
     let network = bootstrap.cluster_config::<NetworkDocument>().await?.into();
     let membership = Membership { server: server.clone(), network };
     layers.membership = Some(membership.clone());

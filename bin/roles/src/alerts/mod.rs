@@ -11,7 +11,6 @@ use corten_admin_api::alerts::Silence;
 use corten_alerts::{Ledger, Settings};
 use corten_apiserver::Server;
 use corten_base::{Tasks, Timestamp};
-use corten_pki::ClusterCa;
 use corten_store::{Backup, Op, Snapshot, Txn};
 use futures::FutureExt;
 
@@ -73,8 +72,7 @@ pub(crate) fn settings(health: &Health) -> Settings {
     let config = health.live.current();
     let mut settings = config.options.alerts().unwrap_or_default();
     if settings.cluster.is_empty() && !settings.targets.is_empty() {
-        let fingerprint = ClusterCa::parse(health.pki.ca_pem().to_owned()).map(|ca| ca.fingerprint());
-        settings.cluster = fingerprint.unwrap_or_default().chars().take(8).collect();
+        settings.cluster = health.pki.cluster_fingerprint().chars().take(8).collect();
     }
     let host = config.options.certificate_names().into_iter().find(|name| !name.contains([':', '*']));
     let host = host.unwrap_or_else(|| config.node().ip.to_string());

@@ -1,5 +1,6 @@
-//! Keeps a running node in line with the cluster options.
+//! Keeps a running node in line with the cluster's options and keys.
 
+pub(crate) mod ca_rotation;
 pub(crate) mod file_watch;
 mod guard;
 mod live;
@@ -12,8 +13,9 @@ pub(crate) mod worker;
 use std::sync::Arc;
 
 use corten_apiserver::Server;
-use corten_base::Tasks;
+use corten_base::{Clock, Tasks};
 use corten_client::Informers;
+use corten_pki::Pki;
 use corten_store::Store;
 use futures::FutureExt;
 
@@ -21,14 +23,14 @@ pub use live::LiveConfig;
 pub(crate) use servers::RECORDS as SERVER_RECORDS;
 use servers::Servers;
 
-/// Adds the routes and the admission check to a server, and starts to reconcile. `secret` is known to all servers, and
-/// to no one else.
+/// Adds the routes and the admission check to a server, and starts to reconcile.
 pub(crate) fn start(
     live: &LiveConfig,
     server: &Arc<Server>,
     store: &Store,
     informers: &Informers,
-    secret: &str,
+    pki: &Arc<Pki>,
+    clock: &Clock,
     tasks: &Tasks,
 ) {
     let servers = Arc::new(Servers {
@@ -36,10 +38,14 @@ pub(crate) fn start(
         server: Arc::downgrade(server),
         store: store.clone(),
         nodes: informers.get(),
-        secret: secret.to_owned(),
+        pki: Arc::clone(pki),
+        clock: clock.clone(),
         writing: tokio::sync::Mutex::default(),
     });
     guard::install(server, Arc::clone(&servers));
+    ca_rotation::serve(server, Arc::clone(&servers));
+    let record = ca_rotation::record_uses(Arc::clone(server), store.clone(), clock.clone()).boxed();
+    tasks.spawn("key-uses", tasks.cancelled().run_until_cancelled_owned(record).map(drop));
     routes::serve(server, &servers, tasks.cancelled());
     tasks.spawn("config", tasks.cancelled().run_until_cancelled_owned(reconcile::run(servers).boxed()).map(drop));
 }

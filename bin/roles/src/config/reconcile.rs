@@ -14,6 +14,7 @@ use corten_base::{Backoff, blocking};
 use corten_client::Api;
 use corten_config::cluster::{Cache, Document, Own, Source};
 use corten_config::{Configuration, options};
+use corten_pki::Rotation;
 use corten_store::{Compare, Op, Outcome, Role, Txn, cluster_version};
 use futures::FutureExt;
 use futures::future::select_all;
@@ -22,6 +23,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
+use super::ca_rotation;
 use super::file_watch::FileWatch;
 use super::live::Phase;
 use super::records::{self, Fingerprint, Record};
@@ -123,6 +125,7 @@ impl Reconciler {
     async fn reconcile(&mut self) -> anyhow::Result<u64> {
         let servers = Arc::clone(&self.servers);
         let (live, state) = (&servers.live, servers.read().await?);
+        ca_rotation::repair_record(&servers).await.context("cannot record the rotation of the CA")?;
         self.cache.observe(state.document.clone(), &self.own);
         self.cache.revision = state.revision;
 
@@ -133,8 +136,11 @@ impl Reconciler {
         }
         let applied = self.apply().await;
         self.must_retry |= applied.is_err() && self.cache.failure().is_none();
-        let restart_reasons = applied.as_ref().cloned().unwrap_or_default();
-        let error = published.err().or(applied.err()).map(|error| format!("{error:#}"));
+        let mut restart_reasons = applied.as_ref().cloned().unwrap_or_default();
+        let has_new_keys = ca_rotation::save_keys(&servers).await;
+        self.must_retry |= has_new_keys.is_err();
+        restart_reasons.extend(matches!(has_new_keys, Ok(true)).then_some("CA"));
+        let error = has_new_keys.err().or(published.err()).or(applied.err()).map(|error| format!("{error:#}"));
         live.report(self.problems(&state, error.as_deref()));
 
         let mut writes = self.bookkeeping(&state, error, restart_reasons.is_empty());
@@ -236,11 +242,13 @@ impl Reconciler {
                 revision: 0,
                 error: None,
                 unsettled: BTreeMap::new(),
+                keys: None,
             };
             if member.name == node.name {
                 let revision = if is_final { state.revision } else { member.revision_before(state.revision) };
                 let (version, unsettled) = (cluster_version::SUPPORTED, self.fingerprints(state));
-                let record = Record { version, revision, error: error.clone(), unsettled, ..empty };
+                let keys = self.servers.pki.rotation().map(Rotation::position);
+                let record = Record { version, revision, error: error.clone(), unsettled, keys, ..empty };
                 if member.record.as_ref() != Some(&record) {
                     txn.then.push(put(key(&member.name), json!(record).to_string()));
                 }
@@ -272,7 +280,9 @@ impl Reconciler {
         let fingerprint = |name: &str| {
             let value =
                 effective.comparable(options::find(name).filter(|option| option.policy.change != Change::Fixed)?)?;
-            let digest = |value: Value| hex::encode(Sha256::digest(format!("{}{}", self.servers.secret, json!(value))));
+            // Keyed, because an external etcd holds the digests unencrypted.
+            let secret = self.servers.pki.service_account_key();
+            let digest = |value: Value| hex::encode(Sha256::digest(format!("{secret}{}", json!(value))));
             Some(Fingerprint {
                 text: options::shown(name, &effective.0.get(name)?.text),
                 digest: value.ok().map(digest),

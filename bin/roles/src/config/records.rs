@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use corten_admin_api::config::{ServerProgress, ServerState};
 use corten_admin_api::problem::{Problem, Severity};
 use corten_config::options::{self, Workers};
+use corten_pki::KeyPhase;
 use corten_store::cluster_version::{CLUSTER_OPTIONS, FIRST};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,9 @@ pub(super) struct Record {
     pub(super) error: Option<String>,
     /// Its value for each unsettled option.
     pub(super) unsettled: BTreeMap<String, Option<Fingerprint>>,
+    /// The number and the phase of the CA rotation with whose keys it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) keys: Option<(usize, KeyPhase)>,
 }
 
 /// A value, without the content of its file.
@@ -138,7 +142,15 @@ mod tests {
         let fingerprint = Some(Fingerprint { text: value.to_owned(), digest }).filter(|_| value != "-");
         let address = [192, 0, 2, 1].into();
         let unsettled = [("overlay-port".to_owned(), fingerprint)].into();
-        let record = Record { version: CLUSTER_OPTIONS, address, api_port: 6443, revision: 7, error: None, unsettled };
+        let record = Record {
+            version: CLUSTER_OPTIONS,
+            address,
+            api_port: 6443,
+            revision: 7,
+            error: None,
+            unsettled,
+            keys: None,
+        };
         Member { name: name.to_owned(), address, is_alive: true, record: Some(record).filter(|_| value != "old") }
     }
 

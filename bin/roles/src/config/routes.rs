@@ -19,6 +19,7 @@ use http_body_util::{BodyExt, StreamBody};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use super::ca_rotation::{self, NodeTrust};
 use super::guard;
 use super::servers::{Servers, State};
 use super::worker::NodeOptions;
@@ -68,7 +69,7 @@ async fn handle(servers: &Servers, request: &RouteRequest) -> Result<Report, Sta
     }
 }
 
-async fn read(servers: &Servers) -> Result<State, Status> {
+pub(super) async fn read(servers: &Servers) -> Result<State, Status> {
     servers.read().await.map_err(|error| Status::failure(503, "ServiceUnavailable", format!("{error:#}")))
 }
 
@@ -128,7 +129,7 @@ fn report(servers: &Servers, state: &State) -> Report {
 
 /// Sends a line now, and one after each change.
 fn stream_to_worker(
-    servers: &Servers,
+    servers: &Arc<Servers>,
     request: &RouteRequest,
     stop: CancellationToken,
 ) -> Result<http::Response<Body>, Status> {
@@ -138,16 +139,21 @@ fn stream_to_worker(
     if !request.user.is_in("system:nodes") {
         return Err(guard::forbidden("these options have credentials: only nodes can read them".to_owned()));
     }
-    let lines = futures::stream::unfold((servers.live.clone(), Bytes::new()), |(live, sent)| async move {
+    let lines = futures::stream::unfold((Arc::clone(servers), Bytes::new()), |(servers, sent)| async move {
         // A server that has just started may have missed a change.
-        live.reconciled().await;
-        let mut updates = live.subscribe();
+        servers.live.reconciled().await;
+        let mut updates = servers.live.subscribe();
         loop {
-            let line = Bytes::from(format!("{}\n", json!(NodeOptions::of(&updates.borrow_and_update()))));
+            let revision = servers.store.revision();
+            let trust = NodeTrust::read(&servers).await.ok()?;
+            let line = Bytes::from(format!("{}\n", json!(NodeOptions::of(&updates.borrow_and_update(), trust))));
             if line != sent {
-                return Some((Ok(http_body::Frame::data(line.clone())), (live, line)));
+                return Some((Ok(http_body::Frame::data(line.clone())), (servers, line)));
             }
-            updates.changed().await.ok()?;
+            tokio::select! {
+                changed = updates.changed() => changed.ok()?,
+                () = crate::records::changed(&servers.store, ca_rotation::KEY, revision) => {}
+            }
         }
     });
     // The worker then asks a server whose copy of the store is current.

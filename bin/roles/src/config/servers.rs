@@ -12,9 +12,11 @@ use corten_api::api::core::v1::{ConfigMap, Node, Secret};
 use corten_api::meta::ObjectMeta;
 use corten_api::status::Status;
 use corten_apiserver::{Identity, Server};
+use corten_base::Clock;
 use corten_client::{Api, Informer};
 use corten_config::Configuration;
 use corten_config::cluster::{self, CONFIG_MAP, Document, NAMESPACE, OPTION_LABEL, Source};
+use corten_pki::Pki;
 use corten_store::{Snapshot, Store, cluster_version};
 use kube::api::{DeleteParams, PostParams};
 
@@ -34,8 +36,8 @@ pub(super) struct Servers {
     pub(super) server: Weak<Server>,
     pub(super) store: Store,
     pub(super) nodes: Informer<Node>,
-    /// Keys the digests of files, which an external etcd holds unencrypted.
-    pub(super) secret: String,
+    pub(super) pki: Arc<Pki>,
+    pub(super) clock: Clock,
     /// Held during a request that changes options, which a restart must not interrupt.
     pub(super) writing: tokio::sync::Mutex<()>,
 }
@@ -214,7 +216,7 @@ pub(super) fn object_key() -> String {
     format!("/registry/configmaps/{NAMESPACE}/{CONFIG_MAP}")
 }
 
-fn secret_key(name: &str) -> String {
+pub(super) fn secret_key(name: &str) -> String {
     format!("{}{NAMESPACE}/{name}", crate::SECRETS_PREFIX)
 }
 

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use corten_admin_api::routes;
 use corten_base::{Backoff, blocking};
 use corten_config::cluster::{Cache, Document};
@@ -13,6 +14,7 @@ use corten_config::{Configuration, Settings};
 use corten_join::Worker;
 use serde::{Deserialize, Serialize};
 
+use super::ca_rotation::NodeTrust;
 use super::live::Phase;
 use super::{LiveConfig, records};
 use crate::json_lines::next_line;
@@ -25,16 +27,18 @@ pub(super) struct NodeOptions {
     network: NetworkDocument,
     /// The other options. It has none that only servers use.
     document: Option<Document>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    trust: Option<NodeTrust>,
 }
 
 impl NodeOptions {
-    pub(super) fn of(server: &Configuration) -> Self {
+    pub(super) fn of(server: &Configuration, trust: Option<NodeTrust>) -> Self {
         let document = server.cache.document.as_ref().map(|all| {
             let mut part = all.select(|policy| policy.workers == Workers::Default);
             part.unsettled.clear();
             part
         });
-        Self { network: (*server.network()).into(), document: document.filter(|part| !part.entries.is_empty()) }
+        Self { network: (*server.network()).into(), document: document.filter(|part| !part.entries.is_empty()), trust }
     }
 }
 
@@ -57,22 +61,36 @@ async fn read(live: &LiveConfig, worker: &Worker, backoff: &mut Backoff) -> anyh
     let body = match client.request_stream(http::Request::get(routes::NODE_CONFIG.path()).body(Vec::new())?).await {
         // The server is of an earlier release.
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
-            return apply(live, NodeOptions { network, document: live.current().cache.document.clone() }).await;
+            return apply(
+                live,
+                worker,
+                NodeOptions { network, document: live.current().cache.document.clone(), trust: None },
+            )
+            .await;
         }
         body => body?,
     };
     let mut body = pin!(body);
     loop {
-        apply(live, next_line(&mut body).await?).await?;
+        apply(live, worker, next_line(&mut body).await?).await?;
         backoff.reset();
     }
 }
 
-async fn apply(live: &LiveConfig, options: NodeOptions) -> anyhow::Result<()> {
+async fn apply(live: &LiveConfig, worker: &Worker, options: NodeOptions) -> anyhow::Result<()> {
+    let has_new_keys = match &options.trust {
+        Some(trust) => trust.follow(worker, live.started()).await.context("cannot follow the rotation of the CA"),
+        None => Ok(false),
+    };
+    if let Ok(true) = has_new_keys {
+        tracing::info!("the cluster's CA changed; restarting");
+        live.advance(Phase::Outdated);
+        return std::future::pending().await;
+    }
     let current = live.current();
     let result = blocking(move || save(&current, options)).await?;
-    let problem =
-        result.as_ref().err().map(|error| records::not_applied(&live.started().node().name, &format!("{error:#}")));
+    let error = result.as_ref().err().or(has_new_keys.as_ref().err());
+    let problem = error.map(|error| records::not_applied(&live.started().node().name, &format!("{error:#}")));
     live.report(problem.into_iter().collect());
     let config = Arc::new(result?);
     if config.network() != live.started().network() {
@@ -81,10 +99,10 @@ async fn apply(live: &LiveConfig, options: NodeOptions) -> anyhow::Result<()> {
     }
     live.replace(config);
     live.advance(Phase::Current);
-    Ok(())
+    has_new_keys.map(drop)
 }
 
-fn save(current: &Configuration, NodeOptions { network, document }: NodeOptions) -> anyhow::Result<Configuration> {
+fn save(current: &Configuration, NodeOptions { network, document, .. }: NodeOptions) -> anyhow::Result<Configuration> {
     let settings = Settings { network: network.into(), ..current.settings.clone() };
     let config = Configuration::new(settings, current.own.clone(), Cache::of(document))?;
     let paths = config.paths();

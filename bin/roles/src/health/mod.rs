@@ -131,6 +131,7 @@ impl Health {
             has_external_etcd: self.has_external_etcd(),
             silences: heartbeats.silences(Instant::now()),
             clock_offsets: heartbeats.clock_offsets(),
+            ca_rotation: crate::config::ca_rotation::unfinished(&snapshot),
             backups: self.backup_problems(&snapshot),
             client_certificates: client_certificates::expiring(&snapshot, self.clock.now()),
             expiring_users: corten_apiserver::expiring_users(&snapshot, self.clock.now()),

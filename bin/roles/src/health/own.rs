@@ -49,7 +49,7 @@ impl Health {
             (
                 "cluster-ca",
                 corten_pki::valid_until(self.pki.ca_pem()),
-                "check the clock; the CA cannot be renewed, so move to a new cluster",
+                "check the clock; replace the CA with `corten certificate rotate-ca` before then",
             ),
             (
                 "server",

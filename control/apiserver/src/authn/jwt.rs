@@ -22,11 +22,35 @@ const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 /// Signs and verifies tokens.
 pub(crate) struct Tokens {
     signing: EncodingKey,
-    verifying: DecodingKey,
-    /// The JWK key ID. `point` is the public key as an uncompressed EC point.
-    key_id: String,
-    point: Vec<u8>,
+    own: PublicKey,
+    /// The second key that is accepted during a rotation.
+    other: Option<PublicKey>,
     random: Random,
+}
+
+struct PublicKey {
+    verifying: DecodingKey,
+    /// The JWK key ID.
+    id: String,
+    /// An uncompressed EC point: 4, x, y.
+    point: Vec<u8>,
+}
+
+impl PublicKey {
+    fn of(private_pem: &str) -> Result<Self, PkiError> {
+        let issue = |source| PkiError::Issue { subject: "service accounts".to_owned(), source };
+        let pair = rcgen::KeyPair::from_pem(private_pem).map_err(issue)?;
+        Ok(Self {
+            verifying: DecodingKey::from_ec_der(pair.der_bytes()),
+            id: URL_SAFE_NO_PAD.encode(Sha256::digest(pair.subject_public_key_info())),
+            point: pair.der_bytes().to_vec(),
+        })
+    }
+
+    fn jwk(&self) -> Value {
+        let half = |from: usize| URL_SAFE_NO_PAD.encode(self.point.get(from..from + 32).unwrap_or_default());
+        json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": half(1), "y": half(33)})
+    }
 }
 
 /// Name and UID of an object that a token is bound to.
@@ -86,21 +110,28 @@ pub(crate) struct LegacyClaims {
 }
 
 impl Tokens {
-    pub(crate) fn new(key_pem: &str, random: Random) -> Result<Self, PkiError> {
-        let issue = |source| PkiError::Issue { subject: "service accounts".to_owned(), source };
-        let pair = rcgen::KeyPair::from_pem(key_pem).map_err(issue)?;
+    pub(crate) fn new(key_pem: &str, other_pem: Option<&str>, random: Random) -> Result<Self, PkiError> {
         let general = |error: jsonwebtoken::errors::Error| PkiError::Tls(rustls::Error::General(error.to_string()));
         Ok(Self {
+            own: PublicKey::of(key_pem)?,
+            other: other_pem.map(PublicKey::of).transpose()?,
             signing: EncodingKey::from_ec_pem(key_pem.as_bytes()).map_err(general)?,
-            verifying: DecodingKey::from_ec_der(pair.der_bytes()),
-            key_id: URL_SAFE_NO_PAD.encode(Sha256::digest(pair.subject_public_key_info())),
-            point: pair.der_bytes().to_vec(),
             random,
         })
     }
 
+    fn keys(&self) -> impl Iterator<Item = &PublicKey> {
+        [&self.own].into_iter().chain(&self.other)
+    }
+
+    /// Whether a token names the key that does not sign; `None` if it names neither. It is not verified.
+    pub(crate) fn names_other_key(&self, token: &str) -> Option<bool> {
+        let id = jsonwebtoken::decode_header(token).ok()?.kid?;
+        self.keys().any(|key| key.id == id).then(|| id != self.own.id)
+    }
+
     fn sign(&self, claims: &impl Serialize) -> Result<String, jsonwebtoken::errors::Error> {
-        let header = Header { typ: None, kid: Some(self.key_id.clone()), ..Header::new(Algorithm::ES256) };
+        let header = Header { typ: None, kid: Some(self.own.id.clone()), ..Header::new(Algorithm::ES256) };
         jsonwebtoken::encode(&header, claims, &self.signing)
     }
 
@@ -161,17 +192,12 @@ impl Tokens {
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
         validation.set_issuer(&[issuer]);
-        Some(jsonwebtoken::decode::<C>(token, &self.verifying, &validation).ok()?.claims)
+        self.keys().find_map(|key| Some(jsonwebtoken::decode::<C>(token, &key.verifying, &validation).ok()?.claims))
     }
 
     /// Returns the public key set served at `/openid/v1/jwks`.
     pub(crate) fn key_set(&self) -> Value {
-        // The public key is an uncompressed point: 4, x, y.
-        let half = |from: usize| URL_SAFE_NO_PAD.encode(self.point.get(from..from + 32).unwrap_or_default());
-        let key = json!({
-            "use": "sig", "kty": "EC", "kid": self.key_id, "crv": "P-256", "alg": "ES256", "x": half(1), "y": half(33),
-        });
-        json!({"keys": [key]})
+        json!({"keys": self.keys().map(PublicKey::jwk).collect::<Vec<_>>()})
     }
 }
 
@@ -192,7 +218,7 @@ mod tests {
 
     fn tokens() -> Tokens {
         let key = rcgen::KeyPair::generate().expect("a key");
-        Tokens::new(&key.serialize_pem(), Random::seeded(1)).expect("tokens")
+        Tokens::new(&key.serialize_pem(), None, Random::seeded(1)).expect("tokens")
     }
 
     #[test]

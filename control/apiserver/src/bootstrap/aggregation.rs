@@ -111,18 +111,20 @@ impl Plan<'_> {
         // A backdated copy may follow the CA's certificate. Each server signs its own, and any of them will do.
         let end = "-----END CERTIFICATE-----";
         let count = |text: &str| text.matches(end).count();
-        let certificates =
-            certificates.map(|(key, pem)| (key, pem.split_inclusive(end).next().unwrap_or(pem).trim(), pem.to_owned()));
-        let lists = lists.map(|(key, item)| (key, item, json!([item]).to_string()));
+        let stored = |key: &str| object["data"][key].as_str().unwrap_or_default();
+        let certificates = certificates.map(|(key, pem)| {
+            let first = pem.split_inclusive(end).next().unwrap_or(pem).trim();
+            let value = match pki.rotation() {
+                Some(rotation) => Some(rotation.update_bundle(stored(key), pem)).filter(|new| new != stored(key)),
+                None => (!stored(key).contains(first) || count(stored(key)) < count(pem)).then(|| pem.to_owned()),
+            };
+            Some((key, value?))
+        });
+        let lists = lists.map(|(key, item)| (!stored(key).contains(item)).then(|| (key, json!([item]).to_string())));
         let mut is_current = true;
-        for (key, required, value) in certificates.into_iter().chain(lists) {
-            if !object["data"][key]
-                .as_str()
-                .is_some_and(|stored| stored.contains(required) && count(stored) >= count(&value))
-            {
-                object["data"][key] = value.into();
-                is_current = false;
-            }
+        for (key, value) in certificates.into_iter().chain(lists).flatten() {
+            object["data"][key] = value.into();
+            is_current = false;
         }
         match entry {
             None => self.create(config_map_key(), "", object),

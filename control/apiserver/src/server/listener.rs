@@ -56,11 +56,15 @@ impl Server {
         let (stream, tracked) = self.revocations().track(stream);
         let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
         let peer = Arc::new(Peer::new(stream.get_ref().1.peer_certificates().unwrap_or_default(), address, tracked));
+        let certificate = self.classify_certificate(stream.get_ref().1.peer_certificates());
         let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
             let (server, peer, visit) = (Arc::clone(&self), Arc::clone(&peer), Arc::clone(&visit));
             // Boxed, because a watch would keep this future's memory until it ends.
             async move {
                 let mut request = LingeringBody::wrap(request);
+                if let Some(certificate) = certificate {
+                    request.extensions_mut().insert(certificate);
+                }
                 let unread = request.body_mut().unread();
                 let response = server.respond(&peer, &visit, request).await;
                 unread.discard_briefly().await;

@@ -6,6 +6,7 @@ mod background;
 mod dispatch;
 mod extension;
 mod history;
+mod key_uses;
 mod listener;
 mod network;
 mod policy_status;
@@ -52,6 +53,7 @@ use crate::storage::Storage;
 use crate::write::Pipeline;
 pub use extension::{Caller, Extension};
 pub use history::{HistoryConfig, PeerTransport};
+pub use key_uses::KeyUser;
 pub use service::Service;
 pub use static_pods::decode_static_pod;
 
@@ -89,6 +91,7 @@ pub struct Server {
     extensions: RwLock<Vec<(&'static str, Arc<dyn Extension>)>>,
     /// Ends long-running requests and background tasks when the server stops.
     stopping: CancellationToken,
+    key_uses: Option<key_uses::KeyUses>,
     /// See [`Server::has_store`].
     has_store: tokio::sync::watch::Sender<bool>,
 }
@@ -144,7 +147,7 @@ impl Server {
     ) -> Result<Self, PkiError> {
         let Config { store, clock, random, pki, dialer, .. } = config;
         let stopping = CancellationToken::new();
-        let tokens = Arc::new(Tokens::new(pki.service_account_key(), random.clone())?);
+        let tokens = Arc::new(Tokens::new(pki.service_account_key(), pki.other_service_account_key(), random.clone())?);
         let outbound = Arc::new(Outbound::new(store.clone(), Arc::clone(&dialer)));
         let dual_stack = config.second_service_range.is_some();
         let storage = Arc::new(Storage::new(store.clone(), clock, random, dual_stack, Arc::clone(&outbound)));
@@ -178,7 +181,7 @@ impl Server {
             audit: OnceLock::new(),
             pipeline: Arc::new(Pipeline::new(Arc::clone(&storage), admission)),
             watches: Arc::new(Watches::new(Arc::clone(&storage), Arc::clone(&metrics), stopping.clone())),
-            sessions: Sessions::new(authenticator.clone(), Arc::clone(&authorizer)),
+            sessions: Sessions::new(authenticator.clone(), Arc::clone(&authorizer), pki.retired_cas()),
             authenticator,
             authorizer,
             dialer,
@@ -193,7 +196,13 @@ impl Server {
             log_searches: crate::handlers::log_search::SearchLimiter::default(),
             address: SocketAddr::new(config.node_address, config.port),
         };
-        Ok(Self { handlers, extensions: RwLock::default(), stopping, has_store: tokio::sync::watch::Sender::new(true) })
+        Ok(Self {
+            handlers,
+            extensions: RwLock::default(),
+            stopping,
+            key_uses: key_uses::KeyUses::new(&pki),
+            has_store: tokio::sync::watch::Sender::new(true),
+        })
     }
 
     /// Returns the API in process, as `user`: a `tower` service that `kube::Client` accepts.

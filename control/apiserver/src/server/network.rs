@@ -44,6 +44,7 @@ impl Server {
             Err(status) if extension.is_some() || is_session_path => return response::status(&status),
             Err(status) => Err(status),
         };
+        self.observe_key_use(user.as_ref().ok(), slot.address(), &request);
         strip_credentials(request.headers_mut());
         if let Ok(user) = &user {
             self.bind_connection(peer, user, verified);

@@ -59,6 +59,7 @@ pub(crate) struct Issued {
 pub(crate) struct Sessions {
     authenticator: Authenticator,
     authorizer: Arc<Authorizer>,
+    retired_cas: usize,
     /// Held while a code is created, so that concurrent requests to this server observe the limits.
     creating: tokio::sync::Mutex<()>,
     /// Held while a session is refreshed, because a provider may accept each refresh token only once.
@@ -76,8 +77,14 @@ pub(crate) fn is_token(token: &str) -> bool {
 }
 
 impl Sessions {
-    pub(crate) fn new(authenticator: Authenticator, authorizer: Arc<Authorizer>) -> Self {
-        Self { authenticator, authorizer, creating: tokio::sync::Mutex::default(), refreshing: KeyedMutex::default() }
+    pub(crate) fn new(authenticator: Authenticator, authorizer: Arc<Authorizer>, retired_cas: usize) -> Self {
+        Self {
+            authenticator,
+            authorizer,
+            retired_cas,
+            creating: tokio::sync::Mutex::default(),
+            refreshing: KeyedMutex::default(),
+        }
     }
 
     /// Creates a code.
@@ -162,7 +169,7 @@ impl Sessions {
     }
 
     fn find(&self, secret: &str) -> Option<(Record, Revision)> {
-        find(&self.authenticator.storage, secret)
+        find(&self.authenticator.storage, secret).filter(|(record, _)| record.retired_cas >= self.retired_cas)
     }
 
     fn resolve(&self, grant: &Grant) -> Result<Resolved, Status> {
@@ -190,7 +197,9 @@ impl Sessions {
         let refresh = refresh_token.and_then(|token| refresh::seal(token, &secret, random.bytes16()));
         let expires = if refresh.is_some() { i64::MAX } else { expires }.min(self.now() + seconds);
         let lifetime = Lifetime { owner, expires };
-        let put = Record { version: record::VERSION, lifetime, grant: grant.clone(), refresh }.put(&secret)?;
+        let put =
+            Record { version: record::VERSION, lifetime, grant: grant.clone(), retired_cas: self.retired_cas, refresh }
+                .put(&secret)?;
         let expires = Timestamp::from_second(expires).map_err(Status::internal)?;
         Ok((Issued { secret, expires, user: user.name }, put))
     }

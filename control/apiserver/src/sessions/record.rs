@@ -28,6 +28,9 @@ pub(super) struct Record {
     #[serde(flatten)]
     pub(super) lifetime: Lifetime,
     pub(super) grant: Grant,
+    /// The number of CAs that its server had retired. A grant does not show which keys verified its credential.
+    #[serde(default)]
+    pub(super) retired_cas: usize,
     /// The provider's refresh token, encrypted with the session's token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refresh: Option<String>,

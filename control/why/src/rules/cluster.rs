@@ -21,7 +21,8 @@ pub(super) fn complete(cx: &Context<'_>, facts: &Facts, report: &mut Report) {
         facts.backups.iter().map(backup).partition(|finding| finding.cause == Cause::BackupMissing);
     let certificates =
         facts.client_certificates.iter().map(client_certificate).chain(facts.expiring_users.iter().map(expiring_user));
-    let findings: Vec<Finding> = orphans.chain(failures).chain(certificates).chain(failing_targets(facts)).collect();
+    let findings: Vec<Finding> =
+        orphans.chain(ca_rotation(facts)).chain(failures).chain(certificates).chain(failing_targets(facts)).collect();
     if !findings.is_empty() {
         report.items.insert(0, item(findings));
     }
@@ -111,6 +112,17 @@ fn item(mut findings: Vec<Finding>) -> Item {
 
 fn warning(cause: Cause, summary: impl AsRef<str>) -> Finding {
     Finding::about(cause, Ref::cluster(), summary).warning()
+}
+
+fn ca_rotation(facts: &Facts) -> Option<Finding> {
+    let (stage, started) = facts.ca_rotation?;
+    let finding = warning(
+        Cause::CaRotationUnfinished,
+        "The rotation of the CA is unfinished, so old credentials may still work.",
+    )
+    .with(Source::Status, format!("it started at {started:.0}, and is in the stage {stage}"))
+    .next("`corten certificate status` shows what it waits for, and `corten certificate rotate-ca` continues it.");
+    Some(finding)
 }
 
 fn backup(problem: &Problem) -> Finding {

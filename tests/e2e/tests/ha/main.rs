@@ -4,6 +4,7 @@
 
 mod availability;
 mod backup;
+mod ca_rotation;
 mod chaos;
 mod cluster_backup;
 mod encryption;

@@ -7,7 +7,7 @@ use corten_admin_api::backups::Record;
 use corten_backup::Location;
 use corten_cluster_backup::{Access, Cluster, Repository};
 use corten_config::{Options, Values};
-use corten_pki::ClusterCa;
+use corten_pki::cluster_fingerprint;
 use corten_transfer::Layout;
 
 use crate::commands::snapshot::server_dir::{ServerArguments, ServerDir};
@@ -106,10 +106,9 @@ impl Server {
         self.running()?.map(|_| self.cluster()).transpose()
     }
 
-    /// Returns the start of the CA's fingerprint; `None` on a new machine.
+    /// Returns the start of the first CA's fingerprint; `None` on a new machine.
     pub(super) fn cluster_id(&self) -> Option<String> {
-        let pem = std::fs::read_to_string(self.dir.settings.paths.pki_dir().join("ca.crt")).ok()?;
-        Some(format!("{:.8}", ClusterCa::parse(pem).ok()?.fingerprint()))
+        Some(format!("{:.8}", cluster_fingerprint(&self.dir.settings.paths.pki_dir())?))
     }
 
     pub(super) fn access(&self) -> anyhow::Result<Access> {

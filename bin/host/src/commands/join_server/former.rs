@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use corten_base::Clock;
 use corten_config::Settings;
 use corten_config::{files, formats};
 use corten_join::{Bootstrap, JoinToken, KnownEpoch, ServerUrl};
-use corten_pki::ClusterCa;
+use corten_pki::{ClusterCa, Rotation};
 use corten_store::OpenError;
 use corten_store::offline::{self, Report};
 
@@ -21,11 +22,38 @@ use crate::{cluster_files, daemon, other_servers};
 
 const MAX_SEEDS: usize = 32;
 
+/// The relation of this machine's CA to the cluster that it joins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    Accepted,
+    /// A rotation has replaced it.
+    Retired,
+    Foreign,
+}
+
+impl Standing {
+    async fn of(ca: &ClusterCa, pki_dir: &Path, url: &ServerUrl, token: &JoinToken) -> Self {
+        if token.ca_fingerprint() == ca.fingerprint() {
+            return Self::Accepted;
+        }
+        // The cross-certificates let a former CA verify the server.
+        let published = other_servers::authorities(ca, url).await;
+        let has = |fingerprint: &str| published.as_ref().is_some_and(|pem| ClusterCa::find(pem, fingerprint).is_some());
+        if has(token.ca_fingerprint()) {
+            return if has(&ca.fingerprint()) { Self::Accepted } else { Self::Retired };
+        }
+        // The command may be repeated at every boot, with the token of the first join.
+        let is_known = matches!(Rotation::load(pki_dir), Ok(Some(rotation)) if rotation.knows(token.ca_fingerprint()));
+        if is_known { Self::Accepted } else { Self::Foreign }
+    }
+}
+
 /// A stopped server or worker.
 pub(super) struct FormerNode {
     settings: Settings,
     uses_etcd: bool,
     last_address: Option<IpAddr>,
+    standing: Standing,
     /// `None` if the store is missing or unreadable.
     store: Option<Report>,
     _lock: DataLock,
@@ -33,7 +61,12 @@ pub(super) struct FormerNode {
 
 impl FormerNode {
     /// Returns `None` on a new machine. Fails if the data is another cluster's, or if the node could not start.
-    pub(super) fn find(layers: &Layers, token: Option<&JoinToken>, force: bool) -> anyhow::Result<Option<Self>> {
+    pub(super) async fn find(
+        layers: &Layers,
+        url: &ServerUrl,
+        token: Option<&JoinToken>,
+        force: bool,
+    ) -> anyhow::Result<Option<Self>> {
         let data_dir = layers.data_dir();
         let unknown = Settings::with_dirs(data_dir, data_dir);
         let has_store = offline::exists(&unknown.store_directory());
@@ -49,8 +82,12 @@ impl FormerNode {
              replaces the keys and keeps the volumes",
             ca_file.display()
         );
+        let standing = match token.zip(ca) {
+            Some((token, ca)) => Standing::of(&ca, &unknown.paths.pki_dir(), url, token).await,
+            None => Standing::Accepted,
+        };
         ensure!(
-            token.zip(ca).is_none_or(|(token, ca)| token.is_for(&ca)),
+            standing != Standing::Foreign,
             "{} holds another cluster's data: choose another --data-dir, or delete it and its volumes with `corten reset`",
             data_dir.display()
         );
@@ -64,7 +101,7 @@ impl FormerNode {
             result => result.ok(),
         };
         let last_address = layers.previous.as_ref().map(|saved| saved.node.ip.into());
-        Ok(Some(Self { settings, uses_etcd, last_address, store, _lock: lock }))
+        Ok(Some(Self { settings, uses_etcd, last_address, standing, store, _lock: lock }))
     }
 
     pub(super) fn uses_etcd(&self) -> bool {
@@ -78,6 +115,9 @@ impl FormerNode {
     /// Whether the store is that of a current member. It is taken for one if the server at `url` does not respond, so
     /// that the command can be repeated at every boot.
     pub(super) async fn is_member(&self, url: &ServerUrl) -> bool {
+        if self.standing == Standing::Retired {
+            return false;
+        }
         let is_usable =
             |store: &&Report| store.has_peers && store.damage.is_none() && store.epoch >= self.known_epoch();
         let Some(store) = self.store.as_ref().filter(is_usable) else { return false };

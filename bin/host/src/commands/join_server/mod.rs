@@ -31,7 +31,7 @@ pub(super) async fn join(
     force: bool,
 ) -> anyhow::Result<()> {
     layers.membership = None;
-    let former = FormerNode::find(layers, token, force)?;
+    let former = FormerNode::find(layers, url, token, force).await?;
     if let Some(former) = former.as_ref().filter(|_| !force)
         && former.is_member(url).await
     {

@@ -51,7 +51,12 @@ pub(in crate::commands) fn install(server: &ServerDir, backup: &mut Backup) -> a
     let replaced = offline::restore(&server.store, backup, Clock::system().now())?;
     cluster_files::install(data_dir, &backup.files).context("the restore is incomplete: run this command again")?;
     let (objects, created) = (backup.keys(), backup.created);
-    say!("Restored {objects} objects, the CA and the keys, as of {created:.0}, to {}.", data_dir.display());
+    if cluster_files::has_later_keys(&server.settings.paths.pki_dir(), &backup.files)? {
+        say!("Restored {objects} objects, as of {created:.0}, to {}.", data_dir.display());
+        say!("The CA has been rotated since. This server keeps its current CA and keys.");
+    } else {
+        say!("Restored {objects} objects, the CA and the keys, as of {created:.0}, to {}.", data_dir.display());
+    }
     if let Some(archive) = replaced.archive {
         say!("The previous store is in {}; delete it when you no longer need it.", archive.display());
     }

@@ -460,6 +460,7 @@ export const zh = {
   BackupDamaged: "备份已损坏",
   BackupStale: "备份已过期",
   AlertTargetFailing: "告警无法送达",
+  CaRotationUnfinished: "CA 轮换未完成",
   NoRedundancy: "没有冗余",
   BackupMissing: "缺少备份",
   SingleCopy: "只有一个副本",
