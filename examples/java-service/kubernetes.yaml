@@ -32,5 +32,5 @@ spec:
   selector:
     app: java-service
   ports:
-    - port: 80
+    - port: 8080
       targetPort: http

@@ -9,3 +9,4 @@ RUN npm run build
 FROM nginx:1.22
 COPY nginx.conf /etc/nginx/conf.d/default.conf
 COPY --from=build /src/dist /usr/share/nginx/html
+EXPOSE 80

@@ -19,6 +19,7 @@ pub(crate) const CLIENTS: &[Client] = &[
         description: "Pebble",
         tests: &[
             (E2E, "ingress::acme::"),
+            (E2E, "ingress::deploy::"),
             (E2E, "ingress::gateway::every_"),
             (E2E, "ingress::tutorial::"),
             (E2E, "ingress::wildcards::"),
@@ -41,6 +42,12 @@ pub(crate) const CLIENTS: &[Client] = &[
 /// The clients that only the long tests need.
 pub(crate) const LONG_CLIENTS: &[Client] = &[
     extensions::KUBE_APISERVER,
+    Client {
+        variable: base_images::VARIABLE,
+        description: "the base images of the examples",
+        tests: &[(E2E, "ingress::deploy::long_examples")],
+        fetch: base_images::build,
+    },
     Client { variable: "CORTEN_KNOT", description: "Knot DNS", tests: &[(E2E, "ingress::wildcards::")], fetch: knot },
     Client { variable: "CORTEN_NGINX", description: "nginx", tests: &[(E2E, "ingress::differential::")], fetch: nginx },
     Client {

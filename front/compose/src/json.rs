@@ -23,3 +23,14 @@ pub(crate) fn clean(mut value: Value) -> Value {
     visit(&mut value);
     value
 }
+
+/// Whether `live` has all fields of `wanted`. It may have more, such as defaults.
+pub(crate) fn contains(live: &Value, wanted: &Value) -> bool {
+    match (live, wanted) {
+        (_, Value::Object(fields)) => fields.iter().all(|(key, field)| contains(&live[key], field)),
+        (Value::Array(live), Value::Array(wanted)) => {
+            live.len() == wanted.len() && live.iter().zip(wanted).all(|(live, wanted)| contains(live, wanted))
+        }
+        _ => live == wanted,
+    }
+}

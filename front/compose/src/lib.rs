@@ -22,6 +22,7 @@ mod json;
 mod load;
 mod translate;
 
+pub use commands::deploy::{Arguments as DeployArguments, run as deploy};
 pub use commands::{Arguments, Connection, DockerApi, Host, run};
 pub use images::{BuildRequest, Images, LocalImage, Registries, RemoteImages};
 pub use load::check::check_file;

@@ -126,7 +126,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("corten-dashboard", &[]),
-    ("corten-compose", &["corten-admin-api", "corten-api", "corten-client"]),
+    ("corten-compose", &["corten-admin-api", "corten-api", "corten-client", "corten-http"]),
     ("corten-why", &["corten-admin-api", "corten-api", "corten-client"]),
     ("corten-alerts", &["corten-admin-api", "corten-http", "corten-why"]),
     ("testbox", &[]),

@@ -28,10 +28,14 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    corten_compose::run(&arguments.compose, arguments)
+    corten_compose::run(&arguments.compose, &ComposeHost { cluster: &arguments.cluster })
 }
 
-impl Arguments {
+pub(super) struct ComposeHost<'a> {
+    pub(super) cluster: &'a ClusterOptions,
+}
+
+impl ComposeHost<'_> {
     /// Returns the settings of this machine's node, if there is one and the user may read them.
     fn settings(&self) -> Option<Settings> {
         Settings::load(&machine::data_dir(&self.cluster.dirs().data).ok()?).ok()?
@@ -39,7 +43,7 @@ impl Arguments {
 }
 
 #[async_trait(?Send)]
-impl Host for Arguments {
+impl Host for ComposeHost<'_> {
     fn node_name(&self) -> String {
         let host_name = || rustix::system::uname().nodename().to_string_lossy().to_lowercase();
         self.settings().map_or_else(host_name, |settings| settings.node.name)

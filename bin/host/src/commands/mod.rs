@@ -2,6 +2,7 @@
 
 mod backup;
 mod compose;
+mod deploy;
 mod doctor;
 mod down;
 mod hollow;
@@ -64,6 +65,8 @@ pub enum Command {
     /// Manage container images on this machine
     #[command(subcommand)]
     Image(image::Image),
+    /// Build a Dockerfile or a Compose file on the cluster, and serve it at a host name with HTTPS
+    Deploy(Box<deploy::Arguments>),
     /// Run a Compose file as cluster workloads
     Compose(Box<compose::Arguments>),
     /// Run OCI bundles; a runc-compatible runtime for containerd, Podman and Docker
@@ -92,6 +95,7 @@ impl Command {
             Self::Reset(arguments) => reset::run(&arguments),
             Self::Hollow(arguments) => hollow::run(arguments),
             Self::Image(image) => image::run(image),
+            Self::Deploy(arguments) => deploy::run(&arguments),
             Self::Compose(arguments) => compose::run(&arguments),
             Self::Oci(arguments) => oci::run(*arguments),
         }

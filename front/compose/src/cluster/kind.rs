@@ -18,10 +18,11 @@ pub(crate) enum Kind {
     Policy,
     Slice,
     Ingress,
+    Lease,
 }
 
 /// Name, API version and plural, in the order of the variants.
-const KINDS: [(Kind, &str, &str, &str); 14] = [
+const KINDS: [(Kind, &str, &str, &str); 15] = [
     (Kind::Namespace, "Namespace", "v1", "namespaces"),
     (Kind::Node, "Node", "v1", "nodes"),
     (Kind::Pod, "Pod", "v1", "pods"),
@@ -36,6 +37,7 @@ const KINDS: [(Kind, &str, &str, &str); 14] = [
     (Kind::Policy, "NetworkPolicy", "networking.k8s.io/v1", "networkpolicies"),
     (Kind::Slice, "EndpointSlice", "discovery.k8s.io/v1", "endpointslices"),
     (Kind::Ingress, "Ingress", "networking.k8s.io/v1", "ingresses"),
+    (Kind::Lease, "Lease", "coordination.k8s.io/v1", "leases"),
 ];
 
 impl Kind {
@@ -52,7 +54,7 @@ impl Kind {
         KINDS[self as usize].2
     }
 
-    pub(super) fn plural(self) -> &'static str {
+    pub(crate) fn plural(self) -> &'static str {
         KINDS[self as usize].3
     }
 

@@ -1,21 +1,25 @@
 //! API requests within a project's namespace. Objects are plain JSON.
 
 mod kind;
+mod locate;
 pub(crate) mod pods;
 mod session;
 mod watch;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use corten_admin_api::routes::REPOSITORIES;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use futures::{StreamExt, TryStreamExt};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::Request;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 use crate::json::{is_terminating, items, name, text};
-use crate::translate::names;
+use crate::translate::{Scope, names};
 pub(crate) use kind::Kind;
 pub(crate) use session::exit_code;
 pub(crate) use watch::Watcher;
@@ -24,6 +28,9 @@ pub(crate) use watch::Watcher;
 pub(crate) const RECHECK: Duration = Duration::from_secs(1);
 /// How long past its grace period a pod may hold up the removal of its service.
 const LEAVE_AFTER: Duration = Duration::from_secs(20);
+const MAX_CONCURRENT_REQUESTS: usize = 8;
+/// The name of the Job that owns the objects of a preview.
+pub(crate) const EXPIRY: &str = "compose-expiry";
 
 #[derive(Clone)]
 pub(crate) struct Cluster {
@@ -31,19 +38,42 @@ pub(crate) struct Cluster {
     pub(crate) namespace: String,
     /// Value of the project label.
     pub(crate) project: String,
+    pub(crate) scope: Scope,
+    /// Set once the namespace is known to exist.
+    has_namespace: Arc<OnceCell<()>>,
+    expiry: Arc<OnceCell<Option<Value>>>,
 }
 
 impl Cluster {
-    pub(crate) fn new(client: kube::Client, project: &str) -> Self {
-        Self { client, namespace: names::dns_label(project), project: names::label_value(project) }
+    pub(crate) fn new(client: kube::Client, scope: Scope) -> Self {
+        Self {
+            client,
+            namespace: scope.namespace.clone(),
+            project: scope.project.clone(),
+            scope,
+            has_namespace: Arc::default(),
+            expiry: Arc::default(),
+        }
+    }
+
+    /// Returns the Job whose deletion removes the project, if that is a preview. It is read once.
+    pub(crate) async fn expiry(&self) -> anyhow::Result<Option<&Value>> {
+        if !self.scope.is_shared() {
+            return Ok(None);
+        }
+        let name = self.scope.name(EXPIRY);
+        Ok(self.expiry.get_or_try_init(|| self.get(Kind::Job, &name)).await?.as_ref())
     }
 
     /// Creates the namespace unless it exists.
     pub(crate) async fn ensure_namespace(&self) -> anyhow::Result<()> {
-        if self.get(Kind::Namespace, &self.namespace).await?.is_none() {
-            self.apply(&self.object(Kind::Namespace, &self.namespace, serde_json::json!({}))).await?;
-        }
-        Ok(())
+        let create = async || {
+            if self.get(Kind::Namespace, &self.namespace).await?.is_none() {
+                self.apply(&self.scope.namespace_object()).await?;
+            }
+            Ok(())
+        };
+        self.has_namespace.get_or_try_init(create).await.copied()
     }
 
     pub(crate) fn request(&self, kind: Kind) -> Request {
@@ -67,13 +97,10 @@ impl Cluster {
 
     /// Lists the project's objects of these kinds.
     pub(crate) async fn list(&self, kinds: &[Kind]) -> anyhow::Result<Vec<Value>> {
-        let mut objects = Vec::new();
-        for &kind in kinds {
-            objects.extend(
-                self.search(kind, Some(&self.namespace), &ListParams::default().labels(&self.selector(kind))).await?.0,
-            );
-        }
-        Ok(objects)
+        let list = async |&kind: &Kind| {
+            self.search(kind, Some(&self.namespace), &ListParams::default().labels(&self.selector(kind))).await
+        };
+        Ok(concurrently(kinds.iter().map(list)).await?.into_iter().flat_map(|(objects, _)| objects).collect())
     }
 
     /// Lists objects of any owner. Returns the resource version too.
@@ -91,7 +118,10 @@ impl Cluster {
             .map_err(explain)
             .with_context(|| format!("cannot list {}", kind.plural()))?;
         let mut objects = items(&list["items"]).to_vec();
-        objects.iter_mut().for_each(|object| object["kind"] = kind.name().into());
+        for object in &mut objects {
+            object["apiVersion"] = kind.api_version().into();
+            object["kind"] = kind.name().into();
+        }
         Ok((objects, text(&list["metadata"]["resourceVersion"]).to_owned()))
     }
 
@@ -125,7 +155,24 @@ impl Cluster {
 
     /// Applies an object on the server, and returns the result.
     pub(crate) async fn apply(&self, object: &Value) -> anyhow::Result<Value> {
-        self.patch(object, &PatchParams::apply(names::MANAGER).force(), &Patch::Apply(object)).await
+        let mut object = object.clone();
+        if Kind::of(&object) != Kind::Namespace
+            && let Some(expiry) = self.expiry().await?
+        {
+            object["metadata"]["ownerReferences"] = owned_by(expiry);
+        }
+        self.patch(&object, &PatchParams::apply(names::MANAGER).force(), &Patch::Apply(&object)).await
+    }
+
+    /// Creates an object that must not exist, and returns the result.
+    pub(crate) async fn create(&self, object: &Value) -> anyhow::Result<Value> {
+        let kind = Kind::of(object);
+        let request = self.request(kind).create(&PostParams::default(), serde_json::to_vec(object)?)?;
+        let response = self.client.request(request).await;
+        if response.is_ok() {
+            let _ = self.has_namespace.set(());
+        }
+        response.map_err(explain).with_context(|| format!("cannot create {} {}", kind.name(), name(object)))
     }
 
     /// Has the server validate an object, and returns what it would store.
@@ -230,6 +277,38 @@ impl Cluster {
     }
 }
 
+/// Sends several requests at a time, and returns their results in order.
+pub(crate) async fn concurrently<T>(
+    requests: impl IntoIterator<Item = impl Future<Output = anyhow::Result<T>>>,
+) -> anyhow::Result<Vec<T>> {
+    futures::stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await
+}
+
+/// Returns the `ownerReferences` of an object that is deleted with `owner`.
+pub(crate) fn owned_by(owner: &Value) -> Value {
+    json!([{"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": name(owner), "uid": owner["metadata"]["uid"]}])
+}
+
+/// An error response of the API server.
+#[derive(Debug)]
+struct ApiError {
+    code: u16,
+    message: String,
+}
+
+impl std::fmt::Display for ApiError {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for ApiError {}
+
+/// Returns the HTTP status of a failed request, if the server responded.
+pub(crate) fn status_code(error: &anyhow::Error) -> Option<u16> {
+    error.downcast_ref::<ApiError>().map(|error| error.code)
+}
+
 fn optional(response: kube::Result<Value>) -> anyhow::Result<Option<Value>> {
     match response {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
@@ -240,7 +319,7 @@ fn optional(response: kube::Result<Value>) -> anyhow::Result<Option<Value>> {
 /// Reduces a client error to the server's message or the root cause.
 pub(crate) fn explain(error: kube::Error) -> anyhow::Error {
     match error {
-        kube::Error::Api(status) => anyhow!("{}", status.message),
+        kube::Error::Api(status) => ApiError { code: status.code, message: status.message }.into(),
         other => anyhow!("{}", anyhow::Error::from(other).root_cause()),
     }
 }

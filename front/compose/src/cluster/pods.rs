@@ -15,14 +15,17 @@ pub(crate) fn belongs_to(pod: &Value, id: &str) -> bool {
 
 /// Returns whether a pod or pod template is of one of the named services. No names select all services.
 pub(crate) fn is_selected(pod: &Value, services: &[String]) -> bool {
-    !label(pod, names::SERVICE).is_empty()
-        && (services.is_empty() || services.iter().any(|name| belongs_to(pod, &names::dns_label(name))))
+    !label(pod, names::SERVICE).is_empty() && (services.is_empty() || services.iter().any(|name| is_of(pod, name)))
 }
 
 /// Returns whether a pod is one that `run` started for one of the named services. No names select all services.
 pub(crate) fn is_one_off(pod: &Value, services: &[String]) -> bool {
-    let id = label(pod, names::ONE_OFF);
-    !id.is_empty() && (services.is_empty() || services.iter().any(|name| names::dns_label(name) == id))
+    !label(pod, names::ONE_OFF).is_empty() && (services.is_empty() || services.iter().any(|name| is_of(pod, name)))
+}
+
+/// Returns whether a pod or pod template is of the service with this name in the Compose file.
+pub(crate) fn is_of(pod: &Value, name: &str) -> bool {
+    names::dns_label(service(pod)) == names::dns_label(name)
 }
 
 /// Returns the name that a pod's service has in the Compose file.

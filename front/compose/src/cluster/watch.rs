@@ -31,9 +31,12 @@ impl Watcher {
     /// Returns once all kinds have been listed.
     pub(crate) async fn start(cluster: &Cluster, kinds: &[Kind]) -> anyhow::Result<Self> {
         let mut watcher = Self { objects: BTreeMap::new(), changes: SelectAll::new() };
-        for &kind in kinds {
+        let open = async |&kind: &Kind| {
             let mut source = Source { cluster: cluster.clone(), kind, events: stream::empty().boxed_local() };
-            watcher.record(kind, source.list().await?);
+            anyhow::Ok((source.list().await?, source))
+        };
+        for (list, source) in super::concurrently(kinds.iter().map(open)).await? {
+            watcher.record(source.kind, list);
             let changes = stream::unfold(source, async |mut source| {
                 Some((source.next().await.map(|change| (source.kind, change)), source))
             });

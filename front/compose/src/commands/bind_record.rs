@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Kind};
-use crate::json::name;
+use crate::json::{label, name};
+use crate::translate::names;
 
 /// Name of the ConfigMap, which has a key for each service.
 pub(super) const NAME: &str = "compose-bind-mounts";
@@ -26,10 +27,10 @@ pub(super) struct Location {
 
 /// Returns the locations by workload name.
 pub(super) async fn read(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, Location>> {
-    let record = cluster.get(Kind::ConfigMap, NAME).await?.unwrap_or_default();
+    let record = cluster.get(Kind::ConfigMap, &cluster.scope.record(NAME)).await?.unwrap_or_default();
     let parse = |(service, text): (&String, &Value)| {
         let location = serde_json::from_str(text.as_str().unwrap_or_default())
-            .with_context(|| format!("the key {service} of ConfigMap {NAME} is invalid: remove it"))?;
+            .with_context(|| format!("the key {service} of ConfigMap {} is invalid: remove it", name(&record)))?;
         Ok((service.clone(), location))
     };
     record["data"].as_object().into_iter().flatten().map(parse).collect()
@@ -47,12 +48,14 @@ pub(super) async fn update(cluster: &Cluster, workloads: &[&Value]) -> anyhow::R
         return if existed { delete(cluster).await } else { Ok(()) };
     }
     // With one node, `down` should not keep the namespace for this.
+    let is_ours = |namespace: Value| label(&namespace, names::PROJECT) == cluster.project;
     if !existed
         && cluster.search(Kind::Node, None, &ListParams::default()).await.is_ok_and(|(nodes, _)| nodes.len() < 2)
+        && cluster.get(Kind::Namespace, &cluster.namespace).await?.is_some_and(is_ours)
     {
         return Ok(());
     }
-    let mut record = object();
+    let mut record = object(cluster);
     for (service, location) in locations {
         record["data"][service] = json!(serde_json::to_string(&location)?);
     }
@@ -60,9 +63,9 @@ pub(super) async fn update(cluster: &Cluster, workloads: &[&Value]) -> anyhow::R
 }
 
 pub(super) async fn delete(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.delete(&object()).await
+    cluster.delete(&object(cluster)).await
 }
 
-fn object() -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}})
+fn object(cluster: &Cluster) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster.scope.record(NAME)}})
 }

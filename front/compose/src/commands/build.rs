@@ -42,7 +42,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         eprintln!("warning: no service has a `build` section");
         return Ok(());
     }
-    let (cluster, connection) = invocation.connect().await?;
+    let (cluster, connection) = invocation.connect_to(&project.name).await?;
     for name in services {
         let mut request = build::request(&project, name)?;
         request.args.extend(args.iter().cloned());

@@ -42,7 +42,14 @@ enum Format {
 
 pub(super) fn manifests(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
     let project = invocation.load(&arguments.services)?.prepare()?;
-    let manifests = translate(&project, &Target { node: Some(invocation.host.node_name()), ..Target::default() })?;
+    let manifests = translate(
+        &project,
+        &Target {
+            node: Some(invocation.host.node_name()),
+            namespace: invocation.options.namespace.clone(),
+            ..Target::default()
+        },
+    )?;
     warn(&manifests.warnings);
     let objects: Vec<&Value> = manifests.objects().collect();
     match arguments.format {

@@ -33,10 +33,12 @@ pub(super) struct Arguments {
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
     let (cluster, claims) = if arguments.volumes {
         let (project, external) = load::external_volumes(invocation.options, &invocation.environment)?;
-        let cluster = Cluster::new(invocation.host.connect().await?.client, &project);
+        let cluster = invocation.connect_to(&project).await?.0;
         // The project may have created a volume before the file declared it external.
         let mut claims = cluster.list(&[Kind::Claim]).await?;
-        claims.retain(|claim| external.iter().all(|(key, volume)| claim_name(key, volume) != name(claim)));
+        claims.retain(|claim| {
+            external.iter().all(|(key, volume)| claim_name(&cluster.scope, key, volume) != name(claim))
+        });
         (cluster, claims)
     } else {
         (invocation.cluster().await?, Vec::new())
@@ -53,6 +55,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     } else {
         bind_record::update(&cluster, &workloads).await?;
     }
+    super::deploy::lock::clear(&cluster).await?;
     let params = ListParams::default().labels(&format!("{}={},{}", names::PROJECT, cluster.project, names::ONE_OFF));
     for job in cluster.search(Kind::Job, Some(&cluster.namespace), &params).await?.0 {
         cluster.delete(&job).await?;
@@ -87,6 +90,11 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         eprintln!("volume {}: removed", name(claim));
     }
     let is_deleted = |claim: &Value| claims.iter().any(|deleted| name(deleted) == name(claim));
+    if arguments.volumes
+        && let Some(expiry) = cluster.expiry().await?
+    {
+        cluster.delete(expiry).await?;
+    }
     remove_namespace(&cluster, is_deleted).await?;
     cluster.wait_until_gone(Kind::Claim, is_deleted).await
 }
@@ -100,7 +108,8 @@ async fn remove_services(
     mut claims: Vec<Value>,
 ) -> anyhow::Result<()> {
     let is_dependent = |workload: &Value, ids: &BTreeSet<String>| {
-        Settings::read(workload).is_ok_and(|settings| settings.dependencies().any(|id| ids.contains(&id)))
+        Settings::read(workload)
+            .is_ok_and(|settings| workloads.iter().any(|other| ids.contains(name(other)) && settings.depends_on(other)))
     };
     while let Some(next) = workloads.iter().find(|other| !ids.contains(name(other)) && is_dependent(other, &ids)) {
         ids.insert(name(next).to_owned());

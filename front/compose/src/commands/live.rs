@@ -89,16 +89,15 @@ impl Settings {
         object["metadata"]["annotations"][SETTINGS] = json!(json!(self).to_string());
     }
 
-    /// Returns the workload names of the dependencies.
-    pub(super) fn dependencies(&self) -> impl Iterator<Item = String> {
-        self.depends_on.iter().map(|dependency| names::dns_label(&dependency.service))
+    /// Returns whether a Deployment or Job is one of the dependencies.
+    pub(super) fn depends_on(&self, workload: &Value) -> bool {
+        self.depends_on.iter().any(|dependency| pods::is_of(&workload["spec"]["template"], &dependency.service))
     }
 }
 
 /// Returns the project's workloads and their network objects.
 pub(super) async fn objects(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
-    let mut objects = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
-    objects.extend(cluster.list(&NETWORK_KINDS).await?);
+    let mut objects = cluster.list(&[&[Kind::Deployment, Kind::Job][..], &NETWORK_KINDS].concat()).await?;
     objects.retain(|object| !is_terminating(object));
     Ok(objects)
 }
@@ -112,7 +111,7 @@ pub(super) fn manifests(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<
     let workloads = objects.iter().filter(|object| is_workload(object)).map(|object| workload(object, objects));
     let is_shared = |object: &&Value| label(object, names::SERVICE).is_empty() && !is_workload(object);
     Ok(Manifests {
-        namespace: cluster.object(Kind::Namespace, &cluster.namespace, json!({})),
+        namespace: cluster.scope.namespace_object(),
         shared: objects.iter().filter(is_shared).map(portable).collect(),
         workloads: sort(workloads.collect::<anyhow::Result<_>>()?),
         external: Vec::new(),
@@ -243,10 +242,10 @@ pub(super) fn has_ended(workload: &Value, parts: &[&Value]) -> bool {
 pub(super) fn select(cluster: &Cluster, objects: &[Value], services: &[String]) -> anyhow::Result<BTreeSet<String>> {
     let all = objects.iter().filter(|object| is_workload(object)).map(|object| name(object).to_owned());
     let all: BTreeSet<String> = all.collect();
-    if let Some(service) = services.iter().find(|service| !all.contains(&names::dns_label(service))) {
+    if let Some(service) = services.iter().find(|service| !all.contains(&cluster.scope.name(service))) {
         anyhow::bail!("no such service: {service} is not running in project {}", cluster.project);
     }
-    Ok(if services.is_empty() { all } else { services.iter().map(|service| names::dns_label(service)).collect() })
+    Ok(if services.is_empty() { all } else { services.iter().map(|service| cluster.scope.name(service)).collect() })
 }
 
 #[cfg(test)]

@@ -27,9 +27,10 @@ pub(super) struct Arguments {
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
     let client = invocation.host.connect().await?.client;
+    let namespace = invocation.options.namespace.as_deref();
     let own = crate::load::project_name(invocation.options, &invocation.environment);
-    let cluster = Cluster::new(client.clone(), own.as_deref().unwrap_or(client.default_namespace()));
-    let objects = match search(&cluster, None).await {
+    let cluster = Cluster::locate(&client, own.as_deref().unwrap_or(client.default_namespace()), namespace).await?;
+    let objects = match search(&cluster, namespace).await {
         Ok(objects) => objects,
         Err(error) => {
             // The user may be confined to a namespace.

@@ -4,6 +4,7 @@ mod bind_record;
 mod build;
 mod convert;
 mod cp;
+pub(crate) mod deploy;
 mod down;
 mod exec;
 mod live;
@@ -35,7 +36,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::cluster::{Cluster, Kind, pods};
 use crate::images::{Images, Registries, RemoteImages};
 use crate::load::{self, Environment};
-use crate::translate::names;
 
 /// The arguments of `corten compose`.
 #[derive(Args)]
@@ -131,11 +131,7 @@ pub struct Connection {
 /// # Errors
 /// If the files are invalid, the cluster rejects a request, or a service fails to start.
 pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
-    let variables =
-        std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let directory = std::env::current_dir().context("cannot read the working directory")?;
-    let environment = Environment { directory, variables: variables.collect() };
-    let context = Invocation { options: &arguments.project, environment, host };
+    let context = Invocation::new(&arguments.project, host)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         match &arguments.command {
@@ -172,15 +168,26 @@ struct Invocation<'a> {
     host: &'a dyn Host,
 }
 
-impl Invocation<'_> {
+impl<'a> Invocation<'a> {
+    fn new(options: &'a load::Options, host: &'a dyn Host) -> anyhow::Result<Self> {
+        let variables =
+            std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        let directory = std::env::current_dir().context("cannot read the working directory")?;
+        Ok(Self { options, environment: Environment { directory, variables: variables.collect() }, host })
+    }
+
     fn load(&self, services: &[String]) -> anyhow::Result<load::Project> {
         load::load(self.options, &self.environment, services)
     }
 
     async fn connect(&self) -> anyhow::Result<(Cluster, Connection)> {
-        let project = load::project_name(self.options, &self.environment)?;
+        self.connect_to(&load::project_name(self.options, &self.environment)?).await
+    }
+
+    async fn connect_to(&self, project: &str) -> anyhow::Result<(Cluster, Connection)> {
         let connection = self.host.connect().await?;
-        Ok((Cluster::new(connection.client.clone(), &project), connection))
+        let cluster = Box::pin(Cluster::locate(&connection.client, project, self.options.namespace.as_deref())).await?;
+        Ok((cluster, connection))
     }
 
     async fn cluster(&self) -> anyhow::Result<Cluster> {
@@ -197,7 +204,7 @@ impl Invocation<'_> {
         live::select(cluster, workloads, services).or_else(|error| {
             self.load(services).map_err(|_| error)?;
             let mut ids = live::select(cluster, workloads, &[])?;
-            ids.retain(|id| services.iter().any(|service| names::dns_label(service) == *id));
+            ids.retain(|id| services.iter().any(|service| cluster.scope.name(service) == *id));
             Ok(ids)
         })
     }

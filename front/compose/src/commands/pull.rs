@@ -2,12 +2,10 @@
 
 use anyhow::bail;
 use clap::Args;
-use serde_json::json;
 
 use super::up::images::Resolver;
 use super::up::pulled;
 use super::{Invocation, warn};
-use crate::cluster::{Cluster, Kind};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -31,8 +29,7 @@ pub(super) struct Arguments {
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
     let project = invocation.load(&arguments.services)?;
     warn(&project.warnings);
-    let connection = invocation.host.connect().await?;
-    let cluster = Cluster::new(connection.client.clone(), &project.name);
+    let (cluster, connection) = invocation.connect_to(&project.name).await?;
     let mut resolver = Resolver::new(&project, &cluster, &connection, false).await?;
     resolver.is_quiet = arguments.quiet;
     let mut failed = Vec::new();
@@ -56,9 +53,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         }
     }
     if let Some(record) = resolver.finish() {
-        if cluster.get(Kind::Namespace, &cluster.namespace).await?.is_none() {
-            cluster.apply(&cluster.object(Kind::Namespace, &cluster.namespace, json!({}))).await?;
-        }
+        cluster.ensure_namespace().await?;
         pulled::write(&cluster, &record).await?;
     }
     if !failed.is_empty() {

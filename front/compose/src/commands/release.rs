@@ -43,31 +43,38 @@ pub(super) fn is_record(object: &Value) -> bool {
     object["type"] == TYPE
 }
 
-/// Records the project's current release, unless an `up` has failed since the last record.
-pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<()> {
-    let records = records(cluster).await?;
+/// Records the project's current release, unless an `up` has failed since the last record. Returns the new record.
+pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<Option<Value>> {
+    let (records, objects) = tokio::try_join!(records(cluster), live::objects(cluster))?;
     if records.last().is_some_and(is_pending) {
-        return Ok(());
+        return Ok(None);
     }
-    let objects: Vec<Value> = live::objects(cluster).await?.iter().map(live::portable).collect();
+    let objects: Vec<Value> = objects.iter().map(live::portable).collect();
     if !objects.iter().any(live::is_workload) {
-        return Ok(());
+        return Ok(None);
     }
     let release = Release { version: VERSION, time: Clock::system().now(), objects };
-    let name = format!("{PREFIX}{}", records.last().map_or(0, number).saturating_add(1));
+    let name = format!("{}{}", cluster.scope.record(PREFIX), records.last().map_or(0, number).saturating_add(1));
     let store = async {
         let body =
             json!({"metadata": {"annotations": {PENDING: "true"}}, "type": TYPE, "data": {KEY: encode(&release)?}});
         cluster.apply(&cluster.object(Kind::Secret, &name, body)).await
     };
-    if let Err(error) = store.await {
+    let stored = store.await;
+    if let Err(error) = &stored {
         eprintln!("warning: `rollback` will not be possible, because the current release cannot be stored: {error:#}");
         // It would skip this release otherwise.
         for record in &records {
             cluster.delete(record).await?;
         }
     }
-    Ok(())
+    Ok(stored.ok())
+}
+
+/// Returns whether the project is as a release has it.
+pub(super) async fn is_current(cluster: &Cluster, release: &Release) -> anyhow::Result<bool> {
+    let current = identity(cluster, &live::objects(cluster).await?)?;
+    Ok(identity(cluster, &release.objects).is_ok_and(|old| old == current))
 }
 
 /// Ends what [`begin`] has started. The record is dropped if the release is still the same. Returns whether an older
@@ -75,8 +82,9 @@ pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<()> {
 pub(super) async fn commit(cluster: &Cluster) -> anyhow::Result<bool> {
     let records = records(cluster).await?;
     let Some(record) = records.last().filter(|record| is_pending(record)) else { return Ok(false) };
-    let current = identity(cluster, &live::objects(cluster).await?)?;
-    if decode(record).and_then(|release| identity(cluster, &release.objects)).is_ok_and(|old| old == current) {
+    if let Ok(release) = decode(record)
+        && is_current(cluster, &release).await?
+    {
         return cluster.delete(record).await.map(|()| false);
     }
     cluster.merge(record, &json!({"metadata": {"annotations": {PENDING: null}}})).await?;
@@ -128,10 +136,10 @@ async fn records(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
 }
 
 fn number(record: &Value) -> u64 {
-    name(record).trim_start_matches(PREFIX).parse().unwrap_or(0)
+    name(record).rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-fn is_pending(record: &Value) -> bool {
+pub(super) fn is_pending(record: &Value) -> bool {
     !annotation(record, PENDING).is_empty()
 }
 

@@ -1,5 +1,7 @@
 //! `rollback`: returns the project to its previous release.
 
+use std::time::Duration;
+
 use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::Value;
@@ -8,7 +10,7 @@ use super::up::credentials::Credentials;
 use super::up::revision::{self, Restarts};
 use super::up::rollout::{Rollout, Until};
 use super::up::{preflight, probe, prune};
-use super::{Invocation, bind_record, live, release, wait_timeout};
+use super::{Connection, Invocation, bind_record, live, release, wait_timeout};
 use crate::cluster::{Cluster, Kind, pods};
 use crate::json::{is_terminating, name};
 use crate::translate::{Manifests, Workload};
@@ -28,7 +30,18 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
             cluster.project
         )
     })?;
-    let mut manifests = live::manifests(&cluster, &release.objects)?;
+    Box::pin(restore(&cluster, &connection, &release, &record, wait_timeout(arguments.wait_timeout))).await
+}
+
+/// Rolls a release out, and deletes its record.
+pub(super) async fn restore(
+    cluster: &Cluster,
+    connection: &Connection,
+    release: &release::Release,
+    record: &Value,
+    timeout: Option<Duration>,
+) -> anyhow::Result<()> {
+    let mut manifests = live::manifests(cluster, &release.objects)?;
     let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
     let is_new = |object: &&Value| manifests.workloads.iter().all(|workload| workload.id != name(object));
     let removed: Vec<&Value> = live.iter().filter(is_new).collect();
@@ -40,33 +53,33 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         let is_stopped = |objects: &[Value]| objects.iter().any(|old| is_same(workload, old) && live::is_stopped(old));
         !(is_stopped(&live) && is_stopped(&release.objects))
     });
-    check_mounts(&cluster, &manifests).await?;
-    preflight::check_ports(&cluster, &manifests, &removed, connection.node.is_some()).await?;
+    check_mounts(cluster, &manifests).await?;
+    preflight::check_ports(cluster, &manifests, &removed, connection.node.is_some()).await?;
 
     let has_secret =
         |workload: &&mut Workload| !workload.object["spec"]["template"]["spec"]["imagePullSecrets"].is_null();
     let private = manifests.workloads.iter_mut().filter(has_secret);
-    Credentials::collect(&cluster, &*connection.registries, private).await?.store(&cluster).await?;
+    Credentials::collect(cluster, &*connection.registries, private).await?.store(cluster).await?;
     for workload in manifests.workloads.iter().filter(|workload| !live.iter().any(|old| is_same(workload, old))) {
         let image = pods::image(&workload.object["spec"]["template"]);
         if !image.contains('@') {
             eprintln!("warning: {} named its image by tag, so it gets what {image} is on its node now", workload.name);
         }
         // The image may have been pruned since.
-        Box::pin(probe::image_id(&cluster, workload)).await?;
+        Box::pin(probe::image_id(cluster, workload)).await?;
     }
     let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
     revision::align(&mut manifests.workloads, &live, &parts, &mut Restarts::new());
 
     eprintln!("returning to the release that ran until {:.0}", release.time);
-    bind_record::update(&cluster, &removed).await?;
-    Box::pin(preflight::admit(&cluster, &manifests, &removed)).await?;
+    bind_record::update(cluster, &removed).await?;
+    Box::pin(preflight::admit(cluster, &manifests, &removed)).await?;
     for object in &manifests.shared {
         cluster.apply(object).await?;
     }
-    Rollout::start(&cluster, &manifests, None).await?.run(Until::Done, wait_timeout(arguments.wait_timeout)).await?;
-    cluster.delete(&record).await?;
-    prune::prune(&cluster, &*connection.registries, &manifests).await
+    Rollout::start(cluster, &manifests, None).await?.run(Until::Done, timeout).await?;
+    cluster.delete(record).await?;
+    prune::prune(cluster, &*connection.registries, &manifests).await
 }
 
 /// Checks that the volumes, secrets and configs of a release still exist.

@@ -82,7 +82,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let overrides = overrides(arguments, &invocation.environment)?;
     let project =
         load::load_with(invocation.options, &invocation.environment, services, Some(&overrides))?.prepare()?;
-    let connection = invocation.host.connect().await?;
+    let (cluster, connection) = invocation.connect_to(&project.name).await?;
     let request = Request {
         services,
         images: &arguments.images,
@@ -94,7 +94,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         is_one_off: true,
         is_dry_run: false,
     };
-    let mut plan = Box::pin(Plan::new(&project, &connection, &request)).await?;
+    let mut plan = Box::pin(Plan::new(&project, cluster, &connection, &request)).await?;
     let mut workload = plan.one_off.take().context("the service is not in the project")?;
     let name = pod_name(&plan.cluster, arguments, &workload.id).await?;
     let ports = one_off::host_ports(&workload)?;

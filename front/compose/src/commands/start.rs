@@ -12,7 +12,7 @@ use super::up::rollout::{Rollout, Until};
 use super::{Invocation, live, stop, wait_timeout};
 use crate::cluster::{Cluster, Kind};
 use crate::json::{annotation, name};
-use crate::translate::{Manifests, names};
+use crate::translate::Manifests;
 
 #[derive(Args)]
 pub(super) struct Start {
@@ -45,7 +45,7 @@ pub(super) async fn start(arguments: &Start, invocation: &Invocation<'_>) -> any
     let (mut manifests, mut ids) = read(&cluster, &arguments.services).await?;
     for workload in manifests.workloads.iter().rev() {
         if ids.contains(&workload.id) {
-            ids.extend(workload.dependencies.iter().map(|dependency| names::dns_label(&dependency.name)));
+            ids.extend(workload.dependencies.iter().map(|dependency| cluster.scope.name(&dependency.name)));
         }
     }
     manifests.workloads.retain(|workload| ids.contains(&workload.id));

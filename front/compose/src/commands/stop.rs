@@ -99,10 +99,9 @@ pub(super) async fn delete_workload(cluster: &Cluster, workload: &Value, timeout
 pub(super) fn order(mut remaining: Vec<&Value>) -> Vec<Vec<&Value>> {
     let mut groups = Vec::new();
     while !remaining.is_empty() {
-        let settings = remaining.iter().filter_map(|workload| Settings::read(workload).ok());
-        let needed: BTreeSet<String> = settings.flat_map(|settings| Vec::from_iter(settings.dependencies())).collect();
-        let rank =
-            |workload: &Value| (needed.contains(name(workload)), workload["spec"]["strategy"]["type"] == "Recreate");
+        let settings: Vec<Settings> = remaining.iter().filter_map(|workload| Settings::read(workload).ok()).collect();
+        let is_needed = |workload: &Value| settings.iter().any(|settings| settings.depends_on(workload));
+        let rank = |workload: &Value| (is_needed(workload), workload["spec"]["strategy"]["type"] == "Recreate");
         let first = remaining.iter().map(|workload| rank(workload)).min();
         groups.push(remaining.extract_if(.., |workload| Some(rank(workload)) == first).collect());
     }

@@ -285,6 +285,7 @@ const MOUNT: Keys = &[
     ("tmpfs", Object(&[("size", Bytes), ("mode", Any)])),
     ("type", Choice(&["bind", "volume", "tmpfs", "image"])),
     ("volume", Object(&[("labels", Ignored("label the top-level volume")), ("nocopy", Boolean), ("subpath", Text)])),
+    ("x-corten-mount", Choice(&["files", "volume", "omit"])),
 ];
 
 const BIND: Keys = &[

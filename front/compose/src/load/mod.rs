@@ -6,6 +6,7 @@
 mod budget;
 pub(crate) mod check;
 mod dotenv;
+mod edit;
 mod files;
 mod interpolate;
 mod keys;
@@ -36,6 +37,7 @@ pub(crate) use references::{IS_VOLUME, MOUNT_OWNER, network_owner, volume_source
 pub(crate) use short_syntax::{MAX_RANGE, port_range};
 pub(crate) use units::bytes as parse_bytes;
 
+pub(crate) const DOCKERFILE: &str = "Dockerfile";
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDE_NAMES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
@@ -49,6 +51,12 @@ pub(crate) struct Options {
     /// Project name [default: `name` in the file, or the name of the project directory]
     #[arg(short = 'p', long, value_name = "NAME")]
     pub(crate) project_name: Option<String>,
+    /// Namespace, which projects can share [default: the project's name; that of the context if you may not use that]
+    #[arg(short = 'n', long, value_name = "NAME")]
+    pub(crate) namespace: Option<String>,
+    /// The text of a Compose file that takes the place of the files.
+    #[arg(skip)]
+    pub(crate) generated: Option<String>,
     /// Enable the services of a profile; repeatable
     #[arg(long = "profile", value_name = "NAME", global = true)]
     pub(crate) profiles: Vec<String>,
@@ -119,15 +127,31 @@ pub(crate) fn load_with(
                 .map(|name| name.trim().to_owned()),
         );
     }
-    Project::new(name, root, variables, &profiles, selection, loader.warnings)
+    Project::new(name, directory, root, variables, &profiles, selection, loader.warnings)
 }
 
 /// Returns the project's name. No file is needed if an option or a variable gives it.
 pub(crate) fn project_name(options: &Options, environment: &Environment) -> anyhow::Result<String> {
     match options.project_name.as_deref().or(setting(&environment.variables, "COMPOSE_PROJECT_NAME")) {
         Some(name) => checked_name(name),
-        None => Ok(inputs(options, environment, &mut Vec::new())?.name),
+        None => match inputs(options, environment, &mut Vec::new()) {
+            // `deploy` runs it as a project.
+            Err(error) if error.is::<NoFile>() && start(options, environment).join(DOCKERFILE).is_file() => {
+                project_name(&Options { generated: Some("{}".to_owned()), ..options.clone() }, environment)
+            }
+            result => Ok(result?.name),
+        },
     }
+}
+
+/// Whether loading has failed because there is no Compose file.
+pub(crate) fn is_no_file(error: &anyhow::Error) -> bool {
+    error.is::<NoFile>()
+}
+
+/// Returns the directory in which the search for the files starts.
+pub(crate) fn start(options: &Options, environment: &Environment) -> PathBuf {
+    normalize::absolute(&environment.directory, options.project_directory.as_deref().unwrap_or(Path::new("")))
 }
 
 /// Returns the project's name and its external volumes. No file is needed if an option or a variable gives the name.
@@ -148,7 +172,7 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
     let budget = Budget::default();
     let absolute = |path: &Path| normalize::absolute(&environment.directory, path);
     let explicit_directory = options.project_directory.as_deref().map(absolute);
-    let start = explicit_directory.clone().unwrap_or_else(|| environment.directory.clone());
+    let start = start(options, environment);
     let mut files = options.files.clone();
     let mut variables = environment.variables.clone();
     let mut env_files: Vec<PathBuf> = options.env_files.iter().map(|file| absolute(file)).collect();
@@ -169,6 +193,7 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
         add_variables(&default_file(&start), &mut variables, &budget, warnings)?;
         let separator = setting(&variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");
         files = match setting(&variables, "COMPOSE_FILE") {
+            _ if options.generated.is_some() => Vec::new(),
             Some(list) => list.split(separator).map(PathBuf::from).collect(),
             None => default_files(&start)?,
         };
@@ -186,7 +211,8 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
             Source::open(&absolute(file), &budget)
         }
     };
-    let sources = files.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+    let generated = options.generated.iter().map(|text| Source::read("<command line>", text.as_bytes(), &budget));
+    let sources = files.iter().map(read).chain(generated).collect::<anyhow::Result<Vec<_>>>()?;
     let name = match options.project_name.as_deref().or(setting(&variables, "COMPOSE_PROJECT_NAME")) {
         Some(name) => checked_name(name)?,
         None => default_name(&sources, &directory, &variables)?,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
@@ -15,8 +15,11 @@ const MAX_CONTENT_BYTES: usize = 1 << 20;
 /// Limit for the services of a project. It also bounds the depth of the dependency search.
 const MAX_SERVICES: usize = 1000;
 
+#[derive(Clone)]
 pub(crate) struct Project {
     pub(crate) name: String,
+    /// The base of relative paths.
+    pub(crate) directory: PathBuf,
     /// The merged document in the long syntax, with only the selected services and the resources that they use.
     pub(crate) root: Node,
     /// The selected services, each after its dependencies.
@@ -32,6 +35,7 @@ pub(crate) struct Project {
 impl Project {
     pub(super) fn new(
         name: String,
+        directory: PathBuf,
         mut root: Node,
         variables: Variables,
         profiles: &[String],
@@ -64,7 +68,7 @@ impl Project {
         root.insert("services", services);
         root.insert("name", root.with_text(&name));
         root.remove("version");
-        Ok(Self { name, root, order, defined, variables, warnings, contents: BTreeMap::new() })
+        Ok(Self { name, directory, root, order, defined, variables, warnings, contents: BTreeMap::new() })
     }
 
     /// Reports the keys that cannot be honoured, and reads the secrets and configs.

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::mounts::Mounts;
-use super::{Service, Translator, names};
+use super::{Service, Translator};
 use crate::json::text;
 use crate::load::volume_sources;
 
@@ -51,7 +51,7 @@ impl Translator<'_> {
             Some(image) => {
                 image.config["Volumes"].as_object().into_iter().flatten().map(|(path, _)| clean(path)).collect()
             }
-            None => self.target.image_volumes.get(&names::dns_label(service)).cloned().unwrap_or_default(),
+            None => self.target.image_volumes.get(&self.scope.name(service)).cloned().unwrap_or_default(),
         };
         paths.sort();
         paths.dedup();

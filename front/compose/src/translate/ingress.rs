@@ -9,7 +9,14 @@ use super::ports::Ports;
 use super::{Service, Translator, names};
 use crate::cluster::Kind;
 
-pub(super) const KEY: &str = "x-corten-ingress";
+pub(crate) const KEY: &str = "x-corten-ingress";
+pub(crate) const ACME_ANNOTATION: &str = "ingress.corten.dev/acme";
+const HTTP_PORT: u16 = 80;
+
+/// Returns the name of the Secret with the certificate of a workload.
+pub(crate) fn secret_name(id: &str) -> String {
+    format!("{id}-tls")
+}
 
 impl Translator<'_> {
     /// Returns the Ingress of a service, its Service, and the policy that admits the proxy.
@@ -20,9 +27,9 @@ impl Translator<'_> {
                 .error(KEY, &format!("`{text}` is not [http://]HOST[:CONTAINER_PORT], such as shop.example.com:8080"))
         })?;
         let first = ports.declared.iter().find(|(_, protocol)| protocol == "TCP").map(|(port, _)| *port);
-        let port = port
-            .or(first)
-            .ok_or_else(|| service.error(KEY, &format!("add the container's port, as in {host}:8080")))?;
+        let port = port.or(first).or_else(|| self.exposed_port(service)).ok_or_else(|| {
+            service.error(KEY, &format!("add the container's port, as in {host}:8080, or EXPOSE one in the Dockerfile"))
+        })?;
         ports.declare(port, "TCP");
         let (name, owner) =
             (names::dns_label(&format!("{}-ingress", service.id)), format!("{KEY} of {}", service.name));
@@ -37,8 +44,8 @@ impl Translator<'_> {
         let rules = json!([{"host": host, "http": {"paths": [path]}}]);
         let mut ingress = object(Kind::Ingress, json!({"ingressClassName": INGRESS_CLASS, "rules": rules}));
         if is_tls {
-            ingress["metadata"]["annotations"]["ingress.corten.dev/acme"] = json!("true");
-            ingress["spec"]["tls"] = json!([{"hosts": [host], "secretName": format!("{}-tls", service.id)}]);
+            ingress["metadata"]["annotations"][ACME_ANNOTATION] = json!("true");
+            ingress["spec"]["tls"] = json!([{"hosts": [host], "secretName": secret_name(&service.id)}]);
         }
         let mut objects =
             vec![object(Kind::Service, json!({"selector": service.selector(), "ports": [{"port": port}]})), ingress];
@@ -57,10 +64,20 @@ impl Translator<'_> {
         }
         Ok(objects)
     }
+
+    /// Returns the only TCP port that a service's image exposes, or else port 80 if that is among them.
+    fn exposed_port(&self, service: &Service<'_>) -> Option<u16> {
+        let exposed = self.image_config(service)["ExposedPorts"].as_object().into_iter().flatten();
+        let ports: Vec<u16> = exposed.filter_map(|(port, _)| port.trim_end_matches("/tcp").parse().ok()).collect();
+        match ports[..] {
+            [port] => Some(port),
+            _ => (self.target.images_pending || ports.contains(&HTTP_PORT)).then_some(HTTP_PORT),
+        }
+    }
 }
 
 /// Returns whether the host has TLS, its name, and the container's port.
-fn parse(text: &str) -> Option<(bool, String, Option<u16>)> {
+pub(crate) fn parse(text: &str) -> Option<(bool, String, Option<u16>)> {
     let text = text.to_ascii_lowercase();
     let (scheme, rest) = text.trim_end_matches('/').split_once("://").unwrap_or(("https", &text));
     let (host, port) = match rest.split_once(':') {

@@ -4,9 +4,10 @@ pub(crate) mod availability;
 mod constraints;
 mod container;
 mod docker_socket;
+pub(crate) mod files;
 mod health;
 mod image_volumes;
-mod ingress;
+pub(crate) mod ingress;
 mod mounts;
 pub(crate) mod names;
 mod network;
@@ -14,6 +15,7 @@ mod options;
 mod placement;
 mod ports;
 mod resolver;
+mod scope;
 #[cfg(test)]
 pub(crate) mod tests;
 mod workload;
@@ -33,11 +35,16 @@ pub(crate) use mounts::{claim_name, claim_spec};
 pub(crate) use placement::{Placement, VolumeGroup};
 pub(crate) use ports::published_address;
 pub(crate) use resolver::Network;
+pub(crate) use scope::Scope;
 pub(crate) use workload::{Condition, Dependency, Workload};
 
 /// The inputs of a translation that do not come from the files.
 #[derive(Default)]
 pub(crate) struct Target {
+    /// The namespace, in place of the one named after the project.
+    pub(crate) namespace: Option<String>,
+    /// The contents of the mounts of the type [`files::TYPE`], by service and mount path.
+    pub(crate) files: files::Contents,
     /// The node that is this machine.
     pub(crate) node: Option<String>,
     /// That node's address.
@@ -103,31 +110,23 @@ impl Manifests {
 }
 
 pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Manifests> {
-    let namespace = names::dns_label(&project.name);
-    let labels = json!({names::MANAGED_BY: names::MANAGER, names::PROJECT: names::label_value(&project.name)});
-    let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace, "labels": labels}});
+    let scope = Scope::new(&project.name, target.namespace.as_deref());
     let manifests = Manifests {
-        namespace: object,
+        namespace: scope.namespace_object(),
         shared: Vec::new(),
         workloads: Vec::new(),
         external: Vec::new(),
         networks: Vec::new(),
         warnings: project.warnings.clone(),
     };
-    let mut translator = Translator {
-        project,
-        target,
-        namespace,
-        manifests,
-        owners: BTreeMap::new(),
-        options: options::Options::default(),
-    };
+    let mut translator =
+        Translator { project, target, scope, manifests, owners: BTreeMap::new(), options: options::Options::default() };
     for (name, node) in project.services() {
-        translator.reserve(format!("Service {}", names::dns_label(name)), &format!("service {name}"), node)?;
+        translator.reserve(format!("Service {}", translator.scope.name(name)), &format!("service {name}"), node)?;
     }
     translator.network_policies()?;
     for (name, node) in project.services() {
-        let workload = translator.workload(&Service { name, id: names::dns_label(name), node })?;
+        let workload = translator.workload(&Service { name, id: translator.scope.name(name), node })?;
         translator.manifests.workloads.push(workload);
     }
     let lacking = target.nodes.iter().filter(|labels| labels[pod_options::NODE_LABEL] != "true");
@@ -144,7 +143,7 @@ pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Ma
 struct Translator<'a> {
     project: &'a Project,
     target: &'a Target,
-    namespace: String,
+    scope: Scope,
     manifests: Manifests,
     /// The owners of object names and of published ports.
     owners: BTreeMap<String, String>,
@@ -199,7 +198,7 @@ impl Translator<'_> {
         labels: BTreeMap<String, String>,
         body: Value,
     ) -> Value {
-        let mut metadata = json!({"name": name, "namespace": self.namespace});
+        let mut metadata = json!({"name": name, "namespace": self.scope.namespace});
         self.add_labels(&mut metadata, service, labels);
         let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.name(), "metadata": metadata});
         if let (Some(object), Value::Object(body)) = (object.as_object_mut(), body) {

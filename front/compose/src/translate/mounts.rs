@@ -5,7 +5,7 @@ use corten_api::pod_options;
 use serde_json::{Value, json};
 
 use super::container::quantity;
-use super::{External, Service, Translator, names};
+use super::{External, Scope, Service, Translator, files, names};
 use crate::cluster::Kind;
 use crate::load::{IS_VOLUME, MOUNT_OWNER, Node, parse_bytes, volume_sources};
 
@@ -33,8 +33,9 @@ pub(crate) struct Fill {
 }
 
 /// Returns the name of the claim for an entry of the top-level `volumes`.
-pub(crate) fn claim_name(key: &str, definition: &Node) -> String {
-    names::dns_label(volume_name(key, definition))
+pub(crate) fn claim_name(scope: &Scope, key: &str, definition: &Node) -> String {
+    let name = volume_name(key, definition);
+    if definition.flag("external") { names::dns_label(name) } else { scope.name(name) }
 }
 
 pub(crate) fn claim_spec() -> Value {
@@ -47,7 +48,7 @@ fn volume_name<'a>(key: &'a str, definition: &'a Node) -> &'a str {
 
 impl Mounts {
     /// Adds a mount, and its volume unless an earlier mount has the same.
-    fn add(&mut self, kind: &str, source: Value, mut mount: Value) {
+    pub(super) fn add(&mut self, kind: &str, source: Value, mut mount: Value) {
         let is_shared = |volume: &&Value| kind != "emptyDir" && volume[kind] == source;
         let name = match self.volumes.iter().find(is_shared) {
             Some(volume) => volume["name"].clone(),
@@ -153,6 +154,7 @@ impl Translator<'_> {
                     mount,
                 );
             }
+            (files::TYPE, _) => self.add_files(service, entry, mounts)?,
             ("bind", _) => {
                 mount["mountPropagation"] = json!(match entry.text("bind.propagation") {
                     Some("slave" | "rslave") => Some("HostToContainer"),
@@ -243,7 +245,7 @@ impl Translator<'_> {
 
     /// Adds the claim of a volume, and returns its name.
     fn claim(&mut self, name: &str, definition: &Node) -> anyhow::Result<String> {
-        let claim = names::dns_label(name);
+        let claim = claim_name(&self.scope, name, definition);
         if !self.reserve(format!("PersistentVolumeClaim {claim}"), &format!("volume {name}"), definition)? {
             return Ok(claim);
         }
@@ -269,9 +271,10 @@ impl Translator<'_> {
             if section == "secrets" { (Kind::Secret, "/run/secrets") } else { (Kind::ConfigMap, "") };
         let base = definition.text("name").unwrap_or(source);
         let content = project.content(section, source);
-        let name = names::dns_label(
-            &content.map_or_else(|| base.to_owned(), |content| format!("{base}-{}", names::hash(content))),
-        );
+        let name = match content {
+            Some(content) => self.scope.name(&format!("{base}-{}", names::hash(content))),
+            None => names::dns_label(base),
+        };
         if self.reserve(format!("{} {name}", kind.name()), &format!("{section}.{source}"), definition)? {
             match content {
                 None => {

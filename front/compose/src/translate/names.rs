@@ -24,6 +24,9 @@ pub(crate) const IMAGE_VOLUMES: &str = "compose.corten.dev/image-volumes";
 /// Pod annotation with the hash of the translated template. A restart appends `.` and random characters.
 pub(crate) const REVISION: &str = "compose.corten.dev/revision";
 
+/// The network of the applications without a Compose file. Each namespace has its own.
+pub(crate) const APPS_NETWORK: &str = "corten-apps";
+
 const MAX_LABEL: usize = 63;
 
 /// Converts a name to a DNS label. A long one is cut and gets a hash.

@@ -24,19 +24,19 @@ pub(super) fn networks(service: &Node) -> Vec<&str> {
     service.entries("networks").into_iter().map(|(name, _)| name).collect()
 }
 
-pub(super) fn network_label(network: &str) -> String {
-    format!("{}{}", names::NETWORK, names::dns_label(network))
-}
-
-fn members(network: &str) -> Value {
-    json!({"matchLabels": {network_label(network): "true"}})
-}
-
 impl<'p> Translator<'p> {
+    pub(super) fn network_label(&self, network: &str) -> String {
+        format!("{}{}", names::NETWORK, self.scope.name(network))
+    }
+
+    fn member_selector(&self, network: &str) -> Value {
+        json!({"matchLabels": {self.network_label(network): "true"}})
+    }
+
     /// Adds a policy for each network, which admits connections among its members.
     pub(super) fn network_policies(&mut self) -> anyhow::Result<()> {
         for (network, definition) in self.project.root.entries("networks") {
-            let name = names::network_policy(network);
+            let name = self.scope.name(&names::network_policy(network));
             let shared = self.network(network);
             if shared.is_external && matches!(&*shared.id, "host" | "bridge" | "none") {
                 return Err(definition.error(format!("use `network_mode: {}` in place of this network", shared.id)));
@@ -49,7 +49,8 @@ impl<'p> Translator<'p> {
             self.manifests.networks.push(shared);
             self.reserve(format!("NetworkPolicy {name}"), &format!("network {network}"), definition)?;
             let ingress = json!([{"from": self.peers(network)}]);
-            let spec = json!({"podSelector": members(network), "policyTypes": ["Ingress"], "ingress": ingress});
+            let spec =
+                json!({"podSelector": self.member_selector(network), "policyTypes": ["Ingress"], "ingress": ingress});
             let policy = self.object(Kind::Policy, &name, None, definition.pairs("labels"), json!({"spec": spec}));
             self.manifests.shared.push(policy);
         }
@@ -60,7 +61,10 @@ impl<'p> Translator<'p> {
     fn peers(&self, network: &str) -> Vec<Value> {
         let shared = json!({"matchLabels": {networks::label(&self.network(network).id): "true"}});
         let others = self.target.has_extensions.then(|| json!({"namespaceSelector": shared, "podSelector": shared}));
-        [json!({"podSelector": members(network)})].into_iter().chain(others).collect()
+        // Projects in one namespace need no label on it.
+        let is_named = self.target.has_extensions && self.network(network).is_named;
+        let neighbours = is_named.then(|| json!({"podSelector": shared}));
+        [json!({"podSelector": self.member_selector(network)})].into_iter().chain(others).chain(neighbours).collect()
     }
 
     /// Whether a service has networks, and all of them are internal.
@@ -136,11 +140,12 @@ impl<'p> Translator<'p> {
         }
         let (mut services, mut seen) = (Vec::new(), BTreeSet::new());
         for name in self.dns_names(service) {
-            let label = names::dns_label(name);
+            let label = self.scope.name(name);
             // The cluster's DNS server reads `_` as `-`.
             if members.is_none() && !label.eq_ignore_ascii_case(&name.replace('_', "-")) {
-                let message =
-                    format!("the name {name} does not resolve, because it is not a DNS label: connect to {label}");
+                let reason =
+                    if self.scope.is_shared() { "the project shares its namespace" } else { "it is not a DNS label" };
+                let message = format!("the name {name} does not resolve, because {reason}: connect to {label}");
                 self.manifests.warnings.push(service.node.location.describe(message));
             }
             if !seen.insert(label.clone()) {

@@ -54,7 +54,7 @@ impl Translator<'_> {
         if let Some(key) = ["ports", "dns"].into_iter().find(|key| !service.node.items(key).is_empty()) {
             return Err(service.error(key, &format!("the network is that of {owner}: move this key there")));
         }
-        let id = names::dns_label(owner);
+        let id = self.scope.name(owner);
         spec["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
             json!([{"labelSelector": {"matchLabels": {names::SERVICE: id}}, "topologyKey": HOSTNAME_LABEL}]);
         self.set_option(service, "network_mode", Need::Essential, |it| {

@@ -274,7 +274,7 @@ impl Translator<'_> {
         let mut metadata = json!({});
         self.add_labels(&mut metadata, Some(service), service.node.pairs("labels"));
         for network in super::network::networks(service.node) {
-            metadata["labels"][super::network::network_label(network)] = json!("true");
+            metadata["labels"][self.network_label(network)] = json!("true");
             metadata["labels"][networks::label(&self.network(network).id)] =
                 json!(self.target.has_extensions.then_some("true"));
         }
@@ -311,10 +311,7 @@ impl Translator<'_> {
         match (&self.target.node, self.placement(service)) {
             (Some(name), placement) => placement.apply(name, &mut spec),
             (None, Placement::Required) => {
-                return Err(node.error(format!(
-                    "service {} has a bind mount, a device or a port on localhost, but this machine is not a node of the cluster",
-                    service.name
-                )));
+                return Err(node.error(format!("service {} has a device, which needs `up` on its node", service.name)));
             }
             (None, _) => {}
         }

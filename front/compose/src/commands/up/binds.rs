@@ -14,7 +14,7 @@ use corten_api::well_known::HOSTNAME_LABEL;
 use serde_json::{Value, json};
 
 use crate::cluster::Kind;
-use crate::commands::bind_record::{self, Location};
+use crate::commands::bind_record::Location;
 use crate::json::{items, name, text};
 use crate::translate::Manifests;
 
@@ -45,6 +45,7 @@ pub(super) fn check_recorded(
     manifests: &Manifests,
     live: &[Value],
     locations: &BTreeMap<String, Location>,
+    record: &str,
 ) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
     for workload in manifests.workloads.iter().filter(|workload| live.iter().all(|old| name(old) != workload.id)) {
@@ -57,8 +58,7 @@ pub(super) fn check_recorded(
             if is_empty(source) {
                 bail!(
                     "{service} would start on an empty {source} on {to}, but its data is in {previous} on {from}: run `up` \
-                     on {from}, or copy the data here; to start empty, run `kubectl delete configmap {} -n {}`",
-                    bind_record::NAME,
+                     on {from}, or copy the data here; to start empty, run `kubectl delete configmap {record} -n {}`",
                     name(&manifests.namespace)
                 );
             }
@@ -166,7 +166,7 @@ fn is_empty(path: &str) -> bool {
     is_missing(path) || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
 }
 
-fn node(workload: &Value) -> &str {
+pub(super) fn node(workload: &Value) -> &str {
     text(&workload["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL])
 }
 
@@ -182,7 +182,7 @@ fn binds(workload: &Value) -> impl Iterator<Item = Bind<'_>> {
     })
 }
 
-fn is_system_path(path: &str) -> bool {
+pub(super) fn is_system_path(path: &str) -> bool {
     SYSTEM_DIRS.iter().any(|dir| Path::new(path).starts_with(dir))
 }
 
@@ -232,7 +232,7 @@ mod tests {
         ] {
             let manifests = manifests(dir.path(), "a", mounts);
             let old = Location { node: node.to_owned(), ..location(&manifests.workloads[0].object).unwrap() };
-            let result = format!("{:?}", check_recorded(&manifests, &[], &[("a".to_owned(), old)].into()));
+            let result = format!("{:?}", check_recorded(&manifests, &[], &[("a".to_owned(), old)].into(), "record"));
             assert!(result.contains(expected), "{node} {mounts}: {result}");
         }
         assert!(location(&manifests(dir.path(), "a", "@/full:/d:ro, /run/x:/x").workloads[0].object).is_none());

@@ -31,7 +31,9 @@ impl Credentials {
         registries: &dyn Registries,
         workloads: impl Iterator<Item = &mut Workload>,
     ) -> anyhow::Result<Self> {
-        let mut credentials = Self { stored: read(cluster).await?, added: Map::new() };
+        let workloads: Vec<_> = workloads.collect();
+        let stored = if workloads.is_empty() { Map::new() } else { read(cluster).await? };
+        let mut credentials = Self { stored, added: Map::new() };
         let mut asked = BTreeSet::new();
         for workload in workloads {
             let template = &mut workload.object["spec"]["template"];
@@ -43,7 +45,7 @@ impl Credentials {
                 credentials.added.insert(host.clone(), entry);
             }
             if credentials.stored.contains_key(&host) || credentials.added.contains_key(&host) {
-                template["spec"]["imagePullSecrets"] = json!([{"name": NAME}]);
+                template["spec"]["imagePullSecrets"] = json!([{"name": cluster.scope.record(NAME)}]);
             }
         }
         Ok(credentials)
@@ -60,7 +62,7 @@ impl Credentials {
             cluster.apply(&secret(cluster, &self.stored)).await?;
         }
         for host in std::mem::take(&mut self.added).keys() {
-            eprintln!("registry {host}: credentials stored in Secret {NAME}");
+            eprintln!("registry {host}: credentials stored in Secret {}", cluster.scope.record(NAME));
         }
         Ok(())
     }
@@ -96,10 +98,11 @@ fn login(registries: &dyn Registries, host: &str) -> Option<Value> {
 }
 
 async fn read(cluster: &Cluster) -> anyhow::Result<Map<String, Value>> {
-    let Some(secret) = cluster.get(Kind::Secret, NAME).await? else { return Ok(Map::new()) };
+    let Some(secret) = cluster.get(Kind::Secret, &cluster.scope.record(NAME)).await? else { return Ok(Map::new()) };
     ensure!(
         label(&secret, names::PROJECT) == cluster.project,
-        "Secret {NAME} exists in namespace {}, and is not part of the project",
+        "Secret {} exists in namespace {}, and is not part of the project",
+        cluster.scope.record(NAME),
         cluster.namespace
     );
     let config: Value = serde_json::from_slice(&BASE64_STANDARD.decode(text(&secret["data"][KEY]))?)?;
@@ -108,5 +111,9 @@ async fn read(cluster: &Cluster) -> anyhow::Result<Map<String, Value>> {
 
 fn secret(cluster: &Cluster, entries: &Map<String, Value>) -> Value {
     let config = BASE64_STANDARD.encode(json!({"auths": entries}).to_string());
-    cluster.object(Kind::Secret, NAME, json!({"type": "kubernetes.io/dockerconfigjson", "data": {KEY: config}}))
+    cluster.object(
+        Kind::Secret,
+        &cluster.scope.record(NAME),
+        json!({"type": "kubernetes.io/dockerconfigjson", "data": {KEY: config}}),
+    )
 }

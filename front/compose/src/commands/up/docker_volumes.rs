@@ -60,7 +60,7 @@ pub(super) async fn choose(
     for (key, definition) in
         project.root.entries("volumes").into_iter().filter(|(_, it)| it.entries("driver_opts").is_empty())
     {
-        let claim = claim_name(key, definition);
+        let claim = claim_name(&cluster.scope, key, definition);
         let volume = definition.text("name").or(definition.flag("external").then_some(key));
         let volume = volume.map_or_else(|| format!("{}_{key}", project.name), str::to_owned);
         let candidates = data_dirs.iter().map(|dir| dir.join("volumes").join(&volume).join("_data"));

@@ -43,7 +43,7 @@ pub(in crate::commands) async fn fill(
         .filter(|fill| is_new(&fill.claim) && image.is_none_or(|image| image.may_contain(&fill.path)))
         .collect();
     let (template, group) = (&workload.object["spec"]["template"], &workload.volume_group);
-    let is_shared = target.has_other_nodes && group.services.len() > 1;
+    let is_shared = (target.has_other_nodes || target.nodes.is_empty()) && group.services.len() > 1;
     let members = manifests
         .workloads
         .iter()

@@ -13,7 +13,7 @@ use super::pulled::{self, Pull, Pulled};
 use crate::cluster::{Cluster, pods};
 use crate::commands::Connection;
 use crate::images::LocalImage;
-use crate::json::{annotation, name};
+use crate::json::annotation;
 use crate::load::{Node, Project};
 use crate::translate::{Target, Workload, names};
 
@@ -399,7 +399,8 @@ fn stored(name: &str, local: Option<LocalImage>) -> Image {
 
 /// Returns the name by digest under which a service runs the image `image`.
 fn deployed_reference<'a>(live: &'a [Value], service: &str, image: &str) -> Option<&'a str> {
-    let template = &live.iter().find(|workload| name(workload) == names::dns_label(service))?["spec"]["template"];
+    let template =
+        &live.iter().find(|workload| pods::is_of(&workload["spec"]["template"], service))?["spec"]["template"];
     (annotation(template, names::IMAGE) == image).then(|| pods::image(template))
 }
 

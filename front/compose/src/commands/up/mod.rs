@@ -16,6 +16,7 @@ pub(super) mod prune;
 pub(super) mod pulled;
 pub(super) mod revision;
 pub(super) mod rollout;
+mod ship;
 
 use clap::Args;
 use serde_json::Value;
@@ -70,7 +71,7 @@ fn parse_scale(text: &str) -> Result<(String, u64), &'static str> {
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
     let project = invocation.load(&arguments.services)?.prepare()?;
-    let connection = invocation.host.connect().await?;
+    let (cluster, connection) = invocation.connect_to(&project.name).await?;
     let request = Request {
         services: &arguments.services,
         images: &arguments.images,
@@ -82,9 +83,12 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         is_one_off: false,
         is_dry_run: arguments.dry_run,
     };
-    let mut plan = Box::pin(Plan::new(&project, &connection, &request)).await?;
+    let mut plan = Box::pin(Plan::new(&project, cluster, &connection, &request)).await?;
     if arguments.dry_run {
         return Box::pin(dry_run::report(&plan)).await;
+    }
+    if plan.cluster.expiry().await?.is_some() {
+        eprintln!("warning: project {} is a preview, and will be removed with its volumes", project.name);
     }
     release::begin(&plan.cluster).await?;
     Box::pin(plan.admit()).await?;
@@ -93,11 +97,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let until = if arguments.wait { Until::Done } else { Until::Applied };
     let converge = async {
         plan.rollout().await?.run(until, wait_timeout(arguments.wait_timeout)).await?;
-        prune::prune(cluster, &*connection.registries, manifests).await?;
-        if release::commit(cluster).await? {
-            // The oldest release may have been the last to use a secret or config.
-            prune::prune(cluster, &*connection.registries, manifests).await?;
-        }
+        plan.finish(&connection).await?;
         print_urls(cluster, manifests).await
     };
     if arguments.detach || arguments.wait {
@@ -117,8 +117,8 @@ async fn print_urls(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<
             && cluster.get(Kind::Secret, secret).await?.is_none()
         {
             eprintln!(
-                "hint: it has no certificate yet, and gets one only if the servers run with --acme-email; \
-                 see `kubectl describe ingress {} -n {}`",
+                "hint: it has no certificate yet; `corten deploy` waits for one, and \
+                 `kubectl describe ingress {} -n {}` shows the progress",
                 name(ingress),
                 cluster.namespace
             );

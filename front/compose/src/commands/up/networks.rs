@@ -7,16 +7,19 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Kind};
 use crate::json::{label, name};
-use crate::translate::{Manifests, Network, names};
+use crate::translate::{Manifests, Network, Scope, names};
 
 /// Labels the project's namespace for each shared network, and that of the project that owns an external one.
 pub(super) async fn join(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    let Some(own) = cluster.get(Kind::Namespace, &cluster.namespace).await? else { return Ok(()) };
+    let params = ListParams::default();
+    let (own, listed) =
+        tokio::join!(cluster.get(Kind::Namespace, &cluster.namespace), cluster.search(Kind::Namespace, None, &params));
+    let Some(own) = own? else { return Ok(()) };
     // A user who is confined to a namespace sees no others.
-    let listed = cluster.search(Kind::Namespace, None, &ListParams::default()).await.ok();
+    let listed = listed.ok();
     let others: Vec<&Value> =
         listed.iter().flat_map(|(all, _)| all).filter(|it| name(it) != cluster.namespace).collect();
-    for network in &manifests.networks {
+    for network in manifests.networks.iter().filter(|network| network.id != names::APPS_NETWORK) {
         let key = networks::label(&network.id);
         let is_member = |namespace: &Value| label(namespace, &key) == "true";
         let mut is_shared = others.iter().any(|other| is_member(other));
@@ -59,5 +62,8 @@ async fn owns(cluster: &Cluster, namespace: &Value, network: &Network) -> anyhow
     let Some(key) = network.id.strip_prefix(&format!("{project}_")).filter(|_| !project.is_empty()) else {
         return Ok(false);
     };
-    Ok(Cluster::new(cluster.client.clone(), project).get(Kind::Policy, &names::network_policy(key)).await?.is_some())
+    Ok(Cluster::new(cluster.client.clone(), Scope::new(project, None))
+        .get(Kind::Policy, &names::network_policy(key))
+        .await?
+        .is_some())
 }

@@ -12,12 +12,12 @@ use super::images::{self, Image, Resolver};
 use super::pulled::{self, Pulled};
 use super::revision::{self, Restarts};
 use super::rollout::Rollout;
-use super::{binds, docker_volumes, preflight, probe};
-use crate::cluster::{Cluster, Kind, pods};
-use crate::commands::{Connection, bind_record, live, warn};
-use crate::json::{is_terminating, items, label, name, number, text};
+use super::{binds, docker_volumes, preflight, probe, prune, ship};
+use crate::cluster::{Cluster, Kind, Watcher, concurrently, pods};
+use crate::commands::{Connection, bind_record, live, release, warn};
+use crate::json::{contains, is_terminating, items, label, name, number, text};
 use crate::load::{Project, is_enabled};
-use crate::translate::{DockerSocket, Manifests, Target, Workload, names, translate};
+use crate::translate::{DockerSocket, Manifests, Target, Workload, translate};
 
 /// The options of an `up` or `run` command.
 pub(in crate::commands) struct Request<'a> {
@@ -56,15 +56,22 @@ impl Plan {
     /// Checks the project against the cluster, and builds and pulls its images.
     pub(in crate::commands) async fn new(
         project: &Project,
+        cluster: Cluster,
         connection: &Connection,
         request: &Request<'_>,
     ) -> anyhow::Result<Self> {
         for (service, _) in request.scale {
             ensure!(project.order.contains(service), "--scale: no such service: {service}");
         }
-        let cluster = Cluster::new(connection.client.clone(), &project.name);
-        let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
-        let mut target = target(&cluster, connection, request, &live).await?;
+        let (live, nodes, mut resolver) = tokio::try_join!(
+            cluster.list(&[Kind::Deployment, Kind::Job]),
+            nodes(&cluster, connection),
+            Resolver::new(project, &cluster, connection, request.is_dry_run),
+        )?;
+        let mut target = target(&cluster, connection, request, &nodes, &live);
+        let shipment = Box::pin(ship::plan(project, &cluster, target.node.is_some(), &live)).await?;
+        let project = &shipment.project;
+        target.files = shipment.files;
         target.docker_socket = docker_socket(project, connection);
         let is_named = |service: &String| request.services.is_empty() || request.services.contains(service);
         let mut selected = project.order.clone();
@@ -77,26 +84,30 @@ impl Plan {
         let draft = translate_selected(&target)?;
         warn(&draft.warnings);
 
-        let (removed, kept) = orphans(project, &live, request.remove_orphans);
+        let (removed, kept) = orphans(project, &cluster, &live, request.remove_orphans);
         preflight::check_mounts(project, &draft, &kept)?;
         warn(&binds::check(&draft, &live, &removed)?);
-        if target.has_other_nodes {
-            warn(&binds::check_recorded(&draft, &live, &bind_record::read(&cluster).await?)?);
-            preflight::check_volume_nodes(&cluster, &draft, connection.node.as_deref()).await?;
+        let checks = Box::pin(async {
+            if target.has_other_nodes {
+                let record = cluster.scope.record(bind_record::NAME);
+                warn(&binds::check_recorded(&draft, &live, &bind_record::read(&cluster).await?, &record)?);
+                preflight::check_volume_nodes(&cluster, &draft, connection.node.as_deref()).await?;
+            }
+            preflight::check_ports(&cluster, &draft, &removed, target.node.is_some()).await?;
+            let may_ask = !request.is_dry_run && !request.is_one_off;
+            docker_volumes::choose(&cluster, project, request.volumes, &connection.docker_dirs, may_ask).await
+        });
+        let images = Box::pin(resolver.prepare(&selected, request.images, &live, target.has_other_nodes));
+        let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]);
+        // On a node, requests are quick, and the checks may ask a question.
+        let (copies, images, parts) = if connection.docker_dirs.is_empty() {
+            tokio::try_join!(checks, images, parts)?
+        } else {
+            (checks.await?, images.await?, parts.await?)
+        };
+        if !request.is_dry_run {
+            Box::pin(ship::upload(&cluster, connection, &shipment.uploads, &mut target.files)).await?;
         }
-        preflight::check_ports(&cluster, &draft, &removed, target.node.is_some()).await?;
-
-        let copies = docker_volumes::choose(
-            &cluster,
-            project,
-            request.volumes,
-            &connection.docker_dirs,
-            !request.is_dry_run && !request.is_one_off,
-        )
-        .await?;
-
-        let mut resolver = Resolver::new(project, &cluster, connection, request.is_dry_run).await?;
-        let images = resolver.prepare(&selected, request.images, &live, target.has_other_nodes).await?;
         let pulled = resolver.finish();
         images.iter().for_each(|(service, image)| image.add_to(service, &mut target));
         target.images_pending = false;
@@ -123,7 +134,6 @@ impl Plan {
         let forced = manifests.workloads.iter().filter(|workload| request.force_recreate && is_named(&workload.name));
         let restarts = forced.map(|workload| (workload.id.clone(), "of --force-recreate")).collect();
         let removed = removed.into_iter().cloned().collect();
-        let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
         let mut plan = Self {
             cluster,
             target,
@@ -197,17 +207,64 @@ impl Plan {
         for copy in &self.copies {
             copy.run(cluster, &self.manifests, &self.target).await?;
         }
-        for object in &self.manifests.shared {
-            cluster.apply(object).await?;
+        self.apply_shared().await
+    }
+
+    pub(in crate::commands) async fn apply_shared(&self) -> anyhow::Result<()> {
+        concurrently(self.manifests.shared.iter().map(|object| self.cluster.apply(object))).await.map(drop)
+    }
+
+    /// Returns whether the workloads exist, and all that they need is among the `existing` objects of the project.
+    pub(in crate::commands) fn changes_only_workloads(&self, existing: &[Value]) -> bool {
+        let is_present = |wanted: &Value| {
+            let is_same = |live: &&Value| live["kind"] == wanted["kind"] && name(live) == name(wanted);
+            let found = existing.iter().find(is_same).filter(|live| !is_terminating(live));
+            found.is_some_and(|live| {
+                live::is_workload(live) || (contains(live, wanted) && !preflight::needs_recreation(live, wanted))
+            })
+        };
+        self.removed.is_empty()
+            && self.copies.is_empty()
+            && self.pulled.is_none()
+            && self.credentials.added().next().is_none()
+            && self.manifests.external.is_empty()
+            && self.manifests.objects().filter(|object| Kind::of(object) != Kind::Namespace).all(is_present)
+    }
+
+    /// Takes the place of [`Self::admit`] if the plan [changes only workloads](Self::changes_only_workloads).
+    pub(in crate::commands) async fn admit_workloads(&self) -> anyhow::Result<()> {
+        let is_changed = |workload: &&Workload| self.live.iter().all(|old| live::revision(old) != workload.revision);
+        let changed: Vec<&Workload> = self.manifests.workloads.iter().filter(is_changed).collect();
+        // The refusal of a single rolling update leaves everything as it is.
+        if matches!(changed[..], [workload] if workload.is_stateless) {
+            return Ok(());
+        }
+        let validate = async |workload: &Workload| {
+            let object = preflight::validate_object(&self.cluster, &workload.object);
+            tokio::try_join!(object, preflight::validate_pod(&self.cluster, workload))
+        };
+        concurrently(changed.into_iter().map(validate)).await.map(drop)
+    }
+
+    /// Deletes what the project no longer needs, and completes the release.
+    pub(in crate::commands) async fn finish(&self, connection: &Connection) -> anyhow::Result<()> {
+        prune::prune(&self.cluster, &*connection.registries, &self.manifests).await?;
+        if release::commit(&self.cluster).await? {
+            // The oldest release may have been the last to use a secret or config.
+            prune::prune(&self.cluster, &*connection.registries, &self.manifests).await?;
         }
         Ok(())
     }
 
     pub(in crate::commands) async fn rollout(&self) -> anyhow::Result<Rollout<'_>> {
-        let mut rollout = Rollout::start(&self.cluster, &self.manifests, Some(&self.target)).await?;
+        Ok(self.rollout_with(Rollout::watch(&self.cluster).await?))
+    }
+
+    pub(in crate::commands) fn rollout_with(&self, watcher: Watcher) -> Rollout<'_> {
+        let mut rollout = Rollout::new(&self.cluster, &self.manifests, Some(&self.target), watcher);
         let unchecked = self.manifests.workloads.iter().filter(|workload| self.is_unchecked(workload));
         rollout.unchecked = unchecked.map(|workload| workload.name.clone()).collect();
-        Ok(rollout)
+        rollout
     }
 
     /// Returns whether a service names its image by a tag, of which the command knows nothing.
@@ -216,18 +273,24 @@ impl Plan {
     }
 }
 
-async fn target(
+async fn nodes(cluster: &Cluster, connection: &Connection) -> anyhow::Result<Vec<Value>> {
+    match cluster.search(Kind::Node, None, &ListParams::default()).await {
+        // A user who is confined to a namespace may not list nodes.
+        Err(_) if connection.node.is_none() => Ok(Vec::new()),
+        result => Ok(result?.0),
+    }
+}
+
+fn target(
     cluster: &Cluster,
     connection: &Connection,
     request: &Request<'_>,
+    nodes: &[Value],
     live: &[Value],
-) -> anyhow::Result<Target> {
-    let (nodes, _) = cluster.search(Kind::Node, None, &ListParams::default()).await.or_else(|error| {
-        // A user who is confined to a namespace may not list nodes.
-        if connection.node.is_none() { Ok(Default::default()) } else { Err(error) }
-    })?;
+) -> Target {
     let node = nodes.iter().find(|node| Some(name(node)) == connection.node.as_deref());
     let mut target = Target {
+        namespace: Some(cluster.namespace.clone()),
         node: node.map(|node| label(node, HOSTNAME_LABEL).to_owned()),
         address: node.and_then(internal_address),
         scale: request.scale.iter().cloned().collect(),
@@ -236,8 +299,8 @@ async fn target(
         images_pending: true,
         ..Target::default()
     };
-    target.observe(&nodes, live);
-    Ok(target)
+    target.observe(nodes, live);
+    target
 }
 
 fn docker_socket(project: &Project, connection: &Connection) -> DockerSocket {
@@ -256,9 +319,14 @@ fn internal_address(node: &Value) -> Option<String> {
 }
 
 /// Returns the workloads of services that are no longer defined: those to remove, and those that stay.
-fn orphans<'a>(project: &Project, live: &'a [Value], remove: bool) -> (Vec<&'a Value>, Vec<&'a Value>) {
+fn orphans<'a>(
+    project: &Project,
+    cluster: &Cluster,
+    live: &'a [Value],
+    remove: bool,
+) -> (Vec<&'a Value>, Vec<&'a Value>) {
     let is_defined =
-        |workload: &&Value| project.defined.keys().any(|service| names::dns_label(service) == name(workload));
+        |workload: &&Value| project.defined.keys().any(|service| cluster.scope.name(service) == name(workload));
     let orphans: Vec<&Value> = live.iter().filter(|workload| !is_defined(workload)).collect();
     if remove || is_enabled(&project.variables, "COMPOSE_REMOVE_ORPHANS") {
         return (orphans, Vec::new());

@@ -10,10 +10,10 @@ use corten_api::well_known::{HOSTNAME_LABEL, SELECTED_NODE_ANNOTATION};
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Kind, Watcher, pods};
+use crate::cluster::{Cluster, Kind, Watcher, concurrently, pods};
 use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
 use crate::load::Project;
-use crate::translate::{Manifests, names, published_address};
+use crate::translate::{Manifests, Workload, names, published_address};
 
 /// Condition of a LoadBalancer Service whose port is taken.
 pub(super) const PENDING: &str = "corten.dev/LoadBalancerPending";
@@ -39,9 +39,8 @@ pub(super) fn check_mounts(project: &Project, manifests: &Manifests, orphans: &[
     }
     for orphan in orphans.iter().filter(|orphan| number(&orphan["spec"]["replicas"]) > 0) {
         let held = writable_volumes(orphan);
-        let shares = |workload: &&crate::translate::Workload| {
-            writable_volumes(&workload.object).iter().any(|volume| held.contains(volume))
-        };
+        let shares =
+            |workload: &&Workload| writable_volumes(&workload.object).iter().any(|volume| held.contains(volume));
         if let Some(workload) = manifests.workloads.iter().find(shares) {
             bail!(
                 "{} would share a volume with the orphan service {}: use --remove-orphans",
@@ -181,7 +180,7 @@ pub(in crate::commands) async fn admit(
     }
     let owner = namespace.as_ref().map_or("", |namespace| label(namespace, names::PROJECT));
     ensure!(
-        owner.is_empty() || owner == cluster.project,
+        cluster.scope.is_shared() || owner.is_empty() || owner == cluster.project,
         "the namespace {} belongs to project {owner}: choose another name with -p",
         cluster.namespace
     );
@@ -214,38 +213,46 @@ pub(in crate::commands) async fn admit(
 }
 
 async fn validate(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    for object in manifests.objects().filter(|object| Kind::of(object) != Kind::Namespace) {
-        let (kind, mut object) = (Kind::of(object), object.clone());
-        if let Some(live) = cluster.get(kind, name(&object)).await? {
-            let is_ours = label(&live, names::PROJECT) == cluster.project;
-            ensure!(
-                is_ours,
-                "{} {} exists in namespace {}, and is not part of the project",
-                kind.name(),
-                name(&live),
-                cluster.namespace
-            );
-            if kind == Kind::Job || needs_recreation(&live, &object) {
-                // It will be replaced, so validate it as a new object.
-                object["metadata"]["name"] = json!(format!("check-{}", names::hash(name(&live).as_bytes())));
-            }
+    let objects = manifests.objects().filter(|object| Kind::of(object) != Kind::Namespace);
+    let (objects, pods) = tokio::join!(
+        concurrently(objects.map(|object| validate_object(cluster, object))),
+        concurrently(manifests.workloads.iter().map(|workload| validate_pod(cluster, workload))),
+    );
+    objects.and(pods).map(drop)
+}
+
+pub(super) async fn validate_object(cluster: &Cluster, object: &Value) -> anyhow::Result<()> {
+    let (kind, mut object) = (Kind::of(object), object.clone());
+    if let Some(live) = cluster.get(kind, name(&object)).await? {
+        let is_ours = label(&live, names::PROJECT) == cluster.project;
+        ensure!(
+            is_ours,
+            "{} {} exists in namespace {}, and is not part of the project",
+            kind.name(),
+            name(&live),
+            cluster.namespace
+        );
+        if kind == Kind::Job || needs_recreation(&live, &object) {
+            // It will be replaced, so validate it as a new object.
+            object["metadata"]["name"] = json!(format!("check-{}", names::hash(name(&live).as_bytes())));
         }
-        cluster.dry_run(&object).await?;
     }
-    for workload in &manifests.workloads {
-        let template = &workload.object["spec"]["template"];
-        let mut pod =
-            json!({"apiVersion": "v1", "kind": "Pod", "metadata": template["metadata"], "spec": template["spec"]});
-        pod["metadata"]["name"] = json!(format!("check-{}", workload.revision));
-        // Other refusals may not apply to the controller, or not once the old pod has stopped.
-        let is_policy = |text: &str| {
-            ["violates PodSecurity", "denied the request", "denied request"].iter().any(|it| text.contains(it))
-        };
-        if let Err(error) = cluster.dry_run(&pod).await
-            && is_policy(&error.root_cause().to_string())
-        {
-            bail!("the cluster refuses the pods of {}: {}", workload.name, error.root_cause());
-        }
+    cluster.dry_run(&object).await.map(drop)
+}
+
+pub(super) async fn validate_pod(cluster: &Cluster, workload: &Workload) -> anyhow::Result<()> {
+    let template = &workload.object["spec"]["template"];
+    let mut pod =
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": template["metadata"], "spec": template["spec"]});
+    pod["metadata"]["name"] = json!(format!("check-{}", workload.revision));
+    // Other refusals may not apply to the controller, or not once the old pod has stopped.
+    let is_policy = |text: &str| {
+        ["violates PodSecurity", "denied the request", "denied request"].iter().any(|it| text.contains(it))
+    };
+    if let Err(error) = cluster.dry_run(&pod).await
+        && is_policy(&error.root_cause().to_string())
+    {
+        bail!("the cluster refuses the pods of {}: {}", workload.name, error.root_cause());
     }
     Ok(())
 }
@@ -257,6 +264,9 @@ pub(super) fn needs_recreation(live: &Value, wanted: &Value) -> bool {
 
 /// Creates the LoadBalancer Services that are new, and deletes them again if one gets no address.
 async fn acquire_ports(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
+    if !manifests.objects().any(|object| is_load_balancer(&object)) {
+        return Ok(());
+    }
     let mut watcher = Watcher::start(cluster, &[Kind::Service]).await?;
     let held: Vec<&Value> = watcher
         .objects(Kind::Service)

@@ -50,7 +50,11 @@ pub(in crate::commands) async fn prune(
                 let selector = object["spec"]["podSelector"]["matchLabels"].as_object();
                 selector.into_iter().flatten().any(|(key, _)| pods.iter().any(|pod| !label(pod, key).is_empty()))
             }
-            ("", Kind::Secret) if name(&object) == credentials::NAME || release::is_record(&object) => true,
+            ("", Kind::Secret)
+                if name(&object) == cluster.scope.record(credentials::NAME) || release::is_record(&object) =>
+            {
+                true
+            }
             ("", kind) => {
                 let is_object = |file: (Kind, &str)| file == (kind, name(&object));
                 released.iter().any(|(kind, name)| is_object((*kind, name)))

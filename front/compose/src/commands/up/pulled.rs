@@ -27,24 +27,25 @@ pub(in crate::commands) struct Pull {
 }
 
 pub(super) async fn read(cluster: &Cluster) -> anyhow::Result<Pulled> {
-    let record = cluster.get(Kind::ConfigMap, NAME).await?.unwrap_or_default();
-    serde_json::from_str(record["data"][KEY].as_str().unwrap_or("{}"))
-        .with_context(|| format!("ConfigMap {NAME} in namespace {} is invalid: delete it", cluster.namespace))
+    let record = cluster.get(Kind::ConfigMap, &cluster.scope.record(NAME)).await?.unwrap_or_default();
+    serde_json::from_str(record["data"][KEY].as_str().unwrap_or("{}")).with_context(|| {
+        format!("ConfigMap {} in namespace {} is invalid: delete it", crate::json::name(&record), cluster.namespace)
+    })
 }
 
 pub(in crate::commands) async fn write(cluster: &Cluster, pulled: &Pulled) -> anyhow::Result<()> {
     if pulled.is_empty() {
         return delete(cluster).await;
     }
-    let mut record = object();
+    let mut record = object(cluster);
     record["data"][KEY] = json!(serde_json::to_string(pulled)?);
     cluster.apply(&record).await.map(drop)
 }
 
 pub(in crate::commands) async fn delete(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.delete(&object()).await
+    cluster.delete(&object(cluster)).await
 }
 
-fn object() -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}})
+fn object(cluster: &Cluster) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster.scope.record(NAME)}})
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::preflight::{PENDING, needs_recreation};
 use super::progress::{self, Failure, Progress, STOP_TIMEOUT, View};
 use super::{binds, revision};
-use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
+use crate::cluster::{Cluster, Kind, RECHECK, Watcher, concurrently, pods};
 use crate::commands::live::{self, Settings, revision};
 use crate::json::{annotation, clean, condition, is_terminating, label, name, number, text};
 use crate::translate::{Condition, Manifests, Target, Workload, availability, names};
@@ -48,6 +48,8 @@ pub(in crate::commands) struct Rollout<'a> {
     target: Option<&'a Target>,
     /// The services whose tag may stand for another image than the one that they run.
     pub(super) unchecked: BTreeSet<String>,
+    /// The project's objects, if the workloads are known to need no change of the others.
+    pub(in crate::commands) existing: Option<&'a [Value]>,
     watcher: Watcher,
     applied: BTreeMap<&'a str, Applied>,
     /// For each pod, a summary of its state and the time at which that was first seen.
@@ -59,6 +61,8 @@ struct Applied {
     object: Value,
     /// The Deployment that was serving before this update, and its Services and policies.
     previous: Vec<Value>,
+    /// The objects of a route to another port, which the old pods do not serve. They wait for a new pod.
+    deferred: Vec<Value>,
     is_done: bool,
 }
 
@@ -68,25 +72,46 @@ impl<'a> Rollout<'a> {
         manifests: &'a Manifests,
         target: Option<&'a Target>,
     ) -> anyhow::Result<Self> {
-        let watcher =
-            Watcher::start(cluster, &[Kind::Pod, Kind::Deployment, Kind::Job, Kind::Service, Kind::Slice]).await?;
-        Ok(Self {
+        Ok(Self::new(cluster, manifests, target, Self::watch(cluster).await?))
+    }
+
+    /// Starts the watches that a rollout needs.
+    pub(in crate::commands) async fn watch(cluster: &Cluster) -> anyhow::Result<Watcher> {
+        Watcher::start(cluster, &[Kind::Pod, Kind::Deployment, Kind::Job, Kind::Service, Kind::Slice]).await
+    }
+
+    pub(super) fn new(
+        cluster: &'a Cluster,
+        manifests: &'a Manifests,
+        target: Option<&'a Target>,
+        watcher: Watcher,
+    ) -> Self {
+        Self {
             cluster,
             manifests,
             target,
             unchecked: BTreeSet::new(),
+            existing: None,
             watcher,
             applied: BTreeMap::new(),
             since: BTreeMap::new(),
-        })
+        }
+    }
+
+    /// Like [`Self::run`], but leaves a failed update in place.
+    pub(in crate::commands) async fn attempt(
+        &mut self,
+        until: Until<'_>,
+        timeout: Option<Duration>,
+    ) -> anyhow::Result<()> {
+        match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), Box::pin(self.converge(until))).await {
+            Ok(result) => result,
+            Err(_) => Err(self.timeout_error(timeout.unwrap_or_default())),
+        }
     }
 
     pub(in crate::commands) async fn run(mut self, until: Until<'_>, timeout: Option<Duration>) -> anyhow::Result<()> {
-        let result = match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), Box::pin(self.converge(until))).await
-        {
-            Ok(result) => result,
-            Err(_) => Err(self.timeout_error(timeout.unwrap_or_default())),
-        };
+        let result = self.attempt(until, timeout).await;
         if result.is_err()
             && let Err(error) = self.roll_back().await
         {
@@ -108,8 +133,9 @@ impl<'a> Rollout<'a> {
             self.track_pods();
             for workload in workloads {
                 if !self.applied.contains_key(workload.name.as_str()) && self.is_unblocked(workload).await? {
-                    self.apply(workload).await?;
+                    self.apply(workload, until).await?;
                 }
+                self.apply_deferred(workload).await?;
                 let is_fatal = |failure: &Failure| match until {
                     Until::Done => !self.is_optional(workload),
                     Until::Started => failure.pod.is_none() || self.is_update(workload),
@@ -180,7 +206,7 @@ impl<'a> Rollout<'a> {
         Ok(true)
     }
 
-    async fn apply(&mut self, workload: &'a Workload) -> anyhow::Result<()> {
+    async fn apply(&mut self, workload: &'a Workload, until: Until<'_>) -> anyhow::Result<()> {
         let cluster = self.cluster;
         let mut live =
             [Kind::Deployment, Kind::Job].iter().find_map(|kind| self.watcher.get(*kind, &workload.id)).cloned();
@@ -202,19 +228,30 @@ impl<'a> Rollout<'a> {
         let is_changed = live.as_ref().is_some_and(|live| revision(live) != workload.revision);
         let mut previous = Vec::new();
         if is_serving && is_changed {
-            let mut network = cluster.list(&live::NETWORK_KINDS).await?;
-            network.retain(|object| label(object, names::SERVICE) == workload.id);
+            let mut network = match self.existing {
+                Some(existing) => existing.to_vec(),
+                None => cluster.list(&live::NETWORK_KINDS).await?,
+            };
+            network.retain(|object| !live::is_workload(object) && label(object, names::SERVICE) == workload.id);
             previous.extend(live.iter().cloned().chain(network));
         }
         let mut object = updated_object(workload, live.as_ref(), is_serving);
         if self.target.is_some() {
             crate::commands::warn(&binds::prepare(&mut object, live.as_ref()));
         }
-        self.apply_network(workload, workload.stops_first.is_some() && !previous.is_empty()).await?;
+        let hold = workload.stops_first.is_some() && !previous.is_empty();
+        let may_defer = !hold && matches!(until, Until::Done);
+        let deferred = if may_defer { moved_route(workload, &previous) } else { Vec::new() };
+        let object = if self.existing.is_some() && !hold {
+            let network = concurrently(workload.network.iter().map(|object| self.replace(object)));
+            tokio::try_join!(cluster.apply(&object), network)?.0
+        } else {
+            self.apply_network(workload, hold, &deferred).await?;
+            cluster.apply(&object).await?
+        };
         let is_restart =
             live.as_ref().is_some_and(|live| revision::hash(revision(live)) == revision::hash(&workload.revision));
         let verb = if is_restart { "restarting" } else { "updating" };
-        let object = cluster.apply(&object).await?;
         let action = match (&live, workload.stops_first) {
             (None, _) => "created".to_owned(),
             (_, Some(reason)) if is_changed && is_serving => {
@@ -231,15 +268,26 @@ impl<'a> Rollout<'a> {
             _ => "unchanged".to_owned(),
         };
         eprintln!("{}: {action}", workload.name);
-        self.applied.insert(&workload.name, Applied { object, previous, is_done: false });
+        self.applied.insert(&workload.name, Applied { object, previous, deferred, is_done: false });
+        Ok(())
+    }
+
+    async fn apply_deferred(&mut self, workload: &Workload) -> anyhow::Result<()> {
+        let is_ready = |pod: &Value| annotation(pod, names::REVISION) == workload.revision && pods::is_ready(pod);
+        if let Some(applied) = self.applied.get_mut(workload.name.as_str()).filter(|it| !it.deferred.is_empty())
+            && (workload.replicas == 0 || self.watcher.objects(Kind::Pod).any(is_ready))
+        {
+            let objects = std::mem::take(&mut applied.deferred);
+            concurrently(objects.iter().map(|object| self.cluster.apply(object))).await?;
+        }
         Ok(())
     }
 
     /// Applies a service's network objects. With `hold`, nodes then keep its new connections for its next pods.
-    async fn apply_network(&self, workload: &Workload, hold: bool) -> anyhow::Result<()> {
+    async fn apply_network(&self, workload: &Workload, hold: bool, deferred: &[Value]) -> anyhow::Result<()> {
         let own = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id));
         let replaced = own.filter(|pod| pods::is_running(pod)).map(name).collect::<Vec<_>>().join(",");
-        for object in &workload.network {
+        for object in workload.network.iter().filter(|object| !deferred.contains(object)) {
             let mut object = object.clone();
             if hold && Kind::of(&object) == Kind::Service {
                 object["metadata"]["annotations"][REPLACED_PODS_ANNOTATION] = json!(replaced);
@@ -367,7 +415,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Restores the services whose update has not finished, and waits until they serve again.
-    async fn roll_back(&mut self) -> anyhow::Result<()> {
+    pub(in crate::commands) async fn roll_back(&mut self) -> anyhow::Result<()> {
         let mut restored = Vec::new();
         for (service, applied) in self.applied.iter().filter(|(_, applied)| !applied.is_done) {
             let Some(deployment) = applied.previous.first() else { continue };
@@ -396,6 +444,14 @@ impl<'a> Rollout<'a> {
         };
         tokio::time::timeout(ROLLBACK_TIMEOUT, wait).await.map_err(|_| anyhow!("the previous version is not ready"))?
     }
+}
+
+/// Returns a service's Ingress with its Service and policy, if that leads to another port than the `previous` one.
+fn moved_route(workload: &Workload, previous: &[Value]) -> Vec<Value> {
+    let [old, new] = [previous, &workload.network].map(|all| all.iter().find(|it| Kind::of(it) == Kind::Ingress));
+    let backend = "/spec/rules/0/http/paths/0/backend";
+    let moved = old.zip(new).filter(|(old, new)| old.pointer(backend) != new.pointer(backend));
+    workload.network.iter().filter(|object| moved.is_some_and(|(_, new)| name(new) == name(object))).cloned().collect()
 }
 
 /// Returns whether the live workload must be deleted first. As under Compose, `up` runs a finished Job again.

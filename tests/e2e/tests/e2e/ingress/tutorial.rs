@@ -59,7 +59,7 @@ fn the_tutorial_works_without_a_public_address() {
     });
 }
 
-/// Steps 1 to 3.
+/// Steps 1 to 4.
 fn start(server: &Sandbox, acme_options: &str) -> Result<Page> {
     let source = Sandbox::tool("CORTEN_SHOP").context("the shop's packages are missing")?;
     Program::new(["cp", "-rT"]).args([source, server.dir()]).run()?;
@@ -70,19 +70,27 @@ fn start(server: &Sandbox, acme_options: &str) -> Result<Page> {
     page.replace("--from-literal=client-id", "--from-file=ca.crt=provider.crt --from-literal=client-id");
 
     // The server gets its own hosts file, in a mount namespace.
-    fs::write(server.dir().join("hosts"), format!("127.0.0.1 localhost\n{} id.example.com\n", server.address()))?;
+    fs::write(
+        server.dir().join("hosts"),
+        format!("127.0.0.1 localhost\n{} id.example.com web.example.com\n", server.address()),
+    )?;
     let with_hosts = ["unshare", "--mount", "sh", "-euc", r#"mount --bind "$HOME/hosts" /etc/hosts; exec "$@""#, "sh"];
     page.program(server, "corten up")?.under(with_hosts).run()?;
     for image in fs::read_dir(Sandbox::tool("CORTEN_SHOP_IMAGES").context("the base images are missing")?)? {
         let import = server.corten_image(["import", "--data-dir"]).args([server.data_dir(), image?.path()]);
         import.timeout(TIMEOUT).run()?;
     }
+    if !acme_options.is_empty() {
+        let deploy = page.program(server, "corten deploy")?.env("SSL_CERT_FILE", server.dir().join("root.crt"));
+        assert_eq!(deploy.under(with_hosts).run()?, "https://web.example.com\n");
+        page.run(server, "-p web down")?;
+    }
     page.run(server, "shop-web:1")?;
     page.run(server, "database.yaml")?;
     Ok(page)
 }
 
-/// Steps 4 and 5. `ca` has issued the certificates.
+/// Steps 5 and 6. `ca` has issued the certificates.
 fn publish_and_shop(lan: &Lan, page: &mut Page, ca: &str) -> Result<()> {
     let (server, ca) = (lan.server(), lan.server().dir().join(ca));
     fs::copy(&ca, server.dir().join("provider.crt"))?;

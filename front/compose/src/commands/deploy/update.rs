@@ -1,0 +1,171 @@
+//! The steps of a deployment, and the way back from each.
+
+use anyhow::{Context, anyhow};
+use serde_json::Value;
+
+use super::site::Sites;
+use super::{Arguments, compose_command, findings};
+use crate::cluster::{Cluster, Kind, Watcher};
+use crate::commands::up::plan::{Plan, Request};
+use crate::commands::up::rollout::{Rollout, Until};
+use crate::commands::up::{docker_volumes, images};
+use crate::commands::{Connection, Signals, live, release, rollback, wait_timeout};
+use crate::json::{items, name, number, text};
+use crate::load::Project;
+
+pub(super) struct Update<'a> {
+    pub(super) arguments: &'a Arguments,
+    pub(super) project: &'a Project,
+    pub(super) cluster: &'a Cluster,
+    pub(super) connection: &'a Connection,
+    pub(super) sites: &'a Sites<'a>,
+}
+
+#[derive(Debug)]
+struct Interrupted;
+
+impl std::fmt::Display for Interrupted {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("interrupted")
+    }
+}
+
+impl Update<'_> {
+    pub(super) async fn run(&self, signals: &mut Signals) -> anyhow::Result<()> {
+        let (prepared, record) =
+            tokio::join!(interruptible(signals, Box::pin(self.prepare())), release::begin(self.cluster));
+        let (mut plan, existing, watcher) = match prepared {
+            Ok(prepared) => record.map(|_| prepared)?,
+            Err(error) => {
+                if let Ok(Some(record)) = record {
+                    // If it stays, the next deployment uses it.
+                    let _ = self.cluster.delete(&record).await;
+                }
+                eprintln!("no service has changed");
+                return Err(error);
+            }
+        };
+        if let [only] = &mut plan.manifests.workloads[..] {
+            // It waits for no other service, so its first exit is a failure.
+            only.restarts = false;
+        }
+        warn_of_lost_variables(&plan, &existing);
+        let Err(error) = Box::pin(self.roll_out(&mut plan, &existing, watcher, signals)).await else {
+            return plan.finish(self.connection).await.context("the new release is serving, but the cleanup failed");
+        };
+        if let Err(error) = interruptible(signals, Box::pin(self.restore(&existing))).await {
+            eprintln!("warning: cannot roll back: {error:#}; run `{} rollback`", compose_command(self.cluster));
+        }
+        Err(error)
+    }
+
+    /// Builds the images and checks the new host names. Returns the project's objects too.
+    async fn prepare(&self) -> anyhow::Result<(Plan, Vec<Value>, Watcher)> {
+        let request = Request {
+            services: &[],
+            images: &images::Options::always_build(),
+            volumes: &docker_volumes::Options::default(),
+            scale: &[],
+            no_deps: false,
+            remove_orphans: self.arguments.remove_orphans,
+            force_recreate: false,
+            is_one_off: false,
+            is_dry_run: false,
+        };
+        let (done, mut finished) = tokio::sync::oneshot::channel::<()>();
+        let work = async {
+            let _done = done;
+            tokio::try_join!(
+                Box::pin(Plan::new(self.project, self.cluster.clone(), self.connection, &request)),
+                live::objects(self.cluster),
+                self.cluster.list(&[Kind::Claim, Kind::Secret, Kind::ConfigMap]),
+                Box::pin(self.sites.prepare()),
+            )
+        };
+        let watch = async {
+            let mut watcher = Rollout::watch(self.cluster).await?;
+            loop {
+                tokio::select! {
+                    changed = watcher.changed() => changed?,
+                    _ = &mut finished => return anyhow::Ok(watcher),
+                }
+            }
+        };
+        let ((plan, mut existing, shared, ()), watcher) = tokio::try_join!(work, watch)?;
+        existing.extend(shared);
+        Ok((plan, existing, watcher))
+    }
+
+    /// Rolls the services out and requests their URLs. A failure restores the updates that have not finished.
+    async fn roll_out(
+        &self,
+        plan: &mut Plan,
+        existing: &[Value],
+        watcher: Watcher,
+        signals: &mut Signals,
+    ) -> anyhow::Result<()> {
+        let changes_only_workloads = plan.changes_only_workloads(existing);
+        if changes_only_workloads {
+            plan.admit_workloads().await?;
+        } else {
+            interruptible(signals, Box::pin(plan.admit())).await?;
+        }
+        let mut rollout = plan.rollout_with(watcher);
+        rollout.existing = changes_only_workloads.then_some(existing);
+        let attempt = async {
+            rollout.attempt(Until::Done, wait_timeout(self.arguments.wait_timeout)).await?;
+            if changes_only_workloads {
+                // They may have lost fields.
+                plan.apply_shared().await?;
+            }
+            self.sites.check().await
+        };
+        let Err(error) = interruptible(signals, Box::pin(attempt)).await else { return Ok(()) };
+        if !error.is::<Interrupted>() {
+            findings::print(self.cluster, &plan.manifests).await;
+        }
+        if let Err(error) = interruptible(signals, Box::pin(rollout.roll_back())).await {
+            eprintln!("warning: {error:#}");
+        }
+        Err(error)
+    }
+
+    /// Returns the whole project to the recorded release, if that was serving.
+    async fn restore(&self, existing: &[Value]) -> anyhow::Result<()> {
+        let cluster = self.cluster;
+        let was_serving = existing.iter().any(|object| number(&object["status"]["readyReplicas"]) > 0);
+        let previous = release::previous(cluster).await?.filter(|(_, record)| release::is_pending(record));
+        let Some((release, record)) = previous.filter(|_| was_serving) else {
+            eprintln!("there is no release to return to; see `{} logs`, or use `down`", compose_command(cluster));
+            return Ok(());
+        };
+        if release::is_current(cluster, &release).await? {
+            cluster.delete(&record).await?;
+        } else {
+            rollback::restore(cluster, self.connection, &release, &record, None).await?;
+        }
+        eprintln!("rolled back to the previous release");
+        Ok(())
+    }
+}
+
+async fn interruptible<T>(signals: &mut Signals, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::select! {
+        result = work => result,
+        () = signals.next() => Err(anyhow!(Interrupted)),
+    }
+}
+
+/// Options are not stored, so a forgotten `--env` removes its variable.
+fn warn_of_lost_variables(plan: &Plan, existing: &[Value]) {
+    fn variables(workload: &Value) -> impl Iterator<Item = &str> {
+        items(&workload["spec"]["template"]["spec"]["containers"][0]["env"]).iter().map(|it| text(&it["name"]))
+    }
+    for workload in &plan.manifests.workloads {
+        let before = existing.iter().filter(|old| name(old) == workload.id).flat_map(variables);
+        let lost: Vec<&str> = before.filter(|old| variables(&workload.object).all(|new| new != *old)).collect();
+        if !lost.is_empty() {
+            eprintln!("warning: {} no longer has the variables {}", workload.name, lost.join(", "));
+        }
+    }
+}

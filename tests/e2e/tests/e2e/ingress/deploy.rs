@@ -1,0 +1,64 @@
+//! `corten deploy` and `corten compose` from a machine that is not a node. The steps are in scripts/deploy.
+
+use std::time::Duration;
+
+use corten_testkit::Sandbox;
+
+use super::acme::start_pebble;
+use super::check;
+
+const TIMEOUT: Duration = Duration::from_mins(10);
+
+#[test]
+fn two_dockerfiles_get_https_in_one_namespace() {
+    run_script("dockerfile", true);
+}
+
+#[test]
+fn long_examples_take_one_command_each() {
+    let Some(_) = Sandbox::tool("CORTEN_BASE_IMAGES") else { return };
+    run_script("examples", true);
+}
+
+#[test]
+fn long_failures_leave_the_old_release_serving() {
+    run_script("failures", false);
+}
+
+#[test]
+fn long_bind_mounts_become_copies_and_volumes() {
+    run_script("mounts", false);
+}
+
+#[test]
+fn long_previews_remove_only_themselves() {
+    run_script("previews", true);
+}
+
+fn run_script(name: &str, has_acme: bool) {
+    let Some(pebble) = Sandbox::tool("CORTEN_PEBBLE") else { return };
+    check(1, |lan| {
+        let server = lan.server();
+        let (_pebble, [directory, ca]) = start_pebble(lan, &pebble, 3600)?;
+        let acme = ["--acme-email=admin@example.com", &directory, &ca];
+        lan.start(if has_acme { &acme } else { &[] })?;
+        server.import("v1")?;
+        let script = format!("{}/scripts/deploy/{name}.sh", env!("CARGO_MANIFEST_DIR"));
+        let output = (lan.outside.inside(["unshare", "--mount", "bash", &script]))
+            .env("HOME", lan.outside.dir().join("home"))
+            .env("NO_PROXY", "*")
+            .env("no_proxy", "*")
+            .env("CORTEN", server.program())
+            .env("KUBECTL", server.kubectl_program())
+            .env("KUBECONFIG", server.kubeconfig())
+            .env("DATA", server.data_dir())
+            .env("ROOT", server.dir().join("root.crt"))
+            .env("SERVER", server.address())
+            .env("OUTSIDE", lan.outside.address())
+            .timeout(TIMEOUT)
+            .output()?;
+        eprintln!("{}", output.stderr);
+        anyhow::ensure!(output.code == 0, "{name}.sh exited with {}", output.code);
+        Ok(())
+    });
+}
