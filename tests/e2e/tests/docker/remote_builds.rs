@@ -190,6 +190,32 @@ fn a_build_has_the_limits_of_a_pod() -> Result<()> {
 }
 
 #[test]
+fn compose_does_not_return_to_an_earlier_remote_build() -> Result<()> {
+    let Some(host) = Host::start()? else { return Ok(()) };
+    let user = User::new(&host, &host.sandbox, "shop", "edit")?;
+    let up = |options: &str| {
+        user.sh(&format!("corten compose up --wait {options}; corten compose exec -T web cat /version"))
+    };
+    user.sh(r"printf 'FROM busybox\nCOPY version /\nCMD httpd -f' > Dockerfile; echo first-build > version
+              echo '{name: shop, services: {web: {build: ., expose: [80], stop_grace_period: 1s}}}' > compose.yaml")?;
+    assert_contains(&up("")?, &["first-build"]);
+    user.sh("echo second-build > version; corten compose build; echo third-build > version")?;
+    assert_contains(&up("")?, &["second-build"]);
+    let on_node =
+        host.program([host.sandbox.program()]).args(["compose", "--data-dir"]).args([host.sandbox.data_dir()]);
+    on_node
+        .args(["-f"])
+        .args([user.home.join("app/compose.yaml")])
+        .args(["up", "--wait", "--build"])
+        .timeout(TIMEOUT)
+        .run()?;
+    assert_contains(&up("")?, &["--build replaces it", "third-build"]);
+    user.sh("echo fourth-build > version")?;
+    assert_contains(&up("--build")?, &["fourth-build"]);
+    Ok(())
+}
+
+#[test]
 fn excessive_builds_and_pods_do_not_harm_the_node() -> Result<()> {
     let Some(host) = Host::start()? else { return Ok(()) };
     let user = User::new(&host, &host.sandbox, "shop", "edit")?;

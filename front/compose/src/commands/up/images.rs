@@ -227,7 +227,17 @@ impl<'a> Resolver<'a> {
             if options.no_build || !(options.build || service.text("pull_policy") == Some("build")) {
                 let is_remote = self.connection.images.is_none();
                 if is_remote && let Some(found) = self.connection.remote.find(&self.cluster.namespace, &image).await? {
-                    if !(is_named && policy == Policy::Always && self.pull(name).await.is_ok()) {
+                    let pulled = self.pulled.get(&image).map(|pull| pull.reference.as_str());
+                    let current = pulled.or(deployed_reference(live, name, &image));
+                    let is_superseded =
+                        current.is_some_and(|it| Some(repository(it)) != found.pinned.as_deref().map(repository));
+                    if is_named && policy == Policy::Always && self.pull(name).await.is_ok() {
+                        continue;
+                    } else if is_superseded {
+                        eprintln!(
+                            "warning: {name} keeps the image that was pulled or built on a node; --build replaces it"
+                        );
+                    } else {
                         built.insert(image, Image { local: Some(found), is_internal: true, ..Image::default() });
                     }
                     continue;
@@ -249,6 +259,9 @@ impl<'a> Resolver<'a> {
             let mut remote = None;
             if !self.is_dry_run {
                 remote = build::run(self.cluster, self.connection, name, &build::request(project, name)?).await?;
+            }
+            if remote.is_some() {
+                self.pulled.remove(&image);
             }
             let local = remote.or(self.find(&image).await?);
             built.insert(image, Image { local, is_internal: true, is_unbuilt: self.is_dry_run, ..Image::default() });
@@ -402,6 +415,12 @@ fn deployed_reference<'a>(live: &'a [Value], service: &str, image: &str) -> Opti
     let template =
         &live.iter().find(|workload| pods::is_of(&workload["spec"]["template"], service))?["spec"]["template"];
     (annotation(template, names::IMAGE) == image).then(|| pods::image(template))
+}
+
+/// Returns a name by digest without its registry and digest.
+fn repository(reference: &str) -> &str {
+    let path = reference.split_once('/').map_or(reference, |(_, path)| path);
+    path.split('@').next().unwrap_or(path)
 }
 
 fn is_deployed(live: &[Value], service: &str, image: &str) -> bool {
