@@ -46,3 +46,4 @@ export SSL_CERT_FILE=$HOME/root.crt
 cp "$ROOT" "$SSL_CERT_FILE"
 chown -R 65534 .kube
 chown 65534 .
+chmod o+x ..

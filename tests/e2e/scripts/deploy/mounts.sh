@@ -5,6 +5,7 @@ cd blog
 echo one > app.conf
 echo nested > conf/sub/run.sh
 chmod 750 conf/sub/run.sh
+chown 65534 conf/sub/run.sh
 seq 200000 | tee big.txt > site/large
 ln -s large site/link
 echo large > site/.dockerignore
