@@ -40,6 +40,8 @@ struct Reconciler {
     servers: Arc<Servers>,
     own: Own,
     cache: Cache,
+    /// The last options that needed no restart. A failed restart must not undo the live changes before it.
+    running: Option<Document>,
     /// Whether a change was refused, which may succeed later.
     must_retry: bool,
 }
@@ -56,8 +58,13 @@ pub(super) async fn run(servers: Arc<Servers>) {
     }
     drop(snapshot);
 
-    let mut reconciler =
-        Reconciler { servers, own: started.own.clone(), cache: started.cache.clone(), must_retry: false };
+    let mut reconciler = Reconciler {
+        servers,
+        own: started.own.clone(),
+        cache: started.cache.clone(),
+        running: started.cache.document.clone(),
+        must_retry: false,
+    };
     let (mut backoff, mut role, mut logged) = (RETRY, store.role(), None);
     loop {
         role.mark_unchanged();
@@ -206,7 +213,10 @@ impl Reconciler {
             desired.options.check()?;
             desired.network().ranges.check_pool(&desired.options.load_balancer_pool, &[desired.node().ip.into()])?;
         }
-        let running = || started.cache.document.clone().unwrap_or_else(Document::initial);
+        if reasons.is_empty() {
+            self.running.clone_from(&self.cache.document);
+        }
+        let running = || self.running.clone().unwrap_or_else(Document::initial);
         self.cache.set_fallback((!reasons.is_empty()).then(running));
 
         let (cache, paths) = (self.cache.clone(), started.paths().clone());

@@ -131,11 +131,14 @@ fn a_server_that_cannot_start_with_new_options_returns_to_the_previous_ones() {
         let server = lan.server();
         server.start()?;
         let policy = write_file(server, "policy.yaml", AUDIT_POLICY)?;
+        config(server, "set image-isolation true").run()?;
         let error = config(server, &format!("set audit-policy-file {policy} audit-log-path {policy}/log")).fail()?;
         assert_mentions(&error, &["node-1 keeps its previous options", "cannot open --audit-log-path"]);
         assert_mentions(&doctor(server)?, &["OptionsNotApplied"]);
         server.terminate()?;
         assert_mentions(&server.resume()?, &["OptionsNotApplied"]);
+        let foreign = server.kubectl(["run", "a", "--image", "localhost:6443/other/app"]);
+        assert_mentions(&foreign.fail()?, &["image-isolation"]);
 
         config(server, &format!("set audit-log-path {policy}.log")).run()?;
         server.kubectl(["create", "secret", "generic", "audited"]).run()?;
