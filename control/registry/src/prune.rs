@@ -87,6 +87,9 @@ pub(crate) async fn enforce_retention(handlers: Arc<Handlers>, retention: Durati
                 tracing::warn!(repository = %name, error, "cannot apply --registry-retention");
             }
         }
+        if let Err(error) = handlers.forget_deleted_orphans(&|_| true).await {
+            tracing::warn!(error = error.message, "cannot remove the records of deleted images");
+        }
     }
 }
 

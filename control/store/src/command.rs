@@ -44,7 +44,9 @@ impl Command {
     /// Whether a full disk refuses the command. The reserve is kept for what it takes to free space: deletions, and the
     /// updates that lead to them. A revocation may be needed to stop the user who fills the disk.
     pub(crate) fn needs_space(&self, keys: &Keys) -> bool {
-        let creates = |op: &Op| matches!(op, Op::Put { key, .. } if !keys.contains_key(key) && !key.starts_with(crate::REVOCATIONS_PREFIX.as_bytes()));
+        let exempt = [crate::REVOCATIONS_PREFIX, crate::ORPHANED_IMAGES_PREFIX].map(str::as_bytes);
+        let is_exempt = |key: &[u8]| exempt.iter().any(|prefix| key.starts_with(prefix));
+        let creates = |op: &Op| matches!(op, Op::Put { key, .. } if !keys.contains_key(key) && !is_exempt(key));
         match self {
             Self::Txn(txn) => txn.then.iter().any(creates) || self.size() > MAX_SMALL_UPDATE_BYTES,
             Self::Script(script) => script.any(&|step| matches!(step, Script::Put { .. })),

@@ -68,3 +68,5 @@ pub use watch::Watch;
 
 /// The prefix of the only keys that can be created on a full disk.
 pub const REVOCATIONS_PREFIX: &str = "/registry/corten-access/v1/revocations/";
+/// Deleting a namespace creates keys with this prefix, so a full disk admits them.
+pub const ORPHANED_IMAGES_PREFIX: &str = "/registry/corten-images/orphans/";

@@ -23,6 +23,22 @@ fn all_servers_hide_the_images_of_a_deleted_namespace() {
 }
 
 #[test]
+fn a_namespace_with_images_is_deleted_on_a_full_disk() {
+    check(1, |lan| {
+        let server = lan.server();
+        server.limit_disk(800)?;
+        lan.start(&[])?;
+        admin(server, "create namespace demo").run()?;
+        push(lan, server, "v1", "app:1")?;
+        server.fill_disk()?;
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "a"}, "data": {"a": "a".repeat(900_000)}});
+        let create = admin(server, "create -f -").input(object.to_string());
+        eventually("the store is full", TIMEOUT, || fails(&create, "space"))?;
+        admin(server, "delete namespace demo --timeout 50s").run().map(drop)
+    });
+}
+
+#[test]
 fn no_name_reaches_the_image_of_another_namespace() {
     check(2, |lan| {
         lan.start(&[])?;
