@@ -125,6 +125,9 @@ impl Members {
     async fn handle(&self, route: Route, request: &RouteRequest, server: &Arc<Server>) -> Result<Value, Status> {
         let nodes = &Api::all(kube::Client::new(server.service(Identity::admin()), "default"));
         match (route, &request.method, request.path.as_slice()) {
+            (JOIN_SERVER, ..) if !crate::config::ca_rotation::is_repaired(&self.store, &self.pki) => {
+                Err(Status::failure(503, "ServiceUnavailable", "the server is starting; try again"))
+            }
             (JOIN_SERVER, &Method::POST, []) => {
                 let join: JoinRequest = serde_json::from_slice(&request.body).map_err(|error| refused(&error))?;
                 let response = self.invite(&join, nodes).await?;

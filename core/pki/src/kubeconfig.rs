@@ -35,7 +35,7 @@ impl super::Pki {
         document(
             &UserKubeconfig { user: &user, ..*config },
             &context,
-            self.ca_pem(),
+            self.kubeconfig_ca(),
             &format!("token: {}", config.token),
         )
     }

@@ -121,7 +121,9 @@ pub enum PkiError {
 }
 
 fn remedy(damaged: &Path) -> &'static str {
-    if SHARED_FILES.iter().chain(&[ROTATION_FILE]).any(|name| damaged.ends_with(name)) {
+    if damaged.ends_with(ROTATION_FILE) {
+        "restore it from another server, or from a backup or a snapshot that was saved after the rotation"
+    } else if SHARED_FILES.iter().any(|name| damaged.ends_with(name)) {
         "restore it from another server, a backup or a snapshot; or move the pki directory aside to generate new keys, \
          which cuts off all other nodes and clients"
     } else {
@@ -272,7 +274,12 @@ impl Pki {
     /// A kubeconfig with the administrator's credentials for the API server at `url`, which is one of `servers`.
     #[must_use]
     pub fn admin_kubeconfig(&self, url: &str, servers: &[String]) -> String {
-        kubeconfig::render(url, servers, "kubernetes-admin", self.ca_pem(), &self.admin.credentials())
+        kubeconfig::render(url, servers, "kubernetes-admin", self.kubeconfig_ca(), &self.admin.credentials())
+    }
+
+    /// A kubeconfig outlasts the rotation in which it is issued, so it omits the old CA as soon as it can.
+    fn kubeconfig_ca(&self) -> &str {
+        self.rotation().filter(|keys| keys.position().1 == KeyPhase::Issue).map_or(self.ca_pem(), Rotation::new_ca_pem)
     }
 
     /// Returns the API server's TLS configuration: HTTP/2 and HTTP/1.1, client certificates optional. Certificates are

@@ -47,9 +47,9 @@ impl Server {
             ensure!(confirm("add --ca-fingerprint or --certificate-authority")?, "the CA was not confirmed");
             first
         };
-        // The rest of a bundle counts only if it comes from a server that this certificate vouches for.
+        // During a rotation, the rest of the bundle may be a stolen CA.
         let verified = Self::with_ca(url, trusted.pem().to_owned())?;
-        Self::with_ca(url, download_ca(&verified.client, url).await?)
+        download_ca(&verified.client, url).await.map(|_| verified)
     }
 
     pub(super) async fn sign_in_options(&self) -> Result<SignInOptions> {

@@ -15,6 +15,6 @@ pub(super) use clients::record_uses;
 pub(super) use record::KEY;
 pub(crate) use record::unfinished;
 pub(super) use routes::serve;
-pub(crate) use server::check_keys;
+pub(crate) use server::{check_keys, is_repaired};
 pub(super) use server::{repair_record, save_keys};
 pub(super) use worker::NodeTrust;

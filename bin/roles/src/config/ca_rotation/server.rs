@@ -48,6 +48,11 @@ fn required_keys(record: &Record, pki: &Pki) -> Option<Rotation> {
     }
 }
 
+/// False while a restored store may still have the join tokens from before a rotation.
+pub(crate) fn is_repaired(store: &Store, pki: &Pki) -> bool {
+    Record::read(&store.snapshot()).0.map(|record| record.server_keys()) >= pki.rotation().map(Rotation::position)
+}
+
 /// Brings a restored store up to this server's keys. The caller has passed the read barrier.
 pub(in crate::config) async fn repair_record(servers: &Servers) -> Result<(), StoreError> {
     let Some(own) = servers.pki.rotation() else { return Ok(()) };

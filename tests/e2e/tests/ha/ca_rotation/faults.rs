@@ -142,6 +142,9 @@ fn users_and_revocations_outlast_a_rotation() {
         for options in ["--yes --until renew", "--observe 0s"] {
             rotate(server, options).run()?;
             list_as("kept").run()?;
+            let ca = "sed -n 's/.*certificate-authority-data: //p' | base64 -di | grep -c BEGIN";
+            let renewed = corten(server, "user renew kept").run()?;
+            assert_eq!(server.inside(["sh", "-c", ca]).input(renewed).run()?, "1\n", "it must not trust the old CA");
             mentions(&list_as("revoked").fail()?, &["You must be logged in"])?;
             ensure!(!accepts(server, &old_admin)?);
             follows(worker, server)?;
