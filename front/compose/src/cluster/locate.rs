@@ -1,8 +1,9 @@
 //! Finds the namespace of a project.
 
 use anyhow::ensure;
+use serde_json::Value;
 
-use super::{Cluster, Kind, status_code};
+use super::{Cluster, EXPIRY, Kind, status_code};
 use crate::translate::{Scope, names};
 
 /// The namespace of a context that names none.
@@ -10,7 +11,7 @@ const DEFAULT_NAMESPACE: &str = "default";
 
 impl Cluster {
     /// Returns the project in `namespace`, or else in the one named after it. It is in that of the kubeconfig's context
-    /// instead if the user may not read its own, or if it runs only there.
+    /// instead if the user may not read its own, or if it exists only there.
     pub(crate) async fn locate(client: &kube::Client, project: &str, namespace: Option<&str>) -> anyhow::Result<Self> {
         let within = |namespace: Option<&str>| Self::new(client.clone(), Scope::new(project, namespace));
         if let Some(name) = namespace {
@@ -26,13 +27,21 @@ impl Cluster {
             return Ok(own);
         }
         let is_forbidden = |error: &anyhow::Error| status_code(error) == Some(403);
-        let is_shared = match tokio::join!(own.list(&[Kind::Service]), shared.list(&[Kind::Service])) {
+        let expiry = shared.scope.name(EXPIRY);
+        let is_of_preview = |object: &Value| object["metadata"]["ownerReferences"][0]["name"] == expiry;
+        let is_shared = match tokio::join!(own.footprint(), shared.footprint()) {
             (Err(error), _) | (_, Err(error)) if !is_forbidden(&error) => return Err(error),
             (Err(_), Ok(_)) => true,
+            (Ok(here), Ok(there)) if here.is_empty() && there.iter().any(is_of_preview) => true,
             _ if shared.namespace == DEFAULT_NAMESPACE => false,
             (Ok(here), Ok(there)) => here.is_empty() && !there.is_empty(),
             (_, Err(_)) => false,
         };
         Ok(if is_shared { shared } else { own })
+    }
+
+    /// Returns the objects that show that the project is in this namespace. Its claims outlast `down`.
+    pub(crate) async fn footprint(&self) -> anyhow::Result<Vec<Value>> {
+        self.list(&[Kind::Service, Kind::Claim]).await
     }
 }

@@ -111,7 +111,7 @@ pub(super) async fn mounted(cluster: &Cluster) -> anyhow::Result<BTreeSet<(Kind,
 }
 
 /// Returns what distinguishes a release. Restarting or stopping a service does not change it.
-fn identity(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<BTreeSet<String>> {
+pub(super) fn identity(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<BTreeSet<String>> {
     let manifests = live::manifests(cluster, objects)?;
     let network = manifests.workloads.iter().flat_map(|workload| &workload.network).chain(&manifests.shared);
     let network = network.map(|object| json!([object["kind"], name(object), object["spec"]]));

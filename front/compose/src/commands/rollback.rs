@@ -30,7 +30,14 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
             cluster.project
         )
     })?;
-    Box::pin(restore(&cluster, &connection, &release, &record, wait_timeout(arguments.wait_timeout))).await
+    Box::pin(restore(&cluster, &connection, &release, &record, Jobs::Run, wait_timeout(arguments.wait_timeout))).await
+}
+
+/// Whether the Jobs that services wait for run again. An old migration may refuse the new schema.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Jobs {
+    Run,
+    Skip,
 }
 
 /// Rolls a release out, and deletes its record.
@@ -39,6 +46,7 @@ pub(super) async fn restore(
     connection: &Connection,
     release: &release::Release,
     record: &Value,
+    jobs: Jobs,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
     let mut manifests = live::manifests(cluster, &release.objects)?;
@@ -53,6 +61,7 @@ pub(super) async fn restore(
         let is_stopped = |objects: &[Value]| objects.iter().any(|old| is_same(workload, old) && live::is_stopped(old));
         !(is_stopped(&live) && is_stopped(&release.objects))
     });
+    manifests.workloads.retain(|workload| !(jobs == Jobs::Skip && workload.is_job() && workload.must_complete));
     check_mounts(cluster, &manifests).await?;
     preflight::check_ports(cluster, &manifests, &removed, connection.node.is_some()).await?;
 

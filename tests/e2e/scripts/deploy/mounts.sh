@@ -71,3 +71,17 @@ on_node compose -p shop down
 fails 'would take the place of the data in' corten compose -p shop up --wait
 sed -i 's|"./data:/data"|{type: bind, source: ./data, target: /data, x-corten-mount: volume}|' compose.yaml
 says 'is kept in the volume' corten compose -p shop up --wait
+
+mounts() { echo "services: {$1: {image: 'localhost/testbox:v1', volumes: ['$2']}}" > compose.yaml; }
+mounts db ./conf:/data:ro
+fails 'would take the place of the volume' corten compose -p shop up
+mounts db ./moved:/data
+fails 'would take the place of the volume' on_node compose -p shop up
+mounts web ./conf:/conf:ro
+on_node compose -p shop up --wait
+fails 'the files on its node' corten compose -p shop up
+touch conf/.env
+fails 'may publish secrets' corten compose up
+ln -s ~/.kube keys
+mounts web ./keys:/keys:ro
+fails 'is outside the project' corten compose up

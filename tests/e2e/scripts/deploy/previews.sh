@@ -32,3 +32,9 @@ application api api
 says https://api.example.com on_node deploy -n shop --host api.example.com
 fails 'api exists and is not a preview' corten deploy -p api --ttl 1s --host api.example.com
 none jobs expiry
+
+# An administrator's context is `default`, but `compose -p shop` means production.
+fails 'shop exists in namespace shop' on_node deploy -p shop --ttl 1h --host pr-1.example.com
+says 'will be removed at' on_node deploy -p pr-2 --ttl 1h --host http://pr-1.example.com
+says pr-2 on_node compose -p pr-2 down -v
+same "$(k -n default get deployments -o name)" ""

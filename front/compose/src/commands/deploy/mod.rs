@@ -116,6 +116,15 @@ async fn locate(arguments: &Arguments, connection: &Connection, project: &str) -
     for client in std::iter::repeat_n(client.clone(), SPARE_CONNECTIONS) {
         tokio::spawn(async move { client.apiserver_version().await.ok() });
     }
+    if arguments.ttl.is_some() && arguments.project.namespace.is_none() {
+        // Otherwise `compose -p NAME down -v` would remove that project in place of the preview.
+        let usual = Cluster::locate(client, project, None).await?;
+        anyhow::ensure!(
+            Some(&*usual.namespace) == namespace || usual.footprint().await?.is_empty(),
+            "{project} exists in namespace {}, and is not a preview: choose another name with -p",
+            usual.namespace
+        );
+    }
     Cluster::locate(client, project, namespace).await
 }
 

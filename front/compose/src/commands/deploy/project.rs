@@ -170,10 +170,12 @@ fn isolate(project: &mut Project, keeps_host: impl Fn(&str) -> bool) -> anyhow::
             }
         });
     }
+    // Only the service of a Dockerfile has the name of its preview.
+    let has_unique_names = original.services().all(|(name, _)| name == original.name);
     for (key, network) in original.root.entries("networks") {
         if network.flag("external") {
             eprintln!("warning: the preview's services have their usual names on the external network {key}");
-        } else if network.text("name").is_some_and(|name| name != names::APPS_NETWORK) {
+        } else if network.text("name").is_some_and(|name| name != names::APPS_NETWORK || !has_unique_names) {
             project.root.set(&["networks", key, "name"], &Value::Null);
         }
     }

@@ -135,18 +135,32 @@ impl Update<'_> {
         let cluster = self.cluster;
         let was_serving = existing.iter().any(|object| number(&object["status"]["readyReplicas"]) > 0);
         let previous = release::previous(cluster).await?.filter(|(_, record)| release::is_pending(record));
-        let Some((release, record)) = previous.filter(|_| was_serving) else {
+        let Some((mut release, record)) = previous.filter(|_| was_serving) else {
             eprintln!("there is no release to return to; see `{} logs`, or use `down`", compose_command(cluster));
             return Ok(());
         };
+        // The record is older if a deployment has lost its connection, and the cluster has finished it.
+        let is_recorded =
+            |object: &&Value| live::is_workload(object) || live::NETWORK_KINDS.contains(&Kind::of(object));
+        let before: Vec<Value> = existing.iter().filter(is_recorded).map(live::portable).collect();
+        if existing.iter().all(is_rolled_out)
+            && release::identity(cluster, &before)? != release::identity(cluster, &release.objects)?
+        {
+            release.objects = before;
+        }
         if release::is_current(cluster, &release).await? {
             cluster.delete(&record).await?;
         } else {
-            rollback::restore(cluster, self.connection, &release, &record, None).await?;
+            rollback::restore(cluster, self.connection, &release, &record, rollback::Jobs::Skip, None).await?;
         }
         eprintln!("rolled back to the previous release");
         Ok(())
     }
+}
+
+fn is_rolled_out(object: &Value) -> bool {
+    let has_all = |field: &&str| number(&object["status"][*field]) == number(&object["spec"]["replicas"]);
+    Kind::of(object) != Kind::Deployment || ["replicas", "updatedReplicas", "readyReplicas"].iter().all(has_all)
 }
 
 async fn interruptible<T>(signals: &mut Signals, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

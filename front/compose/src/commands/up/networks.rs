@@ -23,7 +23,8 @@ pub(super) async fn join(cluster: &Cluster, manifests: &Manifests) -> anyhow::Re
         let key = networks::label(&network.id);
         let is_member = |namespace: &Value| label(namespace, &key) == "true";
         let mut is_shared = others.iter().any(|other| is_member(other));
-        if !network.is_named && !is_shared {
+        // In another namespace, such as one for staging, the project must not join its own production.
+        if !network.is_named && (!is_shared || cluster.scope.is_shared()) {
             continue;
         }
         let patch = json!({"metadata": {"labels": {&key: "true"}}});

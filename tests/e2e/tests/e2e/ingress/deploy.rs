@@ -26,6 +26,11 @@ fn long_failures_leave_the_old_release_serving() {
 }
 
 #[test]
+fn long_a_rollback_returns_to_what_was_serving_without_its_migration() {
+    run_script("rollbacks", false);
+}
+
+#[test]
 fn long_bind_mounts_become_copies_and_volumes() {
     run_script("mounts", false);
 }

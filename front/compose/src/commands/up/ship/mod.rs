@@ -71,6 +71,7 @@ pub(super) async fn plan(
         {
             return Err(mount.refuse(&format!("would take the place of the data in {path} on {node}: run `up` there")));
         }
+        check_unchosen(mount, &decision)?;
         let outcome = match decision {
             Decision::Bind => continue,
             Decision::Refuse(reason) => return Err(mount.refuse(reason)),
@@ -97,6 +98,25 @@ pub(super) async fn plan(
         eprintln!("{service}: {shown} {outcome}");
     }
     Ok(shipment)
+}
+
+/// Refuses a default that would hide the service's data, or publish local secrets.
+fn check_unchosen(mount: &Mount<'_>, decision: &Decision) -> anyhow::Result<()> {
+    let facts = &mount.facts;
+    let is_copy = *decision == Decision::Files;
+    let is_empty_bind = *decision == Decision::Bind && matches!(facts.local, Local::Missing | Local::EmptyDirectory);
+    let claim = text(&mount.live["persistentVolumeClaim"]["claimName"]);
+    if facts.choice.is_some() {
+        Ok(())
+    } else if !claim.is_empty() && (is_copy || is_empty_bind && mount::is_generated(claim)) {
+        Err(mount.refuse(&format!("would take the place of the volume {claim}")))
+    } else if is_copy && mount.live["hostPath"].is_object() {
+        Err(mount.refuse("would take the place of the files on its node: run `up` there"))
+    } else if is_copy && [".env", ".git"].iter().any(|name| facts.source.join(name).exists()) {
+        Err(mount.refuse("contains .env or .git, so a copy may publish secrets"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Builds the images of the copies that no Secret can hold.

@@ -32,6 +32,16 @@ impl Mount<'_> {
     }
 }
 
+/// Whether a claim's name ends like that of a bind mount's volume.
+pub(super) fn is_generated(claim: &str) -> bool {
+    let suffix = claim.rsplit('-').next().unwrap_or_default();
+    suffix.len() == names::hash(b"").len() && suffix.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn leads_outside(source: &Path, root: &Path) -> bool {
+    source.canonicalize().ok().zip(root.canonicalize().ok()).is_some_and(|(source, root)| !source.starts_with(root))
+}
+
 /// Returns the bind mounts of all services, selected or not.
 pub(super) fn all<'a>(project: &'a Project, scope: &Scope, is_on_node: bool, live: &'a [Value]) -> Vec<Mount<'a>> {
     let home = project.variables.get("HOME").map(Path::new);
@@ -52,7 +62,7 @@ pub(super) fn all<'a>(project: &'a Project, scope: &Scope, is_on_node: bool, liv
                 choice: entry.text(KEY),
                 local: content::inspect(source),
                 is_writable: !entry.flag("read_only"),
-                is_in_project: source.starts_with(root),
+                is_in_project: source.starts_with(root) && !leads_outside(source, root),
                 is_build_context: node.text("build.context").map(Path::new) == Some(source),
                 has_volume: false,
                 was_copied: live["secret"].is_object() || live["image"].is_object(),
