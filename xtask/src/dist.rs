@@ -1,6 +1,7 @@
 //! Release artifacts: a tarball and a Debian package.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,7 +10,7 @@ use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
 use crate::run::{output, root, run, step, target};
-use crate::{dashboard, setup};
+use crate::{cross, dashboard, setup};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Each shell, and where Debian keeps its completions below /usr/share.
@@ -27,7 +28,20 @@ pub(crate) fn binary() -> Result<PathBuf> {
     Ok(target().join("release/corten"))
 }
 
-/// `cargo xtask dist`. Returns the path of the Debian package.
+/// `cargo xtask dist`.
+pub(crate) fn build_with_client() -> Result<()> {
+    let directory = build()?.with_file_name("");
+    // The server's packages need only Rust and a C compiler.
+    if let Err(error) = cross::standard_library() {
+        eprintln!("warning: the client is left out: {error:#}");
+        return Ok(());
+    }
+    let client = directory.join(format!("corten-client-{VERSION}-{}", cross::LINUX));
+    fs::copy(cross::build(cross::LINUX)?, &client)?;
+    add_checksum(&client)
+}
+
+/// Builds the server's packages. Returns the path of the Debian package.
 pub(crate) fn build() -> Result<PathBuf> {
     setup::programs(&[("dpkg-shlibdeps", "dpkg-dev")])?;
     let (binary, directory) = (binary()?, target().join("dist"));
@@ -36,14 +50,18 @@ pub(crate) fn build() -> Result<PathBuf> {
     let staging = directory.join("staging");
     let (tarball, deb) = (tarball(&binary, &staging, &directory)?, deb(&binary, &staging, &directory)?);
     fs::remove_dir_all(staging)?;
-    let mut sums = String::new();
-    for artifact in [&tarball, &deb] {
-        let name = artifact.strip_prefix(&directory)?.display();
-        sums += &format!("{}  {name}\n", hex::encode(Sha256::digest(fs::read(artifact)?)));
-        println!("{}", artifact.display());
-    }
-    fs::write(directory.join("SHA256SUMS"), sums)?;
+    add_checksum(&tarball)?;
+    add_checksum(&deb)?;
     Ok(deb)
+}
+
+/// Appends an artifact to the `SHA256SUMS` beside it, and prints its path.
+fn add_checksum(artifact: &Path) -> Result<()> {
+    let mut sums = fs::File::options().create(true).append(true).open(artifact.with_file_name("SHA256SUMS"))?;
+    let name = artifact.file_name().unwrap_or_default().display();
+    writeln!(sums, "{}  {name}", hex::encode(Sha256::digest(fs::read(artifact)?)))?;
+    println!("{}", artifact.display());
+    Ok(())
 }
 
 fn tarball(binary: &Path, staging: &Path, directory: &Path) -> Result<PathBuf> {

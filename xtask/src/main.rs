@@ -2,6 +2,7 @@
 
 mod base_images;
 mod clients;
+mod cross;
 mod dashboard;
 mod dist;
 mod docker;
@@ -34,7 +35,9 @@ use crate::test::{OnUnmet, Suite};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
   up [OPTIONS]    build a release, install it and kubectl in /usr/local/bin, and start a cluster on this machine
-  dist            build a tarball and a Debian package in target/dist
+  dist            build a tarball, a Debian package and the Linux client in target/dist
+  client [PLATFORM]
+                  build the client in target/client-dist for linux-x86_64, macos-aarch64, windows-x86_64, or all
   demo            install missing tools, build a release, run the demo scenario, print its timeline, tear down
   setup [SUITE]   install and download what `test` or a suite needs, and list the tests that would be skipped
   test [--no-skip] [FILTER]
@@ -80,7 +83,8 @@ fn main() -> Result<()> {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words.as_slice() {
         ["up", options @ ..] => up::start(options),
-        ["dist"] => dist::build().map(drop),
+        ["dist"] => dist::build_with_client(),
+        ["client", platforms @ ..] => cross::build_all(platforms),
         ["demo"] => end_to_end("demo", &[]),
         ["setup"] => test::MAIN.set_up(),
         ["setup", name] => Suite::named(name).context(USAGE)?.set_up(),

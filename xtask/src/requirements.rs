@@ -64,10 +64,11 @@ const REFERENCE_TESTS: &[Test] = &[
 ];
 /// The CRDs of Gateway API are in the reference data too.
 const GATEWAY_TESTS: [Tests; 2] = [(E2E, "ingress::gateway::"), (E2E, "monitoring::long_routes::gateway_")];
-/// Tests marked `#[ignore]` that xtask never runs: benchmarks, generators of fixtures and child processes of tests.
+/// Tests marked `#[ignore]` that xtask never runs: benchmarks, generators of fixtures, child processes, and Wine.
 const MANUAL_TESTS: &[Test] = &[
     ("corten-apiserver", "list_latency"),
     ("corten-apiserver", "watch_throughput"),
+    ("corten-e2e", "long_the_windows_client_deploys_under_wine"),
     ("corten-e2e", "write_format_1_fixture"),
     ("corten-scheduler", "decisions_per_second"),
     ("corten-store", "write_until_killed"),

@@ -100,7 +100,12 @@ pub(crate) struct Cargo(Command);
 
 impl Cargo {
     pub(crate) fn new(verb: &str) -> Self {
-        let mut command = Command::new("cargo");
+        Self::through("cargo", verb)
+    }
+
+    /// Uses a wrapper that takes cargo's arguments.
+    pub(crate) fn through(program: impl AsRef<OsStr>, verb: &str) -> Self {
+        let mut command = Command::new(program);
         command.arg(verb);
         // Remove the variables that `cargo run` set for xtask itself. ring's build script tracks them, so otherwise
         // cargo would rebuild ring and its dependents each time they appear or disappear.

@@ -2,15 +2,13 @@
 //!
 //! This crate only joins the commands of corten-cli and corten-host into one program.
 
-mod completion;
-mod help;
 #[cfg(test)]
 mod reference;
-mod version;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use corten_common::{completion, help, version};
 use corten_host::ThisMachine;
 
 /// A complete Kubernetes distribution in one binary.
@@ -27,9 +25,9 @@ enum Command {
     Host(corten_host::Command),
     #[command(flatten)]
     Client(corten_cli::Command),
-    /// Print a shell completion script
+    #[command(flatten)]
+    Docker(corten_cli::docker::Command),
     Completion(completion::Arguments),
-    /// Print version information
     Version(version::Arguments),
 }
 
@@ -47,7 +45,10 @@ fn run() -> anyhow::Result<ExitCode> {
     match cli.command {
         Command::Host(command) => command.run(),
         Command::Client(command) => command.run(&ThisMachine),
+        Command::Docker(command) => corten_cli::docker::run(&command, &ThisMachine),
         Command::Completion(arguments) => Ok(completion::run(&arguments, Cli::command())),
-        Command::Version(arguments) => Ok(version::run(&arguments)),
+        Command::Version(arguments) => {
+            Ok(version::run(&arguments, Some(corten_apiserver::KUBERNETES_VERSION), env!("CORTEN_BUILD_COMMIT")))
+        }
     }
 }

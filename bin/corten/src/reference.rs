@@ -1,8 +1,7 @@
 //! Generates docs/reference/cli.md. `UPDATE_EXPECT=1` makes the test write it.
 
 use clap::{Arg, Command, CommandFactory};
-
-use crate::help::GROUPS;
+use corten_common::help::GROUPS;
 
 const HEADER: &str = "# Commands
 
@@ -53,4 +52,15 @@ fn the_reference_page_is_current() {
         }
     }
     expect_test::expect_file!["../../../docs/reference/cli.md"].assert_eq(&page);
+}
+
+#[test]
+fn every_command_is_in_one_group() {
+    let program = crate::Cli::command();
+    let mut declared: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
+    let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+    declared.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, declared);
+    program.debug_assert();
 }

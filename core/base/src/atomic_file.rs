@@ -2,11 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// Replaces a file completely or not at all, also across a power failure. The temporary file is the path with the
-/// extension `tmp`. Blocks.
+/// extension `tmp`. On Windows, the file has the permissions of its directory instead of `mode`. Blocks.
 pub fn write_atomic(path: &Path, content: impl Read, mode: u32) -> io::Result<()> {
     write_atomic_via(&path.with_extension("tmp"), path, content, mode)
 }
@@ -15,7 +14,12 @@ pub fn write_atomic(path: &Path, content: impl Read, mode: u32) -> io::Result<()
 pub fn write_atomic_via(temporary: &Path, path: &Path, mut content: impl Read, mode: u32) -> io::Result<()> {
     // A leftover may have a wider mode.
     let _ = fs::remove_file(temporary);
-    let mut file = File::options().write(true).create_new(true).mode(mode).open(temporary)?;
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+    #[cfg(windows)]
+    let _ = mode;
+    let mut file = options.write(true).create_new(true).open(temporary)?;
     io::copy(&mut content, &mut file)
         .and_then(|_| file.sync_all())
         .and_then(|()| fs::rename(temporary, path))
@@ -25,6 +29,10 @@ pub fn write_atomic_via(temporary: &Path, path: &Path, mut content: impl Read, m
 
 /// Makes the creation, renaming and removal of a directory's entries durable. Blocks.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    // Windows cannot open a directory as a file.
+    if cfg!(windows) {
+        return Ok(());
+    }
     File::open(if dir.as_os_str().is_empty() { Path::new(".") } else { dir })?.sync_all()
 }
 

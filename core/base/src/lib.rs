@@ -2,12 +2,14 @@
 //!
 //! Architecture invariant: nothing here depends on Kubernetes.
 
+#[cfg(target_os = "linux")]
 mod accept;
 mod atomic_file;
 mod backoff;
 mod blocking;
 pub mod budget;
 mod clock;
+#[cfg(target_os = "linux")]
 mod connection_limiter;
 pub mod duration;
 mod error;
@@ -16,6 +18,7 @@ mod lingering_body;
 mod log_stall;
 mod memory;
 pub mod metrics;
+#[cfg(target_os = "linux")]
 mod mountinfo;
 pub mod pause;
 mod random;
@@ -25,11 +28,13 @@ mod resolv_conf;
 pub mod size;
 mod tasks;
 
+#[cfg(target_os = "linux")]
 pub use accept::{Listener, accept};
 pub use atomic_file::{sync_dir, write_atomic, write_atomic_via};
 pub use backoff::Backoff;
 pub use blocking::{blocking, run_blocking_inline, try_blocking};
 pub use clock::Clock;
+#[cfg(target_os = "linux")]
 pub use connection_limiter::{ConnectionLimiter, ConnectionSlot};
 pub use error::chain;
 pub use jiff::Timestamp;
@@ -37,6 +42,7 @@ pub use keyed_mutex::KeyedMutex;
 pub use lingering_body::{LingeringBody, UnreadBody};
 pub use log_stall::{MonitoredWriter, log_stuck_for};
 pub use memory::memory_limit;
+#[cfg(target_os = "linux")]
 pub use mountinfo::unescape_mount;
 pub use random::Random;
 #[cfg(target_os = "linux")]

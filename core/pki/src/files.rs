@@ -1,5 +1,6 @@
 //! Secret files: written atomically, readable only by their owner.
 
+#[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
@@ -7,6 +8,9 @@ use super::PkiError;
 
 /// Creates the directory with mode 0700.
 pub(super) fn create_private_dir(dir: &Path) -> Result<(), PkiError> {
+    #[cfg(windows)]
+    let make = || std::fs::create_dir_all(dir);
+    #[cfg(unix)]
     let make = || -> std::io::Result<()> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
+use corten_platform::connect_socket;
 use futures::{Stream, TryStreamExt};
 use http::{HeaderMap, Method, StatusCode, header};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -16,7 +17,6 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::net::UnixStream;
 
 const API_VERSION: &str = "v1.51";
 /// Limit for a JSON document or line, which is read into memory.
@@ -99,7 +99,7 @@ impl Request {
     /// Sends the request, and returns when the response's headers have arrived. A status of 400 or more is an
     /// [`ApiError`].
     pub async fn send(self) -> Result<Response> {
-        let stream = UnixStream::connect(&self.socket).await.map_err(|error| connect_error(&self.socket, &error))?;
+        let stream = connect_socket(&self.socket).await.map_err(|error| connect_error(&self.socket, &error))?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection.with_upgrades());
         let response = sender.send_request(self.head.uri(self.target).body(self.body)?).await;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use crate::{
-    Machine, alert, certificate, config, dashboard, docker, explain_scheduling, history, registry, search_logs, token,
+    Machine, alert, build, certificate, config, dashboard, explain_scheduling, history, registry, search_logs, token,
     why,
 };
 
@@ -45,8 +45,8 @@ pub enum Command {
     Undo(history::undo::Arguments),
     /// Show or free the disk space of the cluster's image registry
     Registry(registry::Arguments),
-    #[command(flatten)]
-    Docker(docker::Command),
+    /// Build an image from a Dockerfile, on this node or with a kubeconfig; pods can use it at once
+    Build(Box<build::Arguments>),
 }
 
 impl Command {
@@ -68,7 +68,15 @@ impl Command {
             Self::History(arguments) => history::run(&arguments, machine),
             Self::Undo(arguments) => history::undo::run(&arguments, machine),
             Self::Registry(arguments) => registry::run(&arguments, machine),
-            Self::Docker(command) => docker::run(&command, machine),
+            Self::Build(arguments) => block_on(Box::pin(arguments.run(machine))),
         }
     }
+}
+
+/// Runs a command without waiting for its background work, such as a write to a full pipe.
+pub(crate) fn block_on(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(command);
+    runtime.shutdown_background();
+    result
 }

@@ -72,7 +72,7 @@ impl ClusterOptions {
         }
         let run_dir = machine.run_dir(&self.dirs())?;
         let socket = control::socket(&run_dir);
-        if let Err(error) = tokio::net::UnixStream::connect(&socket).await {
+        if let Err(error) = corten_platform::connect_socket(&socket).await {
             bail!(
                 "cannot connect to {}: {error}\nhint: start the cluster with `corten up` and run this as root, or use --kubeconfig",
                 socket.display()
@@ -138,7 +138,7 @@ impl ServerOptions {
         timeout: Duration,
         command: impl AsyncFnOnce(&Connection, &str) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        if self.remote.is_given() {
+        if self.remote.is_given() || machine.is_client() && has_default_kubeconfig() {
             return self
                 .remote
                 .run(async |connection| command(connection, &connection.url().unwrap_or_default()).await);
@@ -183,7 +183,8 @@ pub(crate) fn parse_namespace(text: &str) -> Result<String, &'static str> {
 }
 
 /// Whether kubectl would find a kubeconfig without an option.
-pub(crate) fn has_default_kubeconfig() -> bool {
+#[must_use]
+pub fn has_default_kubeconfig() -> bool {
     std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty())
         || std::env::home_dir().is_some_and(|home| home.join(".kube/config").exists())
 }

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use corten_platform::connect_socket;
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
-use tokio::net::UnixStream;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,7 +32,7 @@ pub fn client(run_dir: &Path) -> kube::Client {
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let path = path.clone();
         async move {
-            let stream = UnixStream::connect(&path).await?;
+            let stream = connect_socket(&path).await?;
             let (mut sender, connection) =
                 hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
             tokio::spawn(connection.with_upgrades());

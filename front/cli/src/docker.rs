@@ -1,16 +1,17 @@
-//! `corten build`, `run`, `ps`, `logs`, `exec`, `stop` and `rm`: the Docker API of the running cluster.
+//! `corten run`, `ps`, `logs`, `exec`, `stop` and `rm`: the Docker API of the running cluster.
 //!
 //! `DOCKER_HOST` is not used, so that these commands never act on another daemon.
 
 use std::process::ExitCode;
 
+use crate::commands::block_on;
 use crate::containers::{Exec, Logs, Ps, Remove, Run, Stop};
-use crate::{Client, ClusterDirs, Machine, build};
+use crate::{Client, ClusterDirs, Machine};
 
 #[derive(clap::Subcommand)]
-pub(crate) enum Command {
-    /// Build an image from a Dockerfile, on this node or with a kubeconfig; pods can use it at once
-    Build(Box<build::Arguments>),
+#[expect(missing_docs, reason = "a comment would replace the help text of the program")]
+#[expect(private_interfaces, reason = "only clap constructs the arguments")]
+pub enum Command {
     /// Run a container on this machine, like `docker run`
     Run(Box<Arguments<Run>>),
     /// List the containers of `corten run` and Docker's clients; pods are not shown
@@ -39,11 +40,10 @@ impl<T: clap::Args> Arguments<T> {
     }
 }
 
-pub(crate) fn run(command: &Command, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(async {
+/// Runs a command on the node of `machine`.
+pub fn run(command: &Command, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
+    block_on(async {
         match command {
-            Command::Build(build) => Box::pin(build.run(machine)).await,
             Command::Run(run) => Ok(run.command.run(&run.client(machine)?).await),
             Command::Ps(ps) => ps.command.run(&ps.client(machine)?).await.map(|()| ExitCode::SUCCESS),
             Command::Logs(logs) => logs.command.run(&logs.client(machine)?).await,
@@ -51,8 +51,5 @@ pub(crate) fn run(command: &Command, machine: &dyn Machine) -> anyhow::Result<Ex
             Command::Stop(stop) => Ok(stop.command.run(&stop.client(machine)?).await),
             Command::Rm(remove) => Ok(remove.command.run(&remove.client(machine)?).await),
         }
-    });
-    // A write to a full pipe may still be blocked.
-    runtime.shutdown_background();
-    result
+    })
 }

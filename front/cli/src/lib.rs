@@ -19,11 +19,13 @@ mod client;
 mod commands;
 mod config;
 pub mod connection;
+#[cfg(target_os = "linux")]
 pub mod containers;
 pub mod control;
 pub mod credentials;
 mod dashboard;
-mod docker;
+#[cfg(target_os = "linux")]
+pub mod docker;
 mod explain_scheduling;
 mod failover;
 pub mod health;

@@ -36,6 +36,11 @@ pub struct LocalServer {
 
 /// Finds the cluster on this machine. The host code implements it.
 pub trait Machine {
+    /// Whether this program has no server, so that all commands default to kubectl's kubeconfig.
+    fn is_client(&self) -> bool {
+        false
+    }
+
     /// Whether `dirs` names a cluster, or this user has access to the default one. It need not be running.
     fn has_cluster(&self, dirs: &ClusterDirs) -> bool;
 

@@ -10,6 +10,9 @@ use http::Method;
 use crate::connection::{ServerOptions, is_object_name};
 use crate::{Machine, Output, last_copies};
 
+/// The summary of the command in the help text.
+pub const ABOUT: &str = "Manage the servers that replicate the store";
+
 /// Covers an election, the check of all members and the change itself.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,12 +12,26 @@ use corten_client::Api;
 use kube::api::ListParams;
 use serde::Serialize;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, Remote};
 use crate::health::Health;
-use crate::printable;
+use crate::{ClusterDirs, Output, printable};
 
 /// How long a worker waits for the API server before it reports without it.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Show the status of the cluster, its node and its pods
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// The cluster on this machine.
+    #[command(flatten)]
+    pub dirs: ClusterDirs,
+    /// Another cluster.
+    #[command(flatten)]
+    pub remote: Remote,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub output: Output,
+}
 
 /// The state of a cluster.
 #[derive(Default, Serialize)]

@@ -20,6 +20,7 @@ mod commands;
 mod images;
 mod json;
 mod load;
+mod paths;
 mod translate;
 
 pub use commands::deploy::{Arguments as DeployArguments, run as deploy};

@@ -5,12 +5,12 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use corten_distribution::{Error, MAX_DOCUMENT_BYTES, Result, digest_hex, digest_of};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use sha2::{Digest, Sha256};
 
 use crate::compression;
-use crate::error::{Error, Result};
-use crate::manifest::{self, Config, MAX_DOCUMENT_BYTES, Manifest};
+use crate::manifest::{self, Config, Manifest};
 use crate::temporary::{ScratchDir, TempPath};
 
 const CACHE_PREFIX: &str = "user.corten.";
@@ -129,18 +129,6 @@ impl Blobs {
         let target = self.path(digest)?;
         fs::rename(complete.path(), &target).map_err(Error::io("rename to", target))
     }
-}
-
-/// The hexadecimal part of a digest, which is safe to use in paths and URLs.
-pub(crate) fn digest_hex(digest: &str) -> Result<&str> {
-    digest
-        .strip_prefix("sha256:")
-        .filter(|hex| hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
-        .ok_or_else(|| Error::invalid(format!("digest {digest:?}"), "only sha256 with 64 hex digits is supported"))
-}
-
-pub(crate) fn digest_of(content: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(Sha256::digest(content)))
 }
 
 /// A reader or writer that hashes the data passing through it.

@@ -6,8 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_distribution::{Error, Result};
+
 use crate::blobs::Blobs;
-use crate::error::{Error, Result};
 use crate::layers::LayerStore;
 use crate::lease_files::leased_parts;
 use crate::locks::Locks;

@@ -6,9 +6,9 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use corten_distribution::{Error, Result};
 use rustix::io::Errno;
 
-use crate::error::{Error, Result};
 use crate::tar_writer::TarWriter;
 use crate::tree::{FileInfo, FileKind, Tree};
 

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use corten_distribution::{Client, Failure, Retry};
 use reqwest::header::CONTENT_RANGE;
 use reqwest::{Response, StatusCode};
 use sha2::{Digest, Sha256};
@@ -9,7 +10,6 @@ use tokio::fs::File;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt, BufWriter};
 
 use crate::manifest::Descriptor;
-use crate::registry::{Client, Failure, Retry};
 use crate::reserve::SpaceLimit;
 
 const BUFFER_BYTES: usize = 256 << 10;

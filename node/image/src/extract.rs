@@ -3,8 +3,9 @@
 use std::io::Read;
 use std::path::Path;
 
+use corten_distribution::{Error, Result};
+
 use crate::compression::decompress;
-use crate::error::{Error, Result};
 use crate::tree::Tree;
 use crate::unpack;
 

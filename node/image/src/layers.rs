@@ -13,12 +13,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_distribution::{Error, Result, digest_hex, digest_of};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::blobs::{Blobs, Hashing, digest_hex, digest_of};
+use crate::blobs::{Blobs, Hashing};
 use crate::compression::decompress_layer;
-use crate::error::{Error, Result};
 use crate::limits::{UNPACKERS, max_window_log};
 use crate::references::Target;
 use crate::reserve::SpaceLimit;

@@ -13,12 +13,12 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_distribution::{Error, Result, digest_hex};
 use sha2::{Digest, Sha256};
 
-use crate::blobs::{Blob, Blobs, Hashing, digest_hex};
+use crate::blobs::{Blob, Blobs, Hashing};
 use crate::catalog::Catalog;
 use crate::collector::Collector;
-use crate::error::{Error, Result};
 use crate::layers::LayerStore;
 use crate::lease_files::{IMAGE_PREFIX, PERSISTENT, TEMPORARY, entries, parts_of};
 use crate::locks::Locks;

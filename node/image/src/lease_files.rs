@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::error::{Error, Result};
+use corten_distribution::{Error, Result};
+
 use crate::layers::CHAIN_PREFIX;
 
 pub(crate) const PERSISTENT: &str = "leases/persistent";

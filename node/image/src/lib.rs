@@ -24,13 +24,11 @@
 //! groups. `cargo xtask tidy` checks this.
 
 // Shared types, file formats and the files of a store.
-mod error;
 mod reserve;
 mod tree;
 
 mod json;
 mod locks;
-mod reference;
 mod tar_writer;
 mod temporary;
 
@@ -48,14 +46,12 @@ mod compression;
 mod blobs;
 mod progress;
 
-// Registry access and unpacking.
-mod registry;
+// Downloads and unpacking.
 mod unpack;
 
 mod download;
 mod extract;
 mod layers;
-mod remote;
 mod web;
 
 // The components of a store.
@@ -89,8 +85,10 @@ pub use catalog::{
     Catalog, Image, ImageDetails, ImageKeys, ImageUsers, NamedImage, SharedName, image_key, image_keys_in,
 };
 pub use compression::{ZSTD_LAYER, decompress, recompress_zstd};
+pub use corten_distribution::{
+    ClusterRegistry, Error, ImageRef, Login, Refusal, Registries, RemoteManifest, Result, is_named,
+};
 pub use diff::{Change, ChangeKind, DiffOptions, check_depth, list_changes, write_diff};
-pub use error::{Error, Result};
 pub use extract::{extract_tar, is_tar};
 pub use layers::{Layer, LayerStore};
 pub use lease::{BlobWriter, Lease, Leases};
@@ -99,10 +97,7 @@ pub use platform::{Platform, architecture};
 pub use progress::Progress;
 pub use pull::PullOptions;
 pub use push::{LayerState, PushOptions};
-pub use reference::ImageRef;
 pub use references::{Origin, REFERENCES_DIR};
-pub use registry::{ClusterRegistry, Login, Refusal, Registries, is_named};
-pub use remote::RemoteManifest;
 pub use remove::{Removal, Removed, Remover};
 pub use reserve::{DiskReserve, DiskSpace};
 pub use save::Archive;

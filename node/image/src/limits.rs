@@ -3,15 +3,11 @@
 //! Documents are checked when they arrive, never when they are read from the store: a sweep removes unreadable images.
 
 use std::sync::{Condvar, LazyLock, Mutex, PoisonError};
-use std::time::Duration;
 
-use crate::error::{Error, Result};
+use corten_distribution::{Error, MAX_PULLED_DOCUMENT_BYTES, Result};
+
 use crate::manifest::{Config, RunConfig};
 
-/// Default time without data after which a request is retried.
-pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Size of a manifest, index or config.
-pub(crate) const MAX_PULLED_DOCUMENT_BYTES: u64 = 4 << 20;
 /// JSON values in a manifest or index. Once parsed, each takes about 100 bytes, however short it is.
 pub const MAX_MANIFEST_VALUES: usize = 65_536;
 /// Enough to expose all TCP and UDP ports.

@@ -5,7 +5,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
+use corten_distribution::{Error, Result};
 
 /// Shared by running pulls and imports, so that their blobs and layers are not swept.
 pub(crate) const PULL_LOCK: &str = "pull.lock";

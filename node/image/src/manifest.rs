@@ -5,19 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use corten_distribution::{Error, Result, SCHEMA_1};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::error::{Error, Result};
 use crate::json::nullable;
 use crate::platform::Platform;
-
-/// Limit for JSON documents, which are read into memory.
-pub(crate) const MAX_DOCUMENT_BYTES: u64 = 16 << 20;
-pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
-const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-pub(crate) const SCHEMA_1: &str =
-    "Docker schema 1 manifests are not supported: push the image again with a current tool";
 
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Descriptor {
@@ -119,10 +112,4 @@ fn fold_keys(value: &mut serde_json::Value) {
 
 pub(crate) fn parse<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes).map_err(|error| Error::invalid(what, error))
-}
-
-/// Returns the media type of a manifest or index, which need not state it.
-pub(crate) fn media_type(document: &serde_json::Value) -> &str {
-    let default = if document["manifests"].is_array() { OCI_INDEX } else { OCI_MANIFEST };
-    document["mediaType"].as_str().unwrap_or(default)
 }

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
+use corten_distribution::{Error, Result};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::compression::decompress_layer;
-use crate::error::{Error, Result};
 use crate::layers::LayerStore;
 use crate::limits::{STREAMING_UNPACKERS, STREAMING_WINDOW_LOG, max_window_log};
 use crate::manifest::Manifest;

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
+use corten_distribution::{Error, Result};
 use serde::Deserialize;
 
-use crate::error::{Error, Result};
 use crate::json::nullable;
 
 /// Operating systems that may be named without an architecture.

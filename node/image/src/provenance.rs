@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use corten_distribution::{ImageRef, Result};
+
 use crate::blobs::Blobs;
 use crate::catalog::Catalog;
-use crate::error::Result;
 use crate::layers::{LayerStore, check_diff_id};
 use crate::manifest::Manifest;
-use crate::reference::ImageRef;
 use crate::references::References;
 
 /// Cache key for the registry that sent a blob, or [`PUBLIC`].

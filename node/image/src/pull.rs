@@ -4,24 +4,21 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use corten_distribution::{Client, Error, Failover, ImageRef, Registries, Resolved, Result, STALL_TIMEOUT, digest_hex};
 use futures::{StreamExt, TryStreamExt, stream};
 use tracing::Instrument;
 
-use crate::blobs::digest_hex;
 use crate::catalog::Image;
 use crate::download::{Download, DownloadError};
-use crate::error::{Error, Result};
 use crate::layers::check_layer_count;
-use crate::limits::{self, STALL_TIMEOUT};
+use crate::limits;
 use crate::locks::PULL_LOCK;
 use crate::manifest::{Descriptor, Manifest};
 use crate::pipeline::{Feed, Pipeline};
 use crate::platform::Platform;
 use crate::progress::Progress;
 use crate::provenance::BlobSource;
-use crate::reference::ImageRef;
 use crate::references::{Offer, Origin, Target};
-use crate::registry::{Client, Failover, Registries, Resolved};
 use crate::selection::{self, DocumentRequest, Selected};
 use crate::store::ImageStore;
 use crate::tagger::Source;

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
 
+use corten_distribution::{Client, Error, Failover, Failure, ImageRef, Registries, Result, Upload, digest_of};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -15,15 +16,12 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, oneshot};
 
-use crate::blobs::{Blob, Hashing, digest_of};
+use crate::blobs::{Blob, Hashing};
 use crate::catalog::ImageDetails;
-use crate::error::{Error, Result};
 use crate::layers::Layer;
 use crate::lease::Lease;
 use crate::manifest;
-use crate::reference::ImageRef;
 use crate::references::Origin;
-use crate::registry::{Client, Failover, Failure, Registries, Upload};
 use crate::store::ImageStore;
 
 const MAX_PARALLEL_UPLOADS: usize = 3;
@@ -213,7 +211,9 @@ impl Push<'_> {
         };
         let (blob, file) = self.open(content).await?;
         client
-            .upload(url, blob, Arc::clone(file), |sent| report(LayerState::Uploading { sent, size: blob.size }))
+            .upload(url, &blob.digest, blob.size, Arc::clone(file), |sent| {
+                report(LayerState::Uploading { sent, size: blob.size })
+            })
             .await?;
         report(LayerState::Pushed);
         Ok(blob.clone())
@@ -239,7 +239,7 @@ impl Push<'_> {
 /// Returns the media type and content of a manifest whose layers refer to the `pushed` blobs.
 fn with_blobs(content: &[u8], pushed: &BTreeMap<String, Blob>) -> Result<(String, Vec<u8>)> {
     let mut document: Value = manifest::parse("manifest", content)?;
-    let media_type = manifest::media_type(&document).to_owned();
+    let media_type = corten_distribution::media_type(&document).to_owned();
     let layer_type = if media_type.starts_with("application/vnd.docker.") {
         "application/vnd.docker.image.rootfs.diff.tar.gzip"
     } else {

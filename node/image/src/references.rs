@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use corten_distribution::{Error, ImageRef, Result};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::error::{Error, Result};
-use crate::reference::ImageRef;
 use crate::temporary::ScratchDir;
 
 /// The directory of the reference files, inside that of the store.

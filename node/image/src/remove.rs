@@ -5,12 +5,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_distribution::{Error, ImageRef, Result};
+
 use crate::catalog::{Catalog, ImageUsers, by_id_prefix};
 use crate::collector::{Collector, ignore_not_found, none_if_damaged};
-use crate::error::{Error, Result};
 use crate::lease::Leases;
 use crate::locks::{Locks, PULL_LOCK, USE_LOCK};
-use crate::reference::ImageRef;
 use crate::references::{References, Target};
 use crate::tagger::Tagger;
 

@@ -6,14 +6,12 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
 use corten_base::Timestamp;
+use corten_distribution::{Error, ImageRef, Result, digest_hex};
 use serde_json::{Value, json};
 
-use crate::blobs::digest_hex;
 use crate::catalog::{ImageDetails, NamedImage};
-use crate::error::{Error, Result};
 use crate::lease::Lease;
 use crate::manifest;
-use crate::reference::ImageRef;
 use crate::store::ImageStore;
 
 /// Images that are ready to be written. Their content is leased, so dropping it may block.
@@ -72,7 +70,7 @@ impl Archive {
         let (mut entries, mut images, mut repositories) = (Vec::new(), Vec::new(), Value::Null);
         for (image, tags) in &self.images {
             let content = self.lease.leases.blobs.read(&image.manifest)?;
-            let media_type = manifest::media_type(&manifest::parse("manifest", &content)?).to_owned();
+            let media_type = corten_distribution::media_type(&manifest::parse("manifest", &content)?).to_owned();
             let descriptor = json!({"mediaType": media_type, "digest": image.manifest, "size": content.len()});
             for tag in tags {
                 let mut entry = descriptor.clone();
@@ -89,7 +87,7 @@ impl Archive {
                 "Layers": image.layers.iter().map(|layer| blob_path(&layer.digest)).collect::<Vec<_>>(),
             }));
         }
-        let index = json!({"schemaVersion": 2, "mediaType": manifest::OCI_INDEX, "manifests": entries});
+        let index = json!({"schemaVersion": 2, "mediaType": corten_distribution::OCI_INDEX, "manifests": entries});
         let layout = json!({"imageLayoutVersion": "1.0.0"});
         let mut documents = vec![("index.json", index), ("manifest.json", json!(images)), ("oci-layout", layout)];
         documents.extend((!repositories.is_null()).then_some(("repositories", repositories)));

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::error::{Error, Result};
-use crate::manifest::{self, Descriptor, Document, MAX_DOCUMENT_BYTES, Manifest};
+use corten_distribution::{Error, MAX_DOCUMENT_BYTES, Result};
+
+use crate::manifest::{self, Descriptor, Document, Manifest};
 use crate::platform::Platform;
 
 /// Indexes and manifests that are examined for one image.

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corten_base::KeyedMutex;
+use corten_distribution::{Error, Result};
 
 use crate::blobs::Blobs;
 use crate::catalog::Catalog;
 use crate::collector::Collector;
-use crate::error::{Error, Result};
 use crate::layers::LayerStore;
 use crate::lease::Leases;
 use crate::locks::Locks;

@@ -4,16 +4,15 @@ use std::fs;
 use std::sync::Arc;
 
 use corten_base::Clock;
+use corten_distribution::{Error, ImageRef, Result};
 use serde_json::json;
 
 use crate::blobs::Blobs;
 use crate::catalog::{Catalog, Image, ImageDetails, NamedImage};
 use crate::collector::Collector;
-use crate::error::{Error, Result};
 use crate::layers::{Layer, LayerStore};
 use crate::lease::Leases;
 use crate::locks::Locks;
-use crate::reference::ImageRef;
 use crate::references::{Import, Origin, References, Target};
 
 /// The repository under which an image without a name is stored, by digest.

@@ -9,7 +9,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::error::{Error, Result};
+use corten_distribution::{Error, Result};
 
 /// The temporary directory of one store handle, removed on drop.
 #[derive(Debug)]

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::blobs::digest_hex;
-use crate::error::{Error, Result};
+use corten_distribution::{Error, ImageRef, Result, digest_hex};
+
 use crate::lease_files::{PERSISTENT, entries, parts_of};
 use crate::manifest::{self, Manifest};
-use crate::reference::ImageRef;
 use crate::references::{Origin, REFERENCES_DIR, Target};
 use crate::store::ImageStore;
 

@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::error::{Error, Result};
+use corten_distribution::{Error, Result};
+
 use crate::temporary::lock_dir;
 
 /// Changes on every boot.

@@ -4,12 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_distribution::{Client, Error, Failure, Result};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use url::Url;
-
-use crate::error::{Error, Result};
-use crate::registry::{Client, Failure};
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -1,5 +1,6 @@
 //! `cargo xtask tidy`: checks the layering of the crates, and of the modules in some of them.
 
+mod client;
 mod crates;
 mod modules;
 mod tokens;
@@ -28,6 +29,7 @@ pub(crate) fn check() -> Result<()> {
     step("tidy");
     let packages = packages()?;
     let mut violations = crates::violations(&packages);
+    violations.extend(client::violations(&packages));
     for name in LAYERED_CRATES {
         let layered = packages.iter().find(|package| package.name == *name);
         let layered = layered.with_context(|| format!("{name} is not in the workspace"))?;

@@ -1,17 +1,15 @@
-//! `corten compose`: connects corten-compose to the cluster and to this machine's images.
+//! `corten compose` and `deploy` on a machine that may be a node, with its images and its Docker API.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::bail;
 use async_trait::async_trait;
-use clap::Args;
 use corten_api::api::core::v1::Node;
-use corten_cli::build::{Dockerfile, remote};
 use corten_cli::connection::ClusterOptions;
-use corten_cli::credentials;
 use corten_client::Api;
-use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage, Registries, RemoteImages};
+use corten_common::compose::{self, Command, ExternalRegistries, build_options, with_login};
+use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage};
 use corten_config::{Settings, registries};
 use corten_image::{ImageRef, ImageStore, Origin, PullOptions};
 use kube::api::ListParams;
@@ -19,20 +17,12 @@ use serde_json::Value;
 
 use crate::machine::{self, ThisMachine};
 
-#[derive(Args)]
-pub(super) struct Arguments {
-    #[command(flatten)]
-    cluster: ClusterOptions,
-    #[command(flatten)]
-    compose: corten_compose::Arguments,
+pub(super) fn run(command: &Command) -> anyhow::Result<ExitCode> {
+    command.run(&ComposeHost { cluster: command.cluster() })
 }
 
-pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    corten_compose::run(&arguments.compose, &ComposeHost { cluster: &arguments.cluster })
-}
-
-pub(super) struct ComposeHost<'a> {
-    pub(super) cluster: &'a ClusterOptions,
+struct ComposeHost<'a> {
+    cluster: &'a ClusterOptions,
 }
 
 impl ComposeHost<'_> {
@@ -44,24 +34,25 @@ impl ComposeHost<'_> {
 
 #[async_trait(?Send)]
 impl Host for ComposeHost<'_> {
-    fn node_name(&self) -> String {
+    fn node_name(&self) -> Option<String> {
         let host_name = || rustix::system::uname().nodename().to_string_lossy().to_lowercase();
-        self.settings().map_or_else(host_name, |settings| settings.node.name)
+        Some(self.settings().map_or_else(host_name, |settings| settings.node.name))
     }
 
     async fn connect(&self) -> anyhow::Result<Connection> {
-        let remote = Box::new(ClusterBuilder(self.cluster.connect(&ThisMachine).await?));
-        let client = remote.0.client.clone();
+        let mut connection = compose::connect(self.cluster, &ThisMachine).await?;
         // The boot ID identifies this machine among the nodes of any cluster.
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let is_here = |node: &Node| {
             node.status.iter().flat_map(|status| &status.node_info).any(|info| info.boot_id == boot_id.trim())
         };
-        let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await.unwrap_or_default();
+        let nodes = Api::<Node>::all(connection.client.clone()).list(&ListParams::default()).await.unwrap_or_default();
         let names: Vec<String> = nodes.into_iter().filter(is_here).filter_map(|node| node.metadata.name).collect();
         let settings = self.settings().filter(|settings| names.contains(&settings.node.name));
         let node = settings.as_ref().map(|settings| settings.node.name.clone()).or(names.into_iter().next());
-        let registries = Box::new(ExternalRegistries { settings: settings.clone() });
+        if let Some(settings) = settings.clone() {
+            connection.registries = Box::new(ExternalRegistries(Box::new(move || registries::load_saved(&settings))));
+        }
         let docker_dirs = settings.iter().flat_map(|settings| [dockerd_dir(), settings.paths.docker_dir()]).collect();
         let settings = settings.filter(|settings| settings.paths.external_runtime.is_none());
         let docker_api = settings.as_ref().map(|settings| Box::new(NodeDockerApi(settings.paths.clone())) as _);
@@ -69,7 +60,7 @@ impl Host for ComposeHost<'_> {
             let store = ImageStore::open(settings.paths.images_dir()).ok()?;
             Some(Box::new(NodeImages { store, settings }) as Box<dyn Images>)
         });
-        Ok(Connection { client, node, images, remote, docker_api, docker_dirs, registries })
+        Ok(Connection { node, images, docker_api, docker_dirs, ..connection })
     }
 }
 
@@ -91,45 +82,6 @@ fn dockerd_dir() -> PathBuf {
     let config = std::fs::read("/etc/docker/daemon.json").unwrap_or_default();
     let config: serde_json::Value = serde_json::from_slice(&config).unwrap_or_default();
     config["data-root"].as_str().unwrap_or("/var/lib/docker").into()
-}
-
-struct ExternalRegistries {
-    /// Those of this machine's node, if it is in the cluster.
-    settings: Option<Settings>,
-}
-
-#[async_trait(?Send)]
-impl Registries for ExternalRegistries {
-    fn host_of(&self, image: &str) -> Option<String> {
-        Some(image.parse::<ImageRef>().ok()?.registry().to_owned())
-    }
-
-    fn login(&self, host: &str) -> anyhow::Result<Option<Value>> {
-        credentials::find(host)
-    }
-
-    async fn resolve(&self, image: &str) -> anyhow::Result<String> {
-        let image = image.parse()?;
-        let registries = match &self.settings {
-            Some(settings) => registries::load_saved(settings)?,
-            None => corten_image::Registries::default(),
-        };
-        Ok(with_login(registries, &image).describe(&image).await?.digest)
-    }
-}
-
-/// Adds the credentials of `docker login` for an image's registry. A public image needs none, so a failure is a warning.
-fn with_login(registries: corten_image::Registries, image: &ImageRef) -> corten_image::Registries {
-    let login =
-        credentials::find(image.registry()).and_then(|found| Ok(found.map(serde_json::from_value).transpose()?));
-    match login {
-        Ok(Some(login)) => registries.with_login(image.registry(), &login),
-        Ok(None) => registries,
-        Err(error) => {
-            eprintln!("warning: pulling without Docker's credentials: {error:#}");
-            registries
-        }
-    }
 }
 
 struct NodeImages {
@@ -180,42 +132,5 @@ impl Images for NodeImages {
 
     async fn build(&self, request: &BuildRequest) -> anyhow::Result<String> {
         corten_cli::build(&corten_cli::Client::new(self.settings.paths.docker_socket()), &build_options(request)).await
-    }
-}
-
-struct ClusterBuilder(corten_cli::connection::Connection);
-
-#[async_trait(?Send)]
-impl RemoteImages for ClusterBuilder {
-    async fn find(&self, namespace: &str, name: &str) -> anyhow::Result<Option<LocalImage>> {
-        Ok(remote::find(&self.0, namespace, name).await?.map(pushed))
-    }
-
-    async fn build(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<LocalImage> {
-        remote::build(&self.0, namespace, &build_options(request)).await.map(pushed)
-    }
-}
-
-fn pushed(image: corten_cli::build::Image) -> LocalImage {
-    LocalImage { id: image.id, pinned: Some(image.reference), config: image.config, ..LocalImage::default() }
-}
-
-fn build_options(request: &BuildRequest) -> corten_cli::build::Options {
-    let request = request.clone();
-    let inline = request.dockerfile_inline.map(|text| Dockerfile::Inline(text.into_bytes()));
-    corten_cli::build::Options {
-        context: request.context.into(),
-        dockerfile: inline.or(request.dockerfile.map(Dockerfile::Path)).unwrap_or_default(),
-        tags: request.tags,
-        target: request.target,
-        build_args: request.args,
-        labels: request.labels,
-        secrets: request.secrets,
-        contexts: request.additional_contexts,
-        extra_hosts: request.extra_hosts,
-        network: request.network,
-        no_cache: request.no_cache,
-        pull: request.pull,
-        ..Default::default()
     }
 }

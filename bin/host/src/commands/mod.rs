@@ -2,7 +2,6 @@
 
 mod backup;
 mod compose;
-mod deploy;
 mod doctor;
 mod down;
 mod hollow;
@@ -31,8 +30,7 @@ pub enum Command {
     Up(up::Arguments),
     /// Add this machine to a cluster, as a worker or as a server
     Join(join::Arguments),
-    /// Manage the servers that replicate the store
-    #[command(subcommand)]
+    #[command(subcommand, about = corten_cli::member::ABOUT)]
     Member(member::Member),
     /// Back up and restore the whole cluster, with its volumes and images
     #[command(subcommand)]
@@ -46,8 +44,7 @@ pub enum Command {
     /// Verify or repair this server's store, or rotate its encryption key
     #[command(subcommand)]
     Store(store::Store),
-    /// Show the status of the cluster, its node and its pods
-    Status(status::Arguments),
+    Status(corten_cli::status::Arguments),
     /// Check whether this machine can run pods and suggest fixes; accepts the options of `up`
     Doctor(doctor::Arguments),
     /// Run the cluster as a systemd service; accepts the options of `up` and adds them to the configuration file
@@ -65,10 +62,8 @@ pub enum Command {
     /// Manage container images on this machine
     #[command(subcommand)]
     Image(image::Image),
-    /// Build a Dockerfile or a Compose file on the cluster, and serve it at a host name with HTTPS
-    Deploy(Box<deploy::Arguments>),
-    /// Run a Compose file as cluster workloads
-    Compose(Box<compose::Arguments>),
+    #[command(flatten)]
+    Compose(corten_common::compose::Command),
     /// Run OCI bundles; a runc-compatible runtime for containerd, Podman and Docker
     Oci(Box<oci::Arguments>),
 }
@@ -95,8 +90,7 @@ impl Command {
             Self::Reset(arguments) => reset::run(&arguments),
             Self::Hollow(arguments) => hollow::run(arguments),
             Self::Image(image) => image::run(image),
-            Self::Deploy(arguments) => deploy::run(&arguments),
-            Self::Compose(arguments) => compose::run(&arguments),
+            Self::Compose(command) => compose::run(&command),
             Self::Oci(arguments) => oci::run(*arguments),
         }
     }

@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use corten_cli::connection::Remote;
 use corten_cli::health::Health;
-use corten_cli::status::Status;
+use corten_cli::status::{Arguments, Status};
 use corten_cli::{ClusterDirs, Output, control};
 use corten_config::Settings;
 use serde::Serialize;
@@ -15,17 +14,6 @@ use crate::{instance, machine};
 
 /// LSB init script exit code for "not running".
 const NOT_RUNNING: u8 = 3;
-
-#[derive(clap::Args)]
-pub(super) struct Arguments {
-    #[command(flatten)]
-    dirs: ClusterDirs,
-    #[command(flatten)]
-    remote: Remote,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t)]
-    output: Output,
-}
 
 #[derive(Default, Serialize)]
 struct Report {

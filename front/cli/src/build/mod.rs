@@ -210,7 +210,8 @@ fn directory(path: &Path) -> Result<String> {
         text != "-" && !text.contains("://") && !text.starts_with("git@"),
         "the build context {text} is not supported: download or unpack it, and name its directory"
     );
-    let absolute = path.canonicalize().with_context(|| format!("cannot open the build context {text}"))?;
+    let absolute =
+        corten_platform::canonicalize(path).with_context(|| format!("cannot open the build context {text}"))?;
     ensure!(absolute.is_dir(), "the build context {text} is not a directory");
     absolute.to_str().map(str::to_owned).with_context(|| format!("the path of the build context {text} is not UTF-8"))
 }

@@ -152,8 +152,8 @@ impl Display {
 
     fn draw(&mut self, title: &str, now: Duration) -> String {
         let Format::Tty(tty) = &mut self.format else { return String::new() };
-        let size = rustix::termios::tcgetwinsize(stderr()).ok().filter(|size| size.ws_col > 0 && size.ws_row > 0);
-        let (columns, rows) = size.map_or((80, 24), |size| (size.ws_col.into(), size.ws_row.into()));
+        let size = corten_platform::terminal_size(stderr()).filter(|size| size.columns > 0 && size.rows > 0);
+        let (columns, rows) = size.map_or((80, 24), |size| (size.columns.into(), size.rows.into()));
         tty.draw(title, &self.steps, now, columns, rows)
     }
 

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal, Read};
 
 use anyhow::{Context, Result, ensure};
+use corten_platform::{RawTerminal, terminal_size};
 use futures::stream::{self, BoxStream, StreamExt};
-use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -45,8 +45,8 @@ impl Streams {
 
     /// Returns the rows and columns for the remote terminal.
     pub(super) fn size(self) -> Option<[u16; 2]> {
-        let size = tcgetwinsize(io::stdout()).or_else(|_| tcgetwinsize(io::stdin())).ok()?;
-        (self.tty && size.ws_row > 0).then_some([size.ws_row, size.ws_col])
+        let size = terminal_size(io::stdout()).or_else(|| terminal_size(io::stdin()))?;
+        (self.tty && size.rows > 0).then_some([size.rows, size.columns])
     }
 }
 
@@ -76,7 +76,10 @@ impl<'a> Session<'a> {
         status: impl Future<Output = Result<Option<i64>>>,
     ) -> Result<Option<i64>> {
         let streams = self.streams;
-        let _terminal = (streams.interactive && streams.tty).then(RawMode::enable).transpose()?;
+        let _terminal = (streams.interactive && streams.tty)
+            .then(RawTerminal::enter)
+            .transpose()
+            .context("cannot put the terminal into raw mode")?;
         let (reader, writer) = tokio::io::split(connection);
         let finish =
             async { if copy_output(reader, streams.tty).await? { status.await } else { Ok(Some(BROKEN_PIPE.into())) } };
@@ -166,25 +169,6 @@ fn filter_detach_keys(chunk: &[u8], has_prefix: &mut bool) -> Option<Vec<u8>> {
         input.extend((!*has_prefix).then_some(byte));
     }
     Some(input)
-}
-
-/// Restores the terminal's settings on drop.
-struct RawMode(Termios);
-
-impl RawMode {
-    fn enable() -> Result<Self> {
-        let saved = tcgetattr(io::stdin()).context("cannot read the terminal's settings")?;
-        let mut raw = saved.clone();
-        raw.make_raw();
-        tcsetattr(io::stdin(), OptionalActions::Now, &raw).context("cannot put the terminal into raw mode")?;
-        Ok(Self(saved))
-    }
-}
-
-impl Drop for RawMode {
-    fn drop(&mut self) {
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
-    }
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub(super) fn manifests(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let manifests = translate(
         &project,
         &Target {
-            node: Some(invocation.host.node_name()),
+            node: invocation.host.node_name(),
             namespace: invocation.options.namespace.clone(),
             ..Target::default()
         },

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use corten_platform::duplicate;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{exec, stdio};
 use crate::cluster::Cluster;
 use crate::json::name;
+use crate::paths::{is_path, with_slashes};
 
 /// Stands for a tar archive on standard input or output.
 const STREAM: &str = "-";
@@ -53,17 +55,17 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
 
 /// Splits `SERVICE:PATH`. The path starts at the container's root.
 fn split(argument: &str) -> Option<(&str, String)> {
-    let (service, path) = argument.split_once(':').filter(|_| !argument.starts_with(['/', '.']))?;
+    let (service, path) = argument.split_once(':').filter(|_| !is_path(argument))?;
     Some((service, format!("/{}", path.trim_start_matches('/'))))
 }
 
 /// Returns the path of the copy. `found` is what the destination is, if it exists: a directory or not.
 fn target(source: &str, is_directory: bool, destination: &str, found: Option<bool>) -> anyhow::Result<PathBuf> {
-    let base = Path::new(source).file_name().filter(|_| !source.ends_with("/."));
+    let base = Path::new(source).file_name().filter(|_| !with_slashes(source).ends_with("/."));
     match found {
         Some(true) => Ok(base.map_or_else(|| destination.into(), |base| Path::new(destination).join(base))),
         Some(false) if is_directory => bail!("cannot copy the directory {source} to the file {destination}"),
-        None if !is_directory && destination.ends_with('/') => bail!("no such directory: {destination}"),
+        None if !is_directory && with_slashes(destination).ends_with('/') => bail!("no such directory: {destination}"),
         _ => Ok(destination.into()),
     }
 }
@@ -72,7 +74,7 @@ async fn upload(container: &Container<'_>, source: &str, destination: &str) -> a
     let found = container.kind(destination).await?;
     if source == STREAM {
         ensure!(found == Some(true), "no such directory: {destination}");
-        return container.tar(&["-xf", "-", "-C", destination], stdio::file(io::stdin())?, tokio::io::sink()).await;
+        return container.tar(&["-xf", "-", "-C", destination], duplicate(io::stdin())?, tokio::io::sink()).await;
     }
     let is_directory = fs::symlink_metadata(source).with_context(|| format!("cannot read {source}"))?.is_dir();
     let target = target(source, is_directory, destination, found)?;
@@ -84,7 +86,7 @@ async fn upload(container: &Container<'_>, source: &str, destination: &str) -> a
     let (reader, writer) = io::pipe()?;
     let local = source.to_owned();
     let packer = tokio::task::spawn_blocking(move || pack(writer, &local, &entry, is_directory));
-    let input = stdio::file(&reader)?;
+    let input = duplicate(&reader)?;
     drop(reader);
     let result = container.tar(&["-xf", "-", "-C", &directory.to_string_lossy()], input, tokio::io::sink()).await;
     match packer.await? {
@@ -113,14 +115,14 @@ async fn download(container: &Container<'_>, source: &str, destination: &str, ke
     };
     let words = ["-cf", "-", "-C", &directory.to_string_lossy(), "--", &entry.to_string_lossy()];
     if destination == STREAM {
-        return container.tar(&words, tokio::io::empty(), stdio::file(io::stdout())?).await;
+        return container.tar(&words, tokio::io::empty(), duplicate(io::stdout())?).await;
     }
     let target = target(source, is_directory, destination, fs::metadata(destination).ok().map(|found| found.is_dir()))?;
     let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
     ensure!(parent.is_none_or(Path::is_dir), "no such directory: {}", parent.unwrap_or(&target).display());
     let (reader, writer) = io::pipe()?;
     let unpacker = tokio::task::spawn_blocking(move || unpack(reader, &target, is_directory, keep_owners));
-    let output = stdio::file(&writer)?;
+    let output = duplicate(&writer)?;
     drop(writer);
     let result = container.tar(&words, tokio::io::empty(), output).await;
     match unpacker.await? {
@@ -202,6 +204,6 @@ impl<'a> Container<'a> {
     ) -> anyhow::Result<u8> {
         let command: Vec<String> = [program].iter().chain(words).map(|word| (*word).to_owned()).collect();
         let process = self.cluster.exec(self.pod, &command, self.user, false).await?;
-        stdio::copy(process, input, output, stdio::file(io::stderr())?).await
+        stdio::copy(process, input, output, duplicate(io::stderr())?).await
     }
 }

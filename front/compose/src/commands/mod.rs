@@ -31,7 +31,7 @@ use std::time::Duration;
 use anyhow::Context;
 use async_trait::async_trait;
 use clap::{Args, Subcommand};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use corten_platform::Signals;
 
 use crate::cluster::{Cluster, Kind, pods};
 use crate::images::{Images, Registries, RemoteImages};
@@ -92,8 +92,8 @@ enum Command {
 /// The machine on which the command runs.
 #[async_trait(?Send)]
 pub trait Host {
-    /// Returns the name that this machine has, or would have, as a node.
-    fn node_name(&self) -> String;
+    /// Returns the name that this machine has, or would have, as a node; `None` if the program cannot run one.
+    fn node_name(&self) -> Option<String>;
 
     /// Connects to the cluster.
     async fn connect(&self) -> anyhow::Result<Connection>;
@@ -170,8 +170,11 @@ struct Invocation<'a> {
 
 impl<'a> Invocation<'a> {
     fn new(options: &'a load::Options, host: &'a dyn Host) -> anyhow::Result<Self> {
+        // Windows has USERPROFILE instead. A variable HOME replaces this.
+        let home = std::env::home_dir().filter(|_| cfg!(windows)).map(|home| ("HOME".into(), home.into_os_string()));
+        let variables = home.into_iter().chain(std::env::vars_os());
         let variables =
-            std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+            variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         let directory = std::env::current_dir().context("cannot read the working directory")?;
         Ok(Self { options, environment: Environment { directory, variables: variables.collect() }, host })
     }
@@ -207,23 +210,6 @@ impl<'a> Invocation<'a> {
             ids.retain(|id| services.iter().any(|service| cluster.scope.name(service) == *id));
             Ok(ids)
         })
-    }
-}
-
-/// The signals that ask the command to stop.
-struct Signals([Signal; 2]);
-
-impl Signals {
-    fn new() -> std::io::Result<Self> {
-        Ok(Self([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?]))
-    }
-
-    async fn next(&mut self) {
-        let [interrupt, terminate] = &mut self.0;
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
     }
 }
 

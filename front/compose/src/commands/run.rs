@@ -17,6 +17,7 @@ use super::{Invocation, Signals, logs, one_off, stdio, warn};
 use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
 use crate::json::{name, number, text};
 use crate::load::{self, Environment};
+use crate::paths::{is_path, split_mount};
 use crate::translate::names;
 
 /// The exit code of a shell whose command was interrupted.
@@ -170,7 +171,7 @@ fn overrides(arguments: &Arguments, environment: &Environment) -> anyhow::Result
             Some((source, rest)) if source.starts_with('.') => {
                 mounts.push(format!("{}:{rest}", environment.directory.join(source).display()));
             }
-            Some((source, _)) if !source.is_empty() && !source.starts_with(['/', '~']) => {
+            Some((source, _)) if !source.is_empty() && !is_path(split_mount(mount)[0]) => {
                 volumes.insert(source.to_owned(), json!({}));
                 mounts.push(mount.clone());
             }

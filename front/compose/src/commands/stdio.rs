@@ -1,14 +1,12 @@
 //! Connects the standard streams of this process to a session.
 
 use std::io::{stderr, stdin, stdout};
-use std::os::fd::AsFd;
 
 use anyhow::Context;
+use corten_platform::{RawTerminal, Resizes, duplicate, terminal_size};
 use futures::channel::mpsc;
 use kube::api::{AttachedProcess, TerminalSize};
-use rustix::termios::{self, OptionalActions, Termios};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::exit_code;
 
@@ -18,7 +16,7 @@ pub(super) async fn relay(mut process: AttachedProcess, tty: bool) -> anyhow::Re
     if let Some(sizes) = process.terminal_size() {
         tokio::spawn(forward_size(sizes));
     }
-    match copy(process, file(stdin())?, file(stdout())?, file(stderr())?).await {
+    match copy(process, duplicate(stdin())?, duplicate(stdout())?, duplicate(stderr())?).await {
         Err(error) if error.downcast_ref().is_some_and(is_broken_pipe) => Ok(None),
         result => result.map(Some),
     }
@@ -49,10 +47,6 @@ pub(super) async fn copy(
     exit_code(status.await)
 }
 
-pub(super) fn file(stream: impl AsFd) -> std::io::Result<tokio::fs::File> {
-    Ok(std::fs::File::from(stream.as_fd().try_clone_to_owned()?).into())
-}
-
 async fn forward(from: Option<impl AsyncRead + Unpin>, mut to: impl AsyncWrite + Unpin) -> std::io::Result<()> {
     match from {
         Some(mut from) => tokio::io::copy(&mut from, &mut to).await.map(drop),
@@ -61,30 +55,11 @@ async fn forward(from: Option<impl AsyncRead + Unpin>, mut to: impl AsyncWrite +
 }
 
 async fn forward_size(mut sizes: mpsc::Sender<TerminalSize>) -> Option<()> {
-    let mut changes = signal(SignalKind::window_change()).ok()?;
+    let mut changes = Resizes::new().ok()?;
     loop {
-        let size = termios::tcgetwinsize(stdout()).ok()?;
+        let size = terminal_size(stdout())?;
         std::future::poll_fn(|context| sizes.poll_ready(context)).await.ok()?;
-        sizes.start_send(TerminalSize { width: size.ws_col, height: size.ws_row }).ok()?;
-        changes.recv().await?;
-    }
-}
-
-/// Restores the terminal's mode when dropped.
-struct RawTerminal(Termios);
-
-impl RawTerminal {
-    fn enter() -> std::io::Result<Self> {
-        let saved = termios::tcgetattr(stdin())?;
-        let mut raw = saved.clone();
-        raw.make_raw();
-        termios::tcsetattr(stdin(), OptionalActions::Now, &raw)?;
-        Ok(Self(saved))
-    }
-}
-
-impl Drop for RawTerminal {
-    fn drop(&mut self) {
-        let _ = termios::tcsetattr(stdin(), OptionalActions::Now, &self.0);
+        sizes.start_send(TerminalSize { width: size.columns, height: size.rows }).ok()?;
+        changes.next().await;
     }
 }

@@ -191,7 +191,7 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
     if files.is_empty() {
         // This file may name the Compose files.
         add_variables(&default_file(&start), &mut variables, &budget, warnings)?;
-        let separator = setting(&variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");
+        let separator = setting(&variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(crate::paths::LIST_SEPARATOR);
         files = match setting(&variables, "COMPOSE_FILE") {
             _ if options.generated.is_some() => Vec::new(),
             Some(list) => list.split(separator).map(PathBuf::from).collect(),

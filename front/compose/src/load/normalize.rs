@@ -1,10 +1,11 @@
 //! Rewrites short syntaxes as long ones and makes paths absolute, so that files can be merged key by key.
 
 use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, Path, PathBuf, is_separator};
 
 use super::node::{Node, Tag, Value};
 use super::{MAP_BYTES, short_syntax, units};
+use crate::paths::with_slashes;
 
 /// The directories against which a file's paths are resolved.
 #[derive(Clone, Copy)]
@@ -15,8 +16,10 @@ pub(super) struct Paths<'a> {
 
 impl Paths<'_> {
     pub(super) fn resolve(&self, path: &str) -> PathBuf {
-        match (path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/')), self.home) {
+        match (path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with(is_separator)), self.home) {
             (Some(rest), Some(home)) => absolute(self.base, Path::new(&format!("{home}{rest}"))),
+            // On Windows, a path such as /etc/localtime must not get the project's drive.
+            _ if path.starts_with('/') => with_slashes(absolute(Path::new("/"), Path::new(path))).into(),
             _ => absolute(self.base, Path::new(path)),
         }
     }
@@ -128,7 +131,7 @@ fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
         if let Some(Node { value: Value::Text(target), .. }) = volume.child_mut("target")
             && target.starts_with('/')
         {
-            *target = absolute(Path::new("/"), Path::new(target)).display().to_string();
+            *target = with_slashes(absolute(Path::new("/"), Path::new(target)));
         }
     }
     if let Some(Node { value: Value::List(ports), .. }) = service.child_mut("ports") {

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use super::node::{Node, Value};
+use crate::paths::{is_path, split_mount};
 
 /// Limit for the ports of one range. Each becomes a port of a Service.
 pub(crate) const MAX_RANGE: usize = 1000;
@@ -56,7 +57,7 @@ pub(crate) fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
 pub(super) fn volume(node: &Node) -> anyhow::Result<Node> {
     let text = node.text("").unwrap_or_default();
     let invalid = |reason: &str| node.error(format!("invalid volume `{text}`: {reason}"));
-    let (source, target, options) = match text.split(':').collect::<Vec<_>>()[..] {
+    let (source, target, options) = match split_mount(text)[..] {
         ref parts if parts.contains(&"") => return Err(invalid("a part is empty")),
         [target] => ("", target, ""),
         [source, target] => (source, target, ""),
@@ -66,7 +67,7 @@ pub(super) fn volume(node: &Node) -> anyhow::Result<Node> {
     if !target.starts_with('/') {
         return Err(invalid("the path in the container must be absolute"));
     }
-    let is_bind = source.starts_with(['.', '/', '~']);
+    let is_bind = is_path(source);
     let kind = if is_bind { "bind" } else { "volume" };
     let mut volume = node.with_fields(&[("type", kind), ("source", source), ("target", target)]);
     let (mut details, yes) = (node.with_fields(&[]), node.with(Value::Literal("true".to_owned())));

@@ -8,6 +8,7 @@ use super::mounts::Mounts;
 use super::{Service, Translator};
 use crate::json::text;
 use crate::load::volume_sources;
+use crate::paths::with_slashes;
 
 /// Its content is not worth stopping a service first.
 const TEMPORARY: &str = "/tmp";
@@ -81,7 +82,7 @@ impl Translator<'_> {
         // Inside another volume it is a directory of that one, so that it hides no data there.
         let claim = match nearest.and_then(|(parent, rest)| Some((claim_of(parent)?, parent, rest))) {
             Some((claim, parent, rest)) => {
-                mount["subPath"] = json!(Path::new(text(&parent["subPath"])).join(rest));
+                mount["subPath"] = json!(with_slashes(Path::new(text(&parent["subPath"])).join(rest)));
                 claim
             }
             None => self.anonymous_claim(owner, path, service.node)?,

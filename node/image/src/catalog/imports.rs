@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use corten_distribution::{ImageRef, Result};
+
 use super::{Catalog, Image};
-use crate::error::Result;
 use crate::manifest;
 use crate::platform::Platform;
-use crate::reference::ImageRef;
 use crate::references::{Import, Offer, Origin, Target};
 
 /// A name that this node serves to others.

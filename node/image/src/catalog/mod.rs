@@ -8,14 +8,13 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::Arc;
 
+use corten_distribution::{ImageRef, Result};
 use serde_json::Value;
 
 use crate::blobs::Blobs;
-use crate::error::Result;
 use crate::layers::Layer;
 use crate::manifest;
 use crate::platform::Platform;
-use crate::reference::ImageRef;
 use crate::references::{Origin, References, Target};
 pub use imports::SharedName;
 pub use names::NamedImage;
@@ -122,8 +121,7 @@ impl Catalog {
     pub fn manifest_descriptor(&self, digest: &str) -> Result<(Value, u64)> {
         let content = self.blobs.read(digest)?;
         let document = manifest::parse(&format!("manifest {digest}"), &content)?;
-        let descriptor =
-            serde_json::json!({"mediaType": manifest::media_type(&document), "digest": digest, "size": content.len()});
+        let descriptor = serde_json::json!({"mediaType": corten_distribution::media_type(&document), "digest": digest, "size": content.len()});
         let blobs = self.blobs.manifest(digest)?;
         Ok((descriptor, blobs.blobs().map(|blob| blob.size).fold(content.len() as u64, u64::saturating_add)))
     }

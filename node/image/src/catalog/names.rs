@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corten_distribution::{ImageRef, Result, digest_hex};
+
 use super::Catalog;
-use crate::blobs::digest_hex;
-use crate::error::Result;
-use crate::reference::ImageRef;
 use crate::references::Target;
 
 /// A shorter ID prefix is more likely a mistyped name, such as `db`.

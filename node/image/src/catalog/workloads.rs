@@ -5,12 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use corten_distribution::{ImageRef, Result, digest_hex};
 use regex::bytes::Regex;
 
 use super::Catalog;
-use crate::blobs::digest_hex;
-use crate::error::Result;
-use crate::reference::ImageRef;
 use crate::references::{Origin, Target};
 
 /// For each key that is in use, one object that names it, such as `deployments/default/web`.

@@ -5,9 +5,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use crate::blobs::{Blob, digest_hex};
+use corten_distribution::{Error, Result, digest_hex};
+
+use crate::blobs::Blob;
 use crate::compression::decompress;
-use crate::error::{Error, Result};
 use crate::lease::Lease;
 
 /// Bytes read after the end of an archive, so that the writer of a pipe can finish its padding.

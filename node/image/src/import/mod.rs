@@ -9,17 +9,16 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use corten_distribution::{Error, ImageRef, Result};
 use futures::FutureExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::blobs::{Blob, Blobs};
 use crate::catalog::Image;
-use crate::error::{Error, Result};
 use crate::json::nullable;
 use crate::locks::PULL_LOCK;
 use crate::manifest::{self, Descriptor, Document};
-use crate::reference::ImageRef;
 use crate::selection::{self, DocumentRequest};
 use crate::store::ImageStore;
 use crate::tagger::{Source, Tagger, UNTAGGED_REPOSITORY};

@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use corten_distribution::{Error, Result, digest_hex};
+
 use super::{BlobWriter, Lease};
-use crate::blobs::digest_hex;
-use crate::error::{Error, Result};
 use crate::lease_files::entries;
 
 impl Lease {

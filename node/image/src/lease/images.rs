@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use corten_distribution::{Error, Result};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
@@ -10,7 +11,6 @@ use super::Lease;
 use crate::blobs::Blob;
 use crate::catalog::ImageDetails;
 use crate::compression;
-use crate::error::{Error, Result};
 use crate::layers::Layer;
 
 impl Lease {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use corten_base::KeyedMutex;
+use corten_distribution::{Client, Error, ImageRef, Result, STALL_TIMEOUT, Transport, digest_hex};
 use futures::{StreamExt, stream};
 use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
@@ -14,14 +15,9 @@ use url::Url;
 
 use super::order::raise_pending;
 use super::{DIGEST_HEADER, PENDING_HEADER, PLATFORM_HEADER, TIME_HEADER};
-use crate::blobs::digest_hex;
 use crate::catalog::Image;
-use crate::error::{Error, Result};
-use crate::limits::STALL_TIMEOUT;
 use crate::platform::Platform;
-use crate::reference::ImageRef;
 use crate::references::Offer;
-use crate::registry::{Client, Transport};
 use crate::store::ImageStore;
 
 /// Time for a node to say whether it has an image. A round of requests takes at most twice as long.

@@ -3,14 +3,13 @@
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
 
+use corten_distribution::{Error, ImageRef, Result};
 use serde_json::Value;
 
 use super::{DIGEST_HEADER, PENDING_HEADER, PLATFORM_HEADER, TIME_HEADER};
 use crate::catalog::Catalog;
-use crate::error::{Error, Result};
 use crate::manifest;
 use crate::platform::Platform;
-use crate::reference::ImageRef;
 use crate::store::ImageStore;
 
 /// An HTTP response to another node.
@@ -52,7 +51,7 @@ fn manifest_response(catalog: &Catalog, reference: &ImageRef) -> Result<Option<P
     let Some((offer, target)) = catalog.offer(reference)? else { return Ok(None) };
     let platform: Platform = manifest::parse("image config", &catalog.blobs.read(&target.config)?)?;
     let document: Value = manifest::parse("manifest", &catalog.blobs.read(&offer.digest)?)?;
-    let media_type = manifest::media_type(&document);
+    let media_type = corten_distribution::media_type(&document);
     let mut response = blob_response(catalog, &offer.digest, None)?;
     response.headers.extend([
         ("content-type", media_type.escape_default().to_string()),

@@ -6,15 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use corten_distribution::{ImageRef, Result, digest_of};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 use super::fetch::{Reply, summary};
 use super::*;
-use crate::blobs::digest_of;
-use crate::error::Result;
 use crate::platform::architecture;
-use crate::reference::ImageRef;
 use crate::references::{Offer, Origin};
 use crate::store::ImageStore;
 use crate::tagger::Source;

@@ -1,8 +1,9 @@
 //! Tests of names and leases, which span the components of a store.
 
+use corten_distribution::ImageRef;
+
 use super::ImageStore;
 use crate::lease::Lease;
-use crate::reference::ImageRef;
 
 const CONFIG: &[u8] = br#"{"rootfs": {"type": "layers", "diff_ids": []}}"#;
 

@@ -17,6 +17,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use corten_distribution::{Error, Result};
 use rustix::fs::{
     AtFlags, FileType, Mode, OFlags, Timespec, XattrFlags, chmodat, fchmod, futimens, linkat, lsetxattr, mkdirat,
     mknodat, openat, statat, symlinkat, unlinkat,
@@ -25,7 +26,6 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
 use crate::blobs::Hashing;
-use crate::error::{Error, Result};
 use attributes::{Attributes, path_in, timestamps};
 use paths::{clean, open_directory, resolve};
 use reader::{Entry, Kind, Reader};

@@ -1,13 +1,14 @@
 //! Lists the entries of a context that a build needs. No symlink is followed, so nothing outside it is read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Metadata};
+use std::fs;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, anyhow, bail};
 use corten_build_api::glob::{Glob, clean, escape, has_wildcards};
 use corten_build_api::{ContextFiles, Entry, EntryKind, MAX_CONTEXT_BYTES, MAX_ENTRIES, Patterns};
+use corten_platform::file_mode;
 
 use crate::format_size;
 
@@ -74,7 +75,8 @@ fn walk(root: &Path, wanted: &[Glob], ignored: &Patterns) -> Result<Vec<Entry>> 
 /// Returns `None` for a socket, a pipe or a device.
 fn entry(child: &fs::DirEntry, path: String) -> Result<Option<Entry>> {
     child.file_name().to_str().context("its name is not UTF-8")?;
-    let metadata = child.metadata()?;
+    // On Windows, the size in a directory entry can be out of date.
+    let metadata = fs::symlink_metadata(child.path())?;
     let kind = if metadata.is_dir() {
         EntryKind::Directory
     } else if metadata.is_file() {
@@ -88,18 +90,7 @@ fn entry(child: &fs::DirEntry, path: String) -> Result<Option<Entry>> {
         return Ok(None);
     };
     let modified = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-    Ok(Some(Entry { path, kind, mode: mode(&metadata), modified: modified.try_into().unwrap_or_default() }))
-}
-
-#[cfg(unix)]
-fn mode(metadata: &Metadata) -> u32 {
-    std::os::unix::fs::MetadataExt::mode(metadata) & 0o7777
-}
-
-/// As with Docker, all files from Windows are executable.
-#[cfg(not(unix))]
-fn mode(_: &Metadata) -> u32 {
-    0o755
+    Ok(Some(Entry { path, kind, mode: file_mode(&metadata), modified: modified.try_into().unwrap_or_default() }))
 }
 
 fn check_size(root: &Path, entries: &[Entry]) -> Result<()> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
+#[cfg(unix)]
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -150,6 +151,7 @@ fn create(path: &Path) -> std::io::Result<&'static str> {
         Ok(metadata) => Ok(if metadata.is_file() { "File" } else { "" }),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             fs::create_dir_all(path)?;
+            #[cfg(unix)]
             fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
             eprintln!("directory {}: created", path.display());
             Ok("Directory")

@@ -2,8 +2,9 @@
 //!
 //! Invariant: a claim has the annotation [`SOURCE`] until its copy is on disk, and no service starts before that.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{IsTerminal, stdin};
+#[cfg(target_os = "linux")]
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -118,7 +119,14 @@ fn confirm(volume: &str, source: &Path) -> anyhow::Result<bool> {
     Ok(stdin().read_line(&mut answer)? > 0 && matches!(&*answer.trim().to_lowercase(), "" | "y" | "yes"))
 }
 
+/// Only a node has volumes to copy.
+#[cfg(not(target_os = "linux"))]
+fn is_mounted(_: &Path) -> bool {
+    false
+}
+
 /// Whether a process has this directory, or one below it, as a mount.
+#[cfg(target_os = "linux")]
 fn is_mounted(dir: &Path) -> bool {
     let identity = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let volume = dir.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
@@ -173,7 +181,8 @@ impl Copy {
             self.source.display(),
             errors.lines().next().unwrap_or_default()
         );
-        rustix::fs::syncfs(File::open(path)?)?;
+        #[cfg(target_os = "linux")]
+        rustix::fs::syncfs(fs::File::open(path)?)?;
         cluster.apply(&claim).await.map(drop)
     }
 }

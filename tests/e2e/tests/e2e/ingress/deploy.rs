@@ -40,6 +40,17 @@ fn long_previews_remove_only_themselves() {
     run_script("previews", true);
 }
 
+#[test]
+fn the_client_deploys_with_a_kubeconfig() {
+    run_script("client", true);
+}
+
+#[test]
+#[ignore = "needs Wine, and the Windows client in CORTEN_CLIENT"]
+fn long_the_windows_client_deploys_under_wine() {
+    run_script("windows", true);
+}
+
 fn run_script(name: &str, has_acme: bool) {
     let Some(pebble) = Sandbox::tool("CORTEN_PEBBLE") else { return };
     check(1, |lan| {
@@ -49,11 +60,13 @@ fn run_script(name: &str, has_acme: bool) {
         lan.start(if has_acme { &acme } else { &[] })?;
         server.import("v1")?;
         let script = format!("{}/scripts/deploy/{name}.sh", env!("CARGO_MANIFEST_DIR"));
+        let client = std::env::var_os("CORTEN_CLIENT");
         let output = (lan.outside.inside(["unshare", "--mount", "bash", &script]))
             .env("HOME", lan.outside.dir().join("home"))
             .env("NO_PROXY", "*")
             .env("no_proxy", "*")
             .env("CORTEN", server.program())
+            .env("CLIENT", client.map_or_else(|| server.program().with_file_name("corten-remote"), Into::into))
             .env("KUBECTL", server.kubectl_program())
             .env("KUBECONFIG", server.kubeconfig())
             .env("DATA", server.data_dir())

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use corten_platform::{canonicalize, file_mode};
 use serde_json::json;
 
 use super::decide::Local;
@@ -44,7 +45,7 @@ impl Source {
     pub(super) fn read(&self) -> anyhow::Result<Option<Vec<File>>> {
         let mut files = Vec::new();
         let mut size = 0;
-        let mut pending = vec![(fs::canonicalize(&self.path)?, ROOT.to_owned())];
+        let mut pending = vec![(canonicalize(&self.path)?, ROOT.to_owned())];
         while let Some((local, path)) = pending.pop() {
             if self.mount_points.iter().any(|(point, _)| path == format!("{ROOT}/{point}")) {
                 continue;
@@ -80,7 +81,7 @@ impl Source {
 
     /// Returns the build of an image with the files. It may use the empty directory `scratch`.
     pub(super) fn build_request(&self, tag: &str, scratch: &Path) -> anyhow::Result<BuildRequest> {
-        let path = fs::canonicalize(&self.path)?;
+        let path = canonicalize(&self.path)?;
         let (context, from) = if path.is_dir() {
             (&*path, ".")
         } else {
@@ -107,13 +108,6 @@ impl Source {
 }
 
 /// Returns a file's permissions, without the write bits that depend on the user's umask.
-#[cfg(unix)]
 fn mode(metadata: &Metadata) -> u32 {
-    std::os::unix::fs::MetadataExt::mode(metadata) & 0o755
-}
-
-/// Any file may be a script.
-#[cfg(not(unix))]
-fn mode(_: &Metadata) -> u32 {
-    0o755
+    file_mode(metadata) & 0o755
 }

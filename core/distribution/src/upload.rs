@@ -16,8 +16,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use url::Url;
 
-use super::{Client, Failure, Retry};
-use crate::blobs::Blob;
+use crate::{Client, Failure, Retry};
 
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Time for a response, or for the server to accept more data.
@@ -26,7 +25,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The outcome of starting an upload.
-pub(crate) enum Upload {
+pub enum Upload {
     /// The registry took the blob from the other repository.
     Mounted,
     /// The blob must be sent to this URL.
@@ -35,7 +34,7 @@ pub(crate) enum Upload {
 
 impl Client {
     /// Whether the repository has a blob. A registry that refuses to tell may still accept the upload.
-    pub(crate) async fn has_blob(&self, digest: &str) -> Result<bool, Failure> {
+    pub async fn has_blob(&self, digest: &str) -> Result<bool, Failure> {
         let response = self.send_empty(Method::HEAD, self.url("blobs", digest)).await?;
         if matches!(response.status().as_u16(), 401 | 403 | 404 | 405) {
             return Ok(false);
@@ -44,7 +43,7 @@ impl Client {
     }
 
     /// Starts an upload, and offers to mount the blob from the repository `from` instead.
-    pub(crate) async fn start_upload(&self, digest: &str, from: Option<&str>) -> Result<Upload, Failure> {
+    pub async fn start_upload(&self, digest: &str, from: Option<&str>) -> Result<Upload, Failure> {
         let url = self.url("blobs", "uploads/");
         let mut response = None;
         if let Some(from) = from {
@@ -65,23 +64,24 @@ impl Client {
     }
 
     /// Sends a blob to the URL of a started upload. `progress` receives the bytes sent so far.
-    pub(crate) async fn upload(
+    pub async fn upload(
         &self,
         mut url: Url,
-        blob: &Blob,
+        digest: &str,
+        size: u64,
         file: Arc<File>,
         progress: impl Fn(u64),
     ) -> Result<(), Failure> {
-        url.query_pairs_mut().append_pair("digest", &blob.digest);
+        url.query_pairs_mut().append_pair("digest", digest);
         let headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
-            (CONTENT_LENGTH, blob.size.into()),
+            (CONTENT_LENGTH, size.into()),
         ]);
         let (counter, mut sent) = watch::channel(0);
-        let body = || file_body(Arc::clone(&file), blob.size, counter.clone());
+        let body = || file_body(Arc::clone(&file), size, counter.clone());
         let mut request = self.exchange(Method::PUT, url, headers, Some(&body)).boxed();
         let response = loop {
-            let limit = if *sent.borrow() == blob.size { COMMIT_TIMEOUT } else { STALL_TIMEOUT };
+            let limit = if *sent.borrow() == size { COMMIT_TIMEOUT } else { STALL_TIMEOUT };
             tokio::select! {
                 response = &mut request => break response?,
                 is_stalled = timeout(limit, sent.changed()).map(|result| result.is_err()) => {
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// Stores a manifest under a tag.
-    pub(crate) async fn put_manifest(&self, tag: &str, media_type: &str, content: &[u8]) -> Result<(), Failure> {
+    pub async fn put_manifest(&self, tag: &str, media_type: &str, content: &[u8]) -> Result<(), Failure> {
         let media_type = media_type.parse().map_err(|_| Failure::permanent("the manifest's media type is invalid"))?;
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, media_type)]);
         let body = || Body::from(content.to_vec());

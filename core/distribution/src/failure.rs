@@ -14,14 +14,17 @@ const MAX_DETAIL_CHARS: usize = 500;
 
 /// A request that failed at one endpoint.
 #[derive(Debug)]
-pub(crate) struct Failure {
-    pub(crate) message: String,
-    pub(crate) retry: Retry,
+pub struct Failure {
+    /// The cause, for the user.
+    pub message: String,
+    /// Whether to try again.
+    pub retry: Retry,
 }
 
 /// Whether to send a request to the same endpoint again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retry {
+pub enum Retry {
+    /// The failure is final.
     Never,
     /// Only if the endpoint worked earlier in this pull: it may be restarting, or have revoked a token.
     IfItWorked,
@@ -56,16 +59,18 @@ impl Refusal {
 }
 
 impl Failure {
-    pub(crate) fn permanent(message: impl Into<String>) -> Self {
+    /// A failure that is not retried.
+    pub fn permanent(message: impl Into<String>) -> Self {
         Self { message: message.into(), retry: Retry::Never }
     }
 
-    pub(crate) fn transient(message: impl Into<String>) -> Self {
+    /// A failure that is retried with backoff.
+    pub fn transient(message: impl Into<String>) -> Self {
         Self { message: message.into(), retry: Retry::After(Duration::ZERO) }
     }
 
     /// Classifies a network or TLS error. The message omits the URL, whose query may be a signature.
-    pub(crate) fn transport(error: reqwest::Error, url: &Url) -> Self {
+    pub fn transport(error: reqwest::Error, url: &Url) -> Self {
         let (error, host) = (error.without_url(), url.authority());
         if let Some(why) = CertificateError::find(&error) {
             return Self::permanent(format!("cannot verify {host}: {}", with_remedy(why)));
@@ -99,7 +104,7 @@ impl Failure {
     }
 
     /// Classifies an error response.
-    pub(super) async fn status(response: Response, has_credential: bool) -> Self {
+    pub(crate) async fn status(response: Response, has_credential: bool) -> Self {
         let status = response.status();
         let retry = match status.as_u16() {
             408 | 429 | 500 | 502.. => Retry::After(retry_after(response.headers()).unwrap_or_default()),

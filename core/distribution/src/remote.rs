@@ -1,17 +1,14 @@
 //! Requests to a registry that store nothing: login checks, tag lists and manifest descriptions.
 
-use std::time::Duration;
-
 use reqwest::header::LINK;
 use serde_json::Value;
 
-use crate::blobs::{digest_hex, digest_of};
+use crate::content::{MAX_DOCUMENT_BYTES, digest_hex, digest_of, media_type};
 use crate::error::{Error, Result};
-use crate::manifest::{self, MAX_DOCUMENT_BYTES};
+use crate::failure::read_body;
 use crate::reference::ImageRef;
-use crate::registry::{Client, Failover, Failure, Login, Registries, read_body};
+use crate::{Client, Failover, Failure, Login, Registries, STALL_TIMEOUT};
 
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TAGS: usize = 100_000;
 
 /// The manifest or index that a registry has for a name.
@@ -87,7 +84,7 @@ async fn describe(client: &Client, version: &str) -> Result<RemoteManifest, Fail
             fields.filter_map(|key| Some((key.to_owned(), config.get(key)?.clone()))).collect();
         platforms.extend((!platform.is_empty()).then_some(platform.into()));
     }
-    let media_type = manifest::media_type(&document).to_owned();
+    let media_type = media_type(&document).to_owned();
     Ok(RemoteManifest { media_type, digest: digest_of(&content), size: content.len(), platforms })
 }
 

@@ -15,7 +15,7 @@ use super::failure::{Failure, read_body};
 const MAX_TOKEN_RESPONSE_BYTES: u64 = 256 << 10;
 
 #[derive(Clone)]
-pub(super) enum Credential {
+pub(crate) enum Credential {
     Password {
         user: String,
         password: String,
@@ -27,14 +27,14 @@ pub(super) enum Credential {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Challenge {
+pub(crate) enum Challenge {
     Basic,
     Bearer { realm: String, service: Option<String>, scope: Option<String> },
 }
 
 impl Challenge {
     /// The best supported challenge of a 401 response.
-    pub(super) fn parse(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn parse(headers: &HeaderMap) -> Option<Self> {
         let mut found = None;
         for header in headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok()) {
             for challenge in http_auth::ChallengeParser::new(header).map_while(Result::ok) {
@@ -56,7 +56,7 @@ impl Challenge {
     }
 
     /// The `Authorization` header for the server at `url`; `None` if it needs credentials that are missing.
-    pub(super) async fn respond(
+    pub(crate) async fn respond(
         self,
         transport: &Transport,
         url: &Url,

@@ -1,8 +1,10 @@
-//! The error type of the crate.
+//! The error type of image operations, which the image store shares.
 
 use std::path::PathBuf;
 
-/// An error from the image store.
+use crate::Refusal;
+
+/// An error from a registry or the image store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A name is not a valid image reference.
@@ -59,12 +61,21 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
+    /// Returns the registry's refusal, if that caused the error.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Refusal> {
+        let (Self::Pull { why, .. } | Self::Registry { why, .. }) = self else { return None };
+        Refusal::find(why)
+    }
+
+    /// Returns a function that wraps the failure of a file operation.
+    pub fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }
     }
 
-    pub(crate) fn invalid(what: impl Into<String>, why: impl std::fmt::Display) -> Self {
+    /// Creates an [`Error::Invalid`].
+    pub fn invalid(what: impl Into<String>, why: impl std::fmt::Display) -> Self {
         Self::Invalid { what: what.into(), why: why.to_string() }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Client, Failure, Retry};
+use crate::{Client, Failure, Retry};
 
 /// Consecutive failures without progress after which an endpoint is given up.
 const MAX_ATTEMPTS: u32 = 6;
@@ -14,7 +14,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 /// A longer `Retry-After` fails the pull, so that the user sees the cause.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 
-pub(crate) struct Failover<'a> {
+/// The endpoints of one request, with their failures and next attempts.
+pub struct Failover<'a> {
     candidates: Vec<Candidate<'a>>,
     current: usize,
 }
@@ -30,7 +31,8 @@ struct Candidate<'a> {
 }
 
 impl<'a> Failover<'a> {
-    pub(crate) fn new(clients: impl IntoIterator<Item = &'a Client>) -> Self {
+    /// The clients are in order of preference.
+    pub fn new(clients: impl IntoIterator<Item = &'a Client>) -> Self {
         let (mut candidates, due) = (Vec::<Candidate<'a>>::new(), Some(Instant::now()));
         for client in clients {
             let alternative = candidates.last().filter(|_| client.is_tls_fallback()).map(|previous| previous.client);
@@ -42,7 +44,7 @@ impl<'a> Failover<'a> {
     }
 
     /// Waits for the next endpoint to try. If none is left, returns the last error of each.
-    pub(crate) async fn next(&mut self) -> Result<&'a Client, String> {
+    pub async fn next(&mut self) -> Result<&'a Client, String> {
         let usable = self
             .candidates
             .iter()
@@ -59,7 +61,7 @@ impl<'a> Failover<'a> {
     }
 
     /// Records a failure of the endpoint that `next` returned.
-    pub(crate) fn failed(&mut self, Failure { mut message, retry }: Failure) {
+    pub fn failed(&mut self, Failure { mut message, retry }: Failure) {
         let candidate = &mut self.candidates[self.current];
         let backoff = INITIAL_BACKOFF * 2_u32.pow(candidate.failures);
         candidate.failures = if retry == Retry::Resume { 0 } else { candidate.failures + 1 };
@@ -83,7 +85,7 @@ impl<'a> Failover<'a> {
     }
 
     /// Runs `attempt` until it succeeds or no endpoint is left.
-    pub(crate) async fn run<T, F>(mut self, mut attempt: impl FnMut(&'a Client) -> F) -> Result<T, String>
+    pub async fn run<T, F>(mut self, mut attempt: impl FnMut(&'a Client) -> F) -> Result<T, String>
     where
         F: Future<Output = Result<T, Failure>>,
     {
@@ -96,7 +98,7 @@ impl<'a> Failover<'a> {
     }
 
     /// Logs the endpoints that were passed over: a broken mirror would otherwise go unnoticed.
-    pub(crate) fn log_skipped(&self) {
+    pub fn log_skipped(&self) {
         let used = self.candidates[self.current].client;
         let skipped = self.candidates[..self.current].iter().filter_map(|candidate| candidate.last_error.as_deref());
         for error in skipped.filter(|_| !used.is_tls_fallback()) {

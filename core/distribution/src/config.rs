@@ -18,9 +18,9 @@ use url::Url;
 use super::Client;
 use super::auth::Credential;
 use super::tls::Tls;
+use crate::ClusterRegistry;
 use crate::error::{Error, Result};
 use crate::reference::{DOCKER_HUB, DOCKER_INDEX, ImageRef, is_host};
-use crate::registry::ClusterRegistry;
 
 const DOCKER_HUB_API: &str = "registry-1.docker.io";
 const WILDCARD: &str = "*";
@@ -49,17 +49,17 @@ struct Host {
 
 /// A server that may have an image.
 #[derive(Clone)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     /// API root, such as `https://example.com/v2`.
-    pub(super) url: Url,
+    pub(crate) url: Url,
     /// Repository name after rewrites.
-    pub(super) repository: String,
+    pub(crate) repository: String,
     /// The image's own registry, if this is a mirror of it.
-    pub(super) namespace: Option<String>,
-    pub(super) credential: Option<Credential>,
-    pub(super) tls: Tls,
+    pub(crate) namespace: Option<String>,
+    pub(crate) credential: Option<Credential>,
+    pub(crate) tls: Tls,
     /// HTTPS on a loopback address: only tried if the endpoint before it does not speak plain HTTP.
-    pub(super) is_tls_fallback: bool,
+    pub(crate) is_tls_fallback: bool,
 }
 
 /// Credentials for one registry, as Docker's clients store and send them.
@@ -125,12 +125,13 @@ impl Registries {
         Self { cluster: Some(cluster), ..self }
     }
 
-    pub(crate) fn is_cluster(&self) -> bool {
+    /// Whether images come from the cluster's own registry.
+    pub fn is_cluster(&self) -> bool {
         self.cluster.is_some()
     }
 
     /// Returns the clients that read an image, in the order to try them. `login` is as for [`Self::endpoints`].
-    pub(crate) async fn clients(
+    pub async fn clients(
         &self,
         image: &ImageRef,
         login: Option<&(String, String)>,
@@ -143,7 +144,7 @@ impl Registries {
     }
 
     /// Completes an error message of the [`Self::clients`].
-    pub(crate) fn explain(&self, why: String) -> String {
+    pub fn explain(&self, why: String) -> String {
         self.cluster.as_ref().map(|cluster| cluster.with_address(&why)).unwrap_or(why)
     }
 
@@ -154,7 +155,7 @@ impl Registries {
     }
 
     /// The endpoints of the image's registry itself, without mirrors.
-    pub(crate) fn origins(&self, image: &ImageRef) -> Result<Vec<Endpoint>, String> {
+    pub fn origins(&self, image: &ImageRef) -> Result<Vec<Endpoint>, String> {
         let mut endpoints = self.endpoints(image, None)?;
         endpoints.retain(|endpoint| endpoint.namespace.is_none() && endpoint.url.path() == "/v2");
         Ok(endpoints)
@@ -406,7 +407,7 @@ fn endpoint_url(text: &str) -> Result<Url, String> {
 }
 
 /// Reads a configuration file. It is read again for every pull, so a pipe would not work.
-pub(super) fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
+pub(crate) fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
     let metadata = path.metadata()?;
     if !(metadata.is_file() || path == Path::new("/dev/null")) || metadata.len() > MAX_FILE_BYTES {
         return Err(std::io::Error::other(format!("expected a regular file of at most {} MiB", MAX_FILE_BYTES >> 20)));

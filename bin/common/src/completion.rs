@@ -4,13 +4,16 @@ use std::process::ExitCode;
 
 use corten_cli::say;
 
+/// Print a shell completion script
 #[derive(clap::Args)]
-pub(super) struct Arguments {
+pub struct Arguments {
     /// Shell to generate the script for
     shell: clap_complete::Shell,
 }
 
-pub(super) fn run(arguments: &Arguments, mut program: clap::Command) -> ExitCode {
+/// Prints the script for the commands of `program`.
+#[must_use]
+pub fn run(arguments: &Arguments, mut program: clap::Command) -> ExitCode {
     // Buffered, because the generator panics on a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(arguments.shell, &mut program, "corten", &mut script);

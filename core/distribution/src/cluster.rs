@@ -7,10 +7,10 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use url::Url;
 
+use crate::client::STALL_TIMEOUT;
 use crate::error::{Error, Result};
-use crate::limits::STALL_TIMEOUT;
 use crate::reference::ImageRef;
-use crate::registry::{Client, Transport};
+use crate::{Client, Transport};
 
 /// The name that is verified. Only the API server has it in a certificate of the cluster's CA, so any address that
 /// leads to the server works.
@@ -75,7 +75,8 @@ impl ClusterRegistry {
         Ok(response.map_err(|failure| failed(failure.message))?.status())
     }
 
-    pub(crate) async fn client(&self, reference: &ImageRef) -> Result<Client, String> {
+    /// Returns a client for an image's repository.
+    pub async fn client(&self, reference: &ImageRef) -> Result<Client, String> {
         let addresses = tokio::net::lookup_host((self.host.as_str(), self.port)).await;
         let addresses = addresses.map_err(|error| format!("cannot resolve {}: {error}", self.host))?;
         let addresses: Vec<_> = addresses.collect();

@@ -79,7 +79,7 @@ impl ImageRef {
     }
 
     /// Returns the reference to a digest in the same repository: `docker.io/library/web@sha256:…`.
-    pub(crate) fn with_digest(&self, digest: &str) -> String {
+    pub fn with_digest(&self, digest: &str) -> String {
         format!("{}/{}@{digest}", self.registry, self.repository)
     }
 }

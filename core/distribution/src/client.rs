@@ -16,12 +16,12 @@ use super::auth::Challenge;
 use super::config::Endpoint;
 use super::failure::{Failure, read_body};
 use super::tls::Tls;
-use crate::blobs::{digest_hex, digest_of};
-use crate::limits::MAX_PULLED_DOCUMENT_BYTES;
-use crate::manifest::SCHEMA_1;
+use crate::content::{MAX_PULLED_DOCUMENT_BYTES, SCHEMA_1, digest_hex, digest_of};
 use crate::reference::ImageRef;
 
-pub(super) const MAX_REDIRECTS: usize = 10;
+/// Default time without data after which a request is retried.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const MAX_REDIRECTS: usize = 10;
 /// Maximum number of authentication challenges for one request.
 const MAX_CHALLENGES: usize = 3;
 /// Servers for which a token is remembered.
@@ -33,7 +33,7 @@ const MANIFEST_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+js
     application/vnd.oci.image.index.v1+json, */*";
 
 /// Connections and tokens for one repository at one endpoint, for the duration of a pull or push.
-pub(crate) struct Client {
+pub struct Client {
     endpoint: Endpoint,
     kind: Kind,
     transport: Transport,
@@ -55,25 +55,27 @@ enum Kind {
 }
 
 /// The manifest or index that a tag points to.
-pub(crate) struct Resolved {
-    pub(crate) digest: String,
+pub struct Resolved {
+    /// Its digest.
+    pub digest: String,
     /// Present if it had to be downloaded to learn the digest.
-    pub(crate) content: Option<Vec<u8>>,
+    pub content: Option<Vec<u8>>,
 }
 
 impl Client {
-    pub(crate) fn new(endpoint: Endpoint, stall_timeout: Duration) -> Result<Self, String> {
+    /// A client for a pull.
+    pub fn new(endpoint: Endpoint, stall_timeout: Duration) -> Result<Self, String> {
         let transport = Transport::new(&endpoint.tls, stall_timeout)?;
         Ok(Self::with_transport(endpoint, Kind::Registry, transport))
     }
 
     /// A client for a push. It has no timeout for responses, which come only after the whole upload.
-    pub(crate) fn for_push(endpoint: Endpoint) -> Result<Self, String> {
+    pub fn for_push(endpoint: Endpoint) -> Result<Self, String> {
         Ok(Self { kind: Kind::Push, ..Self::new(endpoint, MAX_UPLOAD_TIME)? })
     }
 
     /// A client for an image on the node with this API root.
-    pub(crate) fn peer(url: Url, image: &ImageRef, transport: Transport) -> Self {
+    pub fn peer(url: Url, image: &ImageRef, transport: Transport) -> Self {
         let (repository, namespace) = (image.repository().to_owned(), Some(image.registry().to_owned()));
         let tls = Tls::default();
         let endpoint = Endpoint { url, repository, namespace, credential: None, tls, is_tls_fallback: false };
@@ -92,14 +94,14 @@ impl Client {
     }
 
     /// An anonymous client for one of the `urls` of a layer that is stored outside the registry.
-    pub(crate) fn external(url: &str, stall_timeout: Duration) -> Option<Self> {
+    pub fn external(url: &str, stall_timeout: Duration) -> Option<Self> {
         let (url, repository, tls) = (url.parse().ok()?, String::new(), Tls::default());
         let endpoint = Endpoint { url, repository, namespace: None, credential: None, tls, is_tls_fallback: false };
         Some(Self { kind: Kind::External, ..Self::new(endpoint, stall_timeout).ok()? })
     }
 
     /// Resolves a tag, or confirms access to a digest. Uses HEAD, which Docker Hub does not count as a pull.
-    pub(crate) async fn resolve(&self, version: &str) -> Result<Resolved, Failure> {
+    pub async fn resolve(&self, version: &str) -> Result<Resolved, Failure> {
         let response = self.head_manifest(version).await?;
         // Some servers reject HEAD, and only the body of a GET explains a refusal, such as a 412 for a vulnerable image.
         let status = response.status();
@@ -117,12 +119,12 @@ impl Client {
     }
 
     /// Sends HEAD for a manifest, and returns the response whatever its status.
-    pub(crate) async fn head_manifest(&self, version: &str) -> Result<Response, Failure> {
+    pub async fn head_manifest(&self, version: &str) -> Result<Response, Failure> {
         self.request(Method::HEAD, "manifests", version, manifest_headers()).await
     }
 
     /// Downloads a manifest or index, and verifies it if `version` is a digest.
-    pub(crate) async fn manifest(&self, version: &str) -> Result<Vec<u8>, Failure> {
+    pub async fn manifest(&self, version: &str) -> Result<Vec<u8>, Failure> {
         let response = self.request(Method::GET, "manifests", version, manifest_headers()).await?;
         let response = self.require_success(response).await?;
         check_manifest_type(&response)?;
@@ -135,7 +137,7 @@ impl Client {
     }
 
     /// Requests a blob from `offset` on. The server may send all of it instead.
-    pub(crate) async fn blob(&self, digest: &str, offset: u64) -> Result<Response, Failure> {
+    pub async fn blob(&self, digest: &str, offset: u64) -> Result<Response, Failure> {
         let range = HeaderValue::try_from(format!("bytes={offset}-")).ok().filter(|_| offset > 0);
         let headers = range.into_iter().map(|range| (RANGE, range)).collect();
         let mut response = self.request(Method::GET, "blobs", digest, headers).await?;
@@ -146,13 +148,13 @@ impl Client {
     }
 
     /// Whether the endpoint confirms that the repository has a blob.
-    pub(crate) async fn confirms_blob(&self, digest: &str) -> bool {
+    pub async fn confirms_blob(&self, digest: &str) -> bool {
         let response = self.request(Method::HEAD, "blobs", digest, HeaderMap::new()).await;
         response.is_ok_and(|response| response.status() == StatusCode::OK)
     }
 
     /// Requests the URL of an external client, and returns the response whatever its status.
-    pub(crate) async fn get(&self) -> Result<Response, Failure> {
+    pub async fn get(&self) -> Result<Response, Failure> {
         self.exchange(Method::GET, self.endpoint.url.clone(), HeaderMap::new(), None).await
     }
 
@@ -173,20 +175,20 @@ impl Client {
     }
 
     /// Whether any request has succeeded.
-    pub(crate) fn has_worked(&self) -> bool {
+    pub fn has_worked(&self) -> bool {
         self.has_worked.load(Ordering::Relaxed)
     }
 
     /// Whether the server has understood a request, which means that the URL scheme is right.
-    pub(super) fn has_responded(&self) -> bool {
+    pub(crate) fn has_responded(&self) -> bool {
         self.has_responded.load(Ordering::Relaxed)
     }
 
-    pub(super) fn is_tls_fallback(&self) -> bool {
+    pub(crate) fn is_tls_fallback(&self) -> bool {
         self.endpoint.is_tls_fallback
     }
 
-    pub(super) async fn require_success(&self, response: Response) -> Result<Response, Failure> {
+    pub(crate) async fn require_success(&self, response: Response) -> Result<Response, Failure> {
         if !response.status().is_success() {
             return Err(Failure::status(response, self.endpoint.credential.is_some()).await);
         }
@@ -194,7 +196,7 @@ impl Client {
         Ok(response)
     }
 
-    pub(super) fn url(&self, collection: &str, name: &str) -> Url {
+    pub(crate) fn url(&self, collection: &str, name: &str) -> Url {
         let Endpoint { url: root, repository, namespace, .. } = &self.endpoint;
         let mut url = root.clone();
         if self.kind != Kind::External {
@@ -221,7 +223,7 @@ impl Client {
     }
 
     /// Sends a request, following redirects and challenges. `body` is called each time that the request is sent.
-    pub(super) async fn exchange(
+    pub(crate) async fn exchange(
         &self,
         method: Method,
         mut url: Url,
@@ -287,7 +289,7 @@ impl fmt::Display for Client {
 
 /// Sends single HTTP requests, through a proxy where the environment says so.
 #[derive(Clone)]
-pub(crate) struct Transport(reqwest::Client);
+pub struct Transport(reqwest::Client);
 
 impl Transport {
     fn new(tls: &Tls, stall_timeout: Duration) -> Result<Self, String> {
@@ -295,7 +297,7 @@ impl Transport {
     }
 
     /// A transport that never uses a proxy.
-    pub(crate) fn direct(tls: &rustls::ClientConfig, stall_timeout: Duration) -> Result<Self, String> {
+    pub fn direct(tls: &rustls::ClientConfig, stall_timeout: Duration) -> Result<Self, String> {
         Self::build(client_builder(tls.clone(), Proxies::none()), stall_timeout)
     }
 
@@ -319,7 +321,7 @@ impl Transport {
             .map_err(|error| format!("cannot create an HTTP client: {error}"))
     }
 
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         method: Method,
         url: &Url,
@@ -335,13 +337,13 @@ impl Transport {
 }
 
 /// The target of a redirect response.
-pub(super) fn redirect(response: &Response) -> Option<Url> {
+pub(crate) fn redirect(response: &Response) -> Option<Url> {
     let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection())?;
     response.url().join(location.to_str().ok()?).ok()
 }
 
 /// Whether credentials for `from` may go to `to`: the origin is the same, or upgraded to HTTPS.
-pub(super) fn is_same_server(from: &Url, to: &Url) -> bool {
+pub(crate) fn is_same_server(from: &Url, to: &Url) -> bool {
     from.authority() == to.authority() && (from.scheme() == to.scheme() || to.scheme() == "https")
 }
 

@@ -15,7 +15,7 @@ use super::config::read_file;
 
 /// TLS settings of one host.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tls {
+pub(crate) struct Tls {
     /// Trusted in addition to the system's certificates.
     authorities: Vec<CertificateDer<'static>>,
     identity: Option<Arc<CertifiedKey>>,
@@ -23,7 +23,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    pub(super) fn load(
+    pub(crate) fn load(
         ca: Option<&Path>,
         cert: Option<&Path>,
         key: Option<&Path>,
@@ -38,11 +38,11 @@ impl Tls {
     }
 
     /// Trusts another CA.
-    pub(super) fn trust(&mut self, authority: CertificateDer<'static>) {
+    pub(crate) fn trust(&mut self, authority: CertificateDer<'static>) {
         self.authorities.push(authority);
     }
 
-    pub(super) fn client_config(&self) -> ClientConfig {
+    pub(crate) fn client_config(&self) -> ClientConfig {
         let trust = if self.skip_verify {
             Trust::Insecure
         } else if self.authorities.is_empty() {

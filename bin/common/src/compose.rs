@@ -1,0 +1,145 @@
+//! `corten compose` and `deploy`: connects corten-compose to the cluster, its builder and other registries.
+
+use std::process::ExitCode;
+
+use async_trait::async_trait;
+use clap::Args;
+use corten_cli::build::{Dockerfile, remote};
+use corten_cli::connection::{self, ClusterOptions};
+use corten_cli::{Machine, credentials};
+use corten_compose::{BuildRequest, Connection, Host, LocalImage, Registries, RemoteImages};
+use corten_distribution::ImageRef;
+use serde_json::Value;
+
+#[derive(clap::Subcommand)]
+#[expect(missing_docs, reason = "a comment would replace the help text of the program")]
+#[expect(private_interfaces, reason = "only clap constructs the arguments")]
+pub enum Command {
+    /// Build a Dockerfile or a Compose file on the cluster, and serve it at a host name with HTTPS
+    Deploy(Box<Deploy>),
+    /// Run a Compose file as cluster workloads
+    Compose(Box<Compose>),
+}
+
+#[derive(Args)]
+struct Deploy {
+    #[command(flatten)]
+    arguments: corten_compose::DeployArguments,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+}
+
+#[derive(Args)]
+struct Compose {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    arguments: corten_compose::Arguments,
+}
+
+impl Command {
+    /// Returns the options that select the cluster.
+    #[must_use]
+    pub fn cluster(&self) -> &ClusterOptions {
+        match self {
+            Self::Deploy(deploy) => &deploy.cluster,
+            Self::Compose(compose) => &compose.cluster,
+        }
+    }
+
+    /// Runs the command.
+    pub fn run(&self, host: &dyn Host) -> anyhow::Result<ExitCode> {
+        match self {
+            Self::Deploy(deploy) => corten_compose::deploy(&deploy.arguments, host),
+            Self::Compose(compose) => corten_compose::run(&compose.arguments, host),
+        }
+    }
+}
+
+/// Returns the connection of a machine that is not a node.
+pub async fn connect(cluster: &ClusterOptions, machine: &dyn Machine) -> anyhow::Result<Connection> {
+    let connection = cluster.connect(machine).await?;
+    Ok(Connection {
+        client: connection.client.clone(),
+        node: None,
+        images: None,
+        remote: Box::new(ClusterBuilder(connection)),
+        docker_api: None,
+        docker_dirs: Vec::new(),
+        registries: Box::new(ExternalRegistries(Box::new(|| Ok(corten_distribution::Registries::default())))),
+    })
+}
+
+/// The registries outside the cluster. The function loads their mirrors and TLS settings.
+pub struct ExternalRegistries(pub Box<dyn Fn() -> anyhow::Result<corten_distribution::Registries>>);
+
+#[async_trait(?Send)]
+impl Registries for ExternalRegistries {
+    fn host_of(&self, image: &str) -> Option<String> {
+        Some(image.parse::<ImageRef>().ok()?.registry().to_owned())
+    }
+
+    fn login(&self, host: &str) -> anyhow::Result<Option<Value>> {
+        credentials::find(host)
+    }
+
+    async fn resolve(&self, image: &str) -> anyhow::Result<String> {
+        let image = image.parse()?;
+        let registries = self.0()?;
+        Ok(with_login(registries, &image).describe(&image).await?.digest)
+    }
+}
+
+/// Adds the credentials of `docker login` for an image's registry. A public image needs none, so a failure is a warning.
+#[must_use]
+pub fn with_login(registries: corten_distribution::Registries, image: &ImageRef) -> corten_distribution::Registries {
+    let login =
+        credentials::find(image.registry()).and_then(|found| Ok(found.map(serde_json::from_value).transpose()?));
+    match login {
+        Ok(Some(login)) => registries.with_login(image.registry(), &login),
+        Ok(None) => registries,
+        Err(error) => {
+            eprintln!("warning: pulling without Docker's credentials: {error:#}");
+            registries
+        }
+    }
+}
+
+struct ClusterBuilder(connection::Connection);
+
+#[async_trait(?Send)]
+impl RemoteImages for ClusterBuilder {
+    async fn find(&self, namespace: &str, name: &str) -> anyhow::Result<Option<LocalImage>> {
+        Ok(remote::find(&self.0, namespace, name).await?.map(pushed))
+    }
+
+    async fn build(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<LocalImage> {
+        remote::build(&self.0, namespace, &build_options(request)).await.map(pushed)
+    }
+}
+
+fn pushed(image: corten_cli::build::Image) -> LocalImage {
+    LocalImage { id: image.id, pinned: Some(image.reference), config: image.config, ..LocalImage::default() }
+}
+
+/// Converts a build of a compose file to the options of `corten build`.
+#[must_use]
+pub fn build_options(request: &BuildRequest) -> corten_cli::build::Options {
+    let request = request.clone();
+    let inline = request.dockerfile_inline.map(|text| Dockerfile::Inline(text.into_bytes()));
+    corten_cli::build::Options {
+        context: request.context.into(),
+        dockerfile: inline.or(request.dockerfile.map(Dockerfile::Path)).unwrap_or_default(),
+        tags: request.tags,
+        target: request.target,
+        build_args: request.args,
+        labels: request.labels,
+        secrets: request.secrets,
+        contexts: request.additional_contexts,
+        extra_hosts: request.extra_hosts,
+        network: request.network,
+        no_cache: request.no_cache,
+        pull: request.pull,
+        ..Default::default()
+    }
+}
