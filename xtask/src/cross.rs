@@ -53,6 +53,8 @@ pub(crate) fn build(platform: &str) -> Result<PathBuf> {
         .args(["-Zbuild-std=std,panic_abort", "-Zbuild-std-features=", "-Zprofile-hint-mostly-unused"])
         .args(["--config", "profile.client.package.k8s-openapi.hint-mostly-unused=true"])
         .args(["--", "-L", &format!("framework={}", root().join("xtask/frameworks").display())])
+        // Zig has the startup files of musl, which the source of the standard library lacks.
+        .args((platform == LINUX).then_some("-Clink-self-contained=no"))
         .run()?;
     let extension = if platform == WINDOWS { "exe" } else { "" };
     let directory = target().join("client-dist").join(platform);
