@@ -80,7 +80,7 @@ pub(crate) fn start(
         match reissued {
             // A full disk must not prevent the start.
             Err(error) if has_changed => {
-                tracing::warn!(error = corten_base::chain(&error), "cannot replace admin.conf")
+                tracing::warn!(error = corten_base::chain(&error), "cannot replace admin.conf");
             }
             result => {
                 result?;

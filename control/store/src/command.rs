@@ -15,6 +15,10 @@ use crate::script::Script;
 
 /// On a full disk, a larger update is refused.
 const MAX_SMALL_UPDATE_BYTES: usize = 64 << 10;
+/// The prefix of revocations, which a full disk admits.
+pub const REVOCATIONS_PREFIX: &str = "/registry/corten-access/v1/revocations/";
+/// Deleting a namespace creates keys with this prefix, so a full disk admits them too.
+const ORPHANED_IMAGES_PREFIX: &str = "/registry/corten-images/orphans/";
 
 /// A state machine command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +48,7 @@ impl Command {
     /// Whether a full disk refuses the command. The reserve is kept for what it takes to free space: deletions, and the
     /// updates that lead to them. A revocation may be needed to stop the user who fills the disk.
     pub(crate) fn needs_space(&self, keys: &Keys) -> bool {
-        let exempt = [crate::REVOCATIONS_PREFIX, crate::ORPHANED_IMAGES_PREFIX].map(str::as_bytes);
+        let exempt = [REVOCATIONS_PREFIX, ORPHANED_IMAGES_PREFIX].map(str::as_bytes);
         let is_exempt = |key: &[u8]| exempt.iter().any(|prefix| key.starts_with(prefix));
         let creates = |op: &Op| matches!(op, Op::Put { key, .. } if !keys.contains_key(key) && !is_exempt(key));
         match self {

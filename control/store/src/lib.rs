@@ -54,6 +54,7 @@ mod local;
 mod store;
 
 pub use backup::{Backup, BackupError};
+pub use command::REVOCATIONS_PREFIX;
 pub use disk::offline;
 pub use endpoint::Endpoint;
 pub use error::{Damage, OpenError, RevisionError, StoreError};
@@ -65,8 +66,3 @@ pub use snapshot::Snapshot;
 pub use store::Store;
 pub use topics::{Interest, Tagger};
 pub use watch::Watch;
-
-/// The prefix of the only keys that can be created on a full disk.
-pub const REVOCATIONS_PREFIX: &str = "/registry/corten-access/v1/revocations/";
-/// Deleting a namespace creates keys with this prefix, so a full disk admits them.
-pub const ORPHANED_IMAGES_PREFIX: &str = "/registry/corten-images/orphans/";

@@ -78,7 +78,7 @@ pub struct Dependent {
     pub reason: String,
     /// The action that resolves it.
     pub remedy: String,
-    /// How the rotation treats it.
+    /// Its effect on the rotation.
     pub hold: Hold,
 }
 

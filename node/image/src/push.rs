@@ -212,7 +212,7 @@ impl Push<'_> {
         let (blob, file) = self.open(content).await?;
         client
             .upload(url, &blob.digest, blob.size, Arc::clone(file), |sent| {
-                report(LayerState::Uploading { sent, size: blob.size })
+                report(LayerState::Uploading { sent, size: blob.size });
             })
             .await?;
         report(LayerState::Pushed);

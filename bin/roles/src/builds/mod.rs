@@ -143,7 +143,7 @@ fn parse(query: &str) -> Result<Parameters, Status> {
             "tag" if parameters.tags.len() < MAX_TAGS => parameters.tags.push(value),
             "tag" => return Err(Status::bad_request(format!("a build has at most {MAX_TAGS} tags"))),
             "platform" => {
-                parameters.requirements.architecture = Some(value.split('/').nth(1).unwrap_or(&value).to_owned())
+                parameters.requirements.architecture = Some(value.split('/').nth(1).unwrap_or(&value).to_owned());
             }
             "cpu" | "memory" => drop(parameters.requirements.limits.insert(name, value)),
             _ => {

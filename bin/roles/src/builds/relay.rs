@@ -100,7 +100,7 @@ impl NodeLink {
                 (FromNode::Client(failed @ Message::Failed { .. }), _) => return Ok(failed),
                 (FromNode::Client(message), data) => client.send(message, &data).await?,
                 (FromNode::Resolve(base), _) => {
-                    self.send(ToNode::Resolved(images.resolve(&base.name, base.pull).await)).await?
+                    self.send(ToNode::Resolved(images.resolve(&base.name, base.pull).await)).await?;
                 }
                 (FromNode::Built(manifest), config) => {
                     let manifest = Bytes::from(manifest);

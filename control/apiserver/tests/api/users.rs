@@ -26,7 +26,7 @@ impl Cluster {
         let api = Api::with_clock(None, NoNodes, clock.clone()).await;
         api.server.serve_access(&api.pki, |_| Vec::new());
         let (_, raise) = cluster_version::raise(&api.store.snapshot(), cluster_version::REVOCATION);
-        api.store.transact(Txn { compare: Vec::new(), then: vec![raise] }).await.unwrap();
+        api.store.transact(Txn { compare: Vec::new(), then: vec![raise] }).await.expect("the request succeeds");
         Self { tls: api.listen().await, api, clock }
     }
 
@@ -34,7 +34,7 @@ impl Cluster {
     async fn issue(&self, change: &Value) -> String {
         let (_, outcome) = self.api.post(USERS, change).await;
         let kubeconfig = outcome["kubeconfig"].as_str().unwrap_or_else(|| panic!("{outcome}"));
-        kubeconfig.lines().find_map(|line| line.trim().strip_prefix("token: ")).unwrap().to_owned()
+        kubeconfig.lines().find_map(|line| line.trim().strip_prefix("token: ")).expect("the response has it").to_owned()
     }
 
     async fn send(&self, token: &str, target: (&str, &str), body: &str) -> http::Response<Value> {
@@ -74,7 +74,7 @@ impl Cluster {
 }
 
 fn summary(response: &http::Response<Value>) -> (u16, String) {
-    let warning = response.headers().get("warning").map_or("", |value| value.to_str().unwrap());
+    let warning = response.headers().get("warning").map_or("", |value| value.to_str().expect("it is valid"));
     (response.status().as_u16(), warning.to_owned())
 }
 

@@ -39,7 +39,7 @@ impl Translator<'_> {
         let mount = json!({"mountPath": path, "subPath": ROOT, "readOnly": true});
         match &self.target.files[&(service.name.to_owned(), path.to_owned())] {
             Content::Image(name) => {
-                mounts.add("image", json!({"reference": name, "pullPolicy": "IfNotPresent"}), mount)
+                mounts.add("image", json!({"reference": name, "pullPolicy": "IfNotPresent"}), mount);
             }
             Content::Inline(files) => {
                 let mut data = Map::new();

@@ -139,7 +139,7 @@ impl Operation {
             match result {
                 Ok((_, problem)) if problem.is_empty() => {}
                 Ok((node, problem)) => {
-                    self.outcome.warnings.push(format!("{node}: {}", String::from_utf8_lossy(&problem)))
+                    self.outcome.warnings.push(format!("{node}: {}", String::from_utf8_lossy(&problem)));
                 }
                 Err(NodeError { node, message }) if self.servers.contains(&node) => self.outcome.errors.push(format!(
                     "the server {node} has not confirmed ({message}); if it runs, it accepts the credential for some \

@@ -328,7 +328,7 @@ impl Worker {
                     Action::FetchImage(container) if self.offline.is_some() => self.reuse_image(&container),
                     Action::FetchImage(container) if self.is_build(&container) => self.skip_image(&container),
                     Action::Signal(container) | Action::Kill(container) if self.is_build(&container) => {
-                        self.stop_build(&container)
+                        self.stop_build(&container);
                     }
                     Action::CreateSandbox => self.create_sandbox().await,
                     Action::FetchImage(container) => self.fetch(&container),
