@@ -1,5 +1,7 @@
 //! Builds, pulls or resolves the image of each service, so that a failure changes nothing and a moved tag is noticed.
 
+mod builds;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -8,7 +10,6 @@ use clap::ValueEnum;
 use corten_base::{Clock, duration};
 use serde_json::{Value, json};
 
-use super::build;
 use super::pulled::{self, Pull, Pulled};
 use crate::cluster::{Cluster, pods};
 use crate::commands::Connection;
@@ -207,68 +208,6 @@ impl<'a> Resolver<'a> {
         Ok(found)
     }
 
-    /// Returns the images that it has built, and those of earlier remote builds, by name.
-    async fn build(
-        &mut self,
-        selected: &[String],
-        options: &Options,
-        live: &[Value],
-    ) -> anyhow::Result<BTreeMap<String, Image>> {
-        let project = self.project;
-        let mut built = BTreeMap::new();
-        for name in build::order(project, selected)? {
-            let service = &project.defined[name];
-            if service.get("build").is_none() {
-                continue;
-            }
-            let image = project.image(name);
-            let is_named = service.get("image").is_some();
-            let policy = policy(service, options.pull)?;
-            if options.no_build || !(options.build || service.text("pull_policy") == Some("build")) {
-                let is_remote = self.connection.images.is_none();
-                if is_remote && let Some(found) = self.connection.remote.find(&self.cluster.namespace, &image).await? {
-                    let pulled = self.pulled.get(&image).map(|pull| pull.reference.as_str());
-                    let current = pulled.or(deployed_reference(live, name, &image));
-                    let is_superseded =
-                        current.is_some_and(|it| Some(repository(it)) != found.pinned.as_deref().map(repository));
-                    if is_named && policy == Policy::Always && self.pull(name).await.is_ok() {
-                        continue;
-                    } else if is_superseded {
-                        eprintln!(
-                            "warning: {name} keeps the image that was pulled or built on a node; --build replaces it"
-                        );
-                    } else {
-                        built.insert(image, Image { local: Some(found), is_internal: true, ..Image::default() });
-                    }
-                    continue;
-                }
-                let is_present = match &self.connection.images {
-                    Some(images) => {
-                        images.find(&image).await.map_err(|error| service.error(format!("{error:#}")))?.is_some()
-                    }
-                    None => is_named && is_deployed(live, name, &image),
-                };
-                // As in Compose, a named image is pulled if possible, and built otherwise.
-                if options.no_build
-                    || is_present
-                    || is_named && policy != Policy::Never && self.pull(name).await.is_ok()
-                {
-                    continue;
-                }
-            }
-            let mut remote = None;
-            if !self.is_dry_run {
-                remote = build::run(self.cluster, self.connection, name, &build::request(project, name)?).await?;
-            }
-            if remote.is_some() {
-                self.pulled.remove(&image);
-            }
-            let local = remote.or(self.find(&image).await?);
-            built.insert(image, Image { local, is_internal: true, is_unbuilt: self.is_dry_run, ..Image::default() });
-        }
-        Ok(built)
-    }
-
     /// Applies a pull policy. `deployed` is the name by digest that the service runs.
     async fn choose(
         &mut self,
@@ -415,17 +354,6 @@ fn deployed_reference<'a>(live: &'a [Value], service: &str, image: &str) -> Opti
     let template =
         &live.iter().find(|workload| pods::is_of(&workload["spec"]["template"], service))?["spec"]["template"];
     (annotation(template, names::IMAGE) == image).then(|| pods::image(template))
-}
-
-/// Returns a name by digest without its registry and digest.
-fn repository(reference: &str) -> &str {
-    let path = reference.split_once('/').map_or(reference, |(_, path)| path);
-    path.split('@').next().unwrap_or(path)
-}
-
-fn is_deployed(live: &[Value], service: &str, image: &str) -> bool {
-    deployed_reference(live, service, image).is_some()
-        || live.iter().any(|workload| pods::image(&workload["spec"]["template"]) == image)
 }
 
 /// Replaces the tag or digest of a name.
