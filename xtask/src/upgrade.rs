@@ -24,6 +24,8 @@ pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
         (HA, "servers::upgrade::"),
         (HA, "servers::options::upgrade::"),
         (HA, "recovery::upgrade::"),
+        (HA, "revocation::upgrade::"),
+        (HA, "ca_rotation::upgrade::"),
     ],
     fetch: releases,
 }];

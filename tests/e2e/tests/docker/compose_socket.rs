@@ -161,7 +161,9 @@ fn routes_survive_a_full_disk_and_follow_a_restore() -> Result<()> {
     let sandbox = &host.sandbox;
     sandbox.limit_disk(256)?;
     host.import_images()?;
-    sandbox.up().args(["--detach", "--eviction-hard="]).timeout(TIMEOUT).run()?;
+    // The option applies to one start.
+    let start = sandbox.up().args(["--detach", "--eviction-hard="]).timeout(TIMEOUT);
+    start.run()?;
     start_proxy(&host, &traefik)?;
     let shop = |version: &str| up(&host, "shop", "shop.yaml").env("VERSION", version).env("NAME", version);
     let snapshot = |verb: &str| {
@@ -178,7 +180,7 @@ fn routes_survive_a_full_disk_and_follow_a_restore() -> Result<()> {
     sandbox.fill_disk()?;
     sandbox.kill()?;
     sandbox.fill_disk()?;
-    sandbox.resume()?;
+    start.run()?;
     assert_eq!(exec(&host, "traefik", "/cli/docker ps --format '{{.Names}}' | sort")?, "demo-traefik-1\nshop-web-1");
     assert_eq!(request(&host, "new")?, "new");
     sandbox.free_disk()?;

@@ -4,6 +4,7 @@ mod clients;
 mod faults;
 mod other_users;
 mod smoke;
+mod upgrade;
 mod workers;
 
 use std::fs;
