@@ -26,7 +26,7 @@ pub(super) fn server(member: &Member, restarting: Option<&str>, record: Option<&
         |hold, reason: &str, remedy: &str| Some(dependent(hold, format!("server {}", member.name), reason, remedy));
     let is_idle = record.is_none_or(|record| record.position.stage == Stage::Done);
     let is_down = !member.is_alive && restarting != Some(&member.name);
-    let error = member.record.as_ref().and_then(|own| own.error.as_deref());
+    let error = member.record.as_ref().and_then(|server| server.error.as_deref());
     let start = "start it; if it is lost, remove it with `corten member remove`, or it receives the new keys";
     match () {
         () if is_down && is_idle => found(Hold::Required, "it is down", start),
@@ -47,7 +47,7 @@ pub(super) fn is_worker_current(node: &Node, record: &Record) -> bool {
 }
 
 pub(super) fn is_server_current(member: &Member, record: Option<&Record>) -> bool {
-    member.record.as_ref().and_then(|own| own.keys) == record.map(Record::server_keys)
+    member.record.as_ref().and_then(|server| server.keys) == record.map(Record::server_keys)
 }
 
 pub(super) fn worker(node: &Node, record: &Record) -> Option<Dependent> {
