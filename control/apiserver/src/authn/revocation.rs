@@ -12,6 +12,13 @@ use crate::identity::Identity;
 pub(crate) const PREFIX: &str = corten_store::REVOCATIONS_PREFIX;
 /// A key in a user's `extra`.
 const GENERATION_KEY: &str = "corten.dev/credential-generation";
+const TOKENS_PREFIX: &str = "system:user-tokens:";
+
+/// Returns the name whose revocation ends a user's tokens from `corten user`, and whatever was obtained with them. It
+/// spares the certificates and ID tokens of the user's name, which may be another person's.
+pub(crate) fn tokens_name(user: &str) -> String {
+    format!("{TOKENS_PREFIX}{user}")
+}
 
 pub(crate) fn key(name: &str) -> Bytes {
     format!("{PREFIX}{name}").into()
@@ -66,7 +73,9 @@ impl Authenticator {
         }
         for name in origin::names_of(user) {
             if let Some(other) = self.revocation(&name).filter(|revocation| predates(user, revocation)) {
-                return refuse(other, &format!(", with those of {name}"));
+                let name = name.strip_prefix(TOKENS_PREFIX).unwrap_or(&name);
+                let cause = if name == user.name { String::new() } else { format!(", with those of {name}") };
+                return refuse(other, &cause);
             }
         }
         Ok(())

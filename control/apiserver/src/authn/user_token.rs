@@ -11,7 +11,7 @@ use corten_store::Snapshot;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{Authenticator, CREDENTIAL_ID_KEY, revocation};
+use super::{Authenticator, CREDENTIAL_ID_KEY, origin, revocation};
 use crate::identity::Identity;
 
 const KEY_PREFIX: &str = "/registry/corten-access/v1/users/";
@@ -35,7 +35,9 @@ pub(crate) struct Record {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Token {
     sha256: String,
-    pub(crate) generation: Option<Generation>,
+    /// The generations of its [`revocations`] when it was issued.
+    #[serde(default)]
+    pub(crate) generations: Vec<Generation>,
     issued: Timestamp,
     pub(crate) expires: Timestamp,
 }
@@ -54,8 +56,8 @@ impl Record {
     }
 
     /// Returns the token that expires last, of those that are not revoked.
-    pub(crate) fn last_token(&self, revocation: Option<Revocation>) -> Option<&Token> {
-        self.tokens.iter().filter(|token| !token.is_revoked(revocation)).max_by_key(|token| token.expires)
+    pub(crate) fn last_token(&self, revocations: &[Revocation]) -> Option<&Token> {
+        self.tokens.iter().filter(|token| !token.is_revoked(revocations)).max_by_key(|token| token.expires)
     }
 }
 
@@ -64,11 +66,11 @@ impl Token {
     pub(crate) fn generate(name: &str, issued: Timestamp, expires: Timestamp, random: &Random) -> (String, Self) {
         let secret = format!("{TOKEN_PREFIX}{name}.{}", hex::encode([random.bytes16(), random.bytes16()].concat()));
         let sha256 = hex::encode(Sha256::digest(&secret));
-        (secret, Self { sha256, generation: None, issued, expires })
+        (secret, Self { sha256, generations: Vec::new(), issued, expires })
     }
 
-    pub(crate) fn is_revoked(&self, revocation: Option<Revocation>) -> bool {
-        revocation.is_some_and(|revocation| revocation.covers(self.generation))
+    pub(crate) fn is_revoked(&self, revocations: &[Revocation]) -> bool {
+        revocations.iter().any(|revocation| !self.generations.contains(&revocation.generation))
     }
 
     pub(crate) fn expires_soon(&self, now: Timestamp) -> bool {
@@ -78,6 +80,11 @@ impl Token {
     fn lifetime(&self) -> Duration {
         self.expires.duration_since(self.issued).unsigned_abs()
     }
+}
+
+/// Returns the revocations that apply to the tokens of a user.
+pub(crate) fn revocations(user: &str, find: impl Fn(&str) -> Option<Revocation>) -> Vec<Revocation> {
+    find(user).into_iter().chain(find(&revocation::tokens_name(user))).collect()
 }
 
 /// Returns the user name and the hash of a token of this form.
@@ -90,7 +97,7 @@ pub(crate) fn parse(token: &str) -> Option<(&str, String)> {
 #[must_use]
 pub fn expiring_users(snapshot: &Snapshot, now: Timestamp) -> Vec<(String, Timestamp)> {
     let expiring = Record::all(snapshot).filter_map(|(name, record)| {
-        let token = record.last_token(revocation::stored(snapshot, &name))?;
+        let token = record.last_token(&revocations(&name, |name| revocation::stored(snapshot, name)))?;
         (token.expires_soon(now) && token.lifetime() >= MIN_REPORTED_LIFETIME).then_some((name, token.expires))
     });
     let mut users: Vec<_> = expiring.collect();
@@ -105,7 +112,8 @@ impl Authenticator {
         let token = self.find_token(name, sha256).ok_or_else(Status::unauthorized)?;
         let mut user = Identity::new(name, &[]);
         user.extra.insert(CREDENTIAL_ID_KEY.to_owned(), vec![format!("{ID_PREFIX}{sha256}")]);
-        revocation::set_generations(&mut user, token.generation.as_slice());
+        revocation::set_generations(&mut user, &token.generations);
+        origin::set_requesters(&mut user, &[revocation::tokens_name(name)]);
         self.check_revocation(&user)?;
         if token.expires <= self.storage.clock().now() {
             return Err(Status::failure(401, "Unauthorized", describe_expiry(name, "expired", &token)));

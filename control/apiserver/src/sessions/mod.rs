@@ -179,7 +179,7 @@ impl Sessions {
         };
         let mut user = impersonate::unconstrained(&self.authorizer, &real, requested.clone())?;
         user.extra.insert(IMPERSONATOR_KEY.to_owned(), vec![real.name.clone()]);
-        authn::origin::set_requester(&mut user, real.first_extra(corten_revocation::REQUESTER_KEY));
+        authn::origin::set_requesters(&mut user, authn::origin::recorded_requesters(&real));
         Ok(Resolved { user, owner: real.name, expires })
     }
 

@@ -66,8 +66,8 @@ pub(super) async fn create(
     admit_create(pipeline.admission(), request, target, Some(&account), &mut body).await?;
     let namespace = target.namespace.as_deref().unwrap_or_default();
     let real = request.extensions.get::<Impersonator>().map(|real| &real.0);
-    let requester = real.into_iter().chain([&request.user]).find_map(origin::requester);
-    let issued = issue(authenticator, requester, namespace, target.name(), &account, body, request.is_dry_run())?;
+    let requesters = real.into_iter().chain([&request.user]).find_map(origin::requesters).unwrap_or_default();
+    let issued = issue(authenticator, requesters, namespace, target.name(), &account, body, request.is_dry_run())?;
     Ok(response::value(StatusCode::CREATED, &issued))
 }
 
@@ -75,7 +75,7 @@ pub(super) async fn create(
 /// run returns an empty token.
 fn issue(
     Authenticator { storage, tokens, revocations, .. }: &Authenticator,
-    requester: Option<&str>,
+    requesters: Vec<String>,
     namespace: &str,
     name: &str,
     account: &Value,
@@ -107,7 +107,7 @@ fn issue(
     if spec["boundObjectRef"].is_object() {
         bind(storage, &spec["boundObjectRef"], &mut subject)?;
     }
-    subject.origin = Origin::new(revocations, requester, subject.node.as_ref().map(|node| node.name.as_str()));
+    subject.origin = Origin::new(revocations, requesters, subject.node.as_ref().map(|node| node.name.as_str()));
     let now = storage.clock().now();
     let mut valid = seconds;
     if subject.pod.is_some() && seconds == POD_SECONDS && audiences == [ISSUER] {

@@ -92,8 +92,12 @@ impl Operation {
         Ok(Bound { managed, others })
     }
 
+    pub(super) fn may_impersonate(&self, name: &str) -> bool {
+        self.authorize("impersonate", ("", "users"), "", name).is_ok()
+    }
+
     pub(super) fn authorize_impersonation(&self, name: &str, because: &str) -> Result<(), Status> {
-        self.authorize("impersonate", ("", "users"), "", name).map_err(|_| {
+        self.may_impersonate(name).then_some(()).ok_or_else(|| {
             let message = format!("the user {name} {because}, so you need the permission to impersonate it");
             Status::failure(403, "Forbidden", message)
         })

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::bindings::{self, Binding};
 use super::{Operation, commit, concurrent_change, conflict, names, not_found};
 use crate::authn::revocation;
-use crate::authn::user_token::{Record, Token};
+use crate::authn::user_token::{self, Record, Token};
 
 const MAX_USERS: usize = 4096;
 const MAX_GRANTS: usize = 128;
@@ -33,7 +33,7 @@ impl Operation {
             return Err(Status::bad_request(format!("a user needs 1 to {MAX_GRANTS} role bindings")));
         }
         let mut record = Record::find(&self.snapshot, name).unwrap_or_default();
-        if record.last_token(self.revocation(name)).is_some() {
+        if record.last_token(&self.token_revocations(name)).is_some() {
             return Err(conflict(format!(
                 "the user {name} exists: `corten user renew {name}` prints another kubeconfig; to replace its roles, \
                  revoke it first"
@@ -79,13 +79,14 @@ impl Operation {
         let unknown = || not_found(format!("there is no user {name:?}: see `corten user list`"));
         let record = Record::find(&self.snapshot, name).ok_or_else(unknown)?;
         let revoked = || conflict(format!("the user {name} is revoked: `corten user add` adds it again"));
-        let old_expiry = record.last_token(self.revocation(name)).ok_or_else(revoked)?.expires;
+        let old_expiry = record.last_token(&self.token_revocations(name)).ok_or_else(revoked)?.expires;
         self.manageable_bindings(name)?;
         if name == self.caller.name {
             self.authorize_impersonation(name, "would extend its own access")?;
         }
-        let revocation = revoke_old.then(|| self.plan_revocation(name)).transpose()?;
-        self.issue(name, record, request, revocation).await?;
+        let scope = revoke_old.then(|| self.revocation_scope(name));
+        let revocation = scope.as_deref().map(|scope| self.plan_revocation(scope)).transpose()?;
+        self.issue(name, record, request, scope.as_deref().zip(revocation)).await?;
         match revocation {
             Some(revocation) => self.confirm(revocation).await,
             None if old_expiry > self.now() => self.outcome.notes.push(format!(
@@ -122,7 +123,7 @@ impl Operation {
         name: &str,
         mut record: Record,
         request: &KubeconfigRequest,
-        new_revocation: Option<Revocation>,
+        new_revocation: Option<(&str, Revocation)>,
     ) -> Result<(), Status> {
         let host = server_host(&request.server)?;
         if !(1..=MAX_TTL_DAYS * 86_400).contains(&request.ttl_seconds) {
@@ -130,18 +131,22 @@ impl Operation {
         }
         let now = self.now();
         let expires = now + Duration::from_secs(request.ttl_seconds);
-        let revocation = new_revocation.or_else(|| self.revocation(name));
+        let revocations = user_token::revocations(name, |name| match new_revocation {
+            Some((scope, new)) if scope == name => Some(new),
+            _ => self.revocation(name),
+        });
         if record.tokens.len() >= MAX_TOKENS {
-            let ended = record.tokens.iter().position(|token| token.expires <= now || token.is_revoked(revocation));
+            let ended = record.tokens.iter().position(|token| token.expires <= now || token.is_revoked(&revocations));
             let full = || conflict(format!("the user {name} has {MAX_TOKENS} valid kubeconfigs: add --revoke-old"));
             record.tokens.remove(ended.ok_or_else(full)?);
         }
         let (secret, mut token) = Token::generate(name, now, expires, self.storage().random());
-        token.generation = revocation.map(|revocation| revocation.generation);
+        token.generations = revocations.iter().map(|revocation| revocation.generation).collect();
         record.tokens.push(token);
         let mut records = vec![(Record::key(name), json!(record))];
-        records.extend(new_revocation.map(|new| (revocation::key(name), json!(new))));
-        if !commit(self.storage(), &self.snapshot, &[revocation::key(name)], records).await? {
+        records.extend(new_revocation.map(|(scope, new)| (revocation::key(scope), json!(new))));
+        let read = [revocation::key(name), revocation::key(&revocation::tokens_name(name))];
+        if !commit(self.storage(), &self.snapshot, &read, records).await? {
             return Err(concurrent_change(name));
         }
         tracing::info!(user = name, by = self.caller.name, %expires, "issued a token");

@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Server;
-use crate::authn::user_token::Record;
+use crate::authn::user_token::{self, Record};
 use crate::handlers::documents::RouteRequest;
 use crate::identity::Identity;
 use crate::storage::{self, Storage};
@@ -125,7 +125,8 @@ impl Operation {
         let bindings = bindings::all(&self.snapshot);
         let describe = |(name, record): (String, Record)| {
             let revocation = self.revocation(&name);
-            let token = record.last_token(revocation);
+            let revocations = self.token_revocations(&name);
+            let token = record.last_token(&revocations);
             let status = match token {
                 Some(token) if token.expires <= self.now() => "expired",
                 Some(token) if token.expires_soon(self.now()) => "expiring",
@@ -136,7 +137,7 @@ impl Operation {
             User {
                 status: status.to_owned(),
                 expires: token.map(|token| token.expires),
-                revoked: revocation.map(|revocation| revocation.time),
+                revoked: revocations.iter().map(|revocation| revocation.time).max(),
                 grants: bindings
                     .iter()
                     .filter(|binding| binding.has_user(&name))
@@ -158,6 +159,10 @@ impl Operation {
 
     fn revocation(&self, name: &str) -> Option<Revocation> {
         self.server.handlers.authenticator.revocation(name)
+    }
+
+    fn token_revocations(&self, user: &str) -> Vec<Revocation> {
+        user_token::revocations(user, |name| self.revocation(name))
     }
 
     fn find(&self, resource: &str, namespace: Option<&str>, name: &str) -> Result<Option<Value>, Status> {

@@ -36,7 +36,8 @@ impl Operation {
             )));
         }
         self.warn_of_token_secrets(&if is_admin { Identity::admin() } else { Identity::new(name, &[]) });
-        let revocation = self.revoke(name).await?;
+        let scope = self.revocation_scope(name);
+        let revocation = self.revoke(&scope).await?;
         self.confirm(revocation).await;
         for binding in &bound.managed {
             self.clean_up(&binding.collection(), binding.name()).await;
@@ -81,7 +82,7 @@ impl Operation {
 
     pub(super) async fn unblock(&mut self, name: &str) -> Result<(), Status> {
         self.authorize_impersonation(name, "would get the roles of its groups")?;
-        let unknown = || not_found(format!("the user {name:?} is not revoked: see `corten user list`"));
+        let unknown = || not_found(format!("the user {name:?} has no blocked ID tokens: see `corten user list`"));
         let mut record = self.revocation(name).ok_or_else(unknown)?;
         record.allows_id_tokens = true;
         if !commit(self.storage(), &self.snapshot, &[], vec![(revocation::key(name), json!(record))]).await? {
@@ -94,13 +95,27 @@ impl Operation {
         Ok(())
     }
 
+    /// Returns the name to revoke for a user. A manager can add any name that has no binding, including that of a person
+    /// with roles through groups, so adding a name must not give power over its other credentials.
+    pub(super) fn revocation_scope(&mut self, user: &str) -> String {
+        if self.may_impersonate(user) {
+            return user.to_owned();
+        }
+        self.outcome.notes.push(format!(
+            "Any client certificates and ID tokens of the name {user} stay valid: revoking them needs the permission \
+             to impersonate it."
+        ));
+        revocation::tokens_name(user)
+    }
+
     pub(super) fn plan_revocation(&self, name: &str) -> Result<Revocation, Status> {
         // The connection would close before the response. The control socket has no credential.
         let is_root =
             self.caller.name == Identity::admin().name && self.caller.first_extra(CREDENTIAL_ID_KEY).is_none();
-        if name == self.caller.name && !is_root {
+        let caller = &self.caller.name;
+        if (name == caller || name == revocation::tokens_name(caller)) && !is_root {
             return Err(conflict(format!(
-                "you are {name}: run this as another user, or as root on a server without a kubeconfig"
+                "you are {caller}: run this as another user, or as root on a server without a kubeconfig"
             )));
         }
         let previous = self.revocation(name);

@@ -1,6 +1,7 @@
 //! Users, and the revocation of users, `admin.conf` and workers.
 
 mod clients;
+mod external_etcd;
 mod faults;
 mod other_users;
 mod smoke;
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 /// The time within which a revocation takes effect.
 const DEADLINE: Duration = Duration::from_secs(2);
 const PODS: &str = "6443/api/v1/namespaces/demo/pods";
+const NODE_LOG: &str = "10250/containerLogs/demo/web/main?follow=true";
 const ADD_DEV: &str = "user add dev --role edit --namespace demo";
 
 /// Runs a command of corten as root on a machine.
@@ -105,7 +107,11 @@ fn revoke(command: &Program, streams: Vec<Background>) -> Result<String> {
     for (index, stream) in streams.into_iter().enumerate() {
         stream.wait(DEADLINE).with_context(|| format!("stream {index} is still open"))?;
     }
-    eprintln!("{}: {count} streams ended within {:.0?}", output.stdout.trim(), start.elapsed());
+    eprintln!(
+        "{}: {count} streams ended within {:.0?}",
+        output.stdout.lines().next().unwrap_or_default(),
+        start.elapsed()
+    );
     Ok(output.all())
 }
 

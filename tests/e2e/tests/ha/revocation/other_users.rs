@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use anyhow::Result;
-use corten_testkit::{Lan, Program, Sandbox};
-use serde_json::json;
+use anyhow::{Context, Result};
+use corten_testkit::{Background, Lan, Program, Sandbox};
+use serde_json::{Value, json};
 
-use super::{Client, PODS, open, revoke, root};
+use super::{ADD_DEV, Client, NODE_LOG, PODS, open, revoke, root, start_pod, token};
 use crate::servers::{assert_mentions, check};
 
 /// Writes `$1.key`, and `$1.crt` for the subject `$2`.
@@ -48,27 +48,101 @@ fn certificate<'a>(lan: &'a Lan, file: &str, subject: &str) -> Result<Client<'a>
     Client::with_certificate(lan, &lan.server().dir().join(file))
 }
 
+/// Starts a server on which the group `team` has all permissions. Returns its provider, and `dev` of that group.
+fn start_with_provider(lan: &Lan) -> Result<(Background, Client<'_>)> {
+    let server = lan.server();
+    let claims = json!({"iss": ISSUER, "aud": "corten", "sub": "dev", "groups": ["team"], "exp": u32::MAX});
+    let signed_in = Client::with_token(lan, &shell(server, PROVIDER).args([&claims.to_string(), ISSUER]).run()?);
+    let serve = shell(server, "exec openssl s_server -WWW -accept 127.0.0.1:9443 -cert tls.crt -key ca.key");
+    let provider = open(lan, &serve, "ACCEPT")?;
+    let ca = format!("--oidc-ca-file={}/ca.crt", server.dir().display());
+    lan.start_servers(
+        1,
+        &[
+            "--oidc-issuer-url",
+            ISSUER,
+            &ca,
+            "--oidc-client-id=corten",
+            "--oidc-groups-claim=groups",
+            "--oidc-username-prefix=-",
+        ],
+    )?;
+    server.kubectl("create clusterrolebinding team --clusterrole=cluster-admin --group=team".split(' ')).run()?;
+    Ok((provider, signed_in))
+}
+
+/// Returns a client, its session, and the service account tokens that they obtain.
+fn with_derived(client: Client<'_>) -> Result<Vec<Client<'_>>> {
+    let lan = client.lan;
+    let request_token = |client: &Client<'_>| {
+        let request = client.curl(lan.server(), "6443/api/v1/namespaces/demo/serviceaccounts/robot/token");
+        let response: Value = serde_json::from_str(&request.args(["--json", r#"{"spec": {}}"#]).run()?)?;
+        anyhow::Ok(Client::with_token(lan, response["status"]["token"].as_str().with_context(|| response.to_string())?))
+    };
+    let session = client.dashboard_session()?;
+    let robot = request_token(&client)?;
+    Ok(vec![request_token(&session)?, request_token(&robot)?, session, robot, client])
+}
+
+#[test]
+fn a_manager_revokes_only_the_tokens_of_a_name() {
+    check(1, |lan| {
+        let server = lan.server();
+        let (_provider, signed_in) = start_with_provider(lan)?;
+        let lead = root(server, "user add lead --role admin -n demo --cluster-role corten:user-manager").run()?;
+        fs::write(lan.outside.kubeconfig(), lead)?;
+        let manager = |command: &str| {
+            let program = lan.outside.inside([server.program()]).args(command.split(' ')).env("NO_PROXY", "*");
+            program.args(["--kubeconfig"]).args([lan.outside.kubeconfig()])
+        };
+        for command in [
+            "create serviceaccount robot -n demo",
+            "create clusterrolebinding robot --clusterrole=cluster-admin --serviceaccount=demo:robot",
+            "create clusterrolebinding nodes --clusterrole=system:kubelet-api-admin --group=system:authenticated",
+        ] {
+            server.kubectl(command.split(' ')).run()?;
+        }
+        start_pod(&lan.outside, server)?;
+        let streams = |clients: &[Client<'_>]| -> Result<Vec<_>> {
+            clients.iter().flat_map(|client| [client.watch(server), client.stream(server, NODE_LOG)]).collect()
+        };
+        let expect = |clients: &[Client<'_>], code: u16| {
+            for (index, client) in clients.iter().enumerate() {
+                assert_eq!([client.status(server, PODS)?, client.status(server, "10250/pods")?], [code; 2], "{index}");
+            }
+            anyhow::Ok(())
+        };
+        let mut namesakes = with_derived(certificate(lan, "dev", "/O=team/CN=dev")?)?;
+        namesakes.push(signed_in);
+        let mut lasting = streams(&namesakes)?;
+
+        let mut output = manager(ADD_DEV).run()?;
+        for command in ["user renew dev --revoke-old", "user revoke dev"] {
+            let added = with_derived(Client::with_token(lan, token(&output)?))?;
+            output = revoke(&manager(command), streams(&added)?)?;
+            expect(&added, 401)?;
+            expect(&namesakes, 200)?;
+            assert_mentions(&output, &["stay valid", "1 of 1"]);
+        }
+        let list = manager("user list").run()?;
+        assert!(list.contains("revoked") && !list.contains("system:"), "{list}");
+
+        let again = with_derived(Client::with_token(lan, token(&manager(ADD_DEV).run()?)?))?;
+        lasting.extend(streams(&again)?);
+        revoke(&root(server, "user revoke dev"), lasting)?;
+        // A manager cannot undo that revocation either.
+        manager(ADD_DEV).run()?;
+        manager("user revoke dev").run()?;
+        expect(&again, 401)?;
+        expect(&namesakes, 401)
+    });
+}
+
 #[test]
 fn a_name_loses_its_certificates_and_id_tokens() {
     check(1, |lan| {
         let server = lan.server();
-        let claims = json!({"iss": ISSUER, "aud": "corten", "sub": "dev", "groups": ["team"], "exp": u32::MAX});
-        let signed_in = Client::with_token(lan, &shell(server, PROVIDER).args([&claims.to_string(), ISSUER]).run()?);
-        let serve = shell(server, "exec openssl s_server -WWW -accept 127.0.0.1:9443 -cert tls.crt -key ca.key");
-        let _provider = open(lan, &serve, "ACCEPT")?;
-        let ca = format!("--oidc-ca-file={}/ca.crt", server.dir().display());
-        lan.start_servers(
-            1,
-            &[
-                "--oidc-issuer-url",
-                ISSUER,
-                &ca,
-                "--oidc-client-id=corten",
-                "--oidc-groups-claim=groups",
-                "--oidc-username-prefix=-",
-            ],
-        )?;
-        server.kubectl("create clusterrolebinding team --clusterrole=cluster-admin --group=team".split(' ')).run()?;
+        let (_provider, signed_in) = start_with_provider(lan)?;
         let old = certificate(lan, "old", "/O=team/CN=dev")?;
         let two_names = certificate(lan, "two", "/O=team/CN=other/CN=dev")?;
         let browser = signed_in.dashboard_session()?;

@@ -4,11 +4,9 @@ use std::fs;
 
 use anyhow::Result;
 
-use super::{ADD_DEV, Client, PODS, open, revoke, root, start_pod, token};
+use super::{ADD_DEV, Client, NODE_LOG, PODS, open, revoke, root, start_pod, token};
 use crate::servers::{assert_mentions, check};
 use corten_testkit::Lan;
-
-const NODE_LOG: &str = "10250/containerLogs/demo/web/main?follow=true";
 
 #[test]
 fn a_user_and_a_copy_of_admin_conf_are_locked_out_of_every_machine() {
