@@ -9,12 +9,12 @@ use corten_client::Resource;
 use http::Method;
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::Kubeconfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::{ClusterDirs, DataDir, Machine, control, failover, printable};
+use crate::{ClusterDirs, DataDir, Machine, control, failover, kubeconfig, printable};
 
 /// The time for a response to begin, and again for a JSON document to arrive.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -59,13 +59,8 @@ impl ClusterOptions {
     /// Creates a client from the kubeconfig, or else for the control socket of this machine.
     pub async fn connect(&self, machine: &dyn Machine) -> anyhow::Result<Connection> {
         let named = Remote { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() };
-        if named.is_given() {
+        if named.is_given() || self.data_dir.is_none() && !kubeconfig::listed_paths().is_empty() {
             return named.connect().await;
-        }
-        if self.data_dir.is_none()
-            && let Some(kubeconfig) = Kubeconfig::from_env().context("cannot read KUBECONFIG")?
-        {
-            return Connection::remote(kubeconfig, None).await;
         }
         if !machine.has_cluster(&self.dirs()) && has_default_kubeconfig() {
             return named.connect().await;
@@ -112,10 +107,7 @@ impl Remote {
 
     /// Creates a client from the kubeconfig.
     pub async fn connect(&self) -> anyhow::Result<Connection> {
-        let kubeconfig = match &self.kubeconfig {
-            Some(file) => Kubeconfig::read_from(file).context("cannot read --kubeconfig")?,
-            None => Kubeconfig::read().context("cannot read KUBECONFIG or ~/.kube/config")?,
-        };
+        let kubeconfig = kubeconfig::read(self.kubeconfig.as_deref())?;
         Connection::remote(kubeconfig, self.context.clone()).await
     }
 }
@@ -185,7 +177,7 @@ pub(crate) fn parse_namespace(text: &str) -> Result<String, &'static str> {
 /// Whether kubectl would find a kubeconfig without an option.
 #[must_use]
 pub fn has_default_kubeconfig() -> bool {
-    std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty())
+    !kubeconfig::listed_paths().is_empty()
         || std::env::home_dir().is_some_and(|home| home.join(".kube/config").exists())
 }
 
@@ -216,11 +208,7 @@ pub(crate) type Query<'a> = [(&'a str, Option<&'a str>)];
 impl Connection {
     async fn remote(kubeconfig: Kubeconfig, context: Option<String>) -> anyhow::Result<Self> {
         let servers = failover::listed_servers(&kubeconfig, context.as_deref()).context("cannot use the kubeconfig")?;
-        let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
-        let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await;
-        let mut config = config.context("cannot use the kubeconfig")?;
-        // A log that is followed may be silent for any time.
-        config.read_timeout = None;
+        let config = kubeconfig::config(kubeconfig, context).await.context("cannot use the kubeconfig")?;
         let (client, server) =
             Box::pin(failover::connect(config, servers)).await.context("cannot use the kubeconfig")?;
         Ok(Self { client, server: Some(server) })

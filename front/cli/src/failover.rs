@@ -11,6 +11,8 @@ use kube::config::Kubeconfig;
 use kube::{Client, Config};
 use tokio::time::{sleep, timeout};
 
+use crate::transport;
+
 /// How long the kubeconfig's own server has to respond before the others are tried too.
 const HEAD_START: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,10 +20,8 @@ const MAX_SERVERS: usize = 16;
 
 /// Returns the servers that the cluster of a context lists.
 pub(crate) fn listed_servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> anyhow::Result<Vec<Uri>> {
-    let name = context.or(kubeconfig.current_context.as_deref());
     let find = || {
-        let context = kubeconfig.contexts.iter().find(|context| Some(&*context.name) == name)?.context.as_ref()?;
-        let cluster = kubeconfig.clusters.iter().find(|cluster| cluster.name == context.cluster)?.cluster.as_ref()?;
+        let cluster = crate::kubeconfig::cluster(kubeconfig, context)?;
         cluster.extensions.as_ref()?.iter().find(|extension| extension.name == corten_pki::SERVERS_EXTENSION)
     };
     let Some(found) = find() else { return Ok(Vec::new()) };
@@ -39,7 +39,7 @@ pub(crate) fn listed_servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> 
 /// responds, because that can still report on itself.
 pub(crate) async fn connect(config: Config, mut others: Vec<Uri>) -> anyhow::Result<(Client, Uri)> {
     let own = config.cluster_url.clone();
-    let client = Client::try_from(config.clone())?;
+    let client = transport::client(&config)?;
     others.retain(|url| *url != own);
     if others.is_empty() {
         return Ok((client, own));
@@ -59,7 +59,7 @@ pub(crate) async fn connect(config: Config, mut others: Vec<Uri>) -> anyhow::Res
         for url in others.drain(..) {
             let mut config = config.clone();
             config.cluster_url = url.clone();
-            probes.push(probe(Client::try_from(config)?, url));
+            probes.push(probe(transport::client(&config)?, url));
         }
         result = probes.next().await;
         if result.is_none() {

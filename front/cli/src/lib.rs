@@ -30,6 +30,7 @@ mod explain_scheduling;
 mod failover;
 pub mod health;
 mod history;
+pub mod kubeconfig;
 pub mod last_copies;
 mod login;
 mod machine;
@@ -39,7 +40,9 @@ mod output;
 mod registry;
 mod search_logs;
 pub mod status;
+mod text_file;
 mod token;
+pub mod transport;
 mod user;
 mod why;
 

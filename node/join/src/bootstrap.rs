@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::connection::{Connection, RESPONSE_TIMEOUT};
-use crate::{ClusterInfo, Error, JoinToken, ServerUrl, compatibility, csr, probe};
+use crate::{ClusterInfo, Error, JoinToken, ServerUrl, compatibility, csr};
 
 /// A connection to a verified server, authenticated by a join token. Nothing that it does adds a node.
 pub struct Bootstrap {
@@ -102,19 +102,4 @@ impl Bootstrap {
         let serving = csr::request(&as_node.client(str::to_owned), node_name, NodeUsage::Server(address)).await?;
         Ok(NodePki::new(self.ca.clone(), client, serving)?)
     }
-}
-
-/// Downloads the CA certificate with this fingerprint, and checks that it verifies the server.
-pub async fn download_ca(url: &ServerUrl, fingerprint: &str) -> Result<ClusterCa, Error> {
-    let unverified = Connection::new(url, Arc::new(Trust::Insecure.tls_config(&[b"h2"])), None, &Clock::system());
-    let info = unverified.document::<ClusterInfo>(CLUSTER_INFO).await?.ok();
-    let Some(ca) = info.and_then(|info| ClusterCa::find(&info.certificate_authority, fingerprint)) else {
-        let message = format!("{url} has no CA with the fingerprint {fingerprint}");
-        return Err(Error::new("WrongCluster", message, "check the context, and see `corten certificate status`"));
-    };
-    if probe::<ClusterInfo>(url, &ca.api_tls(None)?, CLUSTER_INFO, RESPONSE_TIMEOUT).await.is_none() {
-        let message = format!("{url} has no certificate of that CA");
-        return Err(Error::new("WrongCluster", message, "wait until the rotation has reached the stage renew"));
-    }
-    Ok(ca)
 }

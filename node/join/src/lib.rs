@@ -17,7 +17,7 @@ mod worker;
 
 use serde::{Deserialize, Serialize};
 
-pub use bootstrap::{Bootstrap, download_ca};
+pub use bootstrap::Bootstrap;
 pub use connection::MAX_STREAMS;
 pub use epoch::KnownEpoch;
 pub use fallback::{Caller, Fallback};

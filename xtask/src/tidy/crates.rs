@@ -106,6 +106,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corten-api",
             "corten-build-api",
             "corten-client",
+            "corten-http",
             "corten-join",
             "corten-log-query",
             "corten-oidc",

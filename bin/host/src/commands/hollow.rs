@@ -7,6 +7,8 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
+use corten_cli::kubeconfig;
+use corten_cli::transport::Connector;
 use corten_hollow::{Fleet, FleetConfig};
 use http_body_util::BodyExt;
 use http_body_util::combinators::BoxBody;
@@ -14,10 +16,8 @@ use hyper::body::Bytes;
 use hyper::{Request, Response};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use kube::client::{Body, ConfigExt};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -69,13 +69,11 @@ pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
 
 async fn serve(arguments: Arguments) -> anyhow::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let config = match &arguments.kubeconfig {
-        Some(file) => {
-            let kubeconfig = Kubeconfig::read_from(file).context("cannot read --kubeconfig")?;
-            let options = KubeConfigOptions::default();
-            kube::Config::from_custom_kubeconfig(kubeconfig, &options).await.map_err(anyhow::Error::from)
-        }
-        None => kube::Config::infer().await.map_err(anyhow::Error::from),
+    let file = arguments.kubeconfig.as_deref();
+    let load = async { kubeconfig::config(kubeconfig::read(file)?, None).await };
+    let config = match load.await {
+        Err(error) if file.is_none() => kube::Config::incluster().or(Err(error)),
+        config => config,
     };
     let config = config.context("cannot load a kubeconfig: specify one with --kubeconfig")?;
     let dir = arguments.data_dir.join(std::process::id().to_string());
@@ -108,10 +106,7 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
 fn connect(config: &kube::Config) -> anyhow::Result<kube::Client> {
     let mut tls = config.rustls_client_config().context("cannot use the kubeconfig's keys")?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    let connector = HttpsConnector::from((tcp, Arc::new(tls)));
+    let connector = HttpsConnector::from((Connector::new(config)?, Arc::new(tls)));
     // Each open stream holds a reference to its connection.
     let pool = Arc::new(Mutex::new(Vec::new()));
     let http = tower::service_fn(move |request| {
@@ -132,7 +127,7 @@ fn connect(config: &kube::Config) -> anyhow::Result<kube::Client> {
 }
 
 async fn send(
-    connection: Arc<Client<HttpsConnector<HttpConnector>, Body>>,
+    connection: Arc<Client<HttpsConnector<Connector>, Body>>,
     request: Request<Body>,
 ) -> Result<Response<BoxBody<Bytes, hyper::Error>>, hyper_util::client::legacy::Error> {
     let response = connection.request(request).await?;

@@ -3,11 +3,18 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use corten_join::ServerUrl;
+use corten_admin_api::routes::CLUSTER_INFO;
+use corten_join::ClusterInfo;
+use corten_pki::ClusterCa;
 use kube::config::Kubeconfig;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+use crate::connection::Connection;
+use crate::{kubeconfig, text_file, transport};
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -25,23 +32,21 @@ pub(crate) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let path = arguments.kubeconfig.clone().map_or_else(default_path, Ok)?;
     let unreadable = || format!("cannot read {}", path.display());
-    let text = fs::read_to_string(&path).with_context(unreadable)?;
+    let text = text_file::read(&path)?;
     let config = Kubeconfig::from_yaml(&text).with_context(unreadable)?;
     let name = arguments.context.as_deref().or(config.current_context.as_deref()).unwrap_or_default();
     let missing = || format!("{} has no context {name:?} with a cluster: choose one with --context", path.display());
-    let context = config.contexts.iter().find(|context| context.name == name);
-    let context = context.and_then(|named| named.context.as_ref()).with_context(missing)?;
-    let cluster = config.clusters.iter().find(|cluster| cluster.name == context.cluster);
-    let cluster = cluster.and_then(|named| named.cluster.as_ref()).with_context(missing)?;
+    let cluster = kubeconfig::cluster(&config, Some(name)).with_context(missing)?;
     let old = cluster.certificate_authority_data.as_deref().filter(|old| !old.is_empty() && text.contains(old));
     let old =
         old.context("the cluster has no certificate-authority-data on one line: give it a server's pki/ca.crt")?;
-    let server = cluster.server.as_deref().unwrap_or_default();
-    let url = parse_server(server)
-        .with_context(|| format!("the server {server:?} is not an HTTPS URL with a name or an IPv4 address"))?;
+    let url = cluster.server.as_deref().unwrap_or_default();
+    let server = url.parse().ok().filter(|_| url.starts_with("https://"));
+    let mut anonymous = kube::Config::new(server.with_context(|| format!("the server {url:?} is not an HTTPS URL"))?);
+    anonymous.proxy_url = kubeconfig::proxy_url(cluster)?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ca = runtime.block_on(corten_join::download_ca(&url, &arguments.fingerprint))?;
+    let ca = runtime.block_on(download_ca(anonymous, &arguments.fingerprint))?;
     // Only this value changes, so comments and unknown fields stay.
     let updated = replace_value(&text, old, &STANDARD.encode(ca.pem()));
     let saved = fs::canonicalize(&path).and_then(|file| corten_base::write_atomic(&file, updated.as_bytes(), 0o600));
@@ -51,6 +56,34 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
         "Its credential is unchanged. A client certificate or a service account token of the old keys needs a new one."
     );
     Ok(())
+}
+
+/// Downloads the CA certificate with this fingerprint, and checks that it verifies the server. `config` must have no
+/// credential, because the first connection is not verified.
+async fn download_ca(mut config: kube::Config, fingerprint: &str) -> anyhow::Result<ClusterCa> {
+    let url = config.cluster_url.clone();
+    let download = async |config: &kube::Config| {
+        let connection = Connection { client: transport::client(config)?, server: Some(url.clone()) };
+        connection.get::<ClusterInfo>(CLUSTER_INFO.path()).await
+    };
+    config.tls_server_name = Some("kubernetes".to_owned());
+    config.root_cert = Some(Vec::new());
+    config.accept_invalid_certs = true;
+    let ca = ClusterCa::find(&download(&config).await?.certificate_authority, fingerprint).with_context(|| {
+        format!(
+            "{url} has no CA with the fingerprint {fingerprint}\nhint: check the context, and see `corten certificate \
+             status`"
+        )
+    })?;
+    config.root_cert =
+        Some(CertificateDer::pem_slice_iter(ca.pem().as_bytes()).flatten().map(|der| der.to_vec()).collect());
+    config.accept_invalid_certs = false;
+    if let Err(error) = download(&config).await {
+        bail!(
+            "{url} has no certificate of that CA: {error}\nhint: wait until the rotation has reached the stage renew"
+        );
+    }
+    Ok(ca)
 }
 
 /// Replaces a base64 value, except where it is part of a longer one, such as a bundle.
@@ -64,18 +97,10 @@ fn replace_value(text: &str, old: &str, new: &str) -> String {
         .collect()
 }
 
-/// In a kubeconfig, the default port is that of HTTPS.
-fn parse_server(server: &str) -> Option<ServerUrl> {
-    let url = url::Url::parse(server).ok().filter(|url| url.scheme() == "https")?;
-    format!("{}:{}", url.host_str()?, url.port_or_known_default()?).parse().ok()
-}
-
 fn default_path() -> anyhow::Result<PathBuf> {
-    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    let mut paths: Vec<PathBuf> = std::env::split_paths(&listed).filter(|path| !path.as_os_str().is_empty()).collect();
-    ensure!(paths.len() <= 1, "KUBECONFIG lists several files: choose one with --kubeconfig");
-    let home = || Some(std::env::home_dir()?.join(".kube").join("config"));
-    paths.pop().or_else(home).context("there is no home directory: name the file with --kubeconfig")
+    let mut paths = kubeconfig::default_paths()?;
+    ensure!(paths.len() == 1, "KUBECONFIG lists several files: choose one with --kubeconfig");
+    Ok(paths.remove(0))
 }
 
 fn parse_fingerprint(text: &str) -> Result<String, &'static str> {

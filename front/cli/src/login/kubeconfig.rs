@@ -1,5 +1,7 @@
 //! Adds a cluster, a user and a context to a kubeconfig, and keeps everything else in it.
 
+use std::env::consts::EXE_EXTENSION;
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -32,8 +34,7 @@ pub(super) struct KubeconfigFile {
 impl KubeconfigFile {
     /// Of several files in `KUBECONFIG`, the first one wins every conflict.
     pub(super) fn locate(given: Option<&Path>) -> Result<Self> {
-        let listed =
-            || std::env::split_paths(&std::env::var_os("KUBECONFIG")?).find(|path| !path.as_os_str().is_empty());
+        let listed = || crate::kubeconfig::listed_paths().into_iter().next();
         let default = || super::kube_dir().map(|directory| directory.join("config"));
         Ok(Self { path: given.map(Path::to_owned).or_else(listed).map_or_else(default, Ok)? })
     }
@@ -126,8 +127,19 @@ fn add(document: &mut Value, entry: &Entry<'_>, program: &str) {
 /// Returns this program as it was called. Its real path may change with an upgrade.
 fn program() -> Result<String> {
     let called = PathBuf::from(std::env::args_os().next().context("the program has no name")?);
-    let path = if called.components().count() == 1 { called } else { std::path::absolute(called)? };
+    let path = command(called, &std::env::var_os("PATH").unwrap_or_default(), EXE_EXTENSION)?;
     Ok(path.to_str().context("the program's path is not UTF-8")?.to_owned())
+}
+
+/// Keeps a bare name only if `search_path` has it: Windows also runs programs from the current directory.
+fn command(called: PathBuf, search_path: &OsStr, extension: &str) -> std::io::Result<PathBuf> {
+    if called.components().count() > 1 {
+        return std::path::absolute(called);
+    }
+    let is_found = std::env::split_paths(search_path)
+        .map(|directory| directory.join(&called))
+        .any(|file| file.is_absolute() && (file.is_file() || file.with_added_extension(extension).is_file()));
+    if is_found { Ok(called) } else { std::env::current_exe() }
 }
 
 fn find<'a>(document: &'a Value, list: &str, name: &str) -> Option<&'a Value> {
@@ -136,4 +148,21 @@ fn find<'a>(document: &'a Value, list: &str, name: &str) -> Option<&'a Value> {
 
 fn items<'a>(object: &'a Value, list: &str) -> &'a [Value] {
     object[list].as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bare_name_is_recorded_only_if_it_is_on_the_path() {
+        let directory = tempfile::tempdir().unwrap();
+        let recorded = |called: &str| command(called.into(), directory.path().as_os_str(), "exe").unwrap();
+        assert_eq!(recorded("corten"), std::env::current_exe().unwrap());
+        fs::write(directory.path().join("corten.exe"), "").unwrap();
+        for name in ["corten", "corten.exe"] {
+            assert_eq!(recorded(name), Path::new(name));
+        }
+        assert_eq!(recorded("./corten"), std::env::current_dir().unwrap().join("corten"));
+    }
 }

@@ -176,8 +176,7 @@ fn now() -> i64 {
 }
 
 fn read_text(path: &std::path::Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+    Ok(crate::text_file::read(path)?.trim().to_owned())
 }
 
 fn kube_dir() -> anyhow::Result<PathBuf> {

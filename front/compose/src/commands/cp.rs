@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use corten_platform::duplicate;
+use corten_platform::{duplicate, file_mode};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -85,7 +85,7 @@ async fn upload(container: &Container<'_>, source: &str, destination: &str) -> a
     };
     let (reader, writer) = io::pipe()?;
     let local = source.to_owned();
-    let packer = tokio::task::spawn_blocking(move || pack(writer, &local, &entry, is_directory));
+    let packer = tokio::task::spawn_blocking(move || pack(writer, &local, &entry, file_mode));
     let input = duplicate(&reader)?;
     drop(reader);
     let result = container.tar(&["-xf", "-", "-C", &directory.to_string_lossy()], input, tokio::io::sink()).await;
@@ -95,12 +95,38 @@ async fn upload(container: &Container<'_>, source: &str, destination: &str) -> a
     }
 }
 
-fn pack(writer: impl Write, source: &str, entry: &Path, is_directory: bool) -> io::Result<()> {
+fn pack(writer: impl Write, source: &str, entry: &Path, mode: fn(&fs::Metadata) -> u32) -> io::Result<()> {
     let mut archive = tar::Builder::new(io::BufWriter::new(writer));
-    archive.follow_symlinks(false);
-    // BusyBox cannot read sparse entries.
-    archive.sparse(false);
-    if is_directory { archive.append_dir_all(entry, source) } else { archive.append_path_with_name(source, entry) }?;
+    let mut pending = vec![(PathBuf::from(source), entry.to_owned())];
+    while let Some((path, entry)) = pending.pop() {
+        let metadata = fs::symlink_metadata(&path)?;
+        let mut header = tar::Header::new_gnu();
+        header.set_metadata(&metadata);
+        header.set_mode(mode(&metadata));
+        if metadata.is_file() {
+            archive.append_data(&mut header, &entry, fs::File::open(&path)?.take(metadata.len()))?;
+        } else if metadata.is_dir() {
+            archive.append_data(&mut header, &entry, io::empty())?;
+            for child in fs::read_dir(&path)? {
+                let child = child?;
+                pending.push((child.path(), entry.join(child.file_name())));
+            }
+        } else if metadata.is_symlink() {
+            archive.append_link(&mut header, &entry, with_slashes(fs::read_link(&path)?))?;
+        } else {
+            match header.entry_type() {
+                tar::EntryType::Fifo => {}
+                #[cfg(target_os = "linux")]
+                tar::EntryType::Char | tar::EntryType::Block => {
+                    let device = std::os::unix::fs::MetadataExt::rdev(&metadata);
+                    header.set_device_major(rustix::fs::major(device))?;
+                    header.set_device_minor(rustix::fs::minor(device))?;
+                }
+                _ => return Err(io::Error::other(format!("{} is a socket or a device", path.display()))),
+            }
+            archive.append_data(&mut header, &entry, io::empty())?;
+        }
+    }
     archive.into_inner()?.flush()
 }
 
@@ -139,7 +165,8 @@ fn unpack(reader: impl Read, target: &Path, is_directory: bool, keep_owners: boo
     let mut archive = tar::Archive::new(io::BufReader::new(reader));
     archive.set_preserve_ownerships(keep_owners);
     if is_directory {
-        archive.unpack(target)?;
+        // On Windows, symbolic links need a privilege or Developer Mode.
+        unpack_directory(&mut archive, target, cfg!(windows))?;
     } else {
         let mut entry = archive.entries()?.next().ok_or(io::ErrorKind::UnexpectedEof)??;
         if !matches!(entry.header().entry_type(), tar::EntryType::Regular | tar::EntryType::Symlink) {
@@ -149,6 +176,29 @@ fn unpack(reader: impl Read, target: &Path, is_directory: bool, keep_owners: boo
     }
     // The archive is padded.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map(drop)
+}
+
+fn unpack_directory(archive: &mut tar::Archive<impl Read>, target: &Path, may_skip_links: bool) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    // On Windows, this form allows long paths.
+    let target = fs::canonicalize(target)?;
+    let mut directories = Vec::new();
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let kind = entry.header().entry_type();
+        if kind.is_dir() {
+            directories.push(entry);
+        } else if let Err(error) = entry.unpack_in(&target) {
+            if !(may_skip_links && kind.is_symlink()) {
+                return Err(error);
+            }
+            let cause = anyhow::Error::from(error).root_cause().to_string();
+            eprintln!("warning: skipped a symbolic link: {}", cause.replace(char::is_control, "?"));
+        }
+    }
+    // A directory gets its mode after its content, because it may be read-only.
+    directories.sort_by(|a, b| b.path_bytes().cmp(&a.path_bytes()));
+    directories.iter_mut().try_for_each(|directory| directory.unpack_in(&target).map(drop))
 }
 
 struct Container<'a> {
@@ -205,5 +255,46 @@ impl<'a> Container<'a> {
         let command: Vec<String> = [program].iter().chain(words).map(|word| (*word).to_owned()).collect();
         let process = self.cluster.exec(self.pod, &command, self.user, false).await?;
         stdio::copy(process, input, output, duplicate(io::stderr())?).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uploads_have_the_mode_of_the_platform() -> io::Result<()> {
+        let source = tempfile::tempdir()?;
+        fs::write(source.path().join("run.sh"), "true")?;
+        let mut bytes = Vec::new();
+        pack(&mut bytes, &source.path().to_string_lossy(), Path::new("app"), |_| 0o755)?;
+        let mut found = Vec::new();
+        for entry in tar::Archive::new(&bytes[..]).entries()? {
+            let entry = entry?;
+            found.push(format!("{} {:o} {}", entry.path()?.display(), entry.header().mode()?, entry.size()));
+        }
+        assert_eq!(found, ["app 755 0", "app/run.sh 755 4"]);
+        Ok(())
+    }
+
+    #[test]
+    fn a_download_can_continue_after_a_link_that_cannot_be_created() -> io::Result<()> {
+        let mut archive = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        header.set_size(0);
+        let mut link = header.clone();
+        link.set_entry_type(tar::EntryType::Symlink);
+        archive.append_link(&mut link, "link", "file")?;
+        archive.append_data(&mut header, "file", io::empty())?;
+        let bytes = archive.into_inner()?;
+        for (obstacle, may_skip_links, succeeds) in
+            [("link", true, true), ("link", false, false), ("file", true, false)]
+        {
+            let target = tempfile::tempdir()?;
+            fs::create_dir(target.path().join(obstacle))?;
+            let result = unpack_directory(&mut tar::Archive::new(&bytes[..]), target.path(), may_skip_links);
+            assert_eq!([result.is_ok(), target.path().join("file").is_file()], [succeeds; 2]);
+        }
+        Ok(())
     }
 }

@@ -1,9 +1,9 @@
 //! Connects the standard streams of this process to a session.
 
-use std::io::{stderr, stdin, stdout};
+use std::io::stdout;
 
 use anyhow::Context;
-use corten_platform::{RawTerminal, Resizes, duplicate, terminal_size};
+use corten_platform::{RawTerminal, Resizes, StandardStreams, terminal_size};
 use futures::channel::mpsc;
 use kube::api::{AttachedProcess, TerminalSize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -16,7 +16,8 @@ pub(super) async fn relay(mut process: AttachedProcess, tty: bool) -> anyhow::Re
     if let Some(sizes) = process.terminal_size() {
         tokio::spawn(forward_size(sizes));
     }
-    match copy(process, duplicate(stdin())?, duplicate(stdout())?, duplicate(stderr())?).await {
+    let StandardStreams { input, output, errors } = StandardStreams::open(tty)?;
+    match copy(process, input, output, errors).await {
         Err(error) if error.downcast_ref().is_some_and(is_broken_pipe) => Ok(None),
         result => result.map(Some),
     }

@@ -1,8 +1,10 @@
 //! The keys through which a service takes its network or its mounts from elsewhere.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use super::node::{Node, Value};
+use super::normalize::Paths;
 
 type Services = BTreeMap<String, Node>;
 
@@ -72,18 +74,23 @@ pub(super) fn bind_volumes(service: &mut Node, volumes: &Node) {
         let source = mount.text("source").filter(|_| mount.text("type") == Some("volume"));
         let Some(options) = source.and_then(|source| volumes.child(source)?.get("driver_opts")) else { continue };
         let flags: Vec<&str> = options.text("o").unwrap_or_default().split(',').map(str::trim).collect();
-        let device = options.text("device").filter(|device| device.starts_with('/'));
-        let Some(device) = device.filter(|_| flags.contains(&"bind") || flags.contains(&"rbind")) else { continue };
-        let path =
-            super::normalize::absolute(device.as_ref(), mount.text("volume.subpath").unwrap_or_default().as_ref());
+        let device = options.text("device").filter(|_| flags.contains(&"bind") || flags.contains(&"rbind"));
+        let subpath = mount.text("volume.subpath").unwrap_or_default();
+        let Some(path) = device.and_then(|device| bind_source(device, subpath)) else { continue };
         let yes = mount.with(Value::Literal("true".to_owned()));
         if flags.contains(&"ro") {
             mount.insert("read_only", yes.clone());
         }
         mount.insert(IS_VOLUME, yes);
         mount.insert("type", mount.with_text("bind"));
-        mount.insert("source", mount.with_text(path.display().to_string()));
+        mount.insert("source", mount.with_text(path));
     }
+}
+
+/// Returns an absolute path in the form that the source of a bind mount has, because a claim is named after it.
+fn bind_source(device: &str, subpath: &str) -> Option<String> {
+    let base = Some(Path::new(device)).filter(|path| path.has_root())?;
+    Some(Paths { base, home: None }.resolve(&base.join(subpath).to_string_lossy()).display().to_string())
 }
 
 /// Adds the mounts of `volumes_from` to a service. Those services must have theirs already.
@@ -111,4 +118,19 @@ pub(super) fn inherit_volumes(service: &mut Node, services: &Services) -> anyhow
         service.insert("volumes", service.with(Value::List(mounts)));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_device_keeps_its_separators() {
+        for (device, subpath, expected) in [
+            ("/srv/db", "", Some("/srv/db")),
+            ("/srv/old/../db/", "a/b", Some("/srv/db/a/b")),
+            (r"C:\data", "a", cfg!(windows).then_some(r"C:\data\a")),
+            ("data", "", None),
+        ] {
+            assert_eq!(super::bind_source(device, subpath).as_deref(), expected);
+        }
+    }
 }

@@ -15,6 +15,7 @@ mod compose_files;
 mod compose_socket;
 mod examples;
 mod images;
+mod kubeconfigs;
 mod networks;
 mod recovery;
 mod registry;

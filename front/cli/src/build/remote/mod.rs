@@ -24,6 +24,15 @@ const LIMITS: [(&str, &str); 2] = [("cpu", "CORTEN_BUILD_CPUS"), ("memory", "COR
 
 /// Builds an image in a pod of `namespace`, and pushes it to the cluster's registry. Dropping the future cancels it.
 pub async fn build(connection: &Connection, namespace: &str, options: &Options) -> Result<Image> {
+    run(connection, namespace, options, None).await
+}
+
+/// Like [`build`], but pushes nothing, and `FROM` means the image that a pod would run. The result has no names.
+pub async fn inspect(connection: &Connection, namespace: &str, options: &Options) -> Result<Image> {
+    run(connection, namespace, options, Some("true")).await
+}
+
+async fn run(connection: &Connection, namespace: &str, options: &Options, inspect: Option<&str>) -> Result<Image> {
     let context = directory(&options.context)?;
     let mut source = Source::read(options)?;
     if source.ignore.is_none() {
@@ -31,12 +40,15 @@ pub async fn build(connection: &Connection, namespace: &str, options: &Options) 
         let path = options.context.join(".dockerignore");
         source.ignore = Some(if path.exists() { read_file(&path)? } else { Vec::new() });
     }
+    if cfg!(windows) {
+        source.ignore = source.ignore.as_deref().map(from_windows_patterns);
+    }
     let mut start = request(options, &context, &source)?;
     let directories = std::mem::take(&mut start.directories);
     let start = serde_json::to_vec(&start)?;
     ensure!(start.len() < MAX_FRAME_BYTES - 2 * CHUNK_BYTES, "the Dockerfile and the secrets exceed 5 MiB together");
 
-    let (server, receiver) = link::open(TokioIo::new(open(connection, namespace, options).await?));
+    let (server, receiver) = link::open(TokioIo::new(open(connection, namespace, options, inspect).await?));
     server.send(Input::Start, &start).await?;
     let mut messages = pin!(messages(receiver));
     let mut reporter = Reporter::new(options.progress);
@@ -83,10 +95,21 @@ pub async fn find(connection: &Connection, namespace: &str, name: &str) -> Resul
     }
 }
 
-async fn open(connection: &Connection, namespace: &str, options: &Options) -> Result<hyper::upgrade::Upgraded> {
+/// Converts an ignore file for the builder. For Docker on Windows, a backslash is a separator, and escapes nothing.
+fn from_windows_patterns(content: &[u8]) -> Vec<u8> {
+    encoding_rs::UTF_8.decode(content).0.replace('\\', "/").into_bytes()
+}
+
+async fn open(
+    connection: &Connection,
+    namespace: &str,
+    options: &Options,
+    inspect: Option<&str>,
+) -> Result<hyper::upgrade::Upgraded> {
     ensure!(connection.server.is_some(), "this node has no builder: use --kubeconfig to build on another");
     let limits = LIMITS.map(|(resource, variable)| (resource, std::env::var_os(variable).unwrap_or_default()));
-    let mut query = vec![("namespace", Some(namespace)), ("platform", options.platform.as_deref())];
+    let mut query =
+        vec![("namespace", Some(namespace)), ("platform", options.platform.as_deref()), ("inspect", inspect)];
     query.extend(limits.iter().map(|(resource, value)| (*resource, value.to_str().filter(|text| !text.is_empty()))));
     query.extend(options.tags.iter().map(|tag| ("tag", Some(tag.as_str()))));
     connection.upgrade(BUILDS.path(), &query, PROTOCOL).await
@@ -110,5 +133,20 @@ fn report_upload(reporter: &mut Reporter, result: Result<upload::Summary>) -> Re
         // The server's last message has the cause.
         Err(error) if error.downcast_ref().map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_build_api::Patterns;
+
+    #[test]
+    fn backslashes_in_windows_patterns_are_separators() {
+        // In UTF-16, one byte of the last character is that of a backslash.
+        let text = "\u{feff}.\\config\\*.env\r\n**\\obj\\\r\n!config\\小\r\n";
+        for content in [text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()] {
+            let converted = String::from_utf8(super::from_windows_patterns(&content)).unwrap();
+            assert_eq!(Patterns::parse(&converted).unwrap().lines(), ["config/*.env", "**/obj", "!config/小"]);
+        }
     }
 }
