@@ -7,10 +7,8 @@ use anyhow::{Context, bail, ensure};
 use corten_admin_api::routes::WHY;
 use corten_why::{Finding, Item, Ref, Report, Severity, State};
 use http::Method;
-use serde::Deserialize;
-use serde_json::Value;
 
-use crate::connection::{ClusterOptions, Connection, NamespaceOptions};
+use crate::connection::{ClusterOptions, NamespaceOptions};
 use crate::{Machine, Output, printable};
 
 const UNHEALTHY: u8 = 3;
@@ -24,8 +22,7 @@ const TEXT_WIDTH: usize = 100;
 #[command(after_help = "Exit status: 0 if nothing is wrong, 3 if something is unhealthy, 4 if nothing was found but \
                         something could not be read, 1 if the command failed.")]
 pub(crate) struct Arguments {
-    /// Object to examine, such as deployment/web [default: everything; without -n, in all namespaces if you may read
-    /// them]
+    /// Object to examine, such as deployment/web [default: everything; in all namespaces unless -n is given]
     #[arg(value_name = "KIND/NAME")]
     object: Option<String>,
     /// The name, if it is written as KIND NAME
@@ -44,26 +41,12 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
-    let mut namespace = arguments.namespaces.namespace.clone();
+    let namespace = arguments.namespaces.namespace.as_deref();
     let document = arguments.cluster.run(machine, async |connection| {
         let object = match (&arguments.object, &arguments.name) {
             (None, _) => {
-                let document = list(&connection, namespace.as_deref(), arguments.deep).await?;
-                let report = decode(&document)?;
-                if namespace.is_none()
-                    && !arguments.namespaces.all_namespaces
-                    && report.items.is_empty()
-                    && forbids_pods(&report)
-                {
-                    let default = connection.client.default_namespace();
-                    let narrowed = list(&connection, Some(default), arguments.deep).await?;
-                    if !forbids_pods(&decode(&narrowed)?) {
-                        eprintln!("Examining only namespace {default}, because you may not read all namespaces.");
-                        namespace = Some(default.to_owned());
-                        return Ok(narrowed);
-                    }
-                }
-                return Ok(document);
+                let query = [("namespace", namespace), ("deep", arguments.deep.then_some("true"))];
+                return connection.json(Method::GET, WHY.path(), &query).await;
             }
             (Some(kind), Some(name)) => format!("{kind}/{name}"),
             (Some(object), None) => object.clone(),
@@ -80,8 +63,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
         let query = [("group", group), ("resource", plural), ("namespace", namespace), ("name", Some(&name))];
         connection.json(Method::GET, WHY.path(), &query).await
     })?;
-    let namespace = namespace.as_deref();
-    let report = decode(&document)?;
+    let report: Report<String> = serde_json::from_value(document.clone()).context("cannot decode the response")?;
     match arguments.output {
         Output::Json => say!("{}", serde_json::to_string_pretty(&document)?),
         Output::Text => {
@@ -90,7 +72,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
             printer.report(&report, arguments.object.is_none(), namespace);
             say!("{}", printer.lines.join("\n").trim_end());
             if arguments.object.is_none() && !arguments.deep && (report.items.is_empty() || namespace.is_some()) {
-                print_deep_summary(arguments, machine, namespace, &report);
+                print_deep_summary(arguments, machine, &report);
             }
         }
     }
@@ -101,24 +83,12 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
     })
 }
 
-async fn list(connection: &Connection, namespace: Option<&str>, deep: bool) -> anyhow::Result<Value> {
-    connection.json(Method::GET, WHY.path(), &[("namespace", namespace), ("deep", deep.then_some("true"))]).await
-}
-
-fn decode(document: &Value) -> anyhow::Result<Report<String>> {
-    Report::deserialize(document).context("cannot decode the response")
-}
-
-/// Whether the user may not list the pods in the scope of a report.
-fn forbids_pods(report: &Report<String>) -> bool {
-    report.incomplete.iter().any(|line| line.contains(" pods, ") && line.ends_with(": forbidden"))
-}
-
 /// Prints a line for each finding that only `--deep` would add to a list.
-fn print_deep_summary(arguments: &Arguments, machine: &dyn Machine, namespace: Option<&str>, listed: &Report<String>) {
+fn print_deep_summary(arguments: &Arguments, machine: &dyn Machine, listed: &Report<String>) {
+    let query = [("namespace", arguments.namespaces.namespace.as_deref()), ("deep", Some("true"))];
     let response =
-        arguments.cluster.run(machine, async |connection| decode(&list(&connection, namespace, true).await?));
-    let Ok(deep) = response else {
+        arguments.cluster.run(machine, async |connection| connection.json(Method::GET, WHY.path(), &query).await);
+    let Ok(deep) = response.and_then(|document| Ok(serde_json::from_value::<Report<String>>(document)?)) else {
         return say!("Logs and settings could not be checked; --deep shows why.");
     };
     let mut shown: Vec<&Ref> =
@@ -180,7 +150,8 @@ impl Printer {
         for line in &report.incomplete {
             self.lines.push(format!("{} {}", self.paint("33", "Incomplete:"), printable(line)));
         }
-        if is_list && namespace.is_none() && forbids_pods(report) {
+        let is_confined = |line: &String| line.contains(" pods, ") && line.ends_with("at the cluster scope: forbidden");
+        if is_list && report.incomplete.iter().any(is_confined) {
             self.lines.push("hint: select a namespace that you may read with -n".to_owned());
         }
     }

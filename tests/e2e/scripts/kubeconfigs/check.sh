@@ -28,13 +28,6 @@ export KUBECONFIG=$PWD/missing:$PWD/dev.conf
 both direct
 KUBECONFIG=missing exits 1 "none of its files exists: missing" $CORTEN compose ls
 
-exits 0 "Nothing is unhealthy in namespace shop" $CORTEN why
-grep "Examining only namespace shop" output
-$CORTEN why -o json | python3 -m json.tool
-exits 4 "select a namespace" $CORTEN why -A
-sed 's/namespace: .*/namespace: default/' dev.conf > other.conf
-exits 4 "select a namespace" $CORTEN why --kubeconfig other.conf
-
 HTTPS_PROXY=http://$proxy both proxied
 https_proxy=$proxy both proxied
 HTTPS_PROXY=http://$proxy NO_PROXY=$1 both direct
