@@ -1,7 +1,7 @@
 //! The names whose revocation ends a service account token: the user who requested it, and the node of its pod.
 
 use corten_revocation::{Generation, REQUESTER_KEY, Revocations, node_user};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::revocation::{is_component, set_generations, tokens_name};
 use crate::identity::{IMPERSONATOR_KEY, Identity};
@@ -12,6 +12,7 @@ const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(alias = "requester", deserialize_with = "one_or_many")]
     requesters: Vec<String>,
     /// The generations of those names when the token was issued.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -63,4 +64,30 @@ pub(crate) fn names_of(user: &Identity) -> impl Iterator<Item = String> {
 
 fn names(requesters: &[String], node: Option<&str>) -> impl Iterator<Item = String> {
     requesters.iter().cloned().chain(node.map(node_user))
+}
+
+/// Reads a list that may also be stored as null or as its only item.
+pub(super) fn one_or_many<'a, D: Deserializer<'a>, T: Deserialize<'a>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored<T> {
+        One(Option<T>),
+        Many(Vec<T>),
+    }
+    Ok(match Stored::deserialize(deserializer)? {
+        Stored::One(item) => Vec::from_iter(item),
+        Stored::Many(items) => items,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_the_claim_name_their_requester() {
+        for claim in [r#"{"requester": "dev"}"#, r#"{"requesters": ["dev"]}"#] {
+            assert_eq!(serde_json::from_str::<Origin>(claim).unwrap().requesters, ["dev"]);
+        }
+    }
 }

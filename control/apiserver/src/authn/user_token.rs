@@ -36,7 +36,7 @@ pub(crate) struct Record {
 pub(crate) struct Token {
     sha256: String,
     /// The generations of its [`revocations`] when it was issued.
-    #[serde(default)]
+    #[serde(default, alias = "generation", deserialize_with = "origin::one_or_many")]
     pub(crate) generations: Vec<Generation>,
     issued: Timestamp,
     pub(crate) expires: Timestamp,
