@@ -60,10 +60,12 @@ fn parse(query: &str) -> Result<Prune, Status> {
         match &*name {
             "prefix" => prune.prefix = Some(value.trim_end_matches('/').to_owned()),
             "olderThan" => prune.older_than = parse_duration(&value).map_err(Status::bad_request)?,
+            "replacedIn" => prune.replaced_in = Some(value.into_owned()),
+            "keep" => prune.keep.extend([value.into_owned()]),
             "dryRun" => prune.dry_run = true,
             _ => {
                 return Err(Status::bad_request(format!(
-                    "unknown parameter {name:?}: use prefix, olderThan and dryRun"
+                    "unknown parameter {name:?}: use prefix, olderThan, replacedIn, keep and dryRun"
                 )));
             }
         }

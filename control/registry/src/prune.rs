@@ -1,6 +1,6 @@
 //! Removes manifests that have no tag and that no workload names, on request or after the retention period.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -18,6 +18,8 @@ use crate::{Registry, User, Verb};
 
 const MAX_RETENTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const MIN_RETENTION_INTERVAL: Duration = Duration::from_secs(1);
+/// The retention for [`Prune::replaced_in`] if the registry has none. It outlasts the default snapshots.
+const DEFAULT_RETENTION: Duration = Duration::from_hours(7 * 24);
 
 /// A request to prune.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +28,10 @@ pub struct Prune {
     pub prefix: Option<String>,
     /// Keeps the manifests that were pushed or had a tag within this time.
     pub older_than: Duration,
+    /// Applies the retention to this one repository, and deletes nothing else.
+    pub replaced_in: Option<String>,
+    /// The digests of manifests to keep.
+    pub keep: BTreeSet<String>,
     /// Only reports.
     pub dry_run: bool,
 }
@@ -41,6 +47,12 @@ struct Policy {
     push_grace: Duration,
 }
 
+impl Policy {
+    fn retention(time: Duration, push_grace: Duration) -> Self {
+        Self { untagged: time, never_tagged: Duration::MAX, push_grace }
+    }
+}
+
 /// The time since a manifest was pushed, and since it lost a tag.
 struct Age {
     pushed: Duration,
@@ -51,16 +63,22 @@ impl Registry {
     /// Prunes the selected repositories in which the user may delete.
     pub async fn prune(&self, user: &dyn User, request: &Prune) -> io::Result<Vec<Pruned>> {
         let push_grace = self.handlers.limits.push_grace;
-        let policy =
-            Policy { untagged: request.older_than, never_tagged: request.older_than.max(push_grace), push_grace };
+        let retention = self.handlers.limits.retention.unwrap_or(DEFAULT_RETENTION);
+        let policy = match request.replaced_in {
+            Some(_) => Policy::retention(retention.max(request.older_than), push_grace),
+            None => {
+                Policy { untagged: request.older_than, never_tagged: request.older_than.max(push_grace), push_grace }
+            }
+        };
         let mut results = Vec::new();
         let is_named = |name: &Name| {
             request.prefix.as_ref().is_none_or(|prefix| format!("{name}/").starts_with(&format!("{prefix}/")))
+                && request.replaced_in.as_ref().is_none_or(|only| only == name.as_str())
         };
         for name in self.repositories(user, Verb::Delete).await? {
             if is_named(&name) {
                 let hidden = self.handlers.hidden(&name, user);
-                results.push(prune(&self.handlers, &name, policy, Some(hidden), request.dry_run).await);
+                results.push(prune(&self.handlers, &name, policy, Some(hidden), request.clone()).await);
             }
         }
         let is_selected = |name: &Name| {
@@ -77,13 +95,13 @@ impl Registry {
 
 /// Removes the manifests that lost their tags more than `retention` ago, until it is dropped.
 pub(crate) async fn enforce_retention(handlers: Arc<Handlers>, retention: Duration) {
-    let policy = Policy { untagged: retention, never_tagged: Duration::MAX, push_grace: handlers.limits.push_grace };
+    let policy = Policy::retention(retention, handlers.limits.push_grace);
     loop {
         tokio::time::sleep((retention / 4).clamp(MIN_RETENTION_INTERVAL, MAX_RETENTION_INTERVAL)).await;
         let names = handlers.storage.repositories(|_| Ok(true)).await;
         let names = names.inspect_err(|error| tracing::warn!(error = error.message, "cannot list the repositories"));
         for name in names.unwrap_or_default() {
-            if let Some(error) = prune(&handlers, &name, policy, None, false).await.error {
+            if let Some(error) = prune(&handlers, &name, policy, None, Prune::default()).await.error {
                 tracing::warn!(repository = %name, error, "cannot apply --registry-retention");
             }
         }
@@ -93,7 +111,7 @@ pub(crate) async fn enforce_retention(handlers: Arc<Handlers>, retention: Durati
     }
 }
 
-async fn prune(handlers: &Handlers, name: &Name, policy: Policy, hidden: Option<Hidden>, dry_run: bool) -> Pruned {
+async fn prune(handlers: &Handlers, name: &Name, policy: Policy, hidden: Option<Hidden>, request: Prune) -> Pruned {
     let collector = Arc::clone(&handlers.collector);
     let work = move |repository: &Repository| {
         let graph = Graph::read(repository)?;
@@ -101,12 +119,13 @@ async fn prune(handlers: &Handlers, name: &Name, policy: Policy, hidden: Option<
         let ages = ages(repository, &graph, Clock::system().now().into())?;
         let mut expired = expired(&graph, &ages, policy);
         expired.retain(|digest| hidden.as_ref().is_none_or(|hidden| !hidden.contains(digest)));
+        expired.retain(|digest| !request.keep.contains(&digest.to_string()));
         let expired = graph.unreferenced(&expired);
         let unused = graph.unused(&expired, &*collector.workloads)?;
         let garbage = collector.garbage(repository, &graph, unused, Digests::new())?;
         let bytes = repository.size_of(&garbage.blobs)?;
         let manifests: Vec<_> = garbage.manifests.iter().map(Digest::to_string).collect();
-        if !dry_run && !manifests.is_empty() {
+        if !request.dry_run && !manifests.is_empty() {
             collector.remove(repository, &garbage)?;
             tracing::info!(repository = %repository.name, manifests = manifests.len(), bytes, "pruned untagged manifests");
         }
