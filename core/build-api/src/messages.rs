@@ -81,6 +81,8 @@ pub struct Image {
     pub reference: String,
     /// The full names that the request gave it.
     pub tags: Vec<String>,
+    /// Its architecture, as in the label of a node.
+    pub architecture: String,
     /// The defaults for containers: the field `config` of the image's config.
     pub config: Value,
 }

@@ -30,6 +30,8 @@ pub(super) struct Images {
     pub(super) namespace: String,
     /// The registry's name in the results.
     pub(super) host: String,
+    /// The build only reads the settings of an image, which it names as a pod does.
+    pub(super) is_inspection: bool,
 }
 
 #[derive(Deserialize)]
@@ -44,7 +46,7 @@ pub(super) struct Descriptor {
 }
 
 impl Images {
-    /// Returns the full names of a build, at least one, if the user may push them.
+    /// Returns the full names of a build, if the user may push them. Only an inspection has none.
     pub(super) fn targets(&self, tags: &[String]) -> Result<Vec<ImageRef>, Status> {
         let target = |tag: &str| {
             let name = self.qualify(tag)?;
@@ -59,7 +61,8 @@ impl Images {
                 .map_err(|why| Status::failure(403, "Forbidden", denied(why)))?;
             Ok(name)
         };
-        tags.iter().map(String::as_str).chain(tags.is_empty().then_some(DEFAULT_NAME)).map(target).collect()
+        let default = (tags.is_empty() && !self.is_inspection).then_some(DEFAULT_NAME);
+        tags.iter().map(String::as_str).chain(default).map(target).collect()
     }
 
     /// Returns the name in the registry under which a build with this tag is stored.
@@ -91,7 +94,7 @@ impl Images {
     /// Names an image of the registry by its digest. As on a node, an earlier build with that name takes precedence over
     /// another registry, unless the user asks for a pull.
     async fn pin(&self, base: &str, pull: bool) -> Result<String, Status> {
-        let name = if pull { self.names.parse(base) } else { self.qualify(base).ok() };
+        let name = if pull || self.is_inspection { self.names.parse(base) } else { self.qualify(base).ok() };
         if let Some(name) = name.filter(|name| self.user().authorize(Verb::Pull, name.repository()).is_ok())
             && let Some(manifest) = self.manifest(&name).await?
         {
@@ -150,17 +153,20 @@ pub(super) fn full(content: Bytes) -> Incoming {
     Full::new(content).map_err(Into::into).boxed_unsync()
 }
 
-/// Describes an image with at least one name.
 pub(super) fn image(names: &[ImageRef], manifest: &[u8], config: &[u8]) -> Image {
     #[derive(Default, Deserialize)]
+    #[serde(default)]
     struct Config {
+        architecture: String,
         config: Value,
     }
+    let parsed: Config = serde_json::from_slice(config).unwrap_or_default();
     Image {
         id: digest(config),
-        reference: by_digest(&names[0], manifest),
+        reference: names.first().map(|name| by_digest(name, manifest)).unwrap_or_default(),
         tags: names.iter().map(ToString::to_string).collect(),
-        config: serde_json::from_slice::<Config>(config).unwrap_or_default().config,
+        architecture: parsed.architecture,
+        config: parsed.config,
     }
 }
 

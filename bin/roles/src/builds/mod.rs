@@ -50,6 +50,7 @@ struct Parameters {
     namespace: String,
     tags: Vec<String>,
     requirements: Requirements,
+    is_inspection: bool,
 }
 
 impl Extension for Builds {
@@ -69,7 +70,8 @@ impl Builds {
     async fn respond(&self, caller: Option<Caller>, request: Request<()>) -> Result<Response<Body>, Status> {
         let caller = caller.ok_or_else(Status::unauthorized)?;
         let server = self.server.upgrade().filter(|_| request.uri().path() == BUILDS.path());
-        let Parameters { namespace, tags, requirements } = parse(request.uri().query().unwrap_or_default())?;
+        let Parameters { namespace, tags, requirements, is_inspection } =
+            parse(request.uri().query().unwrap_or_default())?;
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         let images = Images {
             server: server.ok_or_else(Status::no_such_path)?,
@@ -78,6 +80,7 @@ impl Builds {
             names: Arc::clone(&self.names),
             user: caller.identity().clone(),
             namespace,
+            is_inspection,
         };
         match (request.method(), &tags[..]) {
             (&Method::GET, [tag]) => Ok(json(200, &serde_json::json!(images.describe(tag).await?))),
@@ -145,9 +148,10 @@ fn parse(query: &str) -> Result<Parameters, Status> {
             "platform" => {
                 parameters.requirements.architecture = Some(value.split('/').nth(1).unwrap_or(&value).to_owned());
             }
+            "inspect" if value == "true" => parameters.is_inspection = true,
             "cpu" | "memory" => drop(parameters.requirements.limits.insert(name, value)),
             _ => {
-                let known = "namespace, tag, platform, cpu and memory";
+                let known = "namespace, tag, platform, inspect=true, cpu and memory";
                 return Err(Status::bad_request(format!("unknown parameter {name:?}: use {known}")));
             }
         }

@@ -27,7 +27,8 @@ pub(super) async fn run(connection: Upgraded, pod: &BuildPod, images: &Images, t
     let connected = SetOnce::new();
     let build = async {
         let mut node = step(&client, format!("[internal] start pod {}", pod.name), connect(pod, images)).await?;
-        node.send(ToNode::Begin { scope, repository: targets[0].repository().to_owned() }).await?;
+        let repository = targets.first().map_or("", ImageRef::repository).to_owned();
+        node.send(ToNode::Begin { scope, repository }).await?;
         let _ = connected.set(node.sender.clone());
         node.follow(&client, images, targets).await
     };
