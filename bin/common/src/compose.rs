@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use async_trait::async_trait;
 use clap::Args;
-use corten_cli::build::{Dockerfile, remote};
+use corten_cli::build::{Dockerfile, Options, Progress, remote};
 use corten_cli::connection::{self, ClusterOptions};
 use corten_cli::{Machine, credentials};
 use corten_compose::{BuildRequest, Connection, Host, LocalImage, Registries, RemoteImages};
@@ -114,20 +114,35 @@ impl RemoteImages for ClusterBuilder {
     }
 
     async fn build(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<LocalImage> {
-        remote::build(&self.0, namespace, &build_options(request)).await.map(pushed)
+        remote::build(&self.0, namespace, &remote_options(request)).await.map(pushed)
+    }
+
+    async fn inspect(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<Value> {
+        let options = Options { progress: Progress::Quiet, ..remote_options(request) };
+        Ok(remote::inspect(&self.0, namespace, &options).await?.config)
     }
 }
 
 fn pushed(image: corten_cli::build::Image) -> LocalImage {
-    LocalImage { id: image.id, pinned: Some(image.reference), config: image.config, ..LocalImage::default() }
+    LocalImage {
+        id: image.id,
+        pinned: Some(image.reference),
+        architecture: Some(image.architecture),
+        config: image.config,
+        ..LocalImage::default()
+    }
+}
+
+fn remote_options(request: &BuildRequest) -> Options {
+    Options { platform: request.architecture.as_ref().map(|name| format!("linux/{name}")), ..build_options(request) }
 }
 
 /// Converts a build of a compose file to the options of `corten build`.
 #[must_use]
-pub fn build_options(request: &BuildRequest) -> corten_cli::build::Options {
+pub fn build_options(request: &BuildRequest) -> Options {
     let request = request.clone();
     let inline = request.dockerfile_inline.map(|text| Dockerfile::Inline(text.into_bytes()));
-    corten_cli::build::Options {
+    Options {
         context: request.context.into(),
         dockerfile: inline.or(request.dockerfile.map(Dockerfile::Path)).unwrap_or_default(),
         tags: request.tags,

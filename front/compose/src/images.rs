@@ -47,6 +47,9 @@ pub trait RemoteImages {
 
     /// Builds and pushes an image.
     async fn build(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<LocalImage>;
+
+    /// Builds without a push, and returns the [`LocalImage::config`]. `FROM` means the image that a pod would run.
+    async fn inspect(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<serde_json::Value>;
 }
 
 /// An image in the node's store, or of a remote build.
@@ -58,6 +61,8 @@ pub struct LocalImage {
     pub pinned: Option<String>,
     /// The digest under which it was pulled from, or pushed to, the repository of its name.
     pub digest: Option<String>,
+    /// The architecture of a remote build.
+    pub architecture: Option<String>,
     /// The defaults for containers: the field `config` of the image's config.
     pub config: serde_json::Value,
     /// Directories of the unpacked layers, topmost first.
@@ -87,6 +92,8 @@ pub struct BuildRequest {
     pub extra_hosts: Vec<String>,
     /// Network mode of `RUN` instructions.
     pub network: Option<String>,
+    /// The architecture of a remote build; `None` for that of any node.
+    pub architecture: Option<String>,
     /// Ignores the build cache.
     pub no_cache: bool,
     /// Pulls base images even if they are present.

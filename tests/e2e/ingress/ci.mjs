@@ -75,6 +75,8 @@ await fail(gitlabLogin, job({ project_id: "1" }), /this project may not/);
 await fail(gitlabLogin, job({ ref_protected: "false" }), /only protected/);
 await run(gitlabLogin, job(), /Signed in as gitlab:example[^]*expires in/);
 await run("kubectl get deployment web", job());
+writeFileSync("Dockerfile", `FROM ${image}\nEXPOSE 8080\n`);
+await run("corten deploy -p app --dockerfile Dockerfile --host http://shop.example.com --no-check", job(), /app: running/);
 await fail("corten history --kubeconfig .kube/config", job({ exp: now() - 1 }), /expired.*\n.*timeout/);
 
 // An invalid file changes nothing. A valid one keeps the keys of an issuer that is down.

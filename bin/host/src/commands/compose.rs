@@ -108,7 +108,14 @@ impl Images for NodeImages {
         let remote = self.store.catalog().named_image(&image.id)?.map(|named| named.digests).unwrap_or_default();
         let remote = remote.iter().filter(|remote| remote.is_same_repository(&reference));
         let digest = remote.filter_map(ImageRef::digest).min().map(str::to_owned);
-        Ok(Some(LocalImage { layers: self.store.layers(&image.id)?, id: image.id, pinned, digest, config }))
+        Ok(Some(LocalImage {
+            layers: self.store.layers(&image.id)?,
+            id: image.id,
+            pinned,
+            digest,
+            architecture: None,
+            config,
+        }))
     }
 
     async fn pull(&self, name: &str) -> anyhow::Result<()> {

@@ -3,6 +3,7 @@
 mod kind;
 mod locate;
 pub(crate) mod pods;
+pub(crate) mod refusals;
 mod session;
 mod watch;
 
@@ -65,10 +66,19 @@ impl Cluster {
         Ok(self.expiry.get_or_try_init(|| self.get(Kind::Job, &name)).await?.as_ref())
     }
 
+    /// Returns the namespace. If it is being deleted, waits until it is gone.
+    pub(crate) async fn active_namespace(&self) -> anyhow::Result<Option<Value>> {
+        let mut namespace = self.get(Kind::Namespace, &self.namespace).await?;
+        if namespace.take_if(|namespace| is_terminating(namespace)).is_some() {
+            self.wait_until_gone(Kind::Namespace, |object| name(object) == self.namespace).await?;
+        }
+        Ok(namespace)
+    }
+
     /// Creates the namespace unless it exists.
     pub(crate) async fn ensure_namespace(&self) -> anyhow::Result<()> {
         let create = async || {
-            if self.get(Kind::Namespace, &self.namespace).await?.is_none() {
+            if self.active_namespace().await?.is_none() {
                 self.apply(&self.scope.namespace_object()).await?;
             }
             Ok(())

@@ -5,6 +5,7 @@ use clap::Args;
 
 use super::up::build;
 use super::{Invocation, warn};
+use crate::cluster::Kind;
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -43,8 +44,10 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         return Ok(());
     }
     let (cluster, connection) = invocation.connect_to(&project.name).await?;
+    let live =
+        if connection.images.is_some() { Vec::new() } else { cluster.list(&[Kind::Deployment, Kind::Job]).await? };
     for name in services {
-        let mut request = build::request(&project, name)?;
+        let mut request = build::request(&project, name, &live)?;
         request.args.extend(args.iter().cloned());
         request.no_cache |= arguments.no_cache;
         request.pull |= arguments.pull;

@@ -102,6 +102,11 @@ pub(super) async fn objects(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
     Ok(objects)
 }
 
+/// Returns the Deployment or Job of a service; null if there is none.
+pub(super) fn workload_of<'a>(workloads: &'a [Value], service: &str) -> &'a Value {
+    workloads.iter().find(|workload| pods::is_of(&workload["spec"]["template"], service)).unwrap_or(&Value::Null)
+}
+
 pub(super) fn is_workload(object: &Value) -> bool {
     matches!(Kind::of(object), Kind::Deployment | Kind::Job)
 }

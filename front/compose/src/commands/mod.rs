@@ -170,12 +170,13 @@ struct Invocation<'a> {
 
 impl<'a> Invocation<'a> {
     fn new(options: &'a load::Options, host: &'a dyn Host) -> anyhow::Result<Self> {
-        // Windows has USERPROFILE instead. A variable HOME replaces this.
-        let home = std::env::home_dir().filter(|_| cfg!(windows)).map(|home| ("HOME".into(), home.into_os_string()));
-        let variables = home.into_iter().chain(std::env::vars_os());
+        let directory = std::env::current_dir().context("cannot read the working directory")?;
+        // The shells of Windows export neither. The variables replace them.
+        let defaults = [("HOME", std::env::home_dir()), ("PWD", Some(directory.clone()))];
+        let defaults = defaults.into_iter().filter_map(|(name, path)| Some((name.into(), path?.into_os_string())));
+        let variables = defaults.filter(|_| cfg!(windows)).chain(std::env::vars_os());
         let variables =
             variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        let directory = std::env::current_dir().context("cannot read the working directory")?;
         Ok(Self { options, environment: Environment { directory, variables: variables.collect() }, host })
     }
 

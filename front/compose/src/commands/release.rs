@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::live;
 use super::up::revision;
-use crate::cluster::{Cluster, Kind, pods};
+use crate::cluster::{Cluster, Kind, RECHECK, pods, refusals, status_code};
 use crate::json::{annotation, name, text};
 
 const TYPE: &str = "compose.corten.dev/release";
@@ -39,6 +39,12 @@ pub(super) struct Release {
     pub(super) objects: Vec<Value>,
 }
 
+impl Release {
+    pub(super) fn new(objects: Vec<Value>) -> Self {
+        Self { version: VERSION, time: Clock::system().now(), objects }
+    }
+}
+
 pub(super) fn is_record(object: &Value) -> bool {
     object["type"] == TYPE
 }
@@ -53,22 +59,36 @@ pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<Option<Value>> {
     if !objects.iter().any(live::is_workload) {
         return Ok(None);
     }
-    let release = Release { version: VERSION, time: Clock::system().now(), objects };
     let name = format!("{}{}", cluster.scope.record(PREFIX), records.last().map_or(0, number).saturating_add(1));
-    let store = async {
-        let body =
-            json!({"metadata": {"annotations": {PENDING: "true"}}, "type": TYPE, "data": {KEY: encode(&release)?}});
-        cluster.apply(&cluster.object(Kind::Secret, &name, body)).await
-    };
-    let stored = store.await;
-    if let Err(error) = &stored {
-        eprintln!("warning: `rollback` will not be possible, because the current release cannot be stored: {error:#}");
-        // It would skip this release otherwise.
-        for record in &records {
-            cluster.delete(record).await?;
+    let refusal = match encode(&Release::new(objects)) {
+        Ok(data) => {
+            let body = json!({"metadata": {"annotations": {PENDING: "true"}}, "type": TYPE, "data": {KEY: data}});
+            match store(cluster, &cluster.object(Kind::Secret, &name, body), records.first()).await {
+                Err(error) if matches!(status_code(&error), Some(403 | 413 | 422)) => error,
+                result => return result.map(Some),
+            }
         }
+        Err(error) => error,
+    };
+    eprintln!("warning: `rollback` will not be possible, because the current release cannot be stored: {refusal:#}");
+    // It would skip this release otherwise.
+    for record in &records {
+        cluster.delete(record).await?;
     }
-    Ok(stored.ok())
+    Ok(None)
+}
+
+/// Writes a record, in place of the oldest one if a quota has no room for both.
+async fn store(cluster: &Cluster, record: &Value, oldest: Option<&Value>) -> anyhow::Result<Value> {
+    match (cluster.apply(record).await, oldest) {
+        (Err(error), Some(oldest)) if refusals::is_over_quota(&format!("{error:#}")) => {
+            cluster.delete(oldest).await?;
+            // The quota's controller counts the deletion a moment later.
+            tokio::time::sleep(RECHECK).await;
+            cluster.apply(record).await
+        }
+        (result, _) => result,
+    }
 }
 
 /// Returns whether the project is as a release has it.
@@ -102,12 +122,15 @@ pub(super) async fn previous(cluster: &Cluster) -> anyhow::Result<Option<(Releas
 
 /// Returns the Secrets and ConfigMaps that the stored releases mount.
 pub(super) async fn mounted(cluster: &Cluster) -> anyhow::Result<BTreeSet<(Kind, String)>> {
-    let mut found = BTreeSet::new();
-    for release in records(cluster).await?.iter().filter_map(|record| decode(record).ok()) {
-        let files = release.objects.iter().flat_map(|object| pods::files(&object["spec"]["template"]));
-        found.extend(files.map(|(kind, name)| (kind, name.to_owned())));
-    }
-    Ok(found)
+    let objects = stored_objects(cluster).await?;
+    let files = objects.iter().flat_map(|object| pods::files(&object["spec"]["template"]));
+    Ok(files.map(|(kind, name)| (kind, name.to_owned())).collect())
+}
+
+/// Returns the objects of all stored releases.
+pub(super) async fn stored_objects(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+    let records = records(cluster).await?;
+    Ok(records.iter().filter_map(|record| decode(record).ok()).flat_map(|release| release.objects).collect())
 }
 
 /// Returns what distinguishes a release. Restarting or stopping a service does not change it.

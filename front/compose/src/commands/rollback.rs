@@ -11,7 +11,7 @@ use super::up::revision::{self, Restarts};
 use super::up::rollout::{Rollout, Until};
 use super::up::{preflight, probe, prune};
 use super::{Connection, Invocation, bind_record, live, release, wait_timeout};
-use crate::cluster::{Cluster, Kind, pods};
+use crate::cluster::{Cluster, Kind, pods, refusals};
 use crate::json::{is_terminating, name};
 use crate::translate::{Manifests, Workload};
 
@@ -30,7 +30,8 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
             cluster.project
         )
     })?;
-    Box::pin(restore(&cluster, &connection, &release, &record, Jobs::Run, wait_timeout(arguments.wait_timeout))).await
+    Box::pin(restore(&cluster, &connection, &release, Some(&record), Jobs::Run, wait_timeout(arguments.wait_timeout)))
+        .await
 }
 
 /// Whether the Jobs that services wait for run again. An old migration may refuse the new schema.
@@ -45,7 +46,7 @@ pub(super) async fn restore(
     cluster: &Cluster,
     connection: &Connection,
     release: &release::Release,
-    record: &Value,
+    record: Option<&Value>,
     jobs: Jobs,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
@@ -70,12 +71,7 @@ pub(super) async fn restore(
     let private = manifests.workloads.iter_mut().filter(has_secret);
     Credentials::collect(cluster, &*connection.registries, private).await?.store(cluster).await?;
     for workload in manifests.workloads.iter().filter(|workload| !live.iter().any(|old| is_same(workload, old))) {
-        let image = pods::image(&workload.object["spec"]["template"]);
-        if !image.contains('@') {
-            eprintln!("warning: {} named its image by tag, so it gets what {image} is on its node now", workload.name);
-        }
-        // The image may have been pruned since.
-        Box::pin(probe::image_id(cluster, workload)).await?;
+        Box::pin(check_image(cluster, workload)).await?;
     }
     let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
     revision::align(&mut manifests.workloads, &live, &parts, &mut Restarts::new());
@@ -87,8 +83,27 @@ pub(super) async fn restore(
         cluster.apply(object).await?;
     }
     Rollout::start(cluster, &manifests, None).await?.run(Until::Done, timeout).await?;
-    cluster.delete(record).await?;
+    if let Some(record) = record {
+        cluster.delete(record).await?;
+    }
     prune::prune(cluster, &*connection.registries, &manifests).await
+}
+
+/// Checks that the image of a service has not been pruned.
+async fn check_image(cluster: &Cluster, workload: &Workload) -> anyhow::Result<()> {
+    let image = pods::image(&workload.object["spec"]["template"]);
+    if !image.contains('@') {
+        eprintln!("warning: {} named its image by tag, so it gets what {image} is on its node now", workload.name);
+    }
+    match probe::image_id(cluster, workload).await {
+        // The running pods may use all of the quota.
+        Err(error) if refusals::is_over_quota(&format!("{error:#}")) => match cluster.resolve_image(image).await? {
+            Some(digest) => ensure!(digest.is_some(), "the cluster's registry no longer has {image}"),
+            None => eprintln!("warning: the quota has no room for a pod that checks whether {image} still exists"),
+        },
+        result => drop(result?),
+    }
+    Ok(())
 }
 
 /// Checks that the volumes, secrets and configs of a release still exist.

@@ -52,7 +52,7 @@ fn requirement(constraint: &str) -> Option<Value> {
         }
         ("node.hostname", name) => (HOSTNAME_LABEL, name),
         ("node.platform.os", name) => ("kubernetes.io/os", name),
-        ("node.platform.arch", name) => ("kubernetes.io/arch", super::placement::architecture(name)),
+        ("node.platform.arch", name) => (super::names::ARCHITECTURE, super::placement::architecture(name)),
         (attribute, value) => (attribute.strip_prefix("node.labels.")?, value),
     };
     let is_valid =

@@ -75,7 +75,7 @@ impl Translator<'_> {
     /// Explains why a service has no health check. `None` while its image, which may have one, is still to come.
     pub(super) fn missing_health_check(&self, name: &str) -> Option<String> {
         let image =
-            if self.target.images.contains_key(name) { "has no HEALTHCHECK" } else { "is not available to read" };
+            if self.target.image_config(name).is_some() { "has no HEALTHCHECK" } else { "is not available to read" };
         (!self.target.images_pending).then(|| format!("{name} has no `healthcheck.test`, and its image {image}"))
     }
 

@@ -48,10 +48,8 @@ impl Translator<'_> {
     /// Returns the paths of the `VOLUME`s of a service's image at which nothing is mounted. Without the image, they are
     /// those that the service has now.
     pub(super) fn unmounted_volumes(&self, service: &str, mounts: &Mounts) -> Vec<String> {
-        let mut paths: Vec<String> = match self.target.images.get(service).filter(|image| !image.config.is_null()) {
-            Some(image) => {
-                image.config["Volumes"].as_object().into_iter().flatten().map(|(path, _)| clean(path)).collect()
-            }
+        let mut paths: Vec<String> = match self.target.image_config(service).filter(|config| !config.is_null()) {
+            Some(config) => config["Volumes"].as_object().into_iter().flatten().map(|(path, _)| clean(path)).collect(),
             None => self.target.image_volumes.get(&self.scope.name(service)).cloned().unwrap_or_default(),
         };
         paths.sort();

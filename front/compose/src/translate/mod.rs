@@ -32,7 +32,7 @@ use crate::json::{annotation, clean, name};
 use crate::load::{Node, Project};
 pub(crate) use docker_socket::DockerSocket;
 pub(crate) use mounts::{claim_name, claim_spec};
-pub(crate) use placement::{Placement, VolumeGroup};
+pub(crate) use placement::{Placement, VolumeGroup, required_architecture};
 pub(crate) use ports::published_address;
 pub(crate) use resolver::Network;
 pub(crate) use scope::Scope;
@@ -60,6 +60,8 @@ pub(crate) struct Target {
     pub(crate) docker_socket: DockerSocket,
     /// Local images, by service.
     pub(crate) images: BTreeMap<String, LocalImage>,
+    /// The container defaults of the images that are not local, by service.
+    pub(crate) image_configs: BTreeMap<String, Value>,
     /// The names by digest that the images have in their registries, by service.
     pub(crate) digests: BTreeMap<String, String>,
     /// The images are still to be built or pulled, so values that depend on them are not checked.
@@ -75,6 +77,11 @@ impl Target {
         let paths =
             |workload: &Value| serde_json::from_str(annotation(&workload["spec"]["template"], names::IMAGE_VOLUMES));
         self.image_volumes = workloads.iter().filter_map(|it| Some((name(it).to_owned(), paths(it).ok()?))).collect();
+    }
+
+    /// Returns the container defaults of a service's image, if they are known.
+    fn image_config(&self, service: &str) -> Option<&Value> {
+        self.images.get(service).map(|image| &image.config).or(self.image_configs.get(service))
     }
 
     /// Whether every node is known to implement pod options.
@@ -170,9 +177,9 @@ impl Service<'_> {
 }
 
 impl Translator<'_> {
-    /// Returns the container defaults of a service's image; null if the image is not here.
+    /// Returns the container defaults of a service's image; null if they are unknown.
     fn image_config(&self, service: &Service<'_>) -> &Value {
-        self.target.images.get(service.name).map_or(&Value::Null, |image| &image.config)
+        self.target.image_config(service.name).unwrap_or(&Value::Null)
     }
 
     fn warn(&mut self, service: &Service<'_>, key: &str, message: &str) {

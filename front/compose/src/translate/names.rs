@@ -21,6 +21,12 @@ pub(super) const IMAGE_ID: &str = "compose.corten.dev/image-id";
 pub(crate) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
 /// Pod annotation with the image's `VOLUME`s that have a claim, as a JSON list.
 pub(crate) const IMAGE_VOLUMES: &str = "compose.corten.dev/image-volumes";
+/// Workload annotation with the settings that the cluster has read from its image.
+pub(crate) const IMAGE_SETTINGS: &str = "compose.corten.dev/image-settings";
+/// Node label.
+pub(crate) const ARCHITECTURE: &str = "kubernetes.io/arch";
+/// The directory of a namespace's repositories that has the images of its previews.
+pub(crate) const PREVIEW_IMAGES: &str = "corten-previews";
 /// Pod annotation with the hash of the translated template. A restart appends `.` and random characters.
 pub(crate) const REVISION: &str = "compose.corten.dev/revision";
 
@@ -57,4 +63,10 @@ pub(super) fn annotation_key(key: &str) -> String {
 /// Returns ten hex digits.
 pub(crate) fn hash(bytes: &[u8]) -> String {
     hex::encode(&Sha256::digest(bytes)[..5])
+}
+
+/// Returns a name by digest without its registry and digest.
+pub(crate) fn repository(reference: &str) -> &str {
+    let path = reference.split_once('/').map_or(reference, |(_, path)| path);
+    path.split('@').next().unwrap_or(path)
 }

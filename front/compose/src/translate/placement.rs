@@ -104,6 +104,18 @@ pub(super) fn architecture(name: &str) -> &str {
     }
 }
 
+/// Returns the architecture in a service's `platform`.
+pub(crate) fn required_architecture<'a>(name: &str, service: &'a Node) -> anyhow::Result<Option<&'a str>> {
+    match service.text("platform").unwrap_or_default().split('/').collect::<Vec<_>>()[..] {
+        ["" | "linux"] => Ok(None),
+        ["linux", name, ..] | [name @ ("amd64" | "arm64" | "x86_64" | "aarch64")] => Ok(Some(architecture(name))),
+        _ => {
+            let location = service.get("platform").unwrap_or(service);
+            Err(location.error(format!("services.{name}.platform: only Linux images are supported")))
+        }
+    }
+}
+
 /// Keeps a pod off the node of its predecessor, and so off their volumes, until that has stopped. A ReplicaSet or Job
 /// replaces a deleted or evicted pod at once.
 pub(super) fn exclude_predecessor(service: &Service<'_>, metadata: &mut Value, spec: &mut Value) {

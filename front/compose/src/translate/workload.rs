@@ -315,16 +315,9 @@ impl Translator<'_> {
             }
             (None, _) => {}
         }
-        if let Some(platform) = node.text("platform").filter(|platform| !platform.is_empty()) {
-            let architecture = match platform.split('/').collect::<Vec<_>>()[..] {
-                ["linux"] => None,
-                ["linux", name, ..] | [name @ ("amd64" | "arm64" | "x86_64" | "aarch64")] => {
-                    Some(placement::architecture(name))
-                }
-                _ => return Err(service.error("platform", "only Linux images are supported")),
-            };
-            spec["nodeSelector"]["kubernetes.io/arch"] = json!(architecture);
-        }
+        let built_for = self.target.images.get(service.name).and_then(|image| image.architecture.as_deref());
+        spec["nodeSelector"][names::ARCHITECTURE] =
+            json!(placement::required_architecture(service.name, node)?.or(built_for));
         for (key, field) in [("pid", "hostPID"), ("ipc", "hostIPC")] {
             match node.text(key) {
                 None | Some("" | "private" | "shareable") => {}

@@ -27,6 +27,8 @@ says() { exits 0 "$@"; }
 fails() { exits 1 "$@"; }
 soon() { for _ in $(seq 600); do "$@" > /dev/null 2>&1 && return; sleep 0.1; done; "$@"; }
 none() { local names; names=$(k get "$1" -o name) && ! grep -- "$2" <<< "$names"; }
+manifests() { find "$DATA/images" -path "*/registry/${1//\//+}/manifests/*" | wc -l; }
+serves() { same "$(get http://shop.example.com/file/message)" "$1"; }
 # Enters a new directory with a Dockerfile. Its application serves the file `message`.
 application() {
     mkdir "$HOME/$1"

@@ -3,7 +3,6 @@
 fails 'neither a Dockerfile nor a Compose file' corten deploy --host shop.example.com
 application web one
 deploy=(deploy --host http://shop.example.com)
-serves() { same "$(get http://shop.example.com/file/message)" "$1"; }
 fails 'acme-email' corten deploy --host shop.example.com
 none deployments web
 fails 'needs the role `edit`' corten "${deploy[@]}" -n default

@@ -46,6 +46,13 @@ web write /site/uploads/photo photo
 says photo web get http://reader:8080/file/data/uploads/photo
 says 'web: same settings' corten compose up --wait
 
+# Neither Finder nor another name of the directory changes anything.
+touch {conf,site}/.DS_Store
+ln -s blog ../alias
+cd ../alias
+sed -i 's|- \./|- ${PWD}/|' compose.yaml
+says 'web: same settings' corten compose up --wait
+
 # Another checkout has the same volumes.
 mkdir ../elsewhere
 cp -a . ../elsewhere/blog

@@ -28,6 +28,13 @@ corten compose -p pr-1 restart db
 soon none all,pvc,secrets,configmaps,ingresses,networkpolicies,leases pr-1
 says production corten compose exec web /testbox get http://db:8080/file/data/row
 
+# The next deployment deletes its image.
+echo production > message
+same "$(manifests shop/corten-previews/pr-1-web)" 1
+says https://shop.example.com corten deploy --host shop.example.com
+lacks warning
+same "$(manifests shop/corten-previews/pr-1-web)" 0
+
 application api api
 says https://api.example.com on_node deploy -n shop --host api.example.com
 fails 'api exists and is not a preview' corten deploy -p api --ttl 1s --host api.example.com

@@ -5,6 +5,7 @@
 
 mod findings;
 pub(super) mod lock;
+mod old_images;
 mod preview;
 mod project;
 mod site;

@@ -163,7 +163,8 @@ fn isolate(project: &mut Project, keeps_host: impl Fn(&str) -> bool) -> anyhow::
                 service.set(&[KEY], &Value::Null);
             }
             if let Some((builder, _)) = builder {
-                service.set(&["image"], &json!(format!("{}-{builder}", original.name).to_lowercase()));
+                let image = format!("{}/{}-{builder}", names::PREVIEW_IMAGES, original.name);
+                service.set(&["image"], &json!(image.to_lowercase()));
             }
             if service.get("build.tags").is_some() {
                 service.set(&["build", "tags"], &Value::Null);
@@ -240,7 +241,7 @@ mod tests {
         let project = deploy(file, options).unwrap();
         let api = project.resource("services", "api").unwrap();
         assert!(!has_host(api) && api.items("ports").is_empty());
-        assert_eq!([project.image("web"), project.image("api")], ["pr-1-web"; 2]);
+        assert_eq!([project.image("web"), project.image("api")], ["corten-previews/pr-1-web"; 2]);
         assert_eq!(project.root.text("networks.default.name"), None);
         let error = deploy(&file.replace("false", "true"), options).err().unwrap();
         assert!(error.to_string().contains("cannot write to an external volume"), "{error}");

@@ -4,8 +4,9 @@ use anyhow::{Context, anyhow};
 use serde_json::Value;
 
 use super::site::Sites;
-use super::{Arguments, compose_command, findings};
+use super::{Arguments, compose_command, findings, old_images};
 use crate::cluster::{Cluster, Kind, Watcher};
+use crate::commands::release::Release;
 use crate::commands::up::plan::{Plan, Request};
 use crate::commands::up::rollout::{Rollout, Until};
 use crate::commands::up::{docker_volumes, images};
@@ -50,13 +51,17 @@ impl Update<'_> {
             only.restarts = false;
         }
         warn_of_lost_variables(&plan, &existing);
-        let Err(error) = Box::pin(self.roll_out(&mut plan, &existing, watcher, signals)).await else {
-            return plan.finish(self.connection).await.context("the new release is serving, but the cleanup failed");
-        };
-        if let Err(error) = interruptible(signals, Box::pin(self.restore(&existing))).await {
+        let mut result = Box::pin(self.roll_out(&mut plan, &existing, watcher, signals)).await;
+        if result.is_ok() {
+            result = plan.finish(self.connection).await.context("the new release is serving, but the cleanup failed");
+        } else if let Err(error) = interruptible(signals, Box::pin(self.restore(&existing))).await {
             eprintln!("warning: cannot roll back: {error:#}; run `{} rollback`", compose_command(self.cluster));
+            return result;
         }
-        Err(error)
+        if let Err(error) = interruptible(signals, Box::pin(old_images::prune(&plan))).await {
+            eprintln!("warning: cannot delete the images of earlier deployments: {error:#}");
+        }
+        result
     }
 
     /// Builds the images and checks the new host names. Returns the project's objects too.
@@ -130,28 +135,29 @@ impl Update<'_> {
         Err(error)
     }
 
-    /// Returns the whole project to the recorded release, if that was serving.
+    /// Returns the whole project to its last release, if that was serving.
     async fn restore(&self, existing: &[Value]) -> anyhow::Result<()> {
         let cluster = self.cluster;
-        let was_serving = existing.iter().any(|object| number(&object["status"]["readyReplicas"]) > 0);
-        let previous = release::previous(cluster).await?.filter(|(_, record)| release::is_pending(record));
-        let Some((mut release, record)) = previous.filter(|_| was_serving) else {
+        if existing.iter().all(|object| number(&object["status"]["readyReplicas"]) == 0) {
             eprintln!("there is no release to return to; see `{} logs`, or use `down`", compose_command(cluster));
             return Ok(());
-        };
-        // The record is older if a deployment has lost its connection, and the cluster has finished it.
+        }
         let is_recorded =
             |object: &&Value| live::is_workload(object) || live::NETWORK_KINDS.contains(&Kind::of(object));
         let before: Vec<Value> = existing.iter().filter(is_recorded).map(live::portable).collect();
+        // A quota may have left no room for the record.
+        let (recorded, record) = release::previous(cluster).await?.filter(|(_, it)| release::is_pending(it)).unzip();
+        let mut release = recorded.unwrap_or_else(|| Release::new(before.clone()));
+        // The record is older if a deployment has lost its connection, and the cluster has finished it.
         if existing.iter().all(is_rolled_out)
             && release::identity(cluster, &before)? != release::identity(cluster, &release.objects)?
         {
             release.objects = before;
         }
-        if release::is_current(cluster, &release).await? {
-            cluster.delete(&record).await?;
-        } else {
-            rollback::restore(cluster, self.connection, &release, &record, rollback::Jobs::Skip, None).await?;
+        if !release::is_current(cluster, &release).await? {
+            rollback::restore(cluster, self.connection, &release, record.as_ref(), rollback::Jobs::Skip, None).await?;
+        } else if let Some(record) = &record {
+            cluster.delete(record).await?;
         }
         eprintln!("rolled back to the previous release");
         Ok(())

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
+use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::commands::Connection;
+use crate::commands::live::workload_of;
 use crate::images::{BuildRequest, LocalImage};
 use crate::load::Project;
+use crate::translate::{names, required_architecture};
 
 /// Builds on this node, or else remotely. Returns the image of a remote build.
 pub(in crate::commands) async fn run(
@@ -51,7 +54,8 @@ pub(in crate::commands) fn order<'a>(project: &'a Project, services: &'a [String
     Ok(order)
 }
 
-pub(in crate::commands) fn request(project: &Project, name: &str) -> anyhow::Result<BuildRequest> {
+/// Returns the build of a service. It keeps the architecture of its `live` workload, whose volumes cannot move.
+pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Value]) -> anyhow::Result<BuildRequest> {
     let service = project.resource("services", name).unwrap_or(&project.defined[name]);
     let build = service.get("build").unwrap_or(service);
     let owned = |key: &str| build.text(key).map(str::to_owned);
@@ -74,6 +78,7 @@ pub(in crate::commands) fn request(project: &Project, name: &str) -> anyhow::Res
             *context = format!("docker-image://{}", project.image(base));
         }
     }
+    let running = workload_of(live, name)["spec"]["template"]["spec"]["nodeSelector"][names::ARCHITECTURE].as_str();
     Ok(BuildRequest {
         context: context.to_owned(),
         dockerfile: build.text("dockerfile").map(|file| Path::new(context).join(file)),
@@ -85,6 +90,7 @@ pub(in crate::commands) fn request(project: &Project, name: &str) -> anyhow::Res
         additional_contexts,
         extra_hosts: list("extra_hosts").collect(),
         network: owned("network"),
+        architecture: required_architecture(name, service)?.or(running).map(str::to_owned),
         no_cache: build.flag("no_cache"),
         pull: build.flag("pull"),
         tags: [project.image(name)].into_iter().chain(list("tags")).collect(),

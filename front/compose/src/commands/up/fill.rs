@@ -9,7 +9,7 @@ use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::progress;
-use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
+use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods, refusals};
 use crate::json::{annotation, clean, name, number, text};
 use crate::translate::{Manifests, Placement, Target, Workload, names};
 
@@ -87,10 +87,17 @@ pub(in crate::commands) async fn fill(
         let limit = if unplaced == claims.len() { Placement::Required } else { Placement::Preferred };
         group.placement.min(limit).apply(node, &mut pod["spec"]);
     }
-    let pod = clean(pod);
+    let mut pod = clean(pod);
     // An interrupted `up` may have left one.
     remove(cluster, &pod).await?;
-    cluster.apply(&pod).await?;
+    match cluster.apply(&pod).await {
+        // Only if they are required, because the node may have no room for a second pod of that size.
+        Err(error) if refusals::is_for_resources(&format!("{error:#}")) => {
+            pod["spec"]["containers"][0]["resources"] = container["resources"].clone();
+            cluster.apply(&pod).await?
+        }
+        result => result?,
+    };
     let outcome = wait(cluster, name(&pod)).await;
     remove(cluster, &pod).await?;
     let state = outcome.map_err(|error| error.context(format!("cannot fill the volumes of {}", workload.name)))?;

@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, Kind, Watcher, concurrently, pods};
 use crate::commands::{Connection, bind_record, live, release, warn};
 use crate::json::{contains, is_terminating, items, label, name, number, text};
 use crate::load::{Project, is_enabled};
+use crate::translate::files::Content;
 use crate::translate::{DockerSocket, Manifests, Target, Workload, translate};
 
 /// The options of an `up` or `run` command.
@@ -123,9 +124,6 @@ impl Plan {
         copies.iter().for_each(|copy| copy.provide(&mut manifests));
         manifests.warnings.retain(|warning| !draft.warnings.contains(warning));
         warn(&manifests.warnings);
-        if !is_incomplete || !request.is_dry_run {
-            warn(images::unseen_warning(&selected, &images).as_slice());
-        }
         manifests.workloads.iter_mut().for_each(|workload| images[&workload.name].pin(workload));
         let external = manifests.workloads.iter_mut().filter(|workload| !images[&workload.name].is_internal);
         let credentials = Credentials::collect(&cluster, &*connection.registries, external).await?;
@@ -265,6 +263,16 @@ impl Plan {
         let unchecked = self.manifests.workloads.iter().filter(|workload| self.is_unchecked(workload));
         rollout.unchecked = unchecked.map(|workload| workload.name.clone()).collect();
         rollout
+    }
+
+    /// Returns the names by digest of the remote builds.
+    pub(in crate::commands) fn remote_builds(&self) -> impl Iterator<Item = &str> {
+        let services = self.target.images.values().filter(|image| image.architecture.is_some());
+        let copies = self.target.files.values().filter_map(|content| match content {
+            Content::Image(name) => Some(name.as_str()),
+            Content::Inline(_) => None,
+        });
+        services.filter_map(|image| image.pinned.as_deref()).chain(copies)
     }
 
     /// Returns whether a service names its image by a tag, of which the command knows nothing.

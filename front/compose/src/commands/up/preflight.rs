@@ -10,8 +10,9 @@ use corten_api::well_known::{HOSTNAME_LABEL, SELECTED_NODE_ANNOTATION};
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Kind, Watcher, concurrently, pods};
-use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
+use crate::cluster::{Cluster, Kind, Watcher, concurrently, pods, refusals};
+use crate::commands::live::revision;
+use crate::json::{annotation, condition, items, label, name, number, text};
 use crate::load::Project;
 use crate::translate::{Manifests, Workload, names, published_address};
 
@@ -174,10 +175,7 @@ pub(in crate::commands) async fn admit(
     manifests: &Manifests,
     removed: &[&Value],
 ) -> anyhow::Result<()> {
-    let mut namespace = cluster.get(Kind::Namespace, &cluster.namespace).await?;
-    if namespace.take_if(|namespace| is_terminating(namespace)).is_some() {
-        cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await?;
-    }
+    let namespace = cluster.active_namespace().await?;
     let owner = namespace.as_ref().map_or("", |namespace| label(namespace, names::PROJECT));
     ensure!(
         cluster.scope.is_shared() || owner.is_empty() || owner == cluster.project,
@@ -245,14 +243,17 @@ pub(super) async fn validate_pod(cluster: &Cluster, workload: &Workload) -> anyh
     let mut pod =
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": template["metadata"], "spec": template["spec"]});
     pod["metadata"]["name"] = json!(format!("check-{}", workload.revision));
+    let Err(error) = cluster.dry_run(&pod).await else { return Ok(()) };
+    let reason = error.root_cause().to_string();
+    let refusal = format!("the cluster refuses the pods of {}: {reason}", workload.name);
+    ensure!(!refusals::is_by_policy(&reason), refusal);
     // Other refusals may not apply to the controller, or not once the old pod has stopped.
-    let is_policy = |text: &str| {
-        ["violates PodSecurity", "denied the request", "denied request"].iter().any(|it| text.contains(it))
-    };
-    if let Err(error) = cluster.dry_run(&pod).await
-        && is_policy(&error.root_cause().to_string())
-    {
-        bail!("the cluster refuses the pods of {}: {}", workload.name, error.root_cause());
+    if refusals::is_for_resources(&reason) && workload.replicas > 0 {
+        let running = cluster.get(Kind::of(&workload.object), &workload.id).await?.unwrap_or_default();
+        ensure!(
+            revision(&running) == workload.revision,
+            "{refusal}\nhint: set `cpus` and `mem_limit` in a Compose file, or give the namespace a LimitRange with defaults"
+        );
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use crate::cluster::pods;
+use crate::cluster::{pods, refusals};
 use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
 use crate::translate::{Workload, names};
 
@@ -57,6 +57,8 @@ pub(super) struct View<'a> {
     pub(super) slices: Vec<&'a Value>,
     /// An earlier version was serving.
     pub(super) is_update: bool,
+    /// The project's pods may be about to make room in a quota.
+    pub(super) awaits_quota: bool,
     pub(super) now: Timestamp,
 }
 
@@ -100,7 +102,7 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
     if let Some(failed) =
         condition(view.object, "ReplicaFailure").or(condition(view.object, "Failed").filter(|_| current.is_empty()))
     {
-        return Progress::Failed(Failure { reason: text(&failed["message"]).to_owned(), pod: None });
+        return refused(workload, view, text(&failed["message"]).to_owned());
     }
     let created = text(&view.object["metadata"]["creationTimestamp"]).parse::<Timestamp>();
     if workload.is_job() && view.pods.is_empty() && created.is_ok_and(|created| created + POD_TIMEOUT < view.now) {
@@ -123,6 +125,27 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
         (pods::is_running(pod) && is_published(workload, pod, &view.slices)) || pods::termination(pod).is_some()
     };
     if current.iter().any(|(pod, _)| has_started(pod)) { Progress::Started(reason) } else { Progress::Starting(reason) }
+}
+
+/// Returns the progress of a service whose controller cannot create a pod.
+fn refused(workload: &Workload, view: &View<'_>, mut reason: String) -> Progress {
+    if refusals::is_over_quota(&reason) {
+        if view.awaits_quota {
+            return Progress::Starting(reason);
+        }
+        if view.is_update && workload.stops_first.is_none() {
+            reason += "\nhint: an update needs room for one more pod, unless its `update_config.order` is stop-first";
+        }
+    }
+    Progress::Failed(Failure { reason, pod: None })
+}
+
+/// Returns whether a pod is starting or stopping, and is not stuck.
+pub(super) fn is_in_transition(pod: &Value, age: Duration) -> bool {
+    if is_terminating(pod) {
+        return !pods::is_stuck(pod, age, OVERDUE_AFTER);
+    }
+    age < LISTEN_TIMEOUT && !pods::is_ready(pod) && pods::termination(pod).is_none()
 }
 
 /// Returns whether a pod should have stopped by now. Its deletion time is the end of its grace period.
@@ -246,6 +269,7 @@ mod tests {
             pods: vec![(&pod, Duration::from_secs(seconds))],
             slices: vec![&slice],
             is_update,
+            awaits_quota: false,
             now: Timestamp::UNIX_EPOCH,
         };
         match progress(workload, &view) {
@@ -265,7 +289,10 @@ mod tests {
         let pod = json!({"metadata": metadata, "spec": {"nodeName": "node-3"}});
         let after = |seconds| {
             let (pods, now) = (vec![(&pod, Duration::from_secs(seconds))], Timestamp::MAX);
-            progress(workload, &View { object: &workload.object, pods, slices: Vec::new(), is_update: true, now })
+            progress(
+                workload,
+                &View { object: &workload.object, pods, slices: Vec::new(), is_update: true, awaits_quota: false, now },
+            )
         };
         assert!(matches!(after(70), Progress::Starting(_)));
         assert!(matches!(after(71), Progress::Failed(failure) if failure.reason.contains("delete node node-3")));

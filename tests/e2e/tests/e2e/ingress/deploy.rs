@@ -1,8 +1,10 @@
 //! `corten deploy` and `corten compose` from a machine that is not a node. The steps are in scripts/deploy.
 
 use std::time::Duration;
+use std::{fs, thread};
 
-use corten_testkit::Sandbox;
+use corten_e2e::failover::power_off;
+use corten_testkit::{Lan, Sandbox};
 
 use super::acme::start_pebble;
 use super::check;
@@ -41,6 +43,37 @@ fn long_previews_remove_only_themselves() {
 }
 
 #[test]
+fn long_images_are_read_on_the_cluster_and_old_builds_are_deleted() {
+    run_script("images", false);
+}
+
+#[test]
+fn long_a_quota_stops_neither_the_service_nor_a_rollback() {
+    run_script("quotas", false);
+}
+
+#[test]
+fn long_a_deployment_follows_the_loss_of_its_server_and_builder() {
+    check(4, |lan| {
+        lan.start_servers(3, &[])?;
+        lan.join(&lan.hosts[3])?;
+        fs::write(lan.server().dir().join("root.crt"), "")?;
+        let request = lan.outside.dir().join("home/power-off");
+        thread::scope(|scope| {
+            let script = scope.spawn(|| run_on(lan, "servers"));
+            while !script.is_finished() {
+                if request.exists() {
+                    power_off(lan, 1)?;
+                    fs::remove_file(&request)?;
+                }
+                thread::sleep(Duration::from_millis(100));
+            }
+            script.join().unwrap()
+        })
+    });
+}
+
+#[test]
 fn the_client_deploys_with_a_kubeconfig() {
     run_script("client", true);
 }
@@ -54,29 +87,33 @@ fn long_the_windows_client_deploys_under_wine() {
 fn run_script(name: &str, has_acme: bool) {
     let Some(pebble) = Sandbox::tool("CORTEN_PEBBLE") else { return };
     check(1, |lan| {
-        let server = lan.server();
         let (_pebble, [directory, ca]) = start_pebble(lan, &pebble, 3600)?;
         let acme = ["--acme-email=admin@example.com", &directory, &ca];
         lan.start(if has_acme { &acme } else { &[] })?;
-        server.import("v1")?;
-        let script = format!("{}/scripts/deploy/{name}.sh", env!("CARGO_MANIFEST_DIR"));
-        let client = std::env::var_os("CORTEN_CLIENT");
-        let output = (lan.outside.inside(["unshare", "--mount", "bash", &script]))
-            .env("HOME", lan.outside.dir().join("home"))
-            .env("NO_PROXY", "*")
-            .env("no_proxy", "*")
-            .env("CORTEN", server.program())
-            .env("CLIENT", client.map_or_else(|| server.program().with_file_name("corten-remote"), Into::into))
-            .env("KUBECTL", server.kubectl_program())
-            .env("KUBECONFIG", server.kubeconfig())
-            .env("DATA", server.data_dir())
-            .env("ROOT", server.dir().join("root.crt"))
-            .env("SERVER", server.address())
-            .env("OUTSIDE", lan.outside.address())
-            .timeout(TIMEOUT)
-            .output()?;
-        eprintln!("{}", output.stderr);
-        anyhow::ensure!(output.code == 0, "{name}.sh exited with {}", output.code);
-        Ok(())
+        run_on(lan, name)
     });
+}
+
+fn run_on(lan: &Lan, name: &str) -> anyhow::Result<()> {
+    let server = lan.server();
+    server.import("v1")?;
+    let script = format!("{}/scripts/deploy/{name}.sh", env!("CARGO_MANIFEST_DIR"));
+    let client = std::env::var_os("CORTEN_CLIENT");
+    let output = (lan.outside.inside(["unshare", "--mount", "bash", &script]))
+        .env("HOME", lan.outside.dir().join("home"))
+        .env("NO_PROXY", "*")
+        .env("no_proxy", "*")
+        .env("CORTEN", server.program())
+        .env("CLIENT", client.map_or_else(|| server.program().with_file_name("corten-remote"), Into::into))
+        .env("KUBECTL", server.kubectl_program())
+        .env("KUBECONFIG", server.kubeconfig())
+        .env("DATA", server.data_dir())
+        .env("ROOT", server.dir().join("root.crt"))
+        .env("SERVER", server.address())
+        .env("OUTSIDE", lan.outside.address())
+        .timeout(TIMEOUT)
+        .output()?;
+    eprintln!("{}", output.stderr);
+    anyhow::ensure!(output.code == 0, "{name}.sh exited with {}", output.code);
+    Ok(())
 }

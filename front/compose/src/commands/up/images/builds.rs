@@ -8,6 +8,7 @@ use super::{Image, Options, Policy, Resolver, deployed_reference, policy};
 use crate::cluster::pods;
 use crate::commands::up::build;
 use crate::images::LocalImage;
+use crate::translate::names::repository;
 
 /// The origin of the image of a service with a `build` section.
 enum Source {
@@ -37,7 +38,7 @@ impl Resolver<'_> {
                 Source::NewBuild if self.is_dry_run => (self.find(&image).await?, true),
                 Source::NewBuild => {
                     let remote =
-                        build::run(self.cluster, self.connection, name, &build::request(project, name)?).await?;
+                        build::run(self.cluster, self.connection, name, &build::request(project, name, live)?).await?;
                     if remote.is_some() {
                         self.pulled.remove(&image);
                     }
@@ -81,12 +82,6 @@ impl Resolver<'_> {
         eprintln!("warning: {name} keeps the image that was pulled or built on a node; --build replaces it");
         Source::Name
     }
-}
-
-/// Returns a name by digest without its registry and digest.
-fn repository(reference: &str) -> &str {
-    let path = reference.split_once('/').map_or(reference, |(_, path)| path);
-    path.split('@').next().unwrap_or(path)
 }
 
 fn is_deployed(live: &[Value], service: &str, image: &str) -> bool {

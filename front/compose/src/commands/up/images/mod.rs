@@ -1,6 +1,7 @@
 //! Builds, pulls or resolves the image of each service, so that a failure changes nothing and a moved tag is noticed.
 
 mod builds;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 use super::pulled::{self, Pull, Pulled};
 use crate::cluster::{Cluster, pods};
 use crate::commands::Connection;
+use crate::commands::live::workload_of;
 use crate::images::LocalImage;
 use crate::json::annotation;
 use crate::load::{Node, Project};
@@ -62,6 +64,8 @@ enum Policy {
 #[derive(Clone, Default)]
 pub(in crate::commands) struct Image {
     pub(super) local: Option<LocalImage>,
+    /// Those of an image that is not local.
+    settings: Option<settings::Settings>,
     /// Its name by digest in its registry.
     reference: Option<String>,
     /// The tag may have moved, and only the nodes can tell.
@@ -78,11 +82,15 @@ impl Image {
     /// Tells a translation about the image.
     pub(super) fn add_to(&self, service: &str, target: &mut Target) {
         target.images.extend(self.local.clone().map(|local| (service.to_owned(), local)));
+        target.image_configs.extend(self.settings.clone().map(|settings| (service.to_owned(), settings.config)));
         target.digests.extend(self.reference.clone().map(|reference| (service.to_owned(), reference)));
     }
 
     /// Makes all nodes run this image.
     pub(super) fn pin(&self, workload: &mut Workload) {
+        if let Some(settings) = &self.settings {
+            settings.record(&mut workload.object);
+        }
         let template = &mut workload.object["spec"]["template"];
         let policy = match &self.reference {
             _ if self.local.as_ref().is_some_and(|local| local.pinned.is_some()) => return,
@@ -112,19 +120,6 @@ impl Image {
     pub(super) fn is_unchecked(&self) -> bool {
         self.local.is_none() && self.reference.is_none() && !self.is_unresolved
     }
-}
-
-/// Returns a warning that names those of `services` whose image is not on this machine.
-pub(super) fn unseen_warning(services: &[String], images: &BTreeMap<String, Image>) -> Option<String> {
-    let is_unseen = |service: &&String| images.get(*service).is_some_and(|image| image.local.is_none());
-    let unseen: Vec<&str> = services.iter().filter(is_unseen).map(String::as_str).collect();
-    (!unseen.is_empty()).then(|| {
-        format!(
-            "{}: this machine cannot read the image, so its HEALTHCHECK is not used, and a new VOLUME loses its data \
-             when the container is replaced; put both into the Compose file, or run `up` as root on a node",
-            unseen.join(", ")
-        )
-    })
 }
 
 pub(in crate::commands) struct Resolver<'a> {
@@ -186,9 +181,10 @@ impl<'a> Resolver<'a> {
             let name = project.image(service);
             let deployed = deployed_reference(live, service, &name);
             let location = node.get("image").unwrap_or(node);
+            let is_selected = selected.iter().any(|other| other == service);
             let mut image = if let Some(image) = built.get(&name) {
                 image.clone().keeping(deployed.filter(|_| self.connection.images.is_none()))
-            } else if selected.iter().any(|other| other == service) {
+            } else if is_selected {
                 let policy = policy(node, options.pull)?;
                 let image = Box::pin(self.choose(service, policy, deployed, has_other_nodes)).await;
                 image.map_err(|error| location.error(format!("{error:#}")))?
@@ -202,6 +198,9 @@ impl<'a> Resolver<'a> {
             }
             if let Some((pull, reference)) = self.pulled.get_mut(&name).zip(image.reference.as_ref()) {
                 pull.reference.clone_from(reference);
+            }
+            if image.local.is_none() {
+                image.settings = Box::pin(self.settings(service, &image, live, is_selected)).await;
             }
             found.insert(service.to_owned(), image);
         }
@@ -351,8 +350,7 @@ fn stored(name: &str, local: Option<LocalImage>) -> Image {
 
 /// Returns the name by digest under which a service runs the image `image`.
 fn deployed_reference<'a>(live: &'a [Value], service: &str, image: &str) -> Option<&'a str> {
-    let template =
-        &live.iter().find(|workload| pods::is_of(&workload["spec"]["template"], service))?["spec"]["template"];
+    let template = &workload_of(live, service)["spec"]["template"];
     (annotation(template, names::IMAGE) == image).then(|| pods::image(template))
 }
 
@@ -384,15 +382,6 @@ fn policy(service: &Node, option: Option<When>) -> anyhow::Result<Policy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_selected_services_without_an_image_here_get_a_warning() {
-        let seen = Image { local: Some(LocalImage::default()), ..Image::default() };
-        let images = [("db", Image::default()), ("web", seen)].map(|(name, image)| (name.to_owned(), image)).into();
-        assert_eq!(unseen_warning(&["web".to_owned()], &images), None);
-        let warning = unseen_warning(&["db".to_owned(), "web".to_owned()], &images).unwrap();
-        assert!(warning.starts_with("db: this machine cannot read the image"), "{warning}");
-    }
 
     #[test]
     fn a_digest_replaces_the_tag_but_not_the_port() {

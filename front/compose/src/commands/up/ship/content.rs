@@ -16,7 +16,9 @@ use crate::translate::files::{File, ROOT};
 const MAX_INLINE_BYTES: u64 = 256 << 10;
 const MAX_INLINE_FILES: usize = 64;
 /// Files that only keep an empty directory in version control.
-const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", ".DS_Store"];
+const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", FINDER_FILE];
+/// macOS rewrites it whenever its directory is viewed, which must not cause a rollout.
+const FINDER_FILE: &str = ".DS_Store";
 
 /// A file or directory to copy.
 pub(super) struct Source {
@@ -55,7 +57,9 @@ impl Source {
             ensure!(path != ROOT || metadata.is_dir() || metadata.is_file(), "it is neither a file nor a directory");
             if metadata.is_dir() {
                 let before = pending.len();
-                for entry in fs::read_dir(&local).with_context(failed)?.take(MAX_INLINE_FILES + 1) {
+                let entries = fs::read_dir(&local).with_context(failed)?;
+                let entries = entries.filter(|entry| !entry.as_ref().is_ok_and(|it| it.file_name() == FINDER_FILE));
+                for entry in entries.take(MAX_INLINE_FILES + 1) {
                     let entry = entry.with_context(failed)?;
                     let Ok(name) = entry.file_name().into_string() else { return Ok(None) };
                     pending.push((entry.path(), format!("{path}/{name}")));
@@ -96,7 +100,7 @@ impl Source {
             ignored += &format!("{point}\n");
         }
         // This also takes the place of the directory's own `.dockerignore`, which a bind mount does not apply.
-        fs::write(scratch.join("Dockerfile.dockerignore"), ignored + ".git\n")?;
+        fs::write(scratch.join("Dockerfile.dockerignore"), format!("{ignored}.git\n**/{FINDER_FILE}\n"))?;
         fs::write(scratch.join("Dockerfile"), dockerfile)?;
         Ok(BuildRequest {
             context: context.display().to_string(),

@@ -108,7 +108,7 @@ pub(super) fn decide(facts: &Facts<'_>) -> Decision {
         None if is_writable && is_file && is_data_file => {
             Decision::Refuse("is a file that the service writes: mount its directory, which can be a volume")
         }
-        None if !facts.is_in_project && is_writable && !is_file => Decision::Volume,
+        None if !facts.is_in_project && is_writable && !is_file && !facts.was_copied => Decision::Volume,
         None if !facts.is_in_project => Decision::Refuse("is outside the project, so it is not copied to the cluster"),
         None => match local {
             Local::Missing if is_file || !is_writable => Decision::Refuse("does not exist"),
@@ -155,6 +155,7 @@ mod tests {
             ("./dist /html copied", Missing, "has files from it"),
             ("./app.sqlite /app.sqlite", File, "mount its directory"),
             (". /app context", Directory, "built from it"),
+            ("/html /html copied", Missing, "outside the project"),
             ("/srv/gitea /data", Missing, "Volume"),
             ("/home/a/.ssh /keys ro", Directory, "outside the project"),
             ("/etc/localtime /etc/localtime ro", File, "time zone"),

@@ -63,8 +63,8 @@ pub(super) async fn plan(
         let Mount { service, shown, volume, facts, .. } = mount;
         let decision = decide(facts);
         // An orphan may be this service under its former name.
-        let mut own = locations.iter().filter(|(id, _)| **id == cluster.scope.name(service) || !ids.contains(*id));
-        if let Some((node, path)) = own.find_map(|(_, old)| Some((&old.node, old.sources.get(facts.target)?)))
+        let mut former = locations.iter().filter(|(id, _)| **id == cluster.scope.name(service) || !ids.contains(*id));
+        if let Some((node, path)) = former.find_map(|(_, old)| Some((&old.node, old.sources.get(facts.target)?)))
             && decision != Decision::Bind
             && facts.choice.is_none()
             && facts.local != Local::File
@@ -130,6 +130,8 @@ pub(super) async fn upload(
         let build = async {
             cluster.ensure_namespace().await?;
             let scratch = tempfile::tempdir()?;
+            let is_preview = cluster.expiry().await?.is_some();
+            let tag = if is_preview { &format!("{}/{tag}", names::PREVIEW_IMAGES) } else { tag };
             let request = source.build_request(tag, scratch.path())?;
             let image = connection.remote.build(&cluster.namespace, &request).await?;
             image.pinned.context("its image has no digest")

@@ -1,6 +1,6 @@
 //! The bind mounts of a project, with the facts that decide about them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
@@ -38,6 +38,13 @@ pub(super) fn is_generated(claim: &str) -> bool {
     suffix.len() == names::hash(b"").len() && suffix.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// Returns a path that reaches `root` under another name, as `$PWD` may through a symbolic link, with the name `root`.
+fn respell(path: &Path, root: &Path) -> PathBuf {
+    let real = root.canonicalize().ok().filter(|_| !path.starts_with(root));
+    let alias = path.ancestors().find(|parent| real.is_some() && parent.canonicalize().ok() == real);
+    alias.and_then(|alias| path.strip_prefix(alias).ok()).map_or_else(|| path.to_owned(), |rest| root.join(rest))
+}
+
 fn leads_outside(source: &Path, root: &Path) -> bool {
     source.canonicalize().ok().zip(root.canonicalize().ok()).is_some_and(|(source, root)| !source.starts_with(root))
 }
@@ -56,19 +63,20 @@ pub(super) fn all<'a>(project: &'a Project, scope: &Scope, is_on_node: bool, liv
                 continue;
             };
             let live = workload.and_then(|workload| volume_at(workload, target)).unwrap_or(&Value::Null);
+            let path = respell(source, root);
             let facts = Facts {
                 source,
                 target,
                 choice: entry.text(KEY),
                 local: content::inspect(source),
                 is_writable: !entry.flag("read_only"),
-                is_in_project: source.starts_with(root) && !leads_outside(source, root),
-                is_build_context: node.text("build.context").map(Path::new) == Some(source),
+                is_in_project: path.starts_with(root) && !leads_outside(source, root),
+                is_build_context: node.text("build.context").is_some_and(|it| respell(it.as_ref(), root) == path),
                 has_volume: false,
                 was_copied: live["secret"].is_object() || live["image"].is_object(),
                 is_on_node,
             };
-            let shown = portable(source, &project.directory, root, home);
+            let shown = portable(&path, &project.directory, root, home);
             let volume = format!("{}-{}", names::dns_label(&shown), names::hash(shown.as_bytes()));
             let mount_points = mount_points(node, target);
             mounts.push(Mount { service, entry, shown, volume, subpath: None, mount_points, live, facts });

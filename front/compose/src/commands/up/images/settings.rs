@@ -1,0 +1,106 @@
+//! The settings of an image that is not on this machine, which a node reads in a build without steps.
+//!
+//! The workload records them, so an `up` with the same image needs no build and gets the same pods.
+
+use anyhow::ensure;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Image, Resolver};
+use crate::commands::live::workload_of;
+use crate::images::BuildRequest;
+use crate::json::annotation;
+use crate::translate::{names, required_architecture};
+
+const VERSION: u32 = 1;
+/// The fields of an image's config on which a pod depends.
+const FIELDS: [&str; 5] = ["Cmd", "ExposedPorts", "Healthcheck", "Labels", "Volumes"];
+const MAX_BYTES: usize = 32 << 10;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Settings {
+    version: u32,
+    /// Its name by digest if that is known, and otherwise by tag.
+    image: String,
+    pub(super) config: Value,
+}
+
+impl Settings {
+    fn new(image: &str, mut config: Value) -> anyhow::Result<Self> {
+        let config: Value = FIELDS.iter().filter_map(|field| Some((*field, config.get_mut(field)?.take()))).collect();
+        ensure!(config.to_string().len() <= MAX_BYTES, "its settings exceed {} KiB", MAX_BYTES >> 10);
+        Ok(Self { version: VERSION, image: image.to_owned(), config })
+    }
+
+    fn recorded(workload: &Value, image: &str) -> Option<Self> {
+        let settings: Self = serde_json::from_str(annotation(workload, names::IMAGE_SETTINGS)).ok()?;
+        (settings.version == VERSION && settings.image == image).then_some(settings)
+    }
+
+    pub(super) fn record(&self, workload: &mut Value) {
+        workload["metadata"]["annotations"][names::IMAGE_SETTINGS] = json!(json!(self).to_string());
+    }
+}
+
+impl Resolver<'_> {
+    /// Returns the settings of a service's image. Only that of a selected service is read, and a failure is a warning.
+    pub(super) async fn settings(
+        &self,
+        service: &str,
+        image: &Image,
+        live: &[Value],
+        is_selected: bool,
+    ) -> Option<Settings> {
+        let name = image.reference.clone().unwrap_or_else(|| self.project.image(service));
+        let recorded = Settings::recorded(workload_of(live, service), &name);
+        if !is_selected || image.is_unbuilt || (recorded.is_some() && !image.is_unresolved) {
+            return recorded;
+        }
+        if self.is_dry_run {
+            eprintln!("{service}: a dry run does not read {name}, which may add a health check or volumes");
+            return recorded;
+        }
+        match self.inspect(service, &name, image).await {
+            Err(error) if recorded.is_none() => {
+                eprintln!(
+                    "warning: {service} does not use the HEALTHCHECK of its image, and a new VOLUME loses its data when \
+                     the container is replaced; put both into the Compose file. Cannot read {name}: {error:#}"
+                );
+                None
+            }
+            result => result.ok().or(recorded),
+        }
+    }
+
+    async fn inspect(&self, service: &str, name: &str, image: &Image) -> anyhow::Result<Settings> {
+        ensure!(!image.must_be_present, "its pull policy is never");
+        ensure!(self.connection.images.is_none(), "it is not on this node");
+        eprintln!("{service}: reading {name}");
+        self.cluster.ensure_namespace().await?;
+        let context = tempfile::tempdir()?;
+        let request = BuildRequest {
+            context: context.path().display().to_string(),
+            dockerfile_inline: Some("ARG IMAGE=scratch\nFROM $IMAGE\n".to_owned()),
+            args: [("IMAGE".to_owned(), name.to_owned())].into(),
+            architecture: required_architecture(service, &self.project.defined[service])?.map(str::to_owned),
+            pull: image.is_unresolved,
+            ..BuildRequest::default()
+        };
+        Settings::new(name, self.connection.remote.inspect(&self.cluster.namespace, &request).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_has_no_variables_and_applies_only_to_its_image() {
+        let mut workload = Value::Null;
+        let config = json!({"Volumes": {"/data": {}}, "Env": ["TOKEN=secret"]});
+        Settings::new("db:1", config).unwrap().record(&mut workload);
+        assert_eq!(Settings::recorded(&workload, "db:1").unwrap().config, json!({"Volumes": {"/data": {}}}));
+        assert!(Settings::recorded(&workload, "db:2").is_none());
+        assert!(Settings::new("db:1", json!({"Cmd": ["a".repeat(MAX_BYTES)]})).is_err());
+    }
+}

@@ -1,0 +1,82 @@
+//! The object that takes the place of a live workload. Pure.
+
+use serde_json::{Value, json};
+
+use crate::cluster::Kind;
+use crate::commands::live::{self, Settings, revision};
+use crate::json::{clean, number};
+use crate::translate::{Workload, availability, names};
+
+/// How long a new pod must be ready before an old one stops, so that one that crashes at once replaces nothing.
+const MIN_READY_SECONDS: u64 = 2;
+/// How long a new pod gets no traffic during an update if nothing tells when it is ready.
+const WARM_UP_SECONDS: u64 = 3;
+
+/// Returns whether the live workload must be deleted first. As under Compose, `up` runs a finished Job again.
+pub(in crate::commands) fn must_replace(workload: &Workload, live: &Value) -> bool {
+    let has_ended = live::has_finished(live, []);
+    let is_resized = number(&live["spec"]["completions"]) != workload.replicas;
+    Kind::of(live) != Kind::of(&workload.object)
+        || (workload.is_job() && (has_ended || is_resized || revision(live) != workload.revision))
+}
+
+/// Returns a workload's object with the settings that depend on the live one.
+pub(in crate::commands) fn updated_object(workload: &Workload, live: Option<&Value>, is_serving: bool) -> Value {
+    let mut object = workload.object.clone();
+    Settings::of(workload).write(&mut object);
+    let spec = &mut object["spec"];
+    spec["template"]["metadata"]["annotations"][names::REVISION] = json!(workload.revision);
+    let Some(live) = live.filter(|_| !workload.is_job()) else { return object };
+    let is_changed = revision(live) != workload.revision;
+    if !is_changed {
+        availability::keep(&live["spec"]["template"], &mut spec["template"]);
+    } else if !is_serving {
+        // The broken pods need not stay until the new ones are ready. Recreate also waits for those of a dead node.
+        spec["strategy"] = match workload.is_stateless {
+            true => json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": "100%"}}),
+            false => json!({"type": "Recreate"}),
+        };
+    }
+    let is_rolling = is_serving && workload.stops_first.is_none();
+    if spec["minReadySeconds"].is_null() && is_rolling {
+        spec["minReadySeconds"] =
+            if is_changed { json!(MIN_READY_SECONDS) } else { live["spec"]["minReadySeconds"].clone() };
+    }
+    let container = &mut spec["template"]["spec"]["containers"][0];
+    if container["readinessProbe"].is_null()
+        && container["startupProbe"].is_null()
+        && container["lifecycle"]["postStart"].is_null()
+    {
+        container["lifecycle"]["postStart"] = match is_changed {
+            true => json!(is_rolling.then(|| json!({"sleep": {"seconds": WARM_UP_SECONDS}}))),
+            false => live["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["postStart"].clone(),
+        };
+    }
+    clean(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::translate::tests::convert;
+
+    #[test]
+    fn a_service_of_an_earlier_release_gets_new_settings_only_with_a_change() {
+        let manifests = convert("services: {a: {image: i, ports: ['80:80']}}").expect("valid");
+        let workload = &manifests.workloads[0];
+        let current = updated_object(workload, None, false);
+        let mut earlier = current.clone();
+        availability::keep(&Value::Null, &mut earlier["spec"]["template"]);
+        let mut earlier = clean(earlier);
+        assert_ne!(earlier, current);
+        // The revision does not cover the settings.
+        let mut unlabelled = earlier["spec"]["template"].clone();
+        unlabelled["metadata"]["annotations"][names::REVISION].take();
+        assert_eq!(names::hash(clean(unlabelled).to_string().as_bytes()), workload.revision);
+        for live in [&earlier, &current] {
+            assert_eq!(updated_object(workload, Some(live), true), *live);
+        }
+        earlier["spec"]["template"]["metadata"]["annotations"][names::REVISION] = json!("other");
+        assert_eq!(updated_object(workload, Some(&earlier), true)["spec"]["template"], current["spec"]["template"]);
+    }
+}
