@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use bytes::Bytes;
 use corten_admin_api::backups::{self, Record};
 use corten_api::Typed;
 use corten_api::api::core::v1::{ConfigMap, Pod};
@@ -19,6 +20,7 @@ use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::OnceCell;
 
 use crate::json::{items, name, namespace, text};
 
@@ -35,17 +37,42 @@ pub struct Cluster {
     pub(crate) node: String,
     layout: Layout,
     client: kube::Client,
+    tls_port: TlsPort,
+    registry: OnceCell<kube::Client>,
     /// The resources of each API version.
     discovery: Mutex<HashMap<String, Value>>,
     runtime: Runtime,
 }
 
+/// The API port of this server. The control socket does not serve the registry.
+pub struct TlsPort {
+    /// Its URL.
+    pub url: String,
+    /// The directory with the CA's and the administrator's certificates.
+    pub pki_dir: PathBuf,
+}
+
+impl TlsPort {
+    async fn client(&self) -> anyhow::Result<kube::Client> {
+        let [ca, certificate, key] = ["ca.crt", "admin.crt", "admin.key"].map(|name| self.pki_dir.join(name));
+        let kubeconfig = serde_json::from_value(serde_json::json!({
+            "clusters": [{"name": "local", "cluster": {"server": self.url, "certificate-authority": ca}}],
+            "users": [{"name": "local", "user": {"client-certificate": certificate, "client-key": key}}],
+            "contexts": [{"name": "local", "context": {"cluster": "local", "user": "local"}}],
+            "current-context": "local",
+        }))?;
+        let mut config = corten_cli::kubeconfig::config(kubeconfig, None).await?;
+        config.read_timeout = None;
+        Ok(config.try_into()?)
+    }
+}
+
 impl Cluster {
     /// Uses the control socket of the server `node`.
-    pub fn new(run_dir: &Path, node: String, layout: Layout) -> anyhow::Result<Self> {
+    pub fn new(run_dir: &Path, node: String, layout: Layout, tls_port: TlsPort) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let client = runtime.block_on(async { corten_cli::control::client(run_dir) });
-        Ok(Self { node, layout, client, discovery: Mutex::default(), runtime })
+        Ok(Self { node, layout, client, tls_port, registry: OnceCell::new(), discovery: Mutex::default(), runtime })
     }
 
     pub(crate) fn get(&self, path: &str) -> anyhow::Result<Option<Value>> {
@@ -194,6 +221,19 @@ impl Cluster {
             }
         };
         self.wait(timeout, run)
+    }
+
+    /// Sends a request to this server's registry, and returns the response whatever its status.
+    pub(crate) fn send_to_registry(
+        &self,
+        request: http::Request<Bytes>,
+        timeout: Duration,
+    ) -> anyhow::Result<http::Response<Bytes>> {
+        self.wait(timeout, async {
+            let client = self.registry.get_or_try_init(|| self.tls_port.client()).await?;
+            let (head, body) = client.send(request.map(Into::into)).await?.into_parts();
+            Ok(http::Response::from_parts(head, body.collect_bytes().await?))
+        })
     }
 
     fn path(&self, object: &Value) -> anyhow::Result<String> {

@@ -26,7 +26,7 @@ mod maintain;
 mod restore;
 mod volumes;
 
-pub use cluster::Cluster;
+pub use cluster::{Cluster, TlsPort};
 pub use create::create;
 pub use maintain::{list, prune, record_attempt, run_scheduled, verify};
 pub use objects::Edit;

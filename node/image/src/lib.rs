@@ -83,6 +83,7 @@ mod share;
 pub use blobs::Blob;
 pub use catalog::{
     Catalog, Image, ImageDetails, ImageKeys, ImageUsers, NamedImage, SharedName, image_key, image_keys_in,
+    image_names_in,
 };
 pub use compression::{ZSTD_LAYER, decompress, recompress_zstd};
 pub use corten_distribution::{
@@ -106,6 +107,6 @@ pub use store::ImageStore;
 pub use tagger::{Tagger, UNTAGGED_REPOSITORY, manifest_of};
 pub use tar_writer::TarWriter;
 pub use tree::{FileInfo, FileKind, Tree};
-pub use unique::{REGISTRY_DIR, REGISTRY_LEASE_PREFIX, files_of_images};
+pub use unique::{REGISTRY_DIR, REGISTRY_LEASE_PREFIX, blob_file, files_of_images};
 pub use unpack::list_layer;
 pub use web::download;

@@ -74,7 +74,6 @@ pub fn files_of_images(
     references: impl Iterator<Item = PathBuf>,
     read: impl Fn(&Path) -> io::Result<Vec<u8>>,
 ) -> Result<BTreeSet<PathBuf>> {
-    let blob = |digest: &str| digest_hex(digest).map(|hex| Path::new(BLOBS).join(hex.to_ascii_lowercase()));
     let (mut files, mut found) = (BTreeSet::new(), BTreeSet::new());
     for path in references {
         let target = parse_reference(&path, read(&path))?;
@@ -82,16 +81,21 @@ pub fn files_of_images(
             continue;
         }
         for digest in target.import().map(|import| import.manifest).iter().chain([&target.manifest]) {
-            let file = blob(digest)?;
+            let file = blob_file(digest)?;
             let manifest: Manifest = manifest::parse(digest, &read(&file).map_err(Error::io("read", &file))?)?;
-            files.extend(manifest.blobs().map(|part| blob(&part.digest)).collect::<Result<Vec<_>>>()?);
+            files.extend(manifest.blobs().map(|part| blob_file(&part.digest)).collect::<Result<Vec<_>>>()?);
             files.insert(file);
         }
-        files.extend(target.index().map(blob).transpose()?.into_iter().chain([path]));
+        files.extend(target.index().map(blob_file).transpose()?.into_iter().chain([path]));
         found.extend(target.keys());
     }
     keys.retain(|key| !found.contains(key));
     Ok(files)
+}
+
+/// Returns the path of a blob, relative to a store.
+pub fn blob_file(digest: &str) -> Result<PathBuf> {
+    digest_hex(digest).map(|hex| Path::new(BLOBS).join(hex.to_ascii_lowercase()))
 }
 
 fn parse_reference(path: &Path, bytes: io::Result<Vec<u8>>) -> Result<Target> {

@@ -85,8 +85,23 @@ impl Reader {
         directory.subtree.map_or(Ok(Vec::new()), |tree| Ok(self.0.get_tree(&tree).explain()?.nodes))
     }
 
+    /// Follows a relative path; `None` if it does not exist.
+    pub(crate) fn descend(&self, mut node: Node, path: &Path) -> anyhow::Result<Option<Node>> {
+        for name in path {
+            let Some(child) = self.children(&node)?.into_iter().find(|child| *child.name() == *name) else {
+                return Ok(None);
+            };
+            node = child;
+        }
+        Ok(Some(node))
+    }
+
+    pub(crate) fn chunks(&self, file: &Node) -> impl Iterator<Item = anyhow::Result<Bytes>> {
+        file.content.iter().flatten().map(|id| self.blob(*id))
+    }
+
     pub(crate) fn content(&self, file: &Node) -> anyhow::Result<Vec<u8>> {
-        Ok(file.content.iter().flatten().map(|id| self.blob(*id)).collect::<anyhow::Result<Vec<_>>>()?.concat())
+        Ok(self.chunks(file).collect::<anyhow::Result<Vec<_>>>()?.concat())
     }
 
     fn file(&self, backup: &Stored, name: &str) -> anyhow::Result<Vec<u8>> {

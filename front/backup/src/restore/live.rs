@@ -8,12 +8,14 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use corten_api::well_known::{LOCAL_PATH, LOCAL_PATH_STATE_ANNOTATION};
+use corten_base::Timestamp;
 use corten_cli::printable;
 use corten_transfer::{Client, Place};
 use serde_json::{Value, json};
 
 use super::namespace::{self, Prepared};
-use super::{Source, choose, commit, images, reassign, report, sources};
+use super::registry::{RegistryImages, SavedRegistry};
+use super::{Source, choose, commit, images, previews, reassign, report, sources};
 use crate::cluster::{Cluster, NODES, VOLUMES, has_code};
 use crate::json::{self, annotation, has_condition, items, name, text};
 use crate::manifest::{Part, State};
@@ -50,7 +52,7 @@ struct Target {
 struct Restore<'a> {
     cluster: &'a Cluster,
     selection: &'a Selection,
-    saved: Objects,
+    saved: &'a Objects,
     nodes: Vec<Value>,
     defects: Vec<String>,
 }
@@ -67,7 +69,7 @@ pub fn restore(
     let _lock = repository.lock_for_reading()?;
     let backups = choose(&repository.backups()?, id, cluster_id)?;
     let reader = Reader::new(repository)?;
-    let saved = Objects::of(&reader.store(&backups[0])?);
+    let saved = &Objects::of(&reader.store(&backups[0])?);
     let mut restore = Restore { cluster, selection, saved, nodes: cluster.list(NODES)?, defects: Vec::new() };
     let mut all = reader.manifest(&backups[0])?.parts;
     let parts = restore.select(all.clone())?;
@@ -78,13 +80,21 @@ pub fn restore(
         targets.extend(restore.target(source)?);
     }
     restore.defects.extend(targets.iter().filter_map(|target| target.source.defect()));
-    let (objects, notes) = restore.objects(&targets);
+    let (mut objects, notes) = restore.objects(&targets, backups[0].summary.time);
+    previews::keep_permanent(cluster, &mut objects)?;
     let volumes = targets.iter().filter(|target| target.place != Place::Images).count();
+    let mut keys = images::keys(&objects);
+    all.retain(|part| part.place == Place::Images && !keys.is_empty());
     all.sort_by_key(|part| restore.ready(&part.node).is_none());
-    for source in images::named_by(&objects, &reader, &backups, id, all)? {
+    let stores = sources(&reader, &backups, id, all)?;
+    for source in images::take(&reader, &stores, &mut keys)? {
         let node = restore.node(&source.part.node, true)?;
         targets.push(Target { source, node, place: Place::Images, new_volume: None, claim: None });
     }
+    let registry = SavedRegistry { reader: &reader, objects: saved, stores: &stores };
+    let (_, to) = restore.namespaces().unwrap_or_default();
+    let mut registry = RegistryImages::plan(cluster, registry, &mut objects, to, &keys)?;
+    restore.defects.append(&mut registry.defects);
     let mut clients = BTreeMap::new();
     let mut replaced = Vec::new();
     for target in targets.iter().filter(|target| target.source.part.has_files()) {
@@ -105,6 +115,7 @@ pub fn restore(
     for Target { source, node, place, .. } in targets.iter().filter(|target| target.source.part.has_files()) {
         source.stage(&reader, &clients[name(node)], place)?;
     }
+    registry.push()?;
     // Until they are replaced, pods write to the data that is set aside.
     let deferred = cluster.defer_signals()?;
     restore.create_namespace()?;
@@ -228,9 +239,10 @@ impl Restore<'_> {
     }
 
     /// Returns the objects to apply, claims first, and what is left out.
-    fn objects(&self, targets: &[Target]) -> (Vec<Prepared>, Vec<String>) {
+    fn objects(&self, targets: &[Target], backup_time: Timestamp) -> (Vec<Prepared>, Vec<String>) {
         let Some((from, to)) = self.namespaces() else { return Default::default() };
-        let all = self.saved.in_namespace(from);
+        let mut all = self.saved.in_namespace(from);
+        all.iter_mut().for_each(|object| previews::deduct_elapsed(object, backup_time));
         let (mut others, mut notes) =
             if self.selection.claim.is_none() { namespace::prepare(&all, from, to) } else { Default::default() };
         for target in targets.iter().filter(|target| matches!(target.place, Place::Bind(_))) {

@@ -4,7 +4,9 @@ mod images;
 mod live;
 mod machine;
 mod namespace;
+mod previews;
 mod reassign;
+mod registry;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -3,6 +3,7 @@
 use corten_api::well_known::{COMPOSE_PROJECT_LABEL, FINISHED_PODS_ANNOTATION};
 use serde_json::{Value, json};
 
+use super::previews;
 use crate::json::{self, annotation, controller, has_condition, items, name, text};
 
 /// Dependencies come first. Kinds that are not listed follow the empty name.
@@ -187,6 +188,7 @@ fn is_derived(object: &Value, all: &[Value]) -> bool {
             "Event" | "Lease" | "PersistentVolumeClaim" => true,
             "Pod" => controller(object).is_some() || json::is_finished(object),
             "ReplicaSet" | "ControllerRevision" | "EndpointSlice" => controller(object).is_some(),
+            "Job" if previews::is_expiry(object) => controller(object).is_some(),
             "Job" => {
                 controller(object).is_some() || has_condition(object, "Complete") || has_condition(object, "Failed")
             }

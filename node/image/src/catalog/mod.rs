@@ -19,7 +19,7 @@ use crate::references::{Origin, References, Target};
 pub use imports::SharedName;
 pub use names::NamedImage;
 pub(crate) use names::by_id_prefix;
-pub use workloads::{ImageKeys, ImageUsers, image_key, image_keys_in};
+pub use workloads::{ImageKeys, ImageUsers, image_key, image_keys_in, image_names_in};
 
 /// An image and its run configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

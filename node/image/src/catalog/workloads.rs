@@ -57,13 +57,18 @@ impl Catalog {
     }
 }
 
-/// Returns the keys of the images that an object in compact JSON names. Fields are found by name at any depth, which
-/// covers all pod templates, image volumes, container statuses and most custom resources.
+/// Returns the keys of [`image_names_in`].
 pub fn image_keys_in(object: &[u8]) -> impl Iterator<Item = String> {
+    image_names_in(object).filter_map(image_key)
+}
+
+/// Returns the images that an object in compact JSON names. Fields are found by name at any depth, which
+/// covers all pod templates, image volumes, container statuses and most custom resources.
+pub fn image_names_in(object: &[u8]) -> impl Iterator<Item = &str> {
     static FIELD: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#"(?-u)"(?:image|imageID|imageName|reference)":"([^"]+)""#).expect("a valid expression")
     });
-    FIELD.captures_iter(object).filter_map(|field| image_key(str::from_utf8(&field[1]).ok()?))
+    FIELD.captures_iter(object).filter_map(|field| str::from_utf8(field.get(1)?.as_bytes()).ok())
 }
 
 /// Returns the key of an image name or digest; `None` if it is neither.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, bail, ensure};
 use corten_admin_api::backups::Record;
 use corten_backup::Location;
-use corten_cluster_backup::{Access, Cluster, Repository};
+use corten_cluster_backup::{Access, Cluster, Repository, TlsPort};
 use corten_config::{Options, Values};
 use corten_pki::cluster_fingerprint;
 use corten_transfer::Layout;
@@ -99,7 +99,10 @@ impl Server {
         let data_dir = self.dir.settings.paths.data_dir.display();
         let run_dir =
             self.running()?.with_context(|| format!("no server runs in {data_dir}: start it with `corten up`"))?;
-        Cluster::new(run_dir, self.dir.settings.node.name.clone(), self.layout()?)
+        let node = &self.dir.settings.node;
+        let url = format!("https://{}:{}", node.ip, node.api_port);
+        let pki_dir = self.dir.settings.paths.pki_dir();
+        Cluster::new(run_dir, node.name.clone(), self.layout()?, TlsPort { url, pki_dir })
     }
 
     pub(super) fn cluster_if_running(&self) -> anyhow::Result<Option<Cluster>> {

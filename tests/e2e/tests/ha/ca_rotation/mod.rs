@@ -22,7 +22,7 @@ fn on_lan(hosts: usize, test: impl FnOnce(&mut Lan) -> Result<()>) {
     test(&mut lan).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
-fn rotate(server: &Sandbox, options: &str) -> Program {
+pub(crate) fn rotate(server: &Sandbox, options: &str) -> Program {
     corten(server, &format!("certificate rotate-ca {options}")).timeout(5 * TIMEOUT)
 }
 
@@ -37,7 +37,7 @@ fn mentions(text: &str, parts: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn trusted_cas(host: &Sandbox) -> Result<String> {
+pub(crate) fn trusted_cas(host: &Sandbox) -> Result<String> {
     Ok(fs::read_to_string(host.data_dir().join("pki/ca.crt"))?)
 }
 

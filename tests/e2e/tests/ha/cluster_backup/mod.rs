@@ -2,9 +2,11 @@
 
 mod application;
 mod compose;
+mod deploy;
 mod faults;
 mod findings;
 mod manual;
+mod rotation;
 mod s3;
 mod server;
 mod smoke;

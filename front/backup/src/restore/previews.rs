@@ -1,0 +1,53 @@
+//! Restores the expiry of previews. A Job without pods owns a preview's objects, and its TTL removes them.
+
+use corten_base::Timestamp;
+use serde_json::{Value, json};
+
+use super::namespace::Prepared;
+use crate::cluster::Cluster;
+use crate::json::{is_terminating, items, name, text};
+
+const TTL: &str = "ttlSecondsAfterFinished";
+
+pub(super) fn is_expiry(object: &Value) -> bool {
+    object["kind"] == "Job" && object["spec"]["completions"] == 0 && object["spec"][TTL].is_number()
+}
+
+/// Shortens the TTL of a preview to what was left of it at the time of the backup.
+pub(super) fn deduct_elapsed(object: &mut Value, backup_time: Timestamp) {
+    if is_expiry(object)
+        && let Ok(start) = text(&object["metadata"]["creationTimestamp"]).parse::<Timestamp>()
+    {
+        let elapsed = backup_time.duration_since(start).as_secs().try_into().unwrap_or(0);
+        object["spec"][TTL] = json!(object["spec"][TTL].as_u64().map(|ttl| ttl.saturating_sub(elapsed)));
+    }
+}
+
+/// Leaves out the Jobs of projects that are no longer previews. Compose would make such a Job the owner of their data.
+pub(super) fn keep_permanent(cluster: &Cluster, objects: &mut Vec<Prepared>) -> anyhow::Result<()> {
+    let mut obsolete = Vec::new();
+    for job in objects.iter().filter(|prepared| is_expiry(&prepared.object)) {
+        if cluster.current(&job.object)?.is_some() {
+            continue;
+        }
+        let job_name = name(&job.object);
+        let mut is_permanent = false;
+        for dependent in objects.iter().filter(|other| other.owners.iter().any(|owner| owner["uid"] == job.uid)) {
+            let Some(current) = cluster.current(&dependent.object)? else { continue };
+            let is_owned = items(&current["metadata"]["ownerReferences"]).iter().any(|owner| owner["name"] == job_name);
+            anyhow::ensure!(
+                !is_owned && !is_terminating(&current),
+                "the preview of the Job {job_name} is being removed: wait until it is gone"
+            );
+            is_permanent = true;
+        }
+        if is_permanent {
+            say!("Left out: Job {job_name}: its project is no longer a preview");
+            obsolete.push(job.uid.clone());
+        } else {
+            say!("The Job {job_name} removes its preview {} s after the restore.", job.object["spec"][TTL]);
+        }
+    }
+    objects.retain(|prepared| !obsolete.contains(&prepared.uid));
+    Ok(())
+}
