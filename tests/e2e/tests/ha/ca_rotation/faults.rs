@@ -100,6 +100,39 @@ fn a_worker_with_a_full_disk_follows_once_it_has_space() {
     });
 }
 
+/// Fills the disk of the last server before each stage that changes its keys.
+fn a_full_disk_stops_the_rotation(servers: usize) {
+    on_lan(servers, |lan| {
+        let [first, full] = [0, servers - 1].map(|index| &lan.hosts[index]);
+        full.limit_disk(128)?;
+        lan.start_servers(servers, &[])?;
+        let old_admin = certificate(&copy_pki(first)?, "admin");
+        for resume in ["--until trust", "--until renew", "--observe 0s"] {
+            full.fill_disk()?;
+            let output = rotate(first, "--yes --force --timeout 10s").fail()?;
+            mentions(&output, &[&format!("server {}", full.node_name()), "No space left", "repeat the command"])?;
+            ensure!(accepts(full, &certificate(&full.data_dir().join("pki"), "admin"))?);
+            for server in &lan.hosts {
+                eventually("the server serves", TIMEOUT, || server.kubectl(["get", "namespaces"]).run())?;
+            }
+            full.free_disk()?;
+            rotate(first, resume).run()?;
+        }
+        ensure!(!accepts(full, &old_admin)?);
+        lan.hosts.iter().try_for_each(|host| follows(host, first))
+    });
+}
+
+#[test]
+fn the_only_server_resumes_once_it_has_space() {
+    a_full_disk_stops_the_rotation(1);
+}
+
+#[test]
+fn one_of_three_servers_resumes_once_it_has_space() {
+    a_full_disk_stops_the_rotation(3);
+}
+
 #[test]
 fn servers_on_an_external_etcd_rotate_and_one_without_the_new_keys_does_not_start() {
     on_lan(2, |lan| {
