@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use corten_base::{Clock, KeyedMutex, blocking, try_blocking};
-use corten_image::ImageStore;
+use corten_image::{DiskReserve, ImageStore};
 use corten_runtime::Engine;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -120,6 +120,12 @@ impl Builder {
             cache.enforce_limit();
             Ok(cache.entries())
         }))
+    }
+
+    /// Evicts the least recently used cache entries until `bytes` can be written outside the reserve, or else fails.
+    /// Blocks.
+    pub fn make_room(&self, reserve: &DiskReserve, bytes: u64) -> std::io::Result<()> {
+        self.0.cache.make_room(reserve, bytes)
     }
 
     /// Removes cache entries that no build is using, and returns them.

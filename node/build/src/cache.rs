@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::Clock;
-use corten_image::{ImageStore, Layer, Lease};
+use corten_image::{DiskReserve, ImageStore, Layer, Lease};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,8 @@ use crate::{Error, Result};
 const LEASE_PREFIX: &str = "build-";
 /// Charged for each entry's record and lease, so that the limit also bounds the number of entries.
 const ENTRY_OVERHEAD_BYTES: u64 = 16 << 10;
+/// Eviction keeps this fraction of a disk reserve free on top of it, for the writes between two checks.
+const HEADROOM_RATIO: u64 = 8;
 const UNMEASURABLE: u64 = 1 << 44;
 const MAX_DESCRIPTION_CHARS: usize = 200;
 
@@ -239,6 +241,29 @@ impl Cache {
         if let Err(error) = self.prune(&Prune { keep_bytes: self.limit, ..Prune::default() }) {
             tracing::warn!(%error, "cannot reduce the build cache to its limit");
         }
+    }
+
+    /// Removes the least recently used entries until `bytes` can be written outside the reserve, or else fails.
+    ///
+    /// The disk is measured after each removal, because a layer that an image also has frees nothing.
+    pub(crate) fn make_room(&self, reserve: &DiskReserve, bytes: u64) -> std::io::Result<()> {
+        let (initial, reserved) = reserve.measure(&self.dir)?;
+        let headroom = reserved.bytes / HEADROOM_RATIO;
+        let has_room = || reserve.check(&self.dir, bytes.saturating_add(headroom)).is_ok();
+        if has_room() {
+            return Ok(());
+        }
+        // A step that writes faster than this frees space must be stopped without further delay.
+        let floor = reserved.bytes.min(initial.bytes.saturating_sub(headroom));
+        for entry in self.entries().iter().rev() {
+            if let Err(error) = self.remove(entry) {
+                tracing::warn!(%error, "cannot evict an entry of the build cache");
+            }
+            if has_room() || reserve.measure(&self.dir)?.0.bytes < floor {
+                break;
+            }
+        }
+        reserve.check(&self.dir, bytes)
     }
 
     pub(crate) fn prune(&self, options: &Prune) -> Result<Vec<CacheEntry>> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use corten_base::try_blocking;
+use corten_base::{blocking, try_blocking};
 use corten_runtime::{ContainerSpec, Engine};
 use tokio::time::Instant;
 
@@ -64,20 +64,27 @@ impl Build {
     /// Fails the build when it uses too much of the disk. Never returns.
     pub(super) async fn watch_disk<T>(self: &Arc<Self>) -> T {
         if let Some(pod) = self.confinement()
-            && let Err(error) = tokio::try_join!(self.watch_reserve(pod), self.watch_usage(pod))
+            && let Err(error) = tokio::try_join!(self.watch_reserve(), self.watch_usage(pod))
         {
             self.fail(&error);
         }
         std::future::pending().await
     }
 
-    async fn watch_reserve(&self, pod: &Confinement) -> Result<()> {
+    async fn watch_reserve(&self) -> Result<()> {
         loop {
-            let checked = pod.reserve.check(&self.shared.temporary_dir, 0);
-            self.has_filled_disk.store(checked.is_err(), Ordering::Relaxed);
-            checked.map_err(Error::context("the node stopped the build"))?;
             tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+            self.keep_reserve().await?;
         }
+    }
+
+    /// Evicts build cache if the disk is nearly full, and fails if that is not enough.
+    pub(super) async fn keep_reserve(&self) -> Result<()> {
+        let Some(reserve) = self.confinement().map(|pod| pod.reserve.clone()) else { return Ok(()) };
+        let cache = Arc::clone(&self.shared.cache);
+        let checked = blocking(move || cache.make_room(&reserve, 0)).await?;
+        self.has_filled_disk.store(checked.is_err(), Ordering::Relaxed);
+        checked.map_err(Error::context("the node stopped the build"))
     }
 
     async fn watch_usage(self: &Arc<Self>, pod: &Confinement) -> Result<()> {

@@ -124,6 +124,10 @@ pub(crate) async fn run<T>(
     });
     let work = Box::pin(async { goal(&build, &build.plan().await?).await });
     let work = select(work, Box::pin(build.watch_disk())).map(|either| either.factor_first().0);
+    let work = async {
+        build.keep_reserve().await?;
+        work.await
+    };
     let result = AssertUnwindSafe(work).catch_unwind().instrument(span.clone()).await;
     build.clean_up().instrument(span.clone()).await;
     let result = result.unwrap_or_else(|_| Err(Error::failed("internal error: the build panicked")));

@@ -253,6 +253,38 @@ fn a_build_stops_before_it_fills_the_disk() -> Result<()> {
 }
 
 #[test]
+fn a_nearly_full_builder_evicts_its_oldest_cache() -> Result<()> {
+    let Some(host) = Host::create()? else { return Ok(()) };
+    host.sandbox.limit_disk(1200)?;
+    host.import_images()?;
+    host.sandbox.up().args(["--detach", "--build-cache-size=1Gi"]).timeout(TIMEOUT).run()?;
+    let user = User::new(&host, &host.sandbox, "shop", "edit")?;
+    // Only the cache has the first stage.
+    let build = |name: &str, mebibytes: u32| {
+        let stage =
+            format!("FROM busybox\nRUN yes | head -c $(({mebibytes} << 20)) > /{name}; echo ran-$((6 * 7)) | tee /out");
+        anyhow::Ok(user.build(&format!("{stage}\nFROM scratch\nCOPY --from=0 /out /"), "").run()?.contains("ran-42"))
+    };
+    ensure!(build("oldest", 70)? && build("older", 120)? && build("recent", 1)?);
+    // The reserve is 512 MiB.
+    let data = host.sandbox.data_dir();
+    let leave_free = |mebibytes: u32| {
+        let size = format!("$(($(df --output=avail -m . | tail -1) - {mebibytes}))M");
+        host.sh(&format!("cd {}; rm -f filler; fallocate -l {size} filler", data.display()))
+    };
+    leave_free(500)?;
+    ensure!(!build("recent", 1)?, "the most recent entry was evicted");
+
+    // This context fits only after another eviction.
+    leave_free(585)?;
+    user.sh("truncate -s 80M large")?;
+    user.build("FROM busybox\nRUN --mount=src=large,dst=/large test -s /large", "").run()?;
+    fs::remove_file(data.join("filler"))?;
+    ensure!(build("oldest", 70)?, "the oldest entry is still cached");
+    Ok(())
+}
+
+#[test]
 fn private_base_images_need_the_credentials_of_the_namespace_or_the_user() -> Result<()> {
     let Some((host, _registry)) = with_registry(true)? else { return Ok(()) };
     let image = "127.0.0.1:5000/private";

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use corten_build_api::{Entry, EntryKind, Fingerprint, Hasher, MAX_ENTRIES};
-use corten_image::DiskReserve;
 use serde::{Deserialize, Serialize};
 
 const BLOCK_BYTES: u64 = 4096;
@@ -25,7 +24,8 @@ pub(super) struct ContextCopy {
     index_bytes: usize,
     received_bytes: u64,
     max_bytes: u64,
-    reserve: DiskReserve,
+    /// Fails unless the disk has room for this many bytes.
+    make_room: Box<dyn Fn(u64) -> io::Result<()>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -40,14 +40,19 @@ struct Indexed {
 
 impl ContextCopy {
     /// Opens a saved copy, or an empty directory.
-    pub(super) fn open(root: &Path, max_bytes: u64, reserve: DiskReserve) -> io::Result<Self> {
+    pub(super) fn open(
+        root: &Path,
+        max_bytes: u64,
+        make_room: impl Fn(u64) -> io::Result<()> + 'static,
+    ) -> io::Result<Self> {
         let mut index: BTreeMap<String, Indexed> = match File::open(root.join("index")) {
             Err(error) if error.kind() == ErrorKind::NotFound => BTreeMap::new(),
             file => serde_json::from_reader(BufReader::new(file?))?,
         };
         index.values_mut().enumerate().for_each(|(position, entry)| entry.position = Some(position));
         let index_bytes = index.keys().map(|path| path.len() + ENTRY_OVERHEAD_BYTES).sum();
-        let copy = Self { root: root.to_owned(), index, index_bytes, received_bytes: 0, max_bytes, reserve };
+        let make_room = Box::new(make_room);
+        let copy = Self { root: root.to_owned(), index, index_bytes, received_bytes: 0, max_bytes, make_room };
         fs::create_dir_all(copy.files())?;
         fs::set_permissions(copy.files(), Permissions::from_mode(0o755)).map(|()| copy)
     }
@@ -104,7 +109,7 @@ impl ContextCopy {
         }
         self.received_bytes = self.received_bytes.saturating_add(entry.size());
         self.check_size(self.received_bytes)?;
-        self.reserve.check(&self.root, entry.size())
+        (self.make_room)(entry.size())
     }
 
     fn check_size(&self, bytes: u64) -> io::Result<()> {
@@ -183,7 +188,7 @@ mod tests {
     }
 
     fn open(root: &Path) -> ContextCopy {
-        ContextCopy::open(root, 10, DiskReserve::default()).unwrap()
+        ContextCopy::open(root, 10, |_| Ok(())).unwrap()
     }
 
     #[test]

@@ -107,6 +107,7 @@ async fn run(builds: &Builds, pod: BuildPod, server: &Sender<FromNode>, mut inbo
         server: server.clone(),
         inbox: Arc::new(inbox.into()),
         pod: Arc::clone(&confinement),
+        builder: backend.builder.clone(),
         fetch_image: pod.fetch_image,
         repository,
         always_pulls: request.pull,
@@ -146,8 +147,12 @@ async fn offer(builds: &Builds, session: &Session, built: &Built) -> Result<()> 
     {
         let store = builds.config.store.clone();
         let server = session.server.clone();
+        let builder = session.builder.clone();
+        let reserve = session.pod.reserve.clone();
         let sent = try_blocking(move || -> Result<()> {
             let mut blob = store.catalog().open_blob(&digest)?;
+            // The registry may be on this disk. It reports a lack of space itself.
+            let _ = blob.metadata().and_then(|metadata| builder.make_room(&reserve, metadata.len()));
             let mut chunk = vec![0; CHUNK_BYTES];
             loop {
                 let length = blob.read(&mut chunk).map_err(failed())?;

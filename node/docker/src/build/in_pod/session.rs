@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_base::blocking;
-use corten_build::{Confinement, ContextRequest, Event, PullRequest};
+use corten_build::{Builder, Confinement, ContextRequest, Event, PullRequest};
 use corten_build_api::link::Sender;
 use corten_build_api::{BaseImage, ContextFiles, FromNode, Input, MAX_CONTEXT_BYTES, Message, ToNode, decompress};
 use corten_image::Login;
@@ -28,6 +28,7 @@ pub(super) struct Session {
     /// Locked from a request until the end of its response.
     pub(super) inbox: Arc<tokio::sync::Mutex<Inbox>>,
     pub(super) pod: Arc<Confinement>,
+    pub(super) builder: Builder,
     pub(super) fetch_image: FetchImage,
     pub(super) repository: String,
     pub(super) always_pulls: bool,
@@ -66,9 +67,11 @@ impl corten_build::Client for Session {
         let mut inbox = Arc::clone(&self.inbox).lock_owned().await;
         let server = self.server.clone();
         let pod = Arc::clone(&self.pod);
+        let builder = self.builder.clone();
         let received = blocking(move || {
             let max_bytes = pod.max_disk_bytes.unwrap_or(u64::MAX).min(MAX_CONTEXT_BYTES);
-            let mut copy = ContextCopy::open(workspace.path(), max_bytes, pod.reserve.clone())?;
+            let make_room = move |bytes| builder.make_room(&pod.reserve, bytes);
+            let mut copy = ContextCopy::open(workspace.path(), max_bytes, make_room)?;
             let request = FromNode::Client(Message::Context(ContextFiles { name, paths, excludes }));
             let result =
                 server.blocking_send(request, &copy.fingerprints()).and_then(|()| receive(&mut copy, &mut inbox));
