@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use corten_admin_api::repositories::{INHERIT_ANNOTATION, image_owners, inherit_images};
 use corten_api::well_known::{LOCAL_PATH, LOCAL_PATH_STATE_ANNOTATION};
 use corten_base::Timestamp;
 use corten_cli::printable;
@@ -92,8 +93,8 @@ pub fn restore(
         targets.push(Target { source, node, place: Place::Images, new_volume: None, claim: None });
     }
     let registry = SavedRegistry { reader: &reader, objects: saved, stores: &stores };
-    let (_, to) = restore.namespaces().unwrap_or_default();
-    let mut registry = RegistryImages::plan(cluster, registry, &mut objects, to, &keys)?;
+    let namespaces = restore.namespaces().unwrap_or_default();
+    let mut registry = RegistryImages::plan(cluster, registry, &mut objects, namespaces, &keys)?;
     restore.defects.append(&mut registry.defects);
     let mut clients = BTreeMap::new();
     let mut replaced = Vec::new();
@@ -115,7 +116,7 @@ pub fn restore(
     for Target { source, node, place, .. } in targets.iter().filter(|target| target.source.part.has_files()) {
         source.stage(&reader, &clients[name(node)], place)?;
     }
-    registry.push()?;
+    registry.push().context("no object or volume was changed")?;
     // Until they are replaced, pods write to the data that is set aside.
     let deferred = cluster.defer_signals()?;
     restore.create_namespace()?;
@@ -127,6 +128,8 @@ pub fn restore(
     // Also after a failure, because they would keep writing to the previous data.
     workloads::restart(cluster, &pods).and(assigned).context("the restore is incomplete: run this command again")?;
     drop(deferred);
+    // Until the workloads named them, they could be pruned.
+    registry.push().context("the restore is incomplete: run this command again")?;
 
     notes.iter().for_each(|note| say!("Left out: {}", printable(note)));
     if targets.iter().any(|target| matches!(target.place, Place::DockerVolume(_))) {
@@ -136,6 +139,14 @@ pub fn restore(
     }
     say!("Restored {volumes} volumes and {} objects, and restarted {} pods.", objects.len(), pods.len());
     report(&restore.defects)
+}
+
+fn add_image_owners(namespace: &mut Value, original: &Value) {
+    let mut owners = BTreeSet::from_iter([image_owners(namespace), image_owners(original)].concat());
+    owners.remove(text(&namespace["metadata"]["uid"]));
+    if !owners.is_empty() {
+        namespace["metadata"]["annotations"][INHERIT_ANNOTATION] = json!(Vec::from_iter(owners).join(","));
+    }
 }
 
 impl Restore<'_> {
@@ -287,13 +298,17 @@ impl Restore<'_> {
         let mut namespace = original.clone();
         json::renew(&mut namespace);
         if from == to {
-            corten_admin_api::repositories::inherit_images(&mut namespace, &original);
+            inherit_images(&mut namespace, &original);
         }
         namespace["metadata"]["name"] = json!(to);
         namespace::rename_project(&mut namespace, from, to);
         match self.cluster.create(&namespace) {
             Err(error) if !has_code(&error, 409) => {
                 Err(error.context("cannot create the namespace, so nothing was changed"))
+            }
+            // It may have been created again since the backup.
+            Err(_) if from == to && self.selection.claim.is_none() => {
+                self.cluster.update(&namespace, |current| add_image_owners(current, &original)).map(drop)
             }
             _ => Ok(()),
         }

@@ -1,5 +1,6 @@
 //! Restores the expiry of previews. A Job without pods owns a preview's objects, and its TTL removes them.
 
+use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
@@ -31,23 +32,41 @@ pub(super) fn keep_permanent(cluster: &Cluster, objects: &mut Vec<Prepared>) -> 
             continue;
         }
         let job_name = name(&job.object);
-        let mut is_permanent = false;
-        for dependent in objects.iter().filter(|other| other.owners.iter().any(|owner| owner["uid"] == job.uid)) {
-            let Some(current) = cluster.current(&dependent.object)? else { continue };
+        let dependents = objects.iter().filter(|other| other.owners.iter().any(|owner| owner["uid"] == job.uid));
+        let present = present_objects(cluster, &job.object, dependents)?;
+        for current in &present {
             let is_owned = items(&current["metadata"]["ownerReferences"]).iter().any(|owner| owner["name"] == job_name);
             anyhow::ensure!(
-                !is_owned && !is_terminating(&current),
+                !is_owned && !is_terminating(current),
                 "the preview of the Job {job_name} is being removed: wait until it is gone"
             );
-            is_permanent = true;
         }
-        if is_permanent {
+        if present.is_empty() {
+            say!("The Job {job_name} removes its preview {} s after the restore.", job.object["spec"][TTL]);
+        } else {
             say!("Left out: Job {job_name}: its project is no longer a preview");
             obsolete.push(job.uid.clone());
-        } else {
-            say!("The Job {job_name} removes its preview {} s after the restore.", job.object["spec"][TTL]);
         }
     }
     objects.retain(|prepared| !obsolete.contains(&prepared.uid));
     Ok(())
+}
+
+/// Returns the `saved` objects of a preview that exist, and the claims that its project has got since.
+fn present_objects<'a>(
+    cluster: &Cluster,
+    job: &Value,
+    saved: impl Iterator<Item = &'a Prepared>,
+) -> anyhow::Result<Vec<Value>> {
+    let project_of = |object: &Value| object["metadata"]["labels"][COMPOSE_PROJECT_LABEL].as_str().map(str::to_owned);
+    let mut present = Vec::new();
+    let mut project = None;
+    for Prepared { object, .. } in saved {
+        present.extend(cluster.current(object)?);
+        project = project.or(project_of(object));
+    }
+    let namespace = text(&job["metadata"]["namespace"]);
+    let claims = cluster.list(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims"))?;
+    present.extend(claims.into_iter().filter(|claim| project.is_some() && project_of(claim) == project));
+    Ok(present)
 }

@@ -1,6 +1,6 @@
 //! Pushes the images that restored objects name back to the cluster's registry.
 //!
-//! Invariant: an existing tag never moves.
+//! Invariant: an existing tag never moves, and no namespace gets an image of another one than it is restored from.
 
 mod push;
 mod saved;
@@ -37,7 +37,7 @@ impl<'a> RegistryImages<'a> {
         cluster: &'a Cluster,
         saved: SavedRegistry<'a>,
         objects: &mut [Prepared],
-        to: &str,
+        (from, to): (&str, &str),
         unmatched: &BTreeSet<String>,
     ) -> anyhow::Result<Self> {
         let mut names = BTreeSet::new();
@@ -58,9 +58,10 @@ impl<'a> RegistryImages<'a> {
             } else {
                 continue;
             };
-            let Some(repository) = plan.repository_for(&image, to).with_context(|| failed(&image))? else {
+            let Some(repository) = plan.repository_for(&image, from, to).with_context(|| failed(&image))? else {
                 if image_key(&name).is_some_and(|key| unmatched.contains(&key)) {
-                    let defect = format!("image {image}: neither the registry nor the backup has all of it");
+                    let defect =
+                        format!("image {image}: the registry lacks it, and the backup has no copy for this namespace");
                     eprintln!("warning: {defect}; its pods may not start");
                     plan.defects.push(defect);
                 }
@@ -99,7 +100,7 @@ impl<'a> RegistryImages<'a> {
     }
 
     /// Returns the repository that has the image or will get it; `None` if the image is lost.
-    fn repository_for(&self, image: &ImageRef, to: &str) -> anyhow::Result<Option<String>> {
+    fn repository_for(&self, image: &ImageRef, from: &str, to: &str) -> anyhow::Result<Option<String>> {
         let repository = image.repository();
         if (Destination { cluster: self.cluster, repository }).has_manifest(image.version())? {
             return Ok(Some(repository.to_owned()));
@@ -108,13 +109,16 @@ impl<'a> RegistryImages<'a> {
         let current = self.cluster.get(&format!("/api/v1/namespaces/{owner}"))?.unwrap_or_default();
         let is_current = |saved: Value| image_owners(&current).iter().any(|uid| saved["metadata"]["uid"] == *uid);
         // The image of a deleted namespace must not pass to a later one of that name.
-        let stays = owner == to || self.saved.objects.get("namespaces", owner).is_none_or(is_current);
+        let stays = [from, to] == [owner; 2] || self.saved.objects.get("namespaces", owner).is_none_or(is_current);
+        if !stays && owner != from {
+            return Ok(None);
+        }
         Ok(self.saved.image(image)?.map(|_| if stays { repository.to_owned() } else { format!("{to}/{repository}") }))
     }
 }
 
 fn failed(image: &ImageRef) -> String {
-    format!("cannot restore the image {image}, so no object or volume was changed")
+    format!("cannot restore the image {image}")
 }
 
 fn rename(value: &mut Value, from: &str, to: &str) {

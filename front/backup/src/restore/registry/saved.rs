@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
+use corten_admin_api::repositories::image_owners;
 use corten_image::{ImageRef, REGISTRY_DIR, blob_file};
 use rustic_core::repofile::Node;
 use serde_json::Value;
@@ -38,9 +39,12 @@ impl SavedRegistry<'_> {
         self.objects.get("corten-images", "hosts").unwrap_or_default()
     }
 
-    /// Returns an image's manifests, each index after its entries; `None` if the backup lacks any part of it.
+    /// Returns an image's manifests, each index after its entries; `None` if the backup lacks any part of it, or
+    /// it belonged to a deleted namespace.
     pub(super) fn image(&self, image: &ImageRef) -> anyhow::Result<Option<Vec<SavedManifest>>> {
-        let Some(digest) = self.resolve(image)? else { return Ok(None) };
+        let Some(digest) = self.resolve(image)?.filter(|digest| !self.is_orphan(image, digest)) else {
+            return Ok(None);
+        };
         let mut pending = vec![(digest, 0)];
         let mut manifests = Vec::new();
         let mut bytes = 0;
@@ -54,19 +58,26 @@ impl SavedRegistry<'_> {
             let entries = items(&document["manifests"]).iter();
             pending.extend(entries.map(|entry| (text(&entry["digest"]).to_owned(), depth + 1)));
             let mut blobs = Vec::new();
-            for descriptor in items(&document["layers"]).iter().chain([&document["config"]]) {
-                let Some(digest) = descriptor["digest"].as_str() else { continue };
-                match self.blob(digest)? {
-                    Some(file) => blobs.push((digest.to_owned(), file)),
-                    None if items(&descriptor["urls"]).is_empty() => return Ok(None),
-                    // Clients do not push non-distributable layers.
-                    None => {}
-                }
+            // The registry has checked that the repository has these, but not a non-distributable layer.
+            let parts = items(&document["layers"]).iter().chain([&document["config"]]);
+            let is_index = media_type.contains(".index.") || media_type.contains(".list.");
+            for descriptor in parts.filter(|descriptor| !is_index && !is_external(descriptor)) {
+                let digest = text(&descriptor["digest"]);
+                let Some(file) = self.blob(digest)? else { return Ok(None) };
+                blobs.push((digest.to_owned(), file));
             }
             manifests.push(SavedManifest { digest, media_type, content, blobs });
         }
         manifests.reverse();
         Ok(Some(manifests))
+    }
+
+    fn is_orphan(&self, image: &ImageRef, digest: &str) -> bool {
+        let repository = image.repository();
+        let namespace = self.objects.get("namespaces", repository.split('/').next().unwrap_or_default());
+        let owners = image_owners(&namespace.unwrap_or_default());
+        let record = self.objects.get("corten-images/orphans/content", &format!("{repository}@{digest}"));
+        record.is_some_and(|record| owners.iter().all(|uid| record["namespaceUid"] != *uid))
     }
 
     fn resolve(&self, image: &ImageRef) -> anyhow::Result<Option<String>> {
@@ -99,6 +110,11 @@ impl SavedRegistry<'_> {
         }
         Ok(None)
     }
+}
+
+fn is_external(descriptor: &Value) -> bool {
+    let media_type = text(&descriptor["mediaType"]);
+    !items(&descriptor["urls"]).is_empty() && [".nondistributable", ".foreign"].iter().any(|it| media_type.contains(it))
 }
 
 /// Returns the directory of an image's repository, relative to an image store.

@@ -137,6 +137,46 @@ fn a_restored_preview_expires_unless_it_was_made_permanent() {
         kubectl(server, &["delete", job, "--cascade=orphan"])?;
         let output = repository.backup(server, RESTORE).run()?;
         ensure!(output.contains("no longer a preview") && ttl().is_err(), "{output}");
+
+        // Only a volume that the backup does not know is left.
+        remotely(lan, "v1", "compose -p pr-1 down -v")?;
+        fs::write(lan.outside.dir().join("demo/compose.yaml"), PROJECT.replace("data", "later"))?;
+        remotely(lan, "v1", "compose -p pr-1 up --wait")?;
+        remotely(lan, "v1", "compose -p pr-1 down")?;
+        let output = repository.backup(server, RESTORE).run()?;
+        ensure!(output.contains("no longer a preview") && ttl().is_err(), "{output}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_namespace_gets_its_images_but_not_those_of_its_neighbour_or_predecessor() {
+    check(2, 1, |lan, repository| {
+        let [server, other] = &lan.hosts[..] else { unreachable!() };
+        let run = |words: &str| server.kubectl(words.split(' ')).run();
+        let recreate = || {
+            run("delete namespace demo")?;
+            run("create namespace demo")?;
+            run("create rolebinding dev -n demo --user dev --clusterrole edit")
+        };
+        let [neighbour, predecessor] = ["default/app", "demo/old"].map(|name| format!("localhost:6443/{name}:1"));
+        corten(server, "config set image-isolation true").run()?;
+        run("create rolebinding dev -n default --user dev --clusterrole edit")?;
+        remotely(lan, "secret", &format!("build -t {neighbour} -t {predecessor} ."))?;
+        recreate()?;
+        remotely(lan, "v1", DEPLOY)?;
+        run(&format!("create deployment names -n demo --replicas 0 --image {neighbour} --image {predecessor}"))?;
+        repository.backup(server, "create").run()?;
+
+        recreate()?;
+        repository.backup(server, RESTORE).run()?;
+        runs(server, NAMESPACE, "web", "v1")?;
+
+        crate::objects::start(other, &[])?;
+        let output = repository.backup(other, RESTORE).fail()?;
+        ensure!(output.contains("the 2 failures"), "{output}");
+        let catalog: Value = serde_json::from_str(&other.kubectl(["get", "--raw", "/v2/_catalog"]).run()?)?;
+        assert_eq!(catalog["repositories"], json!(["demo/demo-web"]));
         Ok(())
     });
 }
