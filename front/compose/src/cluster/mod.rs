@@ -40,8 +40,8 @@ pub(crate) struct Cluster {
     /// Value of the project label.
     pub(crate) project: String,
     pub(crate) scope: Scope,
-    /// Set once the namespace is known to exist.
-    has_namespace: Arc<OnceCell<()>>,
+    /// Set once the namespace is known to exist; true if [`Self::ensure_namespace`] has created it.
+    is_namespace_new: Arc<OnceCell<bool>>,
     expiry: Arc<OnceCell<Option<Value>>>,
 }
 
@@ -52,7 +52,7 @@ impl Cluster {
             namespace: scope.namespace.clone(),
             project: scope.project.clone(),
             scope,
-            has_namespace: Arc::default(),
+            is_namespace_new: Arc::default(),
             expiry: Arc::default(),
         }
     }
@@ -77,13 +77,15 @@ impl Cluster {
 
     /// Creates the namespace unless it exists.
     pub(crate) async fn ensure_namespace(&self) -> anyhow::Result<()> {
-        let create = async || {
-            if self.active_namespace().await?.is_none() {
-                self.apply(&self.scope.namespace_object()).await?;
-            }
-            Ok(())
+        let create = async || match self.active_namespace().await? {
+            Some(_) => Ok(false),
+            None => self.apply(&self.scope.namespace_object()).await.map(|_| true),
         };
-        self.has_namespace.get_or_try_init(create).await.copied()
+        self.is_namespace_new.get_or_try_init(create).await.map(drop)
+    }
+
+    pub(crate) fn has_created_namespace(&self) -> bool {
+        self.is_namespace_new.get() == Some(&true)
     }
 
     pub(crate) fn request(&self, kind: Kind) -> Request {
@@ -180,7 +182,7 @@ impl Cluster {
         let request = self.request(kind).create(&PostParams::default(), serde_json::to_vec(object)?)?;
         let response = self.client.request(request).await;
         if response.is_ok() {
-            let _ = self.has_namespace.set(());
+            let _ = self.is_namespace_new.set(false);
         }
         response.map_err(explain).with_context(|| format!("cannot create {} {}", kind.name(), name(object)))
     }

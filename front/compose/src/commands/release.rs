@@ -13,6 +13,7 @@ use corten_base::{Clock, Timestamp};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use kube::api::ListParams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -122,15 +123,19 @@ pub(super) async fn previous(cluster: &Cluster) -> anyhow::Result<Option<(Releas
 
 /// Returns the Secrets and ConfigMaps that the stored releases mount.
 pub(super) async fn mounted(cluster: &Cluster) -> anyhow::Result<BTreeSet<(Kind, String)>> {
-    let objects = stored_objects(cluster).await?;
+    let objects = objects_in(&records(cluster).await?);
     let files = objects.iter().flat_map(|object| pods::files(&object["spec"]["template"]));
     Ok(files.map(|(kind, name)| (kind, name.to_owned())).collect())
 }
 
-/// Returns the objects of all stored releases.
-pub(super) async fn stored_objects(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
-    let records = records(cluster).await?;
-    Ok(records.iter().filter_map(|record| decode(record).ok()).flat_map(|release| release.objects).collect())
+/// Returns the objects in the stored releases of all projects in the namespace.
+pub(super) async fn objects_in_namespace(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+    let params = ListParams::default().fields(&format!("type={TYPE}"));
+    Ok(objects_in(&cluster.search(Kind::Secret, Some(&cluster.namespace), &params).await?.0))
+}
+
+fn objects_in(records: &[Value]) -> Vec<Value> {
+    records.iter().filter_map(|record| decode(record).ok()).flat_map(|release| release.objects).collect()
 }
 
 /// Returns what distinguishes a release. Restarting or stopping a service does not change it.

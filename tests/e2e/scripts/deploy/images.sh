@@ -5,7 +5,10 @@ application db db
 printf '%s\n' 'VOLUME /data' 'HEALTHCHECK --interval=1s CMD ["/testbox", "cat", "/message"]' >> Dockerfile
 on_node build -t localhost/db:1 .
 echo 'services: {db: {image: "localhost/db:1", environment: [COUNT]}}' > compose.yaml
-says 'db: healthy' corten compose up --wait
+CORTEN_BUILD_MEMORY=invalid says 'has not been read' corten compose up --wait
+says 'db: same settings' corten compose up --wait
+has 'has not been read'
+says 'db: healthy' corten compose up --wait --force-recreate
 has 'reading localhost/db:1'
 corten compose exec db /testbox write /data/row kept
 says 'db: same settings' corten compose up --wait
@@ -13,9 +16,15 @@ lacks reading
 COUNT=2 says 'its image has a VOLUME' corten compose up --wait
 says kept corten compose exec db /testbox cat /data/row
 same "$(manifests '*')" 0
+COUNT=3 CORTEN_BUILD_MEMORY=invalid says 'db: healthy' corten compose up --wait
 sed -i s/db:1/missing:1/ compose.yaml
-fails 'Cannot read localhost/missing:1' corten compose up --wait
+fails 'cannot read localhost/missing:1' corten compose up --wait
 says kept corten compose exec db /testbox cat /data/row
+
+# A refused project leaves no namespace.
+echo '{services: {db: {image: "localhost/db:1", volumes: ["a:/a"]}}, volumes: {a: {external: true}}}' > compose.yaml
+fails 'not found in namespace refused' "$CLIENT" compose -p refused up --wait
+none namespaces refused
 
 # Replaced builds go after a week, unless a rollback needs them. A Job has no history that would keep them.
 application shop 0
@@ -30,6 +39,11 @@ for release in 1 2 3 4 5 6; do
     corten "${deploy[@]}"
 done
 same "$(manifests shop/shop-migrate)" 6
+for release in 7 8; do
+    echo $release > message
+    corten deploy -p pr-1 --ttl 1h --host web=http://pr-1.example.com
+done
+echo 6 > message
 touch -d '8 days ago' "$DATA"/images/registry/shop+shop-migrate/untagged/*
 corten "${deploy[@]}"
 same "$(manifests shop/shop-migrate)" 4
@@ -37,3 +51,5 @@ for release in 5 4 3; do
     corten compose rollback
     same "$(k logs job/migrate)" $release
 done
+corten compose -p pr-1 rollback
+same "$(k logs job/pr-1-migrate)" 7

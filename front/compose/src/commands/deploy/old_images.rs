@@ -17,26 +17,26 @@ use crate::translate::names;
 /// Deletes the project's replaced builds once their retention has passed, and those of the previews that are gone.
 pub(super) async fn prune(plan: &Plan) -> anyhow::Result<()> {
     let cluster = &plan.cluster;
-    let previews = format!("{}/{}/", cluster.namespace, names::PREVIEW_IMAGES);
-    let repositories: BTreeSet<&str> = plan.remote_builds().map(names::repository).collect();
-    if repositories.is_empty() {
+    let directory = format!("{}/{}/", cluster.namespace, names::PREVIEW_IMAGES);
+    let built: BTreeSet<&str> = plan.remote_builds().map(names::repository).collect();
+    if built.is_empty() {
         return Ok(());
     }
-    let stored = release::stored_objects(cluster).await?;
-    let kept: BTreeSet<&str> = stored.iter().flat_map(digests).collect();
-    let release = async |repository: &&str| match repository.starts_with(&previews) {
+    let (releases, catalog) = tokio::try_join!(release::objects_in_namespace(cluster), cluster.read("/v2/_catalog"))?;
+    let kept: BTreeSet<&str> = releases.iter().flat_map(images).collect();
+    let release = async |repository: &&str| match repository.starts_with(&directory) {
         true => untag(cluster, repository).await,
-        false => request(cluster, ("replacedIn", repository), &kept).await,
+        false => request(cluster, "replacedIn", repository, &kept).await,
     };
-    concurrently(repositories.iter().map(release)).await?;
-    request(cluster, ("prefix", &previews), &kept).await
+    concurrently(built.iter().map(release)).await?;
+    let previews = items(&catalog["repositories"]).iter().map(text).filter(|name| name.starts_with(&directory));
+    concurrently(previews.map(|repository| request(cluster, "prefix", repository, &kept))).await.map(drop)
 }
 
-/// Returns the digests by which a workload names its images.
-fn digests(workload: &Value) -> impl Iterator<Item = &str> {
+fn images(workload: &Value) -> impl Iterator<Item = &str> {
     let template = &workload["spec"]["template"];
     let copies = items(&template["spec"]["volumes"]).iter().map(|volume| text(&volume["image"]["reference"]));
-    copies.chain([pods::image(template)]).filter_map(|name| Some(name.split_once('@')?.1))
+    copies.chain([pods::image(template)])
 }
 
 /// Leaves the image of a preview to its workloads.
@@ -45,8 +45,10 @@ async fn untag(cluster: &Cluster, repository: &str) -> anyhow::Result<()> {
     cluster.client.request_text(request).await.map(drop).map_err(explain)
 }
 
-async fn request(cluster: &Cluster, selection: (&str, &str), kept: &BTreeSet<&str>) -> anyhow::Result<()> {
-    let pairs = kept.iter().map(|digest| ("keep", *digest)).chain([selection]);
+/// Prunes a repository, which `parameter` selects, except for the `kept` images.
+async fn request(cluster: &Cluster, parameter: &str, repository: &str, kept: &BTreeSet<&str>) -> anyhow::Result<()> {
+    let kept = kept.iter().filter(|image| names::repository(image) == repository);
+    let pairs = kept.filter_map(|image| Some(("keep", image.split_once('@')?.1))).chain([(parameter, repository)]);
     let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
     let request = http::Request::post(format!("{REPOSITORIES}?{query}")).body(Vec::new())?;
     let response: Value = cluster.client.request(request).await.map_err(explain)?;

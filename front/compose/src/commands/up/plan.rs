@@ -101,7 +101,7 @@ impl Plan {
         let images = Box::pin(resolver.prepare(&selected, request.images, &live, target.has_other_nodes));
         let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]);
         // On a node, requests are quick, and the checks may ask a question.
-        let (copies, images, parts) = if connection.docker_dirs.is_empty() {
+        let (copies, mut images, parts) = if connection.docker_dirs.is_empty() {
             tokio::try_join!(checks, images, parts)?
         } else {
             (checks.await?, images.await?, parts.await?)
@@ -109,9 +109,19 @@ impl Plan {
         if !request.is_dry_run {
             Box::pin(ship::upload(&cluster, connection, &shipment.uploads, &mut target.files)).await?;
         }
-        let pulled = resolver.finish();
         images.iter().for_each(|(service, image)| image.add_to(service, &mut target));
         target.images_pending = false;
+        if images.values().any(|image| image.local.is_none()) {
+            let recorded = translate_selected(&target).ok();
+            let gets_new_pods = |service: &str| {
+                let workload = recorded.as_ref()?.workloads.iter().find(|workload| workload.name == service)?;
+                let running = revision::hash(live::revision(live::workload_of(&live, service)));
+                Some(running != workload.revision || (request.force_recreate && is_named(&workload.name)))
+            };
+            Box::pin(resolver.read_settings(&mut images, &selected, gets_new_pods)).await;
+            images.iter().for_each(|(service, image)| image.add_to(service, &mut target));
+        }
+        let pulled = resolver.finish();
         let is_incomplete = connection.images.is_some() && images.values().any(|image| image.local.is_none());
         let mut manifests = match translate_selected(&target) {
             Err(error) if request.is_dry_run && is_incomplete => {

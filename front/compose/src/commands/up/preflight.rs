@@ -182,6 +182,25 @@ pub(in crate::commands) async fn admit(
         "the namespace {} belongs to project {owner}: choose another name with -p",
         cluster.namespace
     );
+    if namespace.is_none() {
+        cluster.apply(&manifests.namespace).await?;
+    }
+    let result = async {
+        check_external(cluster, manifests).await?;
+        validate(cluster, manifests).await?;
+        super::networks::join(cluster, manifests).await?;
+        super::prune::remove_orphans(cluster, removed).await?;
+        acquire_ports(cluster, manifests).await
+    };
+    let result = Box::pin(result).await;
+    if result.is_err() && (namespace.is_none() || cluster.has_created_namespace()) {
+        cluster.delete(&manifests.namespace).await?;
+        cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await?;
+    }
+    result
+}
+
+async fn check_external(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
     for external in &manifests.external {
         if cluster.get(external.kind, &external.name).await?.is_none() {
             let message = format!(
@@ -193,21 +212,7 @@ pub(in crate::commands) async fn admit(
             return Err(external.definition.error(message));
         }
     }
-    if namespace.is_none() {
-        cluster.apply(&manifests.namespace).await?;
-    }
-    let result = async {
-        validate(cluster, manifests).await?;
-        super::networks::join(cluster, manifests).await?;
-        super::prune::remove_orphans(cluster, removed).await?;
-        acquire_ports(cluster, manifests).await
-    };
-    let result = Box::pin(result).await;
-    if result.is_err() && namespace.is_none() {
-        cluster.delete(&manifests.namespace).await?;
-        cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await?;
-    }
-    result
+    Ok(())
 }
 
 async fn validate(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {

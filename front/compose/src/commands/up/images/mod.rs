@@ -181,10 +181,9 @@ impl<'a> Resolver<'a> {
             let name = project.image(service);
             let deployed = deployed_reference(live, service, &name);
             let location = node.get("image").unwrap_or(node);
-            let is_selected = selected.iter().any(|other| other == service);
             let mut image = if let Some(image) = built.get(&name) {
                 image.clone().keeping(deployed.filter(|_| self.connection.images.is_none()))
-            } else if is_selected {
+            } else if selected.iter().any(|other| other == service) {
                 let policy = policy(node, options.pull)?;
                 let image = Box::pin(self.choose(service, policy, deployed, has_other_nodes)).await;
                 image.map_err(|error| location.error(format!("{error:#}")))?
@@ -200,7 +199,7 @@ impl<'a> Resolver<'a> {
                 pull.reference.clone_from(reference);
             }
             if image.local.is_none() {
-                image.settings = Box::pin(self.settings(service, &image, live, is_selected)).await;
+                image.settings = settings::Settings::recorded(workload_of(live, service), &name);
             }
             found.insert(service.to_owned(), image);
         }

@@ -1,13 +1,15 @@
 //! The settings of an image that is not on this machine, which a node reads in a build without steps.
 //!
-//! The workload records them, so an `up` with the same image needs no build and gets the same pods.
+//! Invariant: they are read only for a service that gets new pods anyway. The others keep those that their workload
+//! records, so no container is replaced because a read has failed, or has succeeded for the first time.
+
+use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Image, Resolver};
-use crate::commands::live::workload_of;
 use crate::images::BuildRequest;
 use crate::json::annotation;
 use crate::translate::{names, required_architecture};
@@ -20,7 +22,7 @@ const MAX_BYTES: usize = 32 << 10;
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Settings {
     version: u32,
-    /// Its name by digest if that is known, and otherwise by tag.
+    /// Its name in the Compose file.
     image: String,
     pub(super) config: Value,
 }
@@ -32,7 +34,7 @@ impl Settings {
         Ok(Self { version: VERSION, image: image.to_owned(), config })
     }
 
-    fn recorded(workload: &Value, image: &str) -> Option<Self> {
+    pub(super) fn recorded(workload: &Value, image: &str) -> Option<Self> {
         let settings: Self = serde_json::from_str(annotation(workload, names::IMAGE_SETTINGS)).ok()?;
         (settings.version == VERSION && settings.image == image).then_some(settings)
     }
@@ -43,32 +45,41 @@ impl Settings {
 }
 
 impl Resolver<'_> {
-    /// Returns the settings of a service's image. Only that of a selected service is read, and a failure is a warning.
-    pub(super) async fn settings(
+    /// Reads the images of those `selected` services that get new pods. A failure is a warning. `gets_new_pods` returns
+    /// `None` if that depends on the missing settings.
+    pub(in crate::commands) async fn read_settings(
         &self,
-        service: &str,
-        image: &Image,
-        live: &[Value],
-        is_selected: bool,
-    ) -> Option<Settings> {
-        let name = image.reference.clone().unwrap_or_else(|| self.project.image(service));
-        let recorded = Settings::recorded(workload_of(live, service), &name);
-        if !is_selected || image.is_unbuilt || (recorded.is_some() && !image.is_unresolved) {
-            return recorded;
-        }
-        if self.is_dry_run {
-            eprintln!("{service}: a dry run does not read {name}, which may add a health check or volumes");
-            return recorded;
-        }
-        match self.inspect(service, &name, image).await {
-            Err(error) if recorded.is_none() => {
-                eprintln!(
-                    "warning: {service} does not use the HEALTHCHECK of its image, and a new VOLUME loses its data when \
-                     the container is replaced; put both into the Compose file. Cannot read {name}: {error:#}"
-                );
-                None
+        images: &mut BTreeMap<String, Image>,
+        selected: &[String],
+        gets_new_pods: impl Fn(&str) -> Option<bool>,
+    ) {
+        let mut can_build = true;
+        for (service, image) in images.iter_mut().filter(|(service, _)| selected.contains(service)) {
+            if image.local.is_some() || image.is_unbuilt {
+                continue;
             }
-            result => result.ok().or(recorded),
+            let is_known = image.settings.is_some();
+            let is_due = gets_new_pods(service).unwrap_or(!is_known) || (is_known && image.is_unresolved);
+            let name = self.project.image(service);
+            if is_due && self.is_dry_run {
+                eprintln!("{service}: a dry run does not read {name}, which may add a health check or volumes");
+                continue;
+            }
+            if is_due && can_build {
+                match self.inspect(service, &name, image).await.map_err(|error| format!("{error:#}")) {
+                    Ok(settings) => image.settings = Some(settings),
+                    Err(error) => {
+                        eprintln!("warning: cannot read {name}: {error}");
+                        can_build = !error.contains("the build's pod");
+                    }
+                }
+            }
+            if image.settings.is_none() {
+                eprintln!(
+                    "warning: {service}: the image has not been read, so its HEALTHCHECK is not used, and a new VOLUME \
+                     loses its data when the container is replaced; put both into the Compose file"
+                );
+            }
         }
     }
 
@@ -81,7 +92,7 @@ impl Resolver<'_> {
         let request = BuildRequest {
             context: context.path().display().to_string(),
             dockerfile_inline: Some("ARG IMAGE=scratch\nFROM $IMAGE\n".to_owned()),
-            args: [("IMAGE".to_owned(), name.to_owned())].into(),
+            args: [("IMAGE".to_owned(), image.reference.as_deref().unwrap_or(name).to_owned())].into(),
             architecture: required_architecture(service, &self.project.defined[service])?.map(str::to_owned),
             pull: image.is_unresolved,
             ..BuildRequest::default()
