@@ -12,11 +12,11 @@ use crate::run::{Background, output, target, wait_for};
 
 /// How the guest reaches the loopback interface of QEMU's network namespace.
 pub(super) const HOST_ADDRESS: &str = "10.0.2.2";
-/// Forwarded to port 80 of the guest's network interface.
+/// Forwarded to port 8080 of the guest's network interface.
 pub(super) const WEB_URL: &str = "http://127.0.0.1:8080";
 /// Forwarded to its port 8081.
 pub(super) const CONTAINER_URL: &str = "http://127.0.0.1:8081";
-const NETWORK: &str = "user,model=virtio-net-pci,hostfwd=tcp:127.0.0.1:2222-:22,hostfwd=tcp:127.0.0.1:8080-:80,\
+const NETWORK: &str = "user,model=virtio-net-pci,hostfwd=tcp:127.0.0.1:2222-:22,hostfwd=tcp:127.0.0.1:8080-:8080,\
                        hostfwd=tcp:127.0.0.1:8081-:8081";
 const BOOT_TIMEOUT: Duration = Duration::from_secs(400);
 const COMMAND_TIMEOUT: &str = "400";

@@ -134,7 +134,7 @@ fn wait_until_serving(guest: &Guest, timeout: Duration) -> Result<()> {
         wait_for(url, timeout, || is_page(output(mirror::curl(url).args(["--max-time", "3"]))?))?;
     }
     eprintln!("Got both pages from outside the node.");
-    let get = r#"exec 3<>/dev/tcp/web/80 && printf "GET / HTTP/1.0\r\n\r\n" >&3 && grep "<title>" <&3"#;
+    let get = r#"exec 3<>/dev/tcp/web/8080 && printf "GET / HTTP/1.0\r\n\r\n" >&3 && grep "<title>" <&3"#;
     let from_pod = format!("{KUBECTL} exec slow-stop -- timeout 10 bash -c '{get}'");
     wait_for("the page from a pod", timeout, || is_page(guest.run(&from_pod)?))
 }
