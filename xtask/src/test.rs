@@ -161,7 +161,7 @@ fn nextest(suite: &Suite, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
     report(&unmet, on_unmet)?;
     step("tests");
     if std::env::var_os(THREADS).is_none() && std::thread::available_parallelism()?.get() == 2 {
-        tests = tests.env(THREADS, "4");
+        tests = tests.env(THREADS, "3");
     }
     let filter = requirements::filter_expression(&unmet);
     let arguments = ["run", "--workspace", "--profile", suite.0, "--run-ignored", "all", "-E", &filter];
