@@ -116,11 +116,22 @@ fn reboot(guest: &Guest) -> Result<()> {
 }
 
 fn remove(guest: &Guest) -> Result<()> {
-    guest.run("corten uninstall\ntest -d /var/lib/corten/store\ncorten reset --yes\ndpkg --purge corten")?;
+    // A reset keeps the snapshots. A slow run also has a scheduled one by now.
+    guest.run(
+        "mkdir -p /var/lib/corten/snapshots
+         corten snapshot save /var/lib/corten/snapshots/last.snapshot
+         corten uninstall
+         test -d /var/lib/corten/store
+         corten reset --yes
+         dpkg --purge corten
+         test -s /var/lib/corten/snapshots/last.snapshot
+         rm /var/lib/corten/snapshots/*.snapshot
+         rmdir /var/lib/corten/snapshots /var/lib/corten",
+    )?;
     let left = guest.run(
         "set +e
          { nft list ruleset; iptables -S; ip link; mount; ps -eo comm; systemctl list-units; } | grep -E 'corten|nginx'
-         find /var/lib/corten /run/corten /var/log/pods/* /var/log/containers/* 2>/dev/null
+         find /run/corten /var/log/pods/* /var/log/containers/* 2>/dev/null
          find /etc/systemd /sys/fs/cgroup -name 'corten*'",
     )?;
     ensure!(left.is_empty(), "the removal is incomplete");
