@@ -146,3 +146,32 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
         .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)))
         .with_context(|| format!("cannot write {}", path.display()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::run::Cargo;
+
+    /// Most tests run unoptimized code, and would not notice if `.cargo/config.toml` lost its flag.
+    #[test]
+    fn a_release_build_passes_arguments_through_a_recursion() {
+        const MANIFEST: &str = "package = { name = 'probe', edition = '2024' }\nworkspace = {}";
+        const PROGRAM: &str = r#"
+            fn descend(parent: &str, child: &str, names: &[&str]) {
+                print!("{parent}/");
+                if let [name, rest @ ..] = names {
+                    descend(child, name, rest);
+                }
+            }
+            fn main() {
+                descend("", "", std::hint::black_box(&["a", "b", "c"]));
+            }"#;
+        let directory = tempfile::tempdir().unwrap();
+        let manifest = directory.path().join("Cargo.toml");
+        write(&manifest, MANIFEST.as_bytes(), 0o644).unwrap();
+        write(&directory.path().join("src/main.rs"), PROGRAM.as_bytes(), 0o644).unwrap();
+        let cargo = Cargo::new("run").args(["--release", "--manifest-path"]).arg(manifest);
+        let printed = cargo.arg("--target-dir").arg(directory.path().join("target")).output().unwrap();
+        assert_eq!(printed, "//a/b/", "RUSTFLAGS must include the flags of .cargo/config.toml");
+    }
+}

@@ -27,8 +27,15 @@ pub(crate) fn options(arguments: &[&str]) -> Vec<String> {
 
 /// The shim's encoded compiler flags, given the outer build's and its configured linker (empty for the default).
 pub(crate) fn rustflags(outer: &str, linker: &str) -> String {
-    const FORWARDED: [&str; 6] =
-        ["-Clinker", "-Clink-arg", "-Clink-self-contained", "-L", "--sysroot", "--remap-path-prefix"];
+    const FORWARDED: [&str; 7] = [
+        "-Clinker",
+        "-Clink-arg",
+        "-Clink-self-contained",
+        "-Cllvm-args=-opt-disable",
+        "-L",
+        "--sysroot",
+        "--remap-path-prefix",
+    ];
     const STATIC: [&str; 4] =
         ["-Ctarget-feature=+crt-static", "-Crelocation-model=static", "-Copt-level=s", "-Cpanic=abort"];
     let outer: Vec<&str> = outer.split(SEPARATOR).collect();
@@ -94,6 +101,12 @@ mod tests {
         let expected =
             "-Clinker=clang -Clink-arg=-Wl,-z,now --remap-path-prefix=/a=/b -L/lib -Ctarget-feature=+crt-static";
         assert!(flags.starts_with(expected), "{flags}");
+    }
+
+    #[test]
+    fn disabled_passes_stay_disabled() {
+        let flags = rustflags("-Cllvm-args=-opt-disable=ipsccp", "");
+        assert!(flags.starts_with("-Cllvm-args=-opt-disable=ipsccp"), "{flags}");
     }
 
     #[test]

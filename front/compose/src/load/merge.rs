@@ -8,13 +8,11 @@ use super::node::{Node, Tag, Value};
 
 /// Merges `over` into `base`. Both are in the long syntax. Nodes tagged `!reset` stay, for `finish` to remove.
 pub(super) fn merge(base: &mut Node, over: Node) {
-    merge_at(base, over, "", "");
+    merge_at(base, over, "");
 }
 
-fn merge_at(base: &mut Node, over: Node, parent: &str, key: &str) {
-    let is_command = matches!(key, "command" | "entrypoint" | "test") && !matches!(over.value, Value::Map(_));
-    let is_variable = matches!(parent, "environment" | "args") && !matches!(over.value, Value::Map(_));
-    if over.tag != Tag::Merge || base.tag == Tag::Reset || is_command || is_variable {
+fn merge_at(base: &mut Node, over: Node, key: &str) {
+    if over.tag != Tag::Merge || base.tag == Tag::Reset {
         *base = over;
         return;
     }
@@ -23,7 +21,8 @@ fn merge_at(base: &mut Node, over: Node, parent: &str, key: &str) {
         (Value::Map(existing), Value::Map(added)) => {
             for (name, node) in added {
                 match existing.get_mut(&name) {
-                    Some(child) => merge_at(child, node, key, &name),
+                    Some(child) if replaces(key, &name, &node) => *child = node,
+                    Some(child) => merge_at(child, node, &name),
                     None => drop(existing.insert(name, node)),
                 }
             }
@@ -31,6 +30,13 @@ fn merge_at(base: &mut Node, over: Node, parent: &str, key: &str) {
         (Value::List(existing), Value::List(added)) => existing.extend(added),
         (_, value) => *base = Node { value, location: over.location, tag: over.tag },
     }
+}
+
+/// Whether a node is a command or a variable, which replaces the earlier one even if it is a list or null.
+fn replaces(parent: &str, key: &str, node: &Node) -> bool {
+    let is_command = matches!(key, "command" | "entrypoint" | "test");
+    let is_variable = matches!(parent, "environment" | "args");
+    (is_command || is_variable) && !matches!(node.value, Value::Map(_))
 }
 
 /// Removes `!reset` nodes and all tags, and repeated list entries, of which the last wins.

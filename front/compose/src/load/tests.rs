@@ -75,6 +75,14 @@ fn override_files_merge_by_the_rules_of_each_key() {
 }
 
 #[test]
+fn an_override_without_a_value_takes_it_from_the_environment() {
+    let base = "services: {a: {environment: {SET: file}, build: {context: ., args: {SET: file}}}}";
+    let over = "services: {a: {environment: [SET], build: {args: {SET: null}}}}";
+    let merged = service(&[("compose.yaml", base), ("compose.override.yaml", over)]);
+    assert_eq!([&merged["environment"]["SET"], &merged["build"]["args"]["SET"]], ["x", "x"]);
+}
+
+#[test]
 fn profiles_and_names_select_services() {
     let file =
         "services: {a: {image: i, depends_on: [b]}, b: {image: i}, c: {image: i, profiles: [p], depends_on: [a]},
