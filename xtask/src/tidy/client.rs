@@ -22,6 +22,7 @@ const PORTABLE: &[&str] = &[
     "corten-oidc",
     "corten-pki",
     "corten-platform",
+    "corten-release",
     "corten-typed",
     "corten-why",
 ];

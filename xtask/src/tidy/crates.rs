@@ -14,6 +14,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-grpc", &[]),
     ("corten-http", &[]),
     ("corten-pki", &[]),
+    ("corten-release", &[]),
     ("corten-revocation", &[]),
     ("corten-oidc", &["corten-http"]),
     ("corten-routes", &["corten-oidc"]),
@@ -136,7 +137,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-common", &["corten-cli", "corten-compose", "corten-distribution"]),
     ("corten-remote", &["corten-cli", "corten-common", "corten-compose", "corten-platform"]),
     ("testbox", &[]),
-    ("xtask", &[]),
+    ("xtask", &["corten-release"]),
 ];
 /// Crates that wire up or test the others, and may depend on any of them.
 const UNRESTRICTED: &[&str] =
