@@ -1,4 +1,6 @@
 //! Builds the shim as a small static binary for `include_bytes!` to embed.
+//!
+//! `CORTEN_SHIM` names a shim that is already built, for a toolchain that cannot link glibc statically.
 
 #[path = "build/settings.rs"]
 mod settings;
@@ -11,7 +13,16 @@ fn main() -> ExitCode {
     for path in ["../shim/src", "../shim/Cargo.toml", "../spec/src", "../spec/Cargo.toml"] {
         println!("cargo::rerun-if-changed={path}");
     }
-    match build() {
+    println!("cargo::rerun-if-env-changed=CORTEN_SHIM");
+    let out = PathBuf::from(variable("OUT_DIR"));
+    let program = match env::var_os("CORTEN_SHIM") {
+        Some(given) => {
+            println!("cargo::rerun-if-changed={}", given.display());
+            Ok(PathBuf::from(given))
+        }
+        None => build(&out.join("shim")),
+    };
+    match program.and_then(|program| copy(&program, &out)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             println!("cargo::error={message}");
@@ -20,28 +31,27 @@ fn main() -> ExitCode {
     }
 }
 
-fn build() -> Result<(), String> {
-    let (target, out) = (variable("TARGET"), PathBuf::from(variable("OUT_DIR")));
-    let output = cargo(&target, &out.join("shim")).output().map_err(|error| format!("cannot run cargo: {error}"))?;
+fn build(target_dir: &Path) -> Result<PathBuf, String> {
+    let target = variable("TARGET");
+    let output = cargo(&target, target_dir).output().map_err(|error| format!("cannot run cargo: {error}"))?;
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
         eprintln!("{errors}");
         return Err(settings::explain(&errors, &target));
     }
-    let program = out.join("shim").join(&target).join("release/corten-shim");
-    let copied = fs::copy(&program, out.join("corten-shim"));
+    Ok(target_dir.join(&target).join("shim/corten-shim"))
+}
+
+fn copy(program: &Path, out: &Path) -> Result<(), String> {
+    let copied = fs::copy(program, out.join("corten-shim"));
     copied.map(drop).map_err(|error| format!("cannot copy {}: {error}", program.display()))
 }
 
 fn cargo(target: &str, target_dir: &Path) -> Command {
     let mut cargo = Command::new(variable("CARGO"));
-    cargo.args(["build", "--release", "--quiet", "--locked", "--bin", "corten-shim", "--target", target]);
+    cargo.args(["build", "--profile=shim", "--quiet", "--locked", "--bin", "corten-shim", "--target", target]);
     cargo.arg("--manifest-path").arg(Path::new(&variable("CARGO_MANIFEST_DIR")).with_file_name("shim/Cargo.toml"));
     follow_parent(&mut cargo);
-    // Every page that the shim touches is paid for once per pod.
-    for setting in ["lto=\"fat\"", "codegen-units=1", "panic=\"abort\""] {
-        cargo.arg("--config").arg(format!("profile.release.{setting}"));
-    }
     // The outer cargo holds the locks of the configured directories.
     cargo.arg("--target-dir").arg(target_dir).arg("--config").arg(format!("build.build-dir={target_dir:?}"));
     cargo.env_clear().envs(env::vars_os().filter(|(name, _)| settings::keeps_variable(&name.to_string_lossy())));

@@ -36,8 +36,7 @@ pub(crate) fn rustflags(outer: &str, linker: &str) -> String {
         "--sysroot",
         "--remap-path-prefix",
     ];
-    const STATIC: [&str; 4] =
-        ["-Ctarget-feature=+crt-static", "-Crelocation-model=static", "-Copt-level=s", "-Cpanic=abort"];
+    const STATIC: [&str; 2] = ["-Ctarget-feature=+crt-static", "-Crelocation-model=static"];
     let outer: Vec<&str> = outer.split(SEPARATOR).collect();
     let mut flags = joined(&outer, &["-C", "-L", "--sysroot", "--remap-path-prefix"]);
     flags.retain(|flag| FORWARDED.iter().any(|prefix| flag.starts_with(prefix)));

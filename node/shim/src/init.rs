@@ -10,7 +10,8 @@ pub(crate) fn fork_under_init(has_terminal: bool) -> io::Result<()> {
     // SAFETY: the set is initialized before its use, and outlives the calls.
     let all = unsafe {
         let mut all: libc::sigset_t = std::mem::zeroed();
-        libc::sigfillset(&raw mut all);
+        // musl's `sigfillset` omits signal 34, which is SIGRTMIN for programs that use glibc.
+        (&raw mut all).write_bytes(0xff, 1);
         sys::check(libc::sigprocmask(libc::SIG_SETMASK, &raw const all, std::ptr::null_mut()))?;
         all
     };

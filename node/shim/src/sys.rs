@@ -91,7 +91,7 @@ pub(crate) fn exit_of(status: i32) -> (i32, i32) {
 /// parent.
 pub(crate) fn close_inherited(preserved: u32) {
     // SAFETY: called at startup, or by a process that never uses or drops its descriptors again.
-    let _ = unsafe { libc::close_range(3 + preserved, libc::c_uint::MAX, 0) };
+    let _ = unsafe { libc::syscall(libc::SYS_close_range, 3 + preserved, libc::c_uint::MAX, 0) };
 }
 
 /// Returns whether this descriptor number is open.
@@ -138,7 +138,7 @@ pub(crate) fn loopback_up() -> io::Result<()> {
             *to = libc::c_char::try_from(*from).unwrap_or(0);
         }
         request.ifr_ifru.ifru_flags = libc::c_short::try_from(libc::IFF_UP | libc::IFF_RUNNING).unwrap_or(0);
-        check(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request)).map(drop)
+        check(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as libc::Ioctl, &raw const request)).map(drop)
     }
 }
 
@@ -255,9 +255,10 @@ pub(crate) fn set_non_dumpable() -> io::Result<()> {
 
 /// Marks all descriptors except stdio and the next `preserved` as close-on-exec.
 pub(crate) fn close_on_exec(preserved: u32) -> io::Result<()> {
-    let flags = libc::c_int::try_from(libc::CLOSE_RANGE_CLOEXEC).unwrap_or(0);
+    let flags = libc::CLOSE_RANGE_CLOEXEC;
     // SAFETY: only flags change, so the descriptors stay valid for their owners.
-    check(unsafe { libc::close_range(3 + preserved, libc::c_uint::MAX, flags) }).map(drop)
+    let result = unsafe { libc::syscall(libc::SYS_close_range, 3 + preserved, libc::c_uint::MAX, flags) };
+    check(i32::try_from(result).unwrap_or(-1)).map(drop)
 }
 
 /// Changes the owner of stdio to `uid`, so that the program can reopen /dev/stdout. Devices such as /dev/null and
