@@ -1,7 +1,8 @@
-//! Cross-compiles the client, `bin/remote`.
+//! Cross-compiles the server, and the client in `bin/remote`.
 //!
-//! Zig is the C compiler and the linker, and has each system's C library. Rust's standard library is built from source,
-//! so that no target has to be installed. `xtask/frameworks` takes the place of Apple's SDK.
+//! Zig is the C compiler and the linker, and has each system's C library, including the symbols of every version of
+//! glibc. Rust's standard library is built from source, so that no target has to be installed. `xtask/frameworks` takes
+//! the place of Apple's SDK.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,64 +10,103 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::architecture::Architecture;
 use crate::download::{conda, python};
 use crate::run::{Cargo, output, root, step, target};
-use crate::setup;
+use crate::{dashboard, setup};
 
 pub(crate) const PACKAGE: &str = "corten-remote";
-pub(crate) const LINUX: &str = "linux-x86_64";
-pub(crate) const WINDOWS: &str = "windows-x86_64";
-/// Each platform, and its Rust target.
-const PLATFORMS: [(&str, &str); 3] = [
-    (LINUX, "x86_64-unknown-linux-musl"),
+/// Each platform of the client, and its Rust target.
+pub(crate) const PLATFORMS: [(&str, &str); 4] = [
+    ("linux-x86_64", "x86_64-unknown-linux-musl"),
+    ("linux-aarch64", "aarch64-unknown-linux-musl"),
     ("macos-aarch64", "aarch64-apple-darwin"),
-    (WINDOWS, "x86_64-pc-windows-gnullvm"),
+    ("windows-x86_64", "x86_64-pc-windows-gnullvm"),
 ];
-const MAX_BYTES: u64 = 20_000_000;
+const MAX_CLIENT_BYTES: u64 = 20_000_000;
 /// The standard library's source in a toolchain.
 const LIBRARY: &str = "lib/rustlib/src/rust/library";
+const ABORTING_STD: [&str; 2] = ["-Zbuild-std=std,panic_abort", "-Zbuild-std-features="];
+/// Zig has the startup files of musl, which the source of the standard library lacks.
+const ZIG_STARTUP_FILES: &str = "-Clink-self-contained=no";
 
 /// `cargo xtask client`. Without names, it builds for all platforms.
-pub(crate) fn build_all(names: &[&str]) -> Result<()> {
+pub(crate) fn clients(names: &[&str]) -> Result<()> {
     let all = PLATFORMS.map(|(name, _)| name);
     for name in if names.is_empty() { &all } else { names } {
-        println!("{}", build(name)?.display());
+        println!("{}", client(name)?.display());
     }
     Ok(())
 }
 
 /// Builds the client for a platform, and returns its path.
-pub(crate) fn build(platform: &str) -> Result<PathBuf> {
+pub(crate) fn client(platform: &str) -> Result<PathBuf> {
     let unknown = || format!("unknown platform {platform:?}: use {}", PLATFORMS.map(|(name, _)| name).join(", "));
     let (_, triple) = PLATFORMS.iter().find(|(name, _)| *name == platform).with_context(unknown)?;
+    let cargo = cargo("rustc", PACKAGE, "client", triple)?;
+    step(format!("build the client for {platform}"));
+    cargo
+        .args(ABORTING_STD)
+        .args(hint_mostly_unused("client"))
+        .args(["--", "-L", &format!("framework={}", root().join("xtask/frameworks").display())])
+        .args(triple.ends_with("-musl").then_some(ZIG_STARTUP_FILES))
+        .run()?;
+    let extension = client_extension(platform);
+    let directory = target().join("client-dist").join(platform);
+    let program = directory.join(format!("corten{extension}"));
+    fs::create_dir_all(directory)?;
+    let size = fs::copy(target().join(triple).join(format!("client/{PACKAGE}{extension}")), &program)?;
+    ensure!(size <= MAX_CLIENT_BYTES, "{} has {size} bytes, and the limit is {MAX_CLIENT_BYTES}", program.display());
+    Ok(program)
+}
+
+/// Returns the end of the client's file name on a platform.
+pub(crate) fn client_extension(platform: &str) -> &'static str {
+    if platform.starts_with("windows-") { ".exe" } else { "" }
+}
+
+/// Builds the server for this version of glibc and later ones, and returns its path.
+pub(crate) fn server(architecture: Architecture, glibc: &str) -> Result<PathBuf> {
+    let triple = architecture.triple("gnu");
+    let cargo = cargo("zigbuild", "corten", "release", &format!("{triple}.{glibc}"))?
+        .env("CORTEN_SHIM", shim(architecture)?)
+        .env(dashboard::DIST, dashboard::dist()?);
+    step(format!("build the server for {architecture} and glibc {glibc}"));
+    cargo.arg("-Zbuild-std=std,panic_unwind").args(hint_mostly_unused("release")).run()?;
+    Ok(target().join(triple).join("release/corten"))
+}
+
+/// The shim is static, and Zig links only musl statically.
+fn shim(architecture: Architecture) -> Result<PathBuf> {
+    let triple = architecture.triple("musl");
+    let cargo = cargo("rustc", "corten-shim", "shim", &triple)?;
+    step(format!("build the shim for {architecture}"));
+    cargo.args(ABORTING_STD).args(["--", ZIG_STARTUP_FILES, "-Crelocation-model=static"]).run()?;
+    Ok(std::path::absolute(target().join(triple).join("shim/corten-shim"))?)
+}
+
+/// Returns the command that builds the program of a package. It sets no `RUSTFLAGS`, which would replace the flags of
+/// `.cargo/config.toml`.
+fn cargo(verb: &str, package: &str, profile: &str, triple: &str) -> Result<Cargo> {
     setup::compiler()?;
     let library = standard_library()?;
     let python = python::environment("zig")?;
-    step(format!("build the client for {platform}"));
-    Cargo::through(python.with_file_name("cargo-zigbuild"), "rustc")
-        .args(["--locked", "--profile", "client", "--package", PACKAGE, "--bin", PACKAGE, "--target", triple])
+    Ok(Cargo::through(python.with_file_name("cargo-zigbuild"), verb)
+        .args(["--locked", "--profile", profile, "--package", package, "--bin", package, "--target", triple])
         .env("CARGO_ZIGBUILD_PYTHON_PATH", &python)
         // A stable toolchain accepts the -Z options only with this.
         .env("RUSTC_BOOTSTRAP", "1")
         // Cargo has no other setting for a source outside the toolchain.
-        .env("__CARGO_TESTS_ONLY_SRC_ROOT", library)
-        .args(["-Zbuild-std=std,panic_abort", "-Zbuild-std-features=", "-Zprofile-hint-mostly-unused"])
-        .args(["--config", "profile.client.package.k8s-openapi.hint-mostly-unused=true"])
-        .args(["--", "-L", &format!("framework={}", root().join("xtask/frameworks").display())])
-        // Zig has the startup files of musl, which the source of the standard library lacks.
-        .args((platform == LINUX).then_some("-Clink-self-contained=no"))
-        .run()?;
-    let extension = if platform == WINDOWS { "exe" } else { "" };
-    let directory = target().join("client-dist").join(platform);
-    let program = directory.join("corten").with_extension(extension);
-    fs::create_dir_all(directory)?;
-    let size = fs::copy(target().join(triple).join("client").join(PACKAGE).with_extension(extension), &program)?;
-    ensure!(size <= MAX_BYTES, "{} has {size} bytes, and the limit is {MAX_BYTES}", program.display());
-    Ok(program)
+        .env("__CARGO_TESTS_ONLY_SRC_ROOT", library))
+}
+
+fn hint_mostly_unused(profile: &str) -> [String; 2] {
+    let setting = format!("--config=profile.{profile}.package.k8s-openapi.hint-mostly-unused=true");
+    ["-Zprofile-hint-mostly-unused".to_owned(), setting]
 }
 
 /// Returns the source of the standard library: the toolchain's own, or conda-forge's if it is of the same version.
-pub(crate) fn standard_library() -> Result<PathBuf> {
+fn standard_library() -> Result<PathBuf> {
     let rustc = |option: &str| output(Command::new("rustc").arg(option).current_dir(root()));
     let installed = Path::new(rustc("--print=sysroot")?.trim()).join(LIBRARY);
     if installed.exists() {
@@ -76,7 +116,7 @@ pub(crate) fn standard_library() -> Result<PathBuf> {
     let version = version.split(' ').nth(1).context("rustc printed no version")?;
     ensure!(
         conda::is_available() && conda::lock("rust-src")?.contains(&format!("rust-src-{version}-")),
-        "the client needs the source of the standard library of Rust {version}: run `rustup component add rust-src`"
+        "cross-compiling needs the source of the standard library of Rust {version}: run `rustup component add rust-src`"
     );
     Ok(conda::prefix("rust-src")?.join(LIBRARY))
 }

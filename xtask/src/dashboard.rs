@@ -13,7 +13,7 @@ use crate::run::{Cargo, find, is_on_path, root, run, step, target};
 use crate::{node, setup};
 
 /// The directory that the build script of corten-dashboard embeds.
-const DIST: &str = "CORTEN_DASHBOARD_DIST";
+pub(crate) const DIST: &str = "CORTEN_DASHBOARD_DIST";
 /// The environment variable through which tests find the browser.
 pub(crate) const CHROMIUM: &str = "CORTEN_CHROMIUM";
 /// The entries of the application's directory that do not affect its build.
@@ -67,7 +67,8 @@ pub(crate) fn chromium() -> Result<PathBuf> {
     find("chromium").context("chromium is neither on the PATH nor a package of this distribution")
 }
 
-fn web() -> PathBuf {
+/// Returns the directory of the application's source.
+pub(crate) fn web() -> PathBuf {
     root().join("front/dashboard/web")
 }
 

@@ -1,5 +1,6 @@
 //! Development tasks. `cargo xtask` lists them.
 
+mod architecture;
 mod base_images;
 mod clients;
 mod cross;
@@ -15,6 +16,7 @@ mod lint;
 mod manual;
 mod metadata;
 mod monitoring;
+mod native;
 mod node;
 mod requirements;
 mod run;
@@ -35,17 +37,20 @@ use crate::test::{OnUnmet, Suite};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
   up [OPTIONS]    build a release, install it and kubectl in /usr/local/bin, and start a cluster on this machine
-  dist            build a tarball, a Debian package and the Linux client in target/dist
+  dist [--target T]... [--key FILE]
+                  build and sign a release in target/dist: packages, clients and install.sh; `dist --help` has more
   client [PLATFORM]
-                  build the client in target/client-dist for linux-x86_64, macos-aarch64, windows-x86_64, or all
+                  build the client in target/client-dist for linux-x86_64, linux-aarch64, macos-aarch64,
+                  windows-x86_64, or all
   demo            install missing tools, build a release, run the demo scenario, print its timeline, tear down
   setup [SUITE]   install and download what `test` or a suite needs, and list the tests that would be skipped
   test [--no-skip] [FILTER]
                   install missing tools, run the checks, the unit tests, and the main path of every feature end to end;
                   with --no-skip, fail if root, a client or the reference data is unavailable
   test --all      also run every other suite but vm and soak, and print one summary
-  vm [install | node | FILTER]
-                  in an emulated Debian server: install the package and follow the README, then run the node's tests
+  vm [install [SYSTEM [RELEASE]] | node | FILTER]
+                  in emulated Debian servers: install a release, follow the README and add a worker, then run the node's
+                  tests; SYSTEM is debian-12 (the default), debian-13 or debian-13-arm64, and RELEASE a directory
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
   long [FILTER]   test the network, workers, containerd, older kubectl, and the API with generated requests
   ha [FILTER]     test several servers, external etcd, the etcd API, backup and repair
@@ -76,15 +81,16 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   testbox         build the test application's images: target/testbox/*.tar
   base-images     make the base images of examples/ from Debian packages, and print their directory
   tidy            check the layering of the crates and of the API server's modules
-  deny            check licences, sources and duplicates of all dependencies";
+  deny [advisories]
+                  check licences, sources and duplicates of all dependencies, or download and check their advisories";
 
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words.as_slice() {
         ["up", options @ ..] => up::start(options),
-        ["dist"] => dist::build_with_client(),
-        ["client", platforms @ ..] => cross::build_all(platforms),
+        ["dist", options @ ..] => dist::run(options),
+        ["client", platforms @ ..] => cross::clients(platforms),
         ["demo"] => end_to_end("demo", &[]),
         ["setup"] => test::MAIN.set_up(),
         ["setup", name] => Suite::named(name).context(USAGE)?.set_up(),
@@ -105,7 +111,8 @@ fn main() -> Result<()> {
         ["testbox"] => testbox::build(),
         ["base-images"] => base_images::build().map(|directory| println!("{}", directory.display())),
         ["tidy"] => tidy::check(),
-        ["deny"] => test::deny(),
+        ["deny"] => test::deny(&["bans", "licenses", "sources"]),
+        ["deny", "advisories"] => test::deny(&["advisories"]),
         [name, filters @ ..] => Suite::named(name).context(USAGE)?.run(filters, OnUnmet::Skip),
         [] => bail!("{USAGE}"),
     }

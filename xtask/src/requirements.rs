@@ -25,6 +25,8 @@ pub(crate) const NETWORK: &str = "corten-network::network";
 
 /// Test binaries whose tests create namespaces.
 const ROOT_BINARIES: &[&str] = &[BUILDS, DOCKER, E2E, HA, NETWORK, "corten-runtime::containers"];
+/// The tests of the packages and of install.sh, which create mount namespaces.
+const INSTALLATION_TESTS: Tests = ("xtask::bin/xtask", "dist::tests::installation::");
 /// Unit tests that need root, for example to mount.
 const ROOT_UNIT_TESTS: &[Test] = &[
     ("corten-agent", "bind_mount_replaces_the_previous_one"),
@@ -106,7 +108,8 @@ pub(crate) struct Unmet {
 
 impl Unmet {
     pub(crate) fn root() -> Self {
-        let binaries = ROOT_BINARIES.iter().map(|&binary| prefix_filter(&(binary, "")));
+        let binaries = ROOT_BINARIES.iter().map(|&binary| (binary, "")).chain([INSTALLATION_TESTS]);
+        let binaries = binaries.map(|tests| prefix_filter(&tests));
         Self {
             reason: "tests that create namespaces or mounts, which need root".to_owned(),
             filters: binaries.chain(ROOT_UNIT_TESTS.iter().map(name_filter)).collect(),

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::fs::{self, File};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -68,6 +68,11 @@ impl Background {
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
         child.map(Self).with_context(|| format!("cannot run {}", command.get_program().display()))
     }
+
+    #[cfg(test)]
+    pub(crate) fn pid(&self) -> u32 {
+        self.0.id()
+    }
 }
 
 impl Drop for Background {
@@ -93,6 +98,14 @@ pub(crate) fn replace_link(original: &Path, link: &Path) -> Result<()> {
     fs::create_dir_all(link.parent().unwrap_or(link))?;
     let _ = fs::remove_file(link);
     symlink(original, link).with_context(|| format!("cannot create {}", link.display()))
+}
+
+/// Creates or replaces a file, with its parent directories.
+pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))
+        .and_then(|()| fs::write(path, content))
+        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)))
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// A cargo command. It builds incrementally only if the environment asks for that.

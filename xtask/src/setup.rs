@@ -10,7 +10,7 @@ use crate::requirements::is_root;
 use crate::run::{is_on_path, output, run, step};
 
 /// Programs that the tests run, and the packages that provide them.
-const PROGRAMS: [(&str, &str); 11] = [
+const PROGRAMS: [(&str, &str); 12] = [
     ("curl", "curl"),
     ("gcc", "gcc"),
     ("git", "git"),
@@ -20,6 +20,7 @@ const PROGRAMS: [(&str, &str); 11] = [
     ("nsenter", "util-linux"),
     ("openssl", "openssl"),
     ("ps", "procps"),
+    ("rpmbuild", "rpm"),
     ("systemctl", "systemd"),
     ("xz", "xz-utils"),
 ];

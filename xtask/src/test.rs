@@ -170,9 +170,9 @@ fn nextest(suite: &Suite, filters: &[&str], mut unmet: Vec<Unmet>, on_unmet: OnU
     report(&unmet, on_unmet)
 }
 
-/// `cargo xtask deny`: licences, sources and duplicates. No advisories: their database would have to be fetched.
-pub(crate) fn deny() -> Result<()> {
+/// `cargo xtask deny`: runs checks of cargo-deny.
+pub(crate) fn deny(checks: &[&str]) -> Result<()> {
     download::cargo::install("cargo-deny")?;
     step("deny");
-    Cargo::new("deny").args(["check", "bans", "licenses", "sources"]).run()
+    Cargo::new("deny").arg("check").args(checks).run()
 }

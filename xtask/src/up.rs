@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use crate::run::{is_on_path, run, step};
-use crate::{clients, dist, requirements};
+use crate::{clients, native, requirements};
 
 const BIN: &str = "/usr/local/bin";
 
@@ -23,7 +23,7 @@ pub(crate) fn start(options: &[&str]) -> Result<()> {
             eprintln!("warning: kubectl was not installed: {error:#}");
         }
     }
-    install(&dist::binary()?)?;
+    install(&native::server()?)?;
     step("start the cluster");
     run(Command::new(Path::new(BIN).join("corten")).args(["up", "--detach"]).args(options))
 }

@@ -7,30 +7,57 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::system;
+use super::system::System;
 use crate::run::{Background, output, target, wait_for};
 
 /// How the guest reaches the loopback interface of QEMU's network namespace.
 pub(super) const HOST_ADDRESS: &str = "10.0.2.2";
-/// Forwarded to port 8080 of the guest's network interface.
+/// Forwarded to port 8080 of the server's network interface.
 pub(super) const WEB_URL: &str = "http://127.0.0.1:8080";
 /// Forwarded to its port 8081.
 pub(super) const CONTAINER_URL: &str = "http://127.0.0.1:8081";
-const NETWORK: &str = "user,model=virtio-net-pci,hostfwd=tcp:127.0.0.1:2222-:22,hostfwd=tcp:127.0.0.1:8080-:8080,\
-                       hostfwd=tcp:127.0.0.1:8081-:8081";
+/// QEMU's DHCP server assigns these in order.
+pub(super) const SERVER_ADDRESS: &str = "10.0.2.15";
+pub(super) const WORKER_ADDRESS: &str = "10.0.2.16";
+const SERVER_SSH_PORT: u16 = 2222;
+const WORKER_SSH_PORT: u16 = 2223;
+/// Where the worker's QEMU connects to the network of the server's.
+const HUB: &str = "127.0.0.1:2224";
 const BOOT_TIMEOUT: Duration = Duration::from_secs(400);
 const COMMAND_TIMEOUT: &str = "400";
 
 pub(super) struct Guest {
+    pub(super) system: System,
+    ssh_port: u16,
     _qemu: Background,
 }
 
 impl Guest {
-    /// Boots a machine with 1 GiB of memory. Its console is written to `target/vm/console.log`.
-    pub(super) fn boot() -> Result<Self> {
-        let mut qemu = system::qemu("1G", "");
-        qemu.args(["-nic", NETWORK, "-serial", "stdio"]);
-        let guest = Self { _qemu: Background::start(&mut qemu, &target().join("vm/console.log"))? };
+    /// Boots the first machine, which provides the network.
+    pub(super) fn boot_server(system: System) -> Result<Self> {
+        let forwarded = [
+            (SERVER_SSH_PORT, SERVER_ADDRESS, 22),
+            (WORKER_SSH_PORT, WORKER_ADDRESS, 22),
+            (8080, SERVER_ADDRESS, 8080),
+            (8081, SERVER_ADDRESS, 8081),
+        ];
+        let rules = forwarded.map(|(from, address, to)| format!(",hostfwd=tcp:127.0.0.1:{from}-{address}:{to}"));
+        let network = [format!("user{}", rules.concat()), format!("socket,listen={HUB}")];
+        Self::boot(system, "server", SERVER_SSH_PORT, "52:54:00:00:00:01", &network)
+    }
+
+    /// Boots a second machine in the network of this one.
+    pub(super) fn boot_worker(&self) -> Result<Self> {
+        Self::boot(self.system, "worker", WORKER_SSH_PORT, "52:54:00:00:00:02", &[format!("socket,connect={HUB}")])
+    }
+
+    /// The machine has 1 GiB of memory. Its console is written to `target/vm/NAME.log`.
+    fn boot(system: System, name: &str, ssh_port: u16, mac: &str, network: &[String]) -> Result<Self> {
+        let mut qemu = system.qemu("1G", "");
+        qemu.args(["-serial", "stdio", "-net", &format!("nic,model=virtio-net-pci,macaddr={mac}")]);
+        qemu.args(network.iter().flat_map(|backend| ["-net", backend]));
+        let qemu = Background::start(&mut qemu, &target().join(format!("vm/{name}.log")))?;
+        let guest = Self { system, ssh_port, _qemu: qemu };
         wait_for("the boot", BOOT_TIMEOUT, || guest.boot_id())?;
         Ok(guest)
     }
@@ -60,7 +87,8 @@ impl Guest {
 
     fn ssh(&self, script: &str) -> Command {
         let mut ssh = Command::new("timeout");
-        ssh.args([COMMAND_TIMEOUT, "ssh", "-F", "none", "-p", "2222", "-i"]).arg(system::ssh_key());
+        ssh.args([COMMAND_TIMEOUT, "ssh", "-F", "none", "-p", &self.ssh_port.to_string(), "-i"])
+            .arg(self.system.ssh_key());
         ssh.args(["-oBatchMode=yes", "-oConnectTimeout=15", "-oServerAliveInterval=15", "-oLogLevel=ERROR"]);
         ssh.args(["-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", "-oKexAlgorithms=curve25519-sha256"]);
         ssh.arg("root@127.0.0.1").arg(format!("set -eo pipefail\n{script}"));

@@ -8,30 +8,32 @@ use std::time::Duration;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::system;
+use super::bootstrap;
+use crate::architecture::Architecture;
 use crate::download::debian;
 use crate::run::{Background, output, run, target, wait_for};
 
 pub(super) const PORT: u16 = 5000;
+const SUITE: &str = "bookworm";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
-fn directory() -> PathBuf {
-    target().join("vm/mirror")
+fn directory(architecture: Architecture) -> PathBuf {
+    target().join(format!("vm/mirror-{architecture}"))
 }
 
 fn registry() -> Result<PathBuf> {
-    debian::file("docker-registry", system::SUITE, "usr/bin/docker-registry")
+    debian::file("docker-registry", SUITE, "usr/bin/docker-registry")
 }
 
 /// Downloads everything that [`serve`] needs.
-pub(super) fn prepare() -> Result<()> {
+pub(super) fn prepare(architecture: Architecture) -> Result<()> {
     registry()?;
-    let layer = directory().join("nginx.tar");
+    let layer = directory(architecture).join("nginx.tar");
     if layer.with_extension("tar.gz").exists() {
         return Ok(());
     }
-    let _ = fs::remove_dir_all(directory());
-    fs::create_dir_all(directory())?;
+    let _ = fs::remove_dir_all(directory(architecture));
+    fs::create_dir_all(directory(architecture))?;
     let options = [
         "--variant=essential",
         "--include=nginx",
@@ -40,13 +42,13 @@ pub(super) fn prepare() -> Result<()> {
         "--customize-hook=ln -sf /dev/stdout \"$1/var/log/nginx/access.log\"",
         "--customize-hook=ln -sf /dev/stderr \"$1/var/log/nginx/error.log\"",
     ];
-    system::bootstrap(&options, &layer)?;
+    bootstrap::run(SUITE, architecture, &options, &layer)?;
     run(Command::new("gzip").args(["--fast", "--keep"]).arg(layer))
 }
 
 /// Starts the registry on the loopback interface and pushes `library/nginx:latest`.
-pub(super) fn serve() -> Result<Background> {
-    let path = |name: &str| directory().join(name);
+pub(super) fn serve(architecture: Architecture) -> Result<Background> {
+    let path = |name: &str| directory(architecture).join(name);
     let settings = json!({
         "version": "0.1",
         "http": {"addr": format!("127.0.0.1:{PORT}")},
@@ -57,7 +59,7 @@ pub(super) fn serve() -> Result<Background> {
     wait_for("the registry", Duration::from_secs(30), || output(&mut curl(&format!("http://127.0.0.1:{PORT}/v2/"))))?;
 
     let config = json!({
-        "architecture": "amd64",
+        "architecture": architecture.debian(),
         "os": "linux",
         "config": {"Cmd": ["nginx", "-g", "daemon off;"], "Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"], "StopSignal": "SIGQUIT"},
         "rootfs": {"type": "layers", "diff_ids": [digest(&path("nginx.tar"))?]},

@@ -7,20 +7,21 @@ use anyhow::{Context, Result, ensure};
 
 use super::system;
 use crate::run::{Cargo, find, root, run, step, target};
-use crate::{clients, dashboard, dist, docker, download, ha, requirements, testbox};
+use crate::{clients, dashboard, docker, download, ha, native, requirements, testbox};
 
 const KERNEL_OPTIONS: &str =
     "quiet loglevel=3 hugepages=8 systemd.wants=tests.service systemd.mask=serial-getty@ttyS0.service";
 
 /// Runs the tests of nextest's profile `vm`; with filters, those whose names contain one.
 pub(super) fn test(filters: &[&str]) -> Result<()> {
+    system::DEFAULT.prepare()?;
     download::cargo::install("cargo-nextest")?;
     let exchange = target().join("vm/exchange");
     let _ = fs::remove_dir_all(&exchange);
     fs::create_dir_all(&exchange)?;
     prepare_exchange(&exchange, filters)?;
 
-    let mut qemu = system::qemu("4G", KERNEL_OPTIONS);
+    let mut qemu = system::DEFAULT.qemu("4G", KERNEL_OPTIONS);
     qemu.args(["-no-reboot", "-nic", "none", "-serial", "stdio"]);
     for (tag, dir, readonly) in [("exchange", &exchange, "off"), ("root", &root(), "on"), ("target", &target(), "on")] {
         let dir = dir.display();
@@ -36,7 +37,7 @@ pub(super) fn test(filters: &[&str]) -> Result<()> {
 fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
     testbox::build()?;
     // Emulation is ten times slower, and so is a debug build.
-    dist::binary()?;
+    native::server()?;
     step("build the tests");
     let list = dashboard::cargo("nextest")?.args([
         "list",
