@@ -27,7 +27,7 @@ use crate::{cross, native, setup};
 
 /// Builds a release with the options of the command line.
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
-    if let ["--help" | "-h"] = arguments {
+    if arguments.iter().any(|word| ["--help", "-h"].contains(word)) {
         println!("{}", options::USAGE);
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! Installs a release on a firewalled server and follows the README, with default paths. Then adds a worker.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -28,6 +28,9 @@ const GET_PAGE: &str =
 
 /// Tests the release in a directory, or else a new build. Either is signed with a new key.
 pub(super) fn run(system: System, given: Option<&str>) -> Result<()> {
+    if let Some(directory) = given {
+        ensure!(Path::new(directory).join(MANIFEST).exists(), "{directory} is not a release: it has no {MANIFEST}");
+    }
     system.prepare()?;
     mirror::prepare(system.architecture)?;
     if !system.has_kubectl() {
