@@ -11,7 +11,8 @@ use crate::requirements::Unmet;
 use crate::run::{root, run, step};
 
 const DIRECTORIES: [&str; 2] = ["examples", "tests"];
-const RELEASE_SCRIPTS: [&str; 4] = ["install.sh", "postinst", "postrm", "prerm"];
+const SHELL_SCRIPTS: [&str; 4] =
+    ["install.sh", "xtask/release/postinst", "xtask/release/postrm", "xtask/release/prerm"];
 
 /// Runs the linters. Returns those that cannot be downloaded.
 pub(crate) fn scripts() -> Result<Vec<Unmet>> {
@@ -52,7 +53,7 @@ fn eslint() -> Result<Command> {
 
 fn shellcheck() -> Result<Command> {
     let mut command = Command::new(conda::program("shellcheck")?);
-    command.arg("--norc").args(RELEASE_SCRIPTS.map(|name| format!("xtask/release/{name}")));
+    command.arg("--norc").args(SHELL_SCRIPTS);
     Ok(command)
 }
 

@@ -5,7 +5,7 @@ use clap::Command;
 /// The headings and their commands.
 pub const GROUPS: [(&str, &[&str]); 7] = [
     ("This machine", &["up", "join", "install", "uninstall", "down", "shutdown", "reset"]),
-    ("Cluster", &["config", "node", "member", "backup", "volume", "snapshot", "store", "registry"]),
+    ("Cluster", &["config", "upgrade", "node", "member", "backup", "volume", "snapshot", "store", "registry"]),
     ("Access", &["user", "login", "token", "certificate"]),
     ("Applications", &["deploy", "compose", "build", "image", "dashboard"]),
     (

@@ -14,7 +14,9 @@ use corten_client::Informers;
 use corten_config::{Configuration, Settings};
 use corten_join::{Caller, KnownEpoch, ServerUrl, Worker};
 use corten_pki::NodePki;
-use corten_roles::{ControlPlane, ControlPlaneConfig, FilesFor, LiveConfig, Node, NodeConfig, NodeConnection, sockets};
+use corten_roles::{
+    ControlPlane, ControlPlaneConfig, FilesFor, Follower, LiveConfig, Node, NodeConfig, NodeConnection, sockets,
+};
 use corten_store::Role as StoreRole;
 use futures::FutureExt;
 use serde_json::json;
@@ -22,7 +24,7 @@ use tokio::net::TcpListener;
 
 use crate::checks::Monitor;
 use crate::listeners::Listeners;
-use crate::{cluster_files, control, known_servers, kubeconfig};
+use crate::{cluster_files, control, known_servers, kubeconfig, systemd};
 
 const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -65,8 +67,13 @@ impl Role {
 }
 
 impl Cluster {
-    /// Starts the components. A server's API is serving on return; the node may become Ready later.
-    pub(crate) async fn start(config: Arc<Configuration>, listeners: Listeners) -> anyhow::Result<Self> {
+    /// Starts the components. A server's API is serving on return; the node may become Ready later. A brief
+    /// process, for a trial or to stop the pods, takes no part in upgrades and reboots.
+    pub(crate) async fn start(
+        config: Arc<Configuration>,
+        listeners: Listeners,
+        is_brief: bool,
+    ) -> anyhow::Result<Self> {
         let (clock, random, tasks) = (Clock::system(), Random::system(), Tasks::new());
         let (live, settings) = (LiveConfig::new(Arc::clone(&config)), &config.settings);
         let node = Node::open(NodeConfig::new(live.clone(), clock.clone(), random.clone())?);
@@ -114,6 +121,10 @@ impl Cluster {
                 tasks.spawn("control", control::serve_worker(socket()?, client.clone(), local, tasks.cancelled()));
             }
         }
+        if !is_brief {
+            let follow = follower(&live, &client, &monitor).run();
+            tasks.spawn("node-maintenance", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
+        }
         let checks = Arc::clone(&monitor).run(client, corten_network::AddressWatch::open()?);
         let cancel = tasks.cancelled();
         tasks.spawn("host-monitor", async move { cancel.run_until_cancelled(checks).await.unwrap_or_default() });
@@ -123,17 +134,6 @@ impl Cluster {
     /// Waits until the node is Ready, and returns the host's problems. It does not wait for a server that
     /// cannot be reached, nor for a quorum.
     pub(crate) async fn ready(&self) -> Vec<Problem> {
-        let ready = async {
-            self.node.ready().await;
-            tracing::info!(node = self.config.started().node().name, "the node is Ready");
-            self.config.reconciled().await;
-            self.monitor.published().await;
-            self.monitor.recheck()
-        };
-        let ready = async {
-            self.store_role(|role| *role != StoreRole::Learner).await;
-            ready.await
-        };
         let disconnected = async {
             match &self.role {
                 Role::Server(_) => drop(self.store_role(|role| *role == StoreRole::Disconnected).await),
@@ -145,9 +145,24 @@ impl Cluster {
             }
         };
         tokio::select! {
-            problems = ready => problems,
+            problems = self.accepted() => problems,
             () = disconnected => self.monitor.recheck(),
         }
+    }
+
+    /// Like [`Self::ready`], but returns only once the cluster has accepted the node.
+    pub(crate) async fn accepted(&self) -> Vec<Problem> {
+        self.store_role(|role| *role != StoreRole::Learner).await;
+        self.node.ready().await;
+        tracing::info!(node = self.config.started().node().name, "the node is Ready");
+        self.config.reconciled().await;
+        self.monitor.published().await;
+        self.problems()
+    }
+
+    /// Returns the host's problems.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        self.monitor.recheck()
     }
 
     /// Says what [`Self::ready`] still waits for, and lists the host's problems.
@@ -186,6 +201,17 @@ impl Cluster {
         if let Role::Server(control_plane) = self.role {
             control_plane.close().await;
         }
+    }
+}
+
+fn follower(live: &LiveConfig, client: &kube::Client, monitor: &Arc<Monitor>) -> Follower {
+    let [checked, informed] = [monitor; 2].map(Arc::clone);
+    Follower {
+        live: live.clone(),
+        client: client.clone(),
+        problems: Box::new(move || checked.recheck()),
+        report: Box::new(move |problem| informed.report_release(problem)),
+        after_install: systemd::refresh_units,
     }
 }
 

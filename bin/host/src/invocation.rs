@@ -8,9 +8,10 @@ use crate::commands::oci;
 use crate::{allocator, descriptors};
 
 /// Runs the CNI plugin, the DNS server, the ingress proxy, the socket keeper, the OCI runtime or a process of a backup.
-/// Returns `None` for `corten` itself.
+/// Returns `None` for `corten` itself. During an upgrade, the selected release replaces the process first.
 #[must_use]
 pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
+    corten_upgrade::Installation::current().delegate();
     let name = std::env::args_os().next();
     match name.as_deref() {
         name if corten_cri::cni::is_plugin(name) => Some(Ok(corten_cri::cni::plugin())),

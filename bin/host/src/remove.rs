@@ -14,7 +14,7 @@ use crate::orphans::Orphans;
 use crate::{cluster_files, docker_link, instance, known_servers, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 22] = [
+const DATA_DIR_ENTRIES: [&str; 23] = [
     CACHE_FILE,
     "cluster-config.tmp",
     "journal",
@@ -33,6 +33,7 @@ const DATA_DIR_ENTRIES: [&str; 22] = [
     "runtime",
     "corten-docker",
     "corten-ingress",
+    corten_roles::RELEASE_FILES,
     "corten.json",
     "corten.tmp",
     "corten.lock",

@@ -1,6 +1,7 @@
 //! Startup result that a detached process sends to the command that started it.
 //!
 //! It is one JSON line on standard output, which is a pipe. Afterwards standard output is redirected to `/dev/null`.
+//! The trial of a new binary reports in the same way to the previous release, so the format must not change.
 
 use std::io::{BufRead, BufReader, Read, Write};
 
@@ -41,6 +42,8 @@ pub(crate) enum Report {
     Ready(String),
     /// Startup failed and the process is exiting. Holds the error.
     Failed(String),
+    /// A signal has ended the trial of a new binary.
+    Stopped,
 }
 
 impl Report {

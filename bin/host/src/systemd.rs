@@ -1,4 +1,4 @@
-//! The systemd units of `corten install`. The .deb package ships the same files.
+//! The systemd units of `corten install`. The packages ship the same files.
 
 use std::fs;
 use std::path::Path;
@@ -53,6 +53,14 @@ pub(crate) fn write_units(executable: &str) -> anyhow::Result<()> {
         }
     }
     reload()
+}
+
+/// Rewrites the units that `corten install` wrote for this executable, if it did.
+pub(crate) fn refresh_units(executable: &Path) -> anyhow::Result<()> {
+    let Some(executable) = executable.to_str() else { return Ok(()) };
+    let service = fs::read_to_string(Path::new(LOCAL_UNITS).join(SERVICE)).unwrap_or_default();
+    let is_own = service.contains(&format!("\nExecStart={executable} ")) && check_ownership().is_ok();
+    if is_own { write_units(executable) } else { Ok(()) }
 }
 
 pub(crate) fn remove_units() -> anyhow::Result<()> {

@@ -38,13 +38,31 @@ struct Source {
     live: LiveConfig,
 }
 
-/// Starts the schedule and adds the routes. Returns the results of the schedule.
+/// Saves snapshots where the schedule does.
+#[derive(Clone)]
+pub(crate) struct Snapshots {
+    source: Arc<Source>,
+    owner: Owner,
+    clock: Clock,
+}
+
+impl Snapshots {
+    /// Saves one now, and returns its server and location.
+    pub(crate) async fn save(&self) -> anyhow::Result<String> {
+        let config = self.source.live.current();
+        let backup = config.options.backup();
+        let location = backup.schedule.save(&self.owner, self.clock.now(), self.source.writer(&backup).await?).await?;
+        Ok(format!("{location} of {}", config.node().name))
+    }
+}
+
+/// Starts the schedule and adds the routes. Also returns the results of the schedule.
 pub(crate) fn start(
     server: &Arc<Server>,
     store: &Store,
     config: &ControlPlaneConfig,
     tasks: &Tasks,
-) -> watch::Receiver<ScheduleStatus> {
+) -> (Snapshots, watch::Receiver<ScheduleStatus>) {
     let files = (config.read_files)(FilesFor::Snapshot);
     let source = Arc::new(Source { store: store.clone(), files, live: config.live.clone() });
     let (shared, downloads) = (Arc::clone(&source), Arc::new(Semaphore::new(MAX_DOWNLOADS)));
@@ -62,23 +80,21 @@ pub(crate) fn start(
     });
     let owner = Owner::new(&config.node().name, &cluster_fingerprint(&config.paths().pki_dir()).unwrap_or_default());
     let results = status.subscribe();
-    let schedule = run_schedule(source, owner, config.clock.clone(), status);
+    let snapshots = Snapshots { source, owner, clock: config.clock.clone() };
+    let schedule = run_schedule(snapshots.clone(), status);
     tasks.spawn("snapshots", tasks.cancelled().run_until_cancelled_owned(schedule).map(drop));
-    results
+    (snapshots, results)
 }
 
 /// Saves snapshots, and starts over when the options change.
-async fn run_schedule(source: Arc<Source>, owner: Owner, clock: Clock, status: watch::Sender<ScheduleStatus>) {
+async fn run_schedule(Snapshots { source, owner, clock }: Snapshots, status: watch::Sender<ScheduleStatus>) {
     let mut updates = source.live.subscribe();
     loop {
         let backup = updates.borrow_and_update().options.backup();
         // The first attempt is minutes away, and each server has its own environment.
         let error = backup.check_environment().err().map(|error| format!("{error:#}"));
         status.send_replace(ScheduleStatus { error, last_success: None });
-        let take = || async {
-            let ((snapshot, _), backup) = (source.take().await?, backup.clone());
-            Ok(move |output: &mut dyn Write| Ok(snapshot.write(output, backup.passphrase()?.as_deref())?))
-        };
+        let take = || source.writer(&backup);
         let changed = async { drop(updates.wait_for(|config| config.options.backup() != backup).await) };
         tokio::select! {
             () = backup.schedule.run(&owner, &clock, &status, take) => {}
@@ -118,6 +134,15 @@ async fn describe(
 }
 
 impl Source {
+    /// Captures the state, and returns the function that writes it with the configured passphrase.
+    async fn writer(
+        &self,
+        backup: &BackupConfig,
+    ) -> anyhow::Result<impl Fn(&mut dyn Write) -> anyhow::Result<()> + Send + use<>> {
+        let ((snapshot, _), backup) = (self.take().await?, backup.clone());
+        Ok(move |output: &mut dyn Write| Ok(snapshot.write(output, backup.passphrase()?.as_deref())?))
+    }
+
     /// Returns a snapshot, and whether it is known to be current.
     async fn take(&self) -> anyhow::Result<(Backup, bool)> {
         let files = self.files.as_ref().map_err(|error| anyhow!("cannot read the cluster's keys: {error:#}"))?;

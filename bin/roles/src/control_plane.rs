@@ -133,7 +133,7 @@ impl ControlPlane {
             (config.save_credentials)(&pki)?;
             members.serve(&server);
             serve_cluster_info(&server, store.clone(), Arc::clone(&pki));
-            let snapshots = backup::start(&server, &store, &config, tasks);
+            let (snapshots, schedule) = backup::start(&server, &store, &config, tasks);
             let controller = client(&server, Identity::controller_manager());
             crate::backup_schedule::start(&config.live, controller, &config.clock, tasks);
             dashboard::serve(&server, config.random.clone());
@@ -141,7 +141,8 @@ impl ControlPlane {
             let fallback = fallback::start(&server, &store, &pki, &config, tasks)?;
             let reader = fallback::informer_client(&server, &fallback);
             let informers = Informers::new(reader.clone(), tasks.cancelled());
-            let health = Health::start(&server, &store, &config, &pki, reader, snapshots, tasks);
+            let health = Health::start(&server, &store, &config, &pki, reader, schedule, tasks);
+            crate::maintenance::start(&server, &health, &informers, snapshots, tasks)?;
             crate::why::serve(&server, &health);
             crate::alerts::start(&server, &health, tasks);
             let copies = config.options().image_copies.into();

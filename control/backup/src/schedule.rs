@@ -78,6 +78,20 @@ impl Schedule {
         }
     }
 
+    /// Saves a snapshot that counts as a scheduled one, and returns its location.
+    pub async fn save(
+        &self,
+        owner: &Owner,
+        now: Timestamp,
+        write: impl Fn(&mut dyn Write) -> anyhow::Result<()> + Send + 'static,
+    ) -> anyhow::Result<Location> {
+        let name = owner.name(now);
+        let location = self.location.join(&name);
+        let size = self.with_destination(move |destination| save(destination, &name, write)).await?;
+        tracing::info!(%location, size, "saved a scheduled snapshot");
+        Ok(location)
+    }
+
     /// Returns the time of the newest snapshot.
     async fn save_if_due<F, W>(
         &self,
@@ -98,10 +112,7 @@ impl Schedule {
         if let Some(newest) = newest.filter(|newest| clock.since(*newest) < self.interval) {
             return Ok(newest);
         }
-        let (write, name) = (take().await?, owner.name(now));
-        let location = self.location.join(&name);
-        let size = self.with_destination(move |destination| save(destination, &name, write)).await?;
-        tracing::info!(%location, size, "saved a scheduled snapshot");
+        self.save(owner, now, take().await?).await?;
         status.send_modify(|status| status.last_success = Some(now));
         let names: Vec<String> =
             expired(existing, now, self.retention).into_iter().map(|old| owner.name(old)).collect();

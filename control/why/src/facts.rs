@@ -21,6 +21,8 @@ pub struct Facts {
     pub clock_offsets: BTreeMap<String, i64>,
     /// The stage and the start of an unfinished rotation of the CA.
     pub ca_rotation: Option<(Stage, Timestamp)>,
+    /// The problem of an unfinished upgrade.
+    pub upgrade: Option<Problem>,
     /// The problems of the backups.
     pub backups: Vec<Problem>,
     /// The client certificates that need to be replaced.

@@ -286,6 +286,8 @@ pub enum Cause {
     HealthUnknown,
 
     CaRotationUnfinished,
+    UpgradeStopped,
+    UpgradeNotFinalized,
     NoRedundancy,
     BackupMissing,
     SingleCopy,

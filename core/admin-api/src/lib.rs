@@ -10,9 +10,11 @@ pub mod files;
 pub mod images;
 pub mod members;
 pub mod problem;
+pub mod reboots;
 pub mod repositories;
 pub mod routes;
 pub mod snapshots;
+pub mod upgrades;
 pub mod users;
 
 pub use routes::Route;

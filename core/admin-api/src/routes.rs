@@ -51,8 +51,12 @@ routes! {
     METRICS = "metrics";
     /// A stream of the cluster options that workers use.
     NODE_CONFIG = "node-config";
+    /// A stream of a node's instructions for upgrades and reboots. POST records its reports.
+    NODE_MAINTENANCE = "node-maintenance";
     /// The problems of the node that responds.
     PROBLEMS = "problems";
+    /// The progress of a series of reboots. POST starts one, and DELETE cancels it.
+    REBOOTS = "reboots";
     /// The names of the cluster's registry.
     REGISTRY = "registry";
     /// POST removes a worker, and revokes its credentials.
@@ -69,6 +73,8 @@ routes! {
     SNAPSHOT = "snapshot";
     /// The result of the last scheduled snapshot. Its subpath `files` lists the scheduled snapshots.
     SNAPSHOT_SCHEDULE = "snapshot-schedule";
+    /// The progress of an upgrade. POST proposes, starts, finalizes or rolls back one.
+    UPGRADE = "upgrade";
     /// The users. POST adds, renews, revokes or unblocks one.
     USERS = "users";
     /// Root cause analysis.

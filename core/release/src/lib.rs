@@ -20,6 +20,8 @@ pub const CHECKSUMS: &str = "SHA256SUMS";
 pub const SIGNATURE: &str = "SHA256SUMS.sig";
 /// The limit of each of the three files above.
 pub const MAX_DESCRIPTION_BYTES: usize = 32 << 10;
+/// Where a machine has the [`Keys`] that it trusts.
+pub const KEY_FILE: &str = "/etc/corten/release-key.pem";
 
 /// Why a release is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -49,6 +49,12 @@ impl Signed {
         Self { manifest: text(manifest), checksums: text(checksums), signature: hex::encode(signature) }
     }
 
+    /// Returns the arguments of [`Self::new`].
+    #[must_use]
+    pub fn files(&self) -> [Vec<u8>; 3] {
+        [self.manifest.clone().into(), self.checksums.clone().into(), hex::decode(&self.signature).unwrap_or_default()]
+    }
+
     /// Returns the manifest if one of `keys` has signed it.
     pub fn verify(&self, keys: &Keys) -> Result<Manifest, Error> {
         let signature = hex::decode(&self.signature).unwrap_or_default();

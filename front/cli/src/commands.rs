@@ -26,7 +26,9 @@ pub enum Command {
     /// Add users and print their kubeconfigs, or revoke their access
     #[command(subcommand)]
     User(crate::user::Command),
-    /// Remove a worker, and revoke its access
+    /// Upgrade all nodes to a release without restarting containers, or roll that back
+    Upgrade(Box<crate::upgrade::Arguments>),
+    /// Add a machine over SSH, reboot nodes one at a time, or remove a worker
     #[command(subcommand)]
     Node(crate::node::Command),
     /// Sign in through the cluster's identity provider or as a CI job, and write a kubeconfig entry
@@ -59,6 +61,7 @@ impl Command {
             Self::Tail(arguments) => search_logs::tail(*arguments, machine).map(|()| ExitCode::SUCCESS),
             Self::Token(token) => token::run(&token, machine),
             Self::User(command) => crate::user::run(&command, machine),
+            Self::Upgrade(arguments) => block_on(Box::pin(crate::upgrade::run(&arguments, machine))),
             Self::Node(command) => crate::node::run(command, machine),
             Self::Login(arguments) => crate::login::run(&arguments),
             Self::Dashboard(arguments) => dashboard::run(&arguments, machine),

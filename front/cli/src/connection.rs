@@ -231,6 +231,12 @@ impl Connection {
         serde_json::from_slice(&read(response).await?).context("cannot decode the response")
     }
 
+    /// Sends bytes.
+    pub(crate) async fn put(&self, path: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
+        let request = http::Request::put(path).header(http::header::CONTENT_TYPE, "application/octet-stream");
+        read(self.execute(request.body(bytes.into())?).await?).await.map(drop)
+    }
+
     /// Requests a JSON document.
     pub(crate) async fn json(&self, method: Method, path: &str, query: &Query<'_>) -> anyhow::Result<Value> {
         let body = read(self.send(method, path, query).await?).await?;

@@ -43,6 +43,7 @@ pub mod status;
 mod text_file;
 mod token;
 pub mod transport;
+mod upgrade;
 mod user;
 mod why;
 

@@ -69,7 +69,7 @@ pub(crate) fn run(command: &Token, machine: &dyn Machine) -> anyhow::Result<Exit
         let secrets = Api::namespaced(connection.client.clone(), format::NAMESPACE);
         match command {
             Token::Create { ttl, description, server, .. } => {
-                create(connection, &secrets, url, *ttl, description.as_deref(), *server).await
+                create(connection, url, *ttl, description.as_deref(), *server).await
             }
             Token::List { output, .. } => list(connection, &secrets, *output).await,
             Token::Delete { tokens, .. } => delete(connection, &secrets, tokens).await,
@@ -84,12 +84,26 @@ pub(crate) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
 
 async fn create(
     connection: &Connection,
-    secrets: &Api<Secret>,
     url: &str,
     ttl: Duration,
     description: Option<&str>,
     for_servers: bool,
 ) -> anyhow::Result<()> {
+    let (token, expires) = issue(connection, ttl, description, for_servers).await?;
+    say!("{token}");
+    let validity = expires.map_or("never expires".to_owned(), |time| format!("expires at {time}"));
+    eprintln!("The token {validity}. Run this as root on each machine to add:");
+    eprintln!("    corten join {url} --token {token}{}", if for_servers { " --server" } else { "" });
+    Ok(())
+}
+
+/// Saves a new token, and returns it with its expiry.
+pub(crate) async fn issue(
+    connection: &Connection,
+    ttl: Duration,
+    description: Option<&str>,
+    for_servers: bool,
+) -> anyhow::Result<(JoinToken, Option<Timestamp>)> {
     let request = http::Request::get(CLUSTER_INFO.path()).body(Vec::new())?;
     let info: ClusterInfo = match connection.client.request(request).await {
         Err(kube::Error::Api(status)) if status.code == 404 => {
@@ -101,16 +115,19 @@ async fn create(
     // Rounded up, because the expiration is stored in whole seconds.
     let end = || Timestamp::from_second(Clock::system().now().checked_add(ttl)?.as_second() + 1);
     let expires = (!ttl.is_zero()).then(end).transpose().context("--ttl is too long: use 0 for no expiry")?;
-    secrets
+    Api::namespaced(connection.client.clone(), format::NAMESPACE)
         .create(&PostParams::default(), &token.secret(expires, description, for_servers))
         .await
         .map_err(|error| connection.explain(error))
         .context("cannot save the token")?;
-    say!("{token}");
-    let validity = expires.map_or("never expires".to_owned(), |time| format!("expires at {time}"));
-    eprintln!("The token {validity}. Run this as root on each machine to add:");
-    eprintln!("    corten join {url} --token {token}{}", if for_servers { " --server" } else { "" });
-    Ok(())
+    Ok((token, expires))
+}
+
+/// Deletes a token that [`issue`] has saved.
+pub(crate) async fn withdraw(connection: &Connection, token: &JoinToken) -> anyhow::Result<()> {
+    let name = token.secret(None, None, false).metadata.name.unwrap_or_default();
+    let secrets = Api::<Secret>::namespaced(connection.client.clone(), format::NAMESPACE);
+    secrets.delete(&name, &DeleteParams::default()).await.map(drop).map_err(|error| connection.explain(error))
 }
 
 async fn list(connection: &Connection, secrets: &Api<Secret>, output: Output) -> anyhow::Result<()> {

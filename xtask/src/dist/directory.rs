@@ -57,7 +57,7 @@ impl Directory {
     }
 
     pub(super) fn add_documents(&self, documents: &Documents) -> Result<()> {
-        self.add_file("install.sh", &root().join("xtask/release/install.sh"))?;
+        self.add_file("install.sh", &root().join("install.sh"))?;
         [NOTICES, SBOM].into_iter().try_for_each(|name| self.add_file(name, &documents.0.join(name)))
     }
 

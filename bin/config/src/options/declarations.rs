@@ -93,6 +93,12 @@ options! {
         /// Grace periods for `corten shutdown`, by minimum pod priority
         #[arg(value_name = "PRIORITY=SECONDS", value_delimiter = ',', default_value = "0=20,2000000000=10")]
         shutdown_grace_period_by_pod_priority: Vec<ShutdownGrace> = NODE.for_one_start();
+        /// Public keys of the releases that `corten upgrade` may install on this machine, in PEM
+        #[arg(value_name = "FILE", default_value = corten_release::KEY_FILE)]
+        release_key: PathBuf = NODE;
+        /// Shell command for `corten node reboot` [default: systemctl reboot, if corten is a systemd service]
+        #[arg(value_name = "COMMAND")]
+        reboot_command: Option<String> = NODE;
     }
     "Control plane" {
         /// Port of the API server

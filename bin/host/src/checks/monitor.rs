@@ -18,6 +18,7 @@ use corten_roles::{Health, LiveConfig};
 use corten_runtime::Engine;
 use futures::future::OptionFuture;
 use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::{Notify, watch};
 
@@ -33,6 +34,7 @@ pub(crate) struct Monitor {
     worker: Option<Arc<Worker>>,
     server: Option<Arc<Health>>,
     node_deleted: AtomicBool,
+    release: Mutex<Option<Problem>>,
     recheck: Notify,
     /// Whether the node condition has been written.
     published: watch::Sender<bool>,
@@ -47,8 +49,8 @@ impl Monitor {
         server: Option<Arc<Health>>,
     ) -> Arc<Self> {
         let (network, engine) = (Arc::clone(node.network()), node.engine().cloned());
-        let (node_deleted, recheck, published) = Default::default();
-        Arc::new(Self { config, network, engine, nodes, worker, server, node_deleted, recheck, published })
+        let (node_deleted, release, recheck, published) = Default::default();
+        Arc::new(Self { config, network, engine, nodes, worker, server, node_deleted, release, recheck, published })
     }
 
     fn settings(&self) -> &Settings {
@@ -59,6 +61,13 @@ impl Monitor {
     pub(crate) fn recheck(&self) -> Vec<Problem> {
         self.recheck.notify_one();
         self.check()
+    }
+
+    /// Sets or clears the problem of the release that the node runs.
+    pub(crate) fn report_release(&self, problem: Option<Problem>) {
+        if std::mem::replace(&mut *self.release.lock(), problem.clone()) != problem {
+            self.recheck.notify_one();
+        }
     }
 
     /// Waits until the node condition has been written.
@@ -129,6 +138,7 @@ impl Monitor {
         let mut problems = self.membership_problems();
         problems.extend(self.server.iter().flat_map(|health| health.problems()));
         problems.extend(self.config.problems().borrow().iter().cloned());
+        problems.extend(self.release.lock().clone());
         problems.extend(super::check(self.settings()));
         problems.extend(self.network.problems().borrow().iter().cloned().map(super::network_problem));
         problems.extend(self.engine.as_ref().and_then(|engine| engine.self_test_failure()).map(|error| {

@@ -8,13 +8,12 @@ use corten_cli::status::node_problems;
 use corten_cli::{ClusterDirs, control};
 use corten_config::Settings;
 
-use crate::daemon::Executable;
 use crate::instance::ClusterProcess;
 use crate::orphans::Orphans;
 use crate::remove::{self, ExistingCluster};
 use crate::report::Report;
 use crate::signals::Request;
-use crate::{machine, network_namespace};
+use crate::{daemon, machine, network_namespace};
 
 /// Interval between checks that the process which stops the pods is not hung.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -69,7 +68,7 @@ fn stop_pods(found: &ExistingCluster, deadline: Option<Instant>) -> anyhow::Resu
         }
     }
     network_namespace::enter(found.namespace.as_ref().context("the cluster ran in another network namespace")?)?;
-    let mut command = Executable::current()?.command();
+    let mut command = daemon::command();
     command.args(["up", "--background", "--resume=stop-pods", "--data-dir"]).arg(&settings.paths.data_dir);
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot start the node agent")?;

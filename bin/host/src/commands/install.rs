@@ -109,7 +109,7 @@ fn add_options(text: &str, flags: &Values) -> anyhow::Result<String> {
 
 /// Returns the path that the units run. A build or download directory may not exist at the next boot.
 fn install_executable() -> anyhow::Result<&'static str> {
-    let current = std::env::current_exe().context("cannot find this program")?;
+    let current = corten_upgrade::Installation::current().installed();
     if let Some(path) = [PACKAGED_EXECUTABLE, LOCAL_EXECUTABLE].into_iter().find(|path| current == Path::new(path)) {
         return Ok(path);
     }

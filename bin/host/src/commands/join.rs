@@ -14,10 +14,9 @@ use corten_config::options::{self, Policy};
 use corten_join::{Bootstrap, JoinToken, KnownEpoch, ServerUrl, Worker};
 use corten_pki::NodePki;
 
-use crate::daemon::{self, Executable};
 use crate::instance::DataLock;
 use crate::layers::{Layers, Membership};
-use crate::{checks, preflight, remove};
+use crate::{checks, daemon, preflight, remove};
 
 const MAX_TOKEN_FILE_BYTES: u64 = 4096;
 
@@ -52,7 +51,6 @@ fn hide_server_option(option: clap::Arg) -> clap::Arg {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let token = arguments.token()?;
     preflight::check_privileges()?;
-    let executable = Executable::current()?;
     let mut layers = Layers::load(&arguments.flags)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.server {
@@ -68,7 +66,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
     runtime.shutdown_background();
     // A new program image, so that the token is not in the arguments of the long-running process.
-    Err(executable.command().arg("up").args(arguments.flags.arguments()).exec()).context("cannot start corten")
+    Err(daemon::command().arg("up").args(arguments.flags.arguments()).exec()).context("cannot start corten")
 }
 
 impl Arguments {

@@ -5,7 +5,7 @@ use std::process::{ExitCode, Stdio};
 use anyhow::{Context, bail};
 use corten_config::Values;
 
-use crate::daemon::{self, Executable, Mode};
+use crate::daemon::{self, Mode, Resume, trial};
 use crate::layers::Layers;
 use crate::report::Report;
 use crate::{logging, preflight};
@@ -20,9 +20,9 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match start(arguments) {
-        Err(error) if arguments.mode.background => {
+        Err(error) if arguments.mode.background || arguments.mode.is_trial() => {
             // After a restart, standard error is the log file even before logging has started.
-            if arguments.mode.resume == Some(daemon::Resume::Serve) {
+            if arguments.mode.is_restart() {
                 eprintln!("error: {error:#}");
             } else {
                 tracing::error!("{error:#}");
@@ -38,6 +38,11 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 fn start(Arguments { mode, flags }: &Arguments) -> anyhow::Result<()> {
     // First, because an unprivileged user cannot read the saved settings either.
     preflight::check_privileges()?;
+    match (mode.resume, flags.path("data-dir")) {
+        (Some(Resume::Serve), Some(data_dir)) if trial::is_requested() => return trial::supervise(&data_dir, *mode),
+        (Some(Resume::Trial), _) => trial::enter()?,
+        _ => {}
+    }
     let layers = match flags.path("data-dir") {
         Some(data_dir) if mode.resume.is_some() => Layers::resume(&data_dir)?,
         _ => Layers::load(flags)?,
@@ -53,8 +58,7 @@ fn detach(layers: &Layers) -> anyhow::Result<()> {
     let log = logging::file(&layers.resolve()?.paths().run_dir);
     // The daemon must not hold the caller's pipes and locks, such as that of `flock FILE corten up -d`.
     close_fds::set_fds_cloexec(3, &[]);
-    let mut child = Executable::current()?
-        .command()
+    let mut child = daemon::command()
         .args(std::env::args_os().skip(1))
         .arg("--background")
         .stdin(Stdio::null())
@@ -70,7 +74,7 @@ fn detach(layers: &Layers) -> anyhow::Result<()> {
             let _ = child.wait();
             bail!("{error}")
         }
-        None => {
+        Some(Report::Stopped) | None => {
             let status = child.wait().context("cannot wait for the background process")?;
             bail!("the background process ended ({status}): see {}", log.display())
         }

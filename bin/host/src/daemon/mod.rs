@@ -3,6 +3,7 @@
 
 mod clock;
 mod process;
+pub(crate) mod trial;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::signals::{Request, Signals};
 use crate::{
     address, checks, cluster_files, descriptors, logging, mounts, network_namespace, orphans, preflight, remove,
 };
-pub(crate) use process::{Executable, Mode, Resume};
+pub(crate) use process::{Mode, Resume, command};
 
 /// A healthy node is Ready long before this.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,13 +32,14 @@ const MAX_WORKERS: usize = 4;
 /// Why the cluster stopped.
 enum Exit {
     Requested(Request),
-    /// The node's address or the cluster's options changed, or the clock was set back.
+    /// The node's address, the cluster's options or the selected binary changed, or the clock was set back.
     Reconfigure,
+    /// The binary has passed its trial.
+    Healthy,
 }
 
 /// Runs the cluster until a signal stops it.
 pub(crate) fn run(layers: &Layers, mode: Mode) -> anyhow::Result<()> {
-    let executable = Executable::current()?;
     let config = Arc::new(layers.resolve()?);
     let settings = &config.settings;
     formats::check(&settings.paths.data_dir)?;
@@ -65,7 +67,7 @@ pub(crate) fn run(layers: &Layers, mode: Mode) -> anyhow::Result<()> {
     save(&config)?;
     config.cache.document.iter().try_for_each(|document| document.write_files(&settings.paths.run_dir))?;
     mounts::make_shared(&settings.paths.agent_dir())?;
-    if mode.background && mode.resume != Some(Resume::Serve) {
+    if mode.background && !mode.is_restart() {
         rustix::process::setsid().context("cannot start a new session")?;
     }
     std::env::set_current_dir("/").context("cannot change the working directory to /")?;
@@ -81,10 +83,14 @@ pub(crate) fn run(layers: &Layers, mode: Mode) -> anyhow::Result<()> {
     let result = runtime.block_on(serve(&config, listeners, mode, follow_address));
     if let Ok(Exit::Reconfigure) = result {
         // Certificates, the kubeconfig, endpoints, routes and statuses all derive from the address at startup.
-        return Err(executable.restart(&settings.paths.data_dir, mode));
+        return Err(process::restart(&settings.paths.data_dir, mode));
     }
     runtime.shutdown_timeout(Duration::from_secs(1));
-    result.map(drop)
+    match result? {
+        Exit::Healthy => Report::Ready(String::new()).send(),
+        _ if mode.is_trial() => Report::Stopped.send(),
+        _ => Ok(()),
+    }
 }
 
 /// Saves the settings. An existing cluster must start on a full disk, or nothing could free it.
@@ -143,7 +149,7 @@ async fn serve(
     );
     let cluster = tokio::select! {
         () = signals.stop() => return Ok(Exit::Requested(Request::Stop)),
-        cluster = Cluster::start(Arc::clone(config), listeners) => cluster,
+        cluster = Cluster::start(Arc::clone(config), listeners, mode.is_brief()) => cluster,
     };
     let cluster = match cluster {
         Ok(cluster) => cluster,
@@ -159,7 +165,8 @@ async fn serve(
             request = signals.next() => Ok(Exit::Requested(request)),
             why = cluster.store_failed() => Err(anyhow!(why)),
             () = failed.cancelled() => Err(anyhow!("a cluster component exited unexpectedly: see the log")),
-            Err(error) = report_ready(settings, &cluster, mode) => Err(error),
+            Err(error) = report_ready(settings, &cluster, mode), if !mode.is_trial() => Err(error),
+            passed = trial::prove(&cluster), if mode.is_trial() => passed.map(|()| Exit::Healthy),
             changed = address::changed(settings), if follow_address => changed.map(|()| Exit::Reconfigure),
             () = clock::set_back(Clock::system()) => Ok(Exit::Reconfigure),
             () = cluster.config.outdated() => Ok(Exit::Reconfigure),
@@ -181,14 +188,14 @@ async fn serve(
     }
     cluster.stop().await;
     // A signal that arrived during the stop must not be lost in a restart.
-    let interrupted =
-        matches!(result, Ok(Exit::Reconfigure)) && tokio::time::timeout(Duration::ZERO, signals.next()).await.is_ok();
+    let interrupted = matches!(result, Ok(Exit::Reconfigure | Exit::Healthy))
+        && tokio::time::timeout(Duration::ZERO, signals.next()).await.is_ok();
     if interrupted { Ok(Exit::Requested(Request::Stop)) } else { result }
 }
 
 /// Returns to the previous cluster options if the process cannot start with new ones.
 fn fall_back(config: &Configuration, mode: Mode, error: anyhow::Error) -> anyhow::Result<Exit> {
-    let fallback = config.cache.fall_back(format!("{error:#}")).filter(|_| mode.resume != Some(Resume::StopPods));
+    let fallback = config.cache.fall_back(format!("{error:#}")).filter(|_| !mode.is_brief());
     let Some(cache) = fallback else { return Err(error) };
     tracing::error!(
         error = format!("{error:#}"),

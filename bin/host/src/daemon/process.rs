@@ -5,8 +5,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Context;
+use corten_upgrade::Installation;
 
+const THIS_PROGRAM: &str = "/proc/self/exe";
 /// Searched after the inherited `PATH`, which lacks the sbin directories under cron and plain `su`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -27,29 +28,53 @@ pub(crate) enum Resume {
     Serve,
     /// Stop the pods gracefully and exit.
     StopPods,
+    /// Serve until the node is healthy, report that, and exit. The previous release passes this to the next.
+    Trial,
 }
 
-/// The path of this program, read before an upgrade can replace the file.
-pub(crate) struct Executable(PathBuf);
-
-impl Executable {
-    pub(crate) fn current() -> anyhow::Result<Self> {
-        std::env::current_exe().map(Self).context("cannot find this program")
+impl Mode {
+    pub(crate) fn is_trial(self) -> bool {
+        self.resume == Some(Resume::Trial)
     }
 
-    /// A command for this program, with the environment that the cluster process needs.
-    pub(crate) fn command(&self) -> Command {
-        let mut command = Command::new(if self.0.exists() { &self.0 } else { Path::new("/proc/self/exe") });
-        command.arg0("corten").env("PATH", search_path());
-        command
+    /// Whether the process exits once it has done one thing.
+    pub(crate) fn is_brief(self) -> bool {
+        matches!(self.resume, Some(Resume::StopPods | Resume::Trial))
     }
 
-    /// Replaces this process with one that has the same options. Returns only on failure.
-    pub(super) fn restart(&self, data_dir: &Path, mode: Mode) -> anyhow::Error {
-        let mut command = self.command();
-        command.args(["up", "--resume=serve", "--data-dir"]).arg(data_dir);
-        anyhow::Error::new(command.args(mode.background.then_some("--background")).exec()).context("cannot restart")
+    /// Whether the process continues an earlier one, whose session and log it has.
+    pub(crate) fn is_restart(self) -> bool {
+        matches!(self.resume, Some(Resume::Serve | Resume::Trial))
     }
+}
+
+/// Returns a command for the installed program, with the environment that the cluster process needs.
+pub(crate) fn command() -> Command {
+    let installed = Installation::current().installed();
+    command_for(if installed.exists() { installed } else { Path::new(THIS_PROGRAM) })
+}
+
+/// Returns the command that starts the staged binary on trial.
+pub(super) fn trial(data_dir: &Path, mode: Mode) -> Command {
+    resume(command_for(&Installation::current().staged()), "--resume=trial", data_dir, mode)
+}
+
+/// Replaces this process with one that has the same options. Returns only on failure.
+pub(super) fn restart(data_dir: &Path, mode: Mode) -> anyhow::Error {
+    let mut command =
+        if mode.is_trial() { trial(data_dir, mode) } else { resume(command(), "--resume=serve", data_dir, mode) };
+    anyhow::Error::new(command.exec()).context("cannot restart")
+}
+
+fn command_for(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.arg0("corten").env("PATH", search_path());
+    command
+}
+
+fn resume(mut command: Command, flag: &str, data_dir: &Path, mode: Mode) -> Command {
+    command.args(["up", flag, "--data-dir"]).arg(data_dir).args(mode.background.then_some("--background"));
+    command
 }
 
 fn search_path() -> OsString {

@@ -67,6 +67,11 @@ impl LiveConfig {
         self.wait_for(|phase| *phase == Phase::Outdated).await;
     }
 
+    /// Ends the process, which then starts again.
+    pub(crate) fn restart(&self) {
+        self.advance(Phase::Outdated);
+    }
+
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Configuration>> {
         self.current.subscribe()
     }

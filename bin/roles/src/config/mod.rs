@@ -20,8 +20,8 @@ use corten_store::Store;
 use futures::FutureExt;
 
 pub use live::LiveConfig;
-pub(crate) use servers::RECORDS as SERVER_RECORDS;
 use servers::Servers;
+pub(crate) use servers::{RECORDS as SERVER_RECORDS, is_restarting_for_options};
 
 /// Adds the routes and the admission check to a server, and starts to reconcile.
 pub(crate) fn start(

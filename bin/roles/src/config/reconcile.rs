@@ -28,6 +28,7 @@ use super::file_watch::FileWatch;
 use super::live::Phase;
 use super::records::{self, Fingerprint, Record};
 use super::servers::{self, RECORDS, RESTARTING, Servers, State};
+use crate::maintenance::is_restarting_another;
 
 const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// If a server does not return from its restart, the next one waits this long.
@@ -121,6 +122,12 @@ fn watch_nodes(servers: &Servers) -> Arc<Notify> {
         }
     });
     changed
+}
+
+/// While a server can return to its installed binary, it keeps the cluster version where it was.
+fn supported_version() -> u32 {
+    let limit = corten_upgrade::Installation::current().cluster_version_limit();
+    limit.unwrap_or(u32::MAX).clamp(cluster_version::FIRST, cluster_version::SUPPORTED)
 }
 
 fn has_label(node: &Node) -> bool {
@@ -256,7 +263,7 @@ impl Reconciler {
             };
             if member.name == node.name {
                 let revision = if is_final { state.revision } else { member.revision_before(state.revision) };
-                let (version, unsettled) = (cluster_version::SUPPORTED, self.fingerprints(state));
+                let (version, unsettled) = (supported_version(), self.fingerprints(state));
                 let keys = self.servers.pki.rotation().map(Rotation::position);
                 let record = Record { version, revision, error: error.clone(), unsettled, keys, ..empty };
                 if member.record.as_ref() != Some(&record) {
@@ -269,6 +276,8 @@ impl Reconciler {
         }
         txn.then.extend(state.former_members.iter().map(|name| Op::Delete { key: key(name) }));
         let lowest = state.members.iter().map(records::Member::version).min().unwrap_or(cluster_version::FIRST);
+        // This server's record may still be that of a release that was rolled back.
+        let lowest = lowest.min(supported_version());
         if lowest > state.cluster_version {
             let (compare, op) = cluster_version::raise(&self.servers.store.snapshot(), lowest);
             txn.compare.push(compare);
@@ -329,8 +338,14 @@ impl Reconciler {
         problems
     }
 
-    async fn restart_in_turn(&self, state: &State, reasons: &[&str]) -> anyhow::Result<()> {
-        let Servers { live, store, writing, .. } = &*self.servers;
+    async fn restart_in_turn(&mut self, state: &State, reasons: &[&str]) -> anyhow::Result<()> {
+        let Servers { live, store, writing, clock, .. } = &*self.servers;
+        if is_restarting_another(&store.snapshot(), store.epoch(), self.servers.name(), clock.now()) {
+            // That turn may time out without a write.
+            self.must_retry = true;
+            live.advance(Phase::Current);
+            return Ok(());
+        }
         match state.restarting.as_deref() {
             Some(name) if name != self.servers.name() => {
                 live.advance(Phase::Current);

@@ -212,6 +212,11 @@ impl Servers {
     }
 }
 
+/// Whether a server has the turn to restart for new options or keys.
+pub(crate) fn is_restarting_for_options(snapshot: &Snapshot) -> bool {
+    snapshot.get(RESTARTING.as_bytes()).is_some()
+}
+
 pub(super) fn object_key() -> String {
     format!("/registry/configmaps/{NAMESPACE}/{CONFIG_MAP}")
 }

@@ -132,6 +132,7 @@ impl Health {
             silences: heartbeats.silences(Instant::now()),
             clock_offsets: heartbeats.clock_offsets(),
             ca_rotation: crate::config::ca_rotation::unfinished(&snapshot),
+            upgrade: crate::maintenance::problem(&snapshot, self.store.epoch(), self.clock.now()),
             backups: self.backup_problems(&snapshot),
             client_certificates: client_certificates::expiring(&snapshot, self.clock.now()),
             expiring_users: corten_apiserver::expiring_users(&snapshot, self.clock.now()),
@@ -140,7 +141,7 @@ impl Health {
         }
     }
 
-    fn has_external_etcd(&self) -> bool {
+    pub(crate) fn has_external_etcd(&self) -> bool {
         self.live.started().options.uses_external_etcd()
     }
 
@@ -153,7 +154,7 @@ impl Health {
         }
     }
 
-    async fn servers(&self) -> Vec<corten_why::Server> {
+    pub(crate) async fn servers(&self) -> Vec<corten_why::Server> {
         let server = |name: &str, is_voter, fault| corten_why::Server { name: name.to_owned(), is_voter, fault };
         if !self.store.is_shared() {
             let is_full = matches!(self.store.check_disk().await, Err(corten_store::StoreError::NoSpace));

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use corten_agent::settings::NodeSettings;
 use corten_agent::{Manifests, ShutdownGracePeriod, log_root};
 use corten_base::{Clock, Random};
@@ -91,7 +90,7 @@ impl NodeConfig {
             owner: paths.owner(),
             log_root: log_root(&paths.agent_dir()),
             cni_socket: paths.cni_socket(),
-            program: std::env::current_exe().context("cannot find this program")?,
+            program: corten_upgrade::Installation::current().installed().to_owned(),
             log_limits: (logs.size, logs.files),
             clock: self.clock.clone(),
         }))

@@ -23,7 +23,7 @@ pub(super) fn start(
     client: kube::Client,
     informers: &Informers,
     tasks: &Tasks,
-) {
+) -> Supervisor {
     let log_agent = Arc::clone(agent);
     let warning_agent = Arc::clone(agent);
     let ranges = [config.network.cluster_range, config.network.service_range];
@@ -48,10 +48,12 @@ pub(super) fn start(
     let (supervisor, run) = Supervisor::new(config, client, informers);
     tasks.spawn("ingress", tasks.cancelled().run_until_cancelled_owned(run).map(drop));
     agent.set_ingress_proxy(Box::new(Proxy(supervisor.clone())));
+    let measured = supervisor.clone();
     agent.set_extra_metrics(Box::new(move || {
-        let supervisor = supervisor.clone();
+        let supervisor = measured.clone();
         async move { supervisor.metrics().await }.boxed()
     }));
+    supervisor
 }
 
 pub(super) fn data_dir(config: &NodeConfig) -> PathBuf {

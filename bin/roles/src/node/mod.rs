@@ -43,6 +43,7 @@ pub struct OpeningNode {
 pub struct Node {
     agent: Arc<Agent>,
     network: Arc<Network>,
+    ingress: corten_ingress::Supervisor,
     engine: Option<Arc<Engine>>,
     /// Sandboxes created through the CRI socket, if that is supported.
     cri_sandboxes: Option<Arc<CriSandboxes>>,
@@ -121,8 +122,9 @@ impl OpeningNode {
             let _ = pods.0.set(agent.lookup());
             crate::transfer::serve(&agent, config.transfer_layout()?);
             publish_network_state(config, &network, client.clone(), &informers, tasks);
-            ingress::start(config, &agent, &network, client, &informers, tasks);
-            let mut node = Node { agent, network, engine: containers.engine.clone(), cri_sandboxes: None, docker };
+            let ingress = ingress::start(config, &agent, &network, client, &informers, tasks);
+            let mut node =
+                Node { agent, network, ingress, engine: containers.engine.clone(), cri_sandboxes: None, docker };
 
             let (network, cancel) = (Arc::clone(&node.network), tasks.cancelled());
             tasks.spawn("network", async move {
@@ -168,6 +170,12 @@ impl Node {
     /// Waits until the API server has accepted the node as Ready.
     pub async fn ready(&self) {
         self.agent.ready().await;
+    }
+
+    /// Returns why this binary does not serve the node's routes yet.
+    #[must_use]
+    pub fn ingress_failure(&self) -> Option<String> {
+        self.ingress.failure()
     }
 
     /// Graceful node shutdown: terminates all pods in priority order.

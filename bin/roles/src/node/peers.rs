@@ -63,11 +63,15 @@ pub(crate) fn has_condition(node: &Node, name: &str) -> bool {
     conditions.any(|condition| condition.type_ == name && condition.status == "True")
 }
 
-/// A node that is down has its taint before it stops being Ready. Asking it would delay the pods that replace its own.
-fn ready_peer(node: &Node) -> Option<Peer> {
+/// A node that is down has its taint before it stops being Ready.
+pub(crate) fn is_up(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    let is_up = has_condition(node, "Ready") && !taints.any(|taint| taint.key == UNREACHABLE_TAINT);
-    let address = SocketAddr::from(crate::dialer::endpoint(node).filter(|_| is_up)?);
+    has_condition(node, "Ready") && !taints.any(|taint| taint.key == UNREACHABLE_TAINT)
+}
+
+/// Asking a node that is down would delay the pods that replace its own.
+fn ready_peer(node: &Node) -> Option<Peer> {
+    let address = SocketAddr::from(crate::dialer::endpoint(node).filter(|_| is_up(node))?);
     Some(Peer { name: node.metadata.name.clone()?, url: format!("https://{address}{SHARED_IMAGES_PATH}") })
 }
 

@@ -16,11 +16,10 @@ use corten_store::Store;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use crate::dialer::Dialer;
 use crate::image_users::{self, StoredWorkloads};
 use crate::{ControlPlaneConfig, disk_reserve, repositories};
 pub(crate) use names::Names;
-use servers::OtherServers;
+pub(crate) use servers::OtherServers;
 
 /// The resource that RBAC rules name. The API does not serve it.
 const GROUP: &str = "registry.corten.dev";
@@ -57,7 +56,7 @@ pub(crate) fn start(
     let retention = Some(config.options().registry_retention).filter(|time| !time.is_zero());
     let limits = Limits { reserve, retention, ..Limits::default() };
     let workloads = Arc::new(StoredWorkloads(store.clone()));
-    let servers = Arc::new(OtherServers { store: store.clone(), dialer: Dialer::new(pki.kubelet_client_tls()?) });
+    let servers = Arc::new(OtherServers::new(store, pki)?);
     let copies = config.options().image_copies.into();
     let registry = Arc::new(Registry::start(
         config.paths().images_dir(),

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use corten_apiserver::SERVERS_PREFIX;
+use corten_pki::Pki;
 use corten_registry::{Incoming, Members};
 use corten_store::{Role, Snapshot, Store};
 use futures::FutureExt;
@@ -25,9 +26,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time without a quorum after which a request is given up: no server is known to be dead or alive then.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) struct OtherServers {
-    pub(super) store: Store,
-    pub(super) dialer: Dialer,
+pub(crate) struct OtherServers {
+    store: Store,
+    dialer: Dialer,
 }
 
 /// The fields of a server's record that lead to it.
@@ -90,6 +91,10 @@ impl corten_registry::Servers for OtherServers {
 }
 
 impl OtherServers {
+    pub(crate) fn new(store: &Store, pki: &Pki) -> anyhow::Result<Self> {
+        Ok(Self { store: store.clone(), dialer: Dialer::new(pki.kubelet_client_tls()?) })
+    }
+
     async fn exchange(
         &self,
         server: &str,

@@ -21,8 +21,9 @@ pub(super) fn complete(cx: &Context<'_>, facts: &Facts, report: &mut Report) {
         facts.backups.iter().map(backup).partition(|finding| finding.cause == Cause::BackupMissing);
     let certificates =
         facts.client_certificates.iter().map(client_certificate).chain(facts.expiring_users.iter().map(expiring_user));
+    let unfinished = ca_rotation(facts).into_iter().chain(facts.upgrade.iter().map(upgrade));
     let findings: Vec<Finding> =
-        orphans.chain(ca_rotation(facts)).chain(failures).chain(certificates).chain(failing_targets(facts)).collect();
+        orphans.chain(unfinished).chain(failures).chain(certificates).chain(failing_targets(facts)).collect();
     if !findings.is_empty() {
         report.items.insert(0, item(findings));
     }
@@ -125,6 +126,13 @@ fn ca_rotation(facts: &Facts) -> Option<Finding> {
     Some(finding)
 }
 
+fn upgrade(problem: &Problem) -> Finding {
+    match problem.reason.as_str() {
+        "UpgradeStopped" => of_problem(Cause::UpgradeStopped, "An upgrade has stopped.", problem),
+        _ => of_problem(Cause::UpgradeNotFinalized, "An upgrade has not been finalized.", problem),
+    }
+}
+
 fn backup(problem: &Problem) -> Finding {
     let (cause, summary) = match problem.reason.as_str() {
         "BackupFailed" => (Cause::BackupFailed, "The last backup failed."),
@@ -134,6 +142,10 @@ fn backup(problem: &Problem) -> Finding {
         "VolumesNotBackedUp" => (Cause::BackupMissing, "Some volumes would be lost with their machine."),
         _ => (Cause::BackupMissing, "The cluster has no backup."),
     };
+    of_problem(cause, summary, problem)
+}
+
+fn of_problem(cause: Cause, summary: &'static str, problem: &Problem) -> Finding {
     let (first, rest) = problem.remedy.split_at_checked(1).unwrap_or_default();
     warning(cause, summary).with(Source::Status, &problem.message).next(format!("{}{rest}.", first.to_uppercase()))
 }

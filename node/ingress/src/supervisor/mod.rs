@@ -61,6 +61,7 @@ pub type PublishProblems = Box<dyn Fn(Vec<(ObjectReference, Problem)>) + Send + 
 pub struct Supervisor {
     calls: mpsc::Sender<Call>,
     tables: watch::Receiver<Option<Table>>,
+    failure: watch::Receiver<Option<String>>,
 }
 
 /// A request of a handle to the process.
@@ -77,16 +78,24 @@ impl Supervisor {
         let (calls, requested) = mpsc::channel(1);
         let nodes = informers.get();
         let tables = watch::Sender::new(None);
-        let handle = Self { calls, tables: tables.subscribe() };
+        let failure = watch::Sender::new(Some("the ingress proxy has no routing table yet".to_owned()));
+        let handle = Self { calls, tables: tables.subscribe(), failure: failure.subscribe() };
         let supervisor = handle.clone();
         let run = async move {
             let reports = watch::Sender::default();
             let problems = problems::follow(&supervisor, &client, &config.publish_problems);
-            let supervise = async { State::recover(&config).await.run(tables.subscribe(), &reports, requested).await };
+            let supervise =
+                async { State::recover(&config, failure).await.run(tables.subscribe(), &reports, requested).await };
             let publish = keep_node_annotations(&client, nodes, &config.node_name, reports.subscribe());
             tokio::join!(feed::follow(&client, &tables), supervise, publish, problems);
         };
         (handle, Box::pin(run))
+    }
+
+    /// Returns why the routes are not served by a process of this binary, if there are any. A port in use does not count.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        self.failure.borrow().clone()
     }
 
     /// Returns the proxy's metrics; nothing if it does not run.
@@ -121,16 +130,17 @@ struct State<'a> {
     process: Option<ProxyProcess>,
     /// The watcher of a call that found no process. It is closed once there is one.
     watcher: Option<OwnedFd>,
+    failure: watch::Sender<Option<String>>,
 }
 
 impl<'a> State<'a> {
     /// Adopts the process and the sockets of an earlier supervisor.
-    async fn recover(config: &'a Config) -> Self {
+    async fn recover(config: &'a Config, failure: watch::Sender<Option<String>>) -> Self {
         let (process, sockets) = ProxyProcess::adopt(config).await.unzip();
         let by_port = |socket: TcpListener| Some((socket.local_addr().ok()?.port(), socket));
         // A port can be bound again if its socket is in another network namespace.
         let sockets = sockets.into_iter().flatten().filter_map(by_port).filter(|(port, _)| bind(*port).is_err());
-        Self { config, sockets: sockets.collect(), process, watcher: None }
+        Self { config, sockets: sockets.collect(), process, watcher: None, failure }
     }
 
     async fn run(
@@ -189,7 +199,9 @@ impl<'a> State<'a> {
                 Err(cause) => error = Some(format!("cannot listen on port {port}: {cause}")),
             }
         }
-        if let Err(cause) = self.configure(table).await {
+        let configured = self.configure(table).await;
+        self.failure.send_replace(configured.as_ref().err().map(|cause| format!("the ingress proxy failed: {cause}")));
+        if let Err(cause) = configured {
             error = Some(format!("the proxy process failed: {cause}"));
             if self.process.is_none() {
                 self.sockets.clear();

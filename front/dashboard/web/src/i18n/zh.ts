@@ -461,6 +461,8 @@ export const zh = {
   BackupStale: "备份已过期",
   AlertTargetFailing: "告警无法送达",
   CaRotationUnfinished: "CA 轮换未完成",
+  UpgradeStopped: "升级已停止",
+  UpgradeNotFinalized: "升级尚未最终确认",
   NoRedundancy: "没有冗余",
   BackupMissing: "缺少备份",
   SingleCopy: "只有一个副本",

@@ -29,6 +29,7 @@ Verifies and installs the release at a URL or in a directory, and starts a clust
   --doctor           Install nothing: run 'corten doctor' from a temporary directory
   --format FORMAT    deb, rpm or tar [default: that of the installed program, else that of the distribution]
   --replace          Replace another build of Corten, without the checks of 'corten upgrade'
+  --program FILE     In place of RELEASE: install this binary, which nothing verifies
 EOF
 }
 
@@ -42,15 +43,15 @@ has() {
 }
 
 main() {
-    release='' key='' join='' server='' token='' token_file='' action=start format='' replace=''
+    release='' key='' join='' server='' token='' token_file='' action=start format='' replace='' program=''
     while [ $# -gt 0 ]; do
         word=$1
         shift
         case $word in
             --) break ;;
             -h | --help) usage && return ;;
-            --key=* | --join=* | --token=* | --token-file=* | --format=*) set_option "${word%%=*}" "${word#*=}" ;;
-            --key | --join | --token | --token-file | --format) set_option "$word" "${1:-}" && shift ;;
+            --key=* | --join=* | --token=* | --token-file=* | --format=* | --program=*) set_option "${word%%=*}" "${word#*=}" ;;
+            --key | --join | --token | --token-file | --format | --program) set_option "$word" "${1:-}" && shift ;;
             --server) server=1 ;;
             --replace) replace=1 ;;
             --install-only | --doctor)
@@ -76,8 +77,12 @@ main() {
     read_token
     exec </dev/null
 
-    verify_manifest
-    check_machine
+    if [ -n "$program" ]; then
+        describe_program
+    else
+        verify_manifest
+        check_machine
+    fi
     if [ "$action" = doctor ]; then
         unpack "$work/corten"
         "$work/corten" doctor "$@"
@@ -96,12 +101,14 @@ set_option() {
         --token) token=$2 ;;
         --token-file) token_file=$2 ;;
         --format) format=$2 ;;
+        --program) program=$2 ;;
     esac
 }
 
 # $1 is the number of arguments for corten.
 check_options() {
-    [ -n "$release" ] || fail "name the URL or the directory of a release: see --help"
+    [ -n "$release$program" ] || fail "name the URL or the directory of a release: see --help"
+    [ -z "$program" ] || [ -z "$release$format" ] || fail "--program takes the place of the release and of --format"
     case $format in '' | deb | rpm | tar) ;; *) fail "--format is deb, rpm or tar, not $format" ;; esac
     [ -n "$join" ] || [ -z "$server$token$token_file" ] || fail "--server, --token and --token-file need --join URL"
     [ -z "$token" ] || [ -z "$token_file" ] || fail "use only one of --token and --token-file"
@@ -205,6 +212,18 @@ verify_manifest() {
     label="Corten $(value version) ($(value commit))"
 }
 
+# Stands in for the manifest of a release.
+describe_program() {
+    [ -z "$key" ] || read_keys "$key"
+    [ -f "$program" ] || fail "--program $program is not a file"
+    architecture=$(uname -m)
+    sum=$(digest "$program")
+    label="Corten (binary $(echo "$sum" | cut -c 1-12))"
+    printf 'servers.%s.binary.%s %s\n' "$architecture" sha256 "$sum" \
+        "$architecture" size "$(wc -c <"$program")" >"$work/manifest"
+    [ -e $PACKAGED ] || format=tar
+}
+
 value() {
     awk -v path="$1" '$1 == path { print $2 }' "$work/manifest"
 }
@@ -252,14 +271,18 @@ is_this_build() {
     [ "$(digest "$1")" = "$(server_value binary.sha256)" ]
 }
 
-# Writes the archive's program to $1.
+# Writes the program to $1.
 unpack() {
-    fetch_artifact archive
+    [ -n "$program" ] || fetch_artifact archive
     mkdir -p "${1%/*}" || fail "cannot create ${1%/*}"
     [ -w "${1%/*}" ] || fail "${1%/*} is read-only"
     require_space "${1%/*}" "$(server_value binary.size)"
-    tar -xzOf "$artifact" "${name%.tar.gz}/corten" >"$1" || fail "cannot unpack $name to ${1%/*}"
-    is_this_build "$1" || fail "the program in $name does not match its signed checksum"
+    if [ -n "$program" ]; then
+        cat -- "$program" >"$1" || fail "cannot copy $program to ${1%/*}"
+    else
+        tar -xzOf "$artifact" "${name%.tar.gz}/corten" >"$1" || fail "cannot unpack $name to ${1%/*}"
+        is_this_build "$1" || fail "the program in $name does not match its signed checksum"
+    fi
     chmod 755 "$1"
 }
 

@@ -1,4 +1,4 @@
-//! `corten node`.
+//! `corten node remove`.
 
 use std::process::ExitCode;
 
@@ -8,25 +8,22 @@ use corten_admin_api::users::NodeRemoval;
 use crate::connection::ServerOptions;
 use crate::{Machine, last_copies, user};
 
-#[derive(clap::Subcommand)]
-pub(crate) enum Command {
-    /// Delete a worker's Node, and revoke its certificates, the tokens of its pods and the join tokens
-    Remove {
-        /// Name of the node
-        name: String,
-        /// Leave the join tokens valid; a machine that has one can join again
-        #[arg(long)]
-        keep_tokens: bool,
-        /// Accept a name whose Node is deleted already
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        cluster: ServerOptions,
-    },
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// Name of the node
+    name: String,
+    /// Leave the join tokens valid; a machine that has one can join again
+    #[arg(long)]
+    keep_tokens: bool,
+    /// Accept a name whose Node is deleted already
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    cluster: ServerOptions,
 }
 
-pub(crate) fn run(command: Command, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
-    let Command::Remove { name, keep_tokens, force, cluster } = command;
+pub(super) fn run(arguments: Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
+    let Arguments { name, keep_tokens, force, cluster } = arguments;
     let removal = NodeRemoval { name, force, keep_tokens };
     cluster.run(machine, user::TIMEOUT, async |connection, _| {
         let warning = last_copies::warning(&connection.client, &removal.name).await;

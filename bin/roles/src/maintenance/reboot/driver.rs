@@ -1,0 +1,129 @@
+//! Cordons, drains and uncordons, on the server that leads.
+
+use std::time::Duration;
+
+use corten_admin_api::reboots::Step;
+use corten_api::api::core::v1::{Node, Pod};
+use corten_api::meta::ObjectMeta;
+use corten_api::status::Status;
+use corten_apiserver::Identity;
+use corten_client::Api;
+use corten_store::Role;
+use kube::api::{ListParams, Patch, PatchParams};
+use serde_json::json;
+
+use super::plan::{Observed, is_drained};
+use crate::config::is_restarting_for_options;
+use crate::maintenance::{Maintenance, Record};
+
+/// Marks a node that is cordoned only for its reboot.
+const CORDON_ANNOTATION: &str = "corten.dev/cordoned-for-reboot";
+/// Evictions that a budget refuses are repeated.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+pub(in crate::maintenance) async fn drive(maintenance: &Maintenance) {
+    let store = &maintenance.health.store;
+    let mut role = store.role();
+    loop {
+        let revision = store.revision();
+        let leads = matches!(*role.borrow_and_update(), Role::Standalone | Role::Leader | Role::Client);
+        let is_busy = leads
+            && Box::pin(reconcile(maintenance)).await.unwrap_or_else(|status| {
+                tracing::debug!(error = status.message, "cannot continue the reboots; retrying");
+                true
+            });
+        tokio::select! {
+            () = maintenance.changed(revision) => {}
+            Ok(()) = role.changed() => {}
+            () = tokio::time::sleep(INTERVAL), if is_busy => {}
+        }
+    }
+}
+
+/// Returns whether there is more to do.
+async fn reconcile(maintenance: &Maintenance) -> Result<bool, Status> {
+    maintenance.nodes.synced().await;
+    let marked = Vec::from_iter(maintenance.nodes.list().into_iter().filter(|node| is_marked(node)));
+    if marked.is_empty() && maintenance.local().active_reboots().is_none() {
+        return Ok(false);
+    }
+    let client = crate::control_plane::client(&maintenance.server()?, Identity::controller_manager());
+    let (record, _) = maintenance.read().await?;
+    let series = record.active_reboots();
+    let cordoned = series.and_then(|series| series.node_in(&[Step::Draining, Step::Rebooting]));
+    for node in marked.iter().filter(|node| node.metadata.name.as_deref() != cordoned) {
+        set_cordon(&client, node, false).await?;
+    }
+    let Some(series) = series else { return Ok(true) };
+    let mut undrained = None;
+    if let Some(node) = series.node_in(&[Step::Draining]).and_then(|name| maintenance.nodes.get("", name)) {
+        let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+        undrained = match is_cordoned {
+            true => evict(&client, node.metadata.name.as_deref().unwrap_or_default()).await?,
+            false => set_cordon(&client, &node, true).await.map(|()| Some("it is being cordoned".to_owned()))?,
+        };
+    }
+    let advance = |record: &mut Record, machines: &[_]| {
+        let now = maintenance.now();
+        let is_upgrading = record.open_upgrade().is_some_and(|upgrade| upgrade.restarting(now).is_some());
+        let observed = Observed {
+            machines,
+            has_external_etcd: maintenance.health.has_external_etcd(),
+            is_restarting: is_upgrading || is_restarting_for_options(&maintenance.health.store.snapshot()),
+            undrained: undrained.clone(),
+            now,
+        };
+        // The evictions were those of this step.
+        if let Some(current) = record.reboots.as_mut().filter(|current| *current == series) {
+            current.advance(&observed);
+        }
+        Ok(())
+    };
+    maintenance.update(advance).await.map(|_| true)
+}
+
+fn is_marked(node: &Node) -> bool {
+    node.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(CORDON_ANNOTATION))
+}
+
+async fn set_cordon(client: &kube::Client, node: &Node, is_cordoned: bool) -> Result<(), Status> {
+    let ObjectMeta { name, resource_version, .. } = &node.metadata;
+    let annotations = json!({CORDON_ANNOTATION: is_cordoned.then_some("true")});
+    let patch = Patch::Merge(json!({
+        "metadata": {"resourceVersion": resource_version, "annotations": annotations},
+        "spec": {"unschedulable": is_cordoned.then_some(true)},
+    }));
+    let nodes = Api::<Node>::all(client.clone());
+    nodes
+        .patch(name.as_deref().unwrap_or_default(), &PatchParams::default(), &patch)
+        .await
+        .map(drop)
+        .map_err(Status::internal)
+}
+
+/// Evicts the pods of a node, and returns what keeps one there.
+async fn evict(client: &kube::Client, node: &str) -> Result<Option<String>, Status> {
+    let selection = ListParams::default().fields(&format!("spec.nodeName={node}"));
+    let pods = Api::<Pod>::all(client.clone()).list(&selection).await.map_err(Status::internal)?;
+    let (mut refused, mut stopping) = (None, None);
+    for Pod { metadata, .. } in pods.into_iter().filter(is_drained) {
+        let name = metadata.name.clone().unwrap_or_default();
+        let namespace = metadata.namespace.unwrap_or_default();
+        stopping.get_or_insert_with(|| format!("the pod {namespace}/{name} has not stopped"));
+        if metadata.deletion_timestamp.is_some() {
+            continue;
+        }
+        // A StatefulSet's replacement has the same name.
+        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name},
+            "deleteOptions": {"preconditions": {"uid": metadata.uid}}});
+        let request = http::Request::post(format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction"));
+        let request = request.header(http::header::CONTENT_TYPE, "application/json").body(eviction.to_string().into());
+        match client.request_text(request.map_err(Status::internal)?).await {
+            Err(kube::Error::Api(status)) if !matches!(status.code, 404 | 409) => {
+                refused.get_or_insert(format!("the pod {namespace}/{name} stays: {}", status.message));
+            }
+            _ => {}
+        }
+    }
+    Ok(refused.or(stopping))
+}

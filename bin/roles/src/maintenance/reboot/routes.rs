@@ -1,0 +1,62 @@
+//! Serves `corten node reboot`.
+
+use std::sync::Arc;
+
+use corten_admin_api::reboots::Request;
+use corten_admin_api::routes::REBOOTS;
+use corten_api::status::Status;
+use corten_apiserver::{Body, RouteRequest, Server};
+use futures::FutureExt;
+use http::Method;
+
+use super::Series;
+use crate::maintenance::{Maintenance, Record, conflict, decode};
+
+const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
+
+pub(in crate::maintenance) fn serve(server: &Server, maintenance: Arc<Maintenance>) {
+    server.add_route(REBOOTS, move |request| handle(Arc::clone(&maintenance), request).boxed());
+}
+
+async fn handle(maintenance: Arc<Maintenance>, request: RouteRequest) -> Result<http::Response<Body>, Status> {
+    if !request.path.is_empty() {
+        return Err(Status::no_such_path());
+    }
+    if request.method != Method::GET {
+        maintenance.require_administrator(&request)?;
+    }
+    let record = match request.method {
+        Method::GET => maintenance.read().await?.0,
+        Method::POST => start(&maintenance, decode(&request)?, &request.user.name).await?,
+        Method::DELETE => {
+            let cancel = |record: &mut Record, _: &[_]| {
+                let series = record.reboots.as_mut().filter(|series| series.progress.is_active());
+                series.ok_or_else(|| conflict("no node is being rebooted"))?.fail("the reboots were cancelled");
+                Ok(())
+            };
+            maintenance.update(cancel).await?
+        }
+        _ => return Err(Status::method_not_allowed()),
+    };
+    Ok(request.respond(&serde_json::json!(record.reboots.map(|series| series.progress).unwrap_or_default())))
+}
+
+async fn start(maintenance: &Maintenance, request: Request, user: &str) -> Result<Record, Status> {
+    if !(1..=MAX_TIMEOUT_SECONDS).contains(&request.timeout_seconds) {
+        let message = format!("the timeout is {} s, and must be between 1 s and 24 h", request.timeout_seconds);
+        return Err(Status::failure(422, "Invalid", message));
+    }
+    let start = |record: &mut Record, machines: &[_]| {
+        if record.active_reboots().is_some() {
+            return Err(conflict("nodes are being rebooted already: add --status to follow that, or --cancel"));
+        }
+        if record.open_upgrade().is_some_and(|upgrade| upgrade.is_moving(machines, maintenance.now())) {
+            return Err(conflict("an upgrade is in progress: see `corten upgrade status`"));
+        }
+        record.reboots = Some(Series::new(&request, machines).map_err(conflict)?);
+        Ok(())
+    };
+    let record = maintenance.update(start).await?;
+    tracing::info!(nodes = ?request.nodes, user, "rebooting nodes");
+    Ok(record)
+}
