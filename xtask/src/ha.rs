@@ -21,6 +21,8 @@ pub(crate) const ETCD: Client = Client {
         (E2E, "ingress::id_tokens::"),
         (HA, "etcd_api::"),
         (HA, "external_etcd::"),
+        (HA, "maintenance::faults::the_cluster_version"),
+        (HA, "maintenance::faults::servers_with_an_external_etcd"),
     ],
     fetch: etcd,
 };
@@ -36,8 +38,14 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_POSTGRES_IMAGE",
         description: "PostgreSQL",
-        tests: &[(HA, "recovery::"), (HA, "cluster_backup::application::")],
+        tests: &[(HA, "recovery::"), (HA, "cluster_backup::application::"), (HA, "maintenance::application::")],
         fetch: base_images::postgres,
+    },
+    Client {
+        variable: "CORTEN_SSHD",
+        description: "OpenSSH's server",
+        tests: &[(HA, "maintenance::ssh::")],
+        fetch: sshd,
     },
     Client { variable: "CORTEN_RESTIC", description: "restic", tests: &[(HA, "cluster_backup::")], fetch: restic },
 ];
@@ -59,4 +67,10 @@ pub(crate) fn restic() -> Result<PathBuf> {
 /// Returns SeaweedFS from conda-forge, since Debian has no package of it.
 fn seaweedfs() -> Result<PathBuf> {
     conda::program("weed")
+}
+
+/// Returns sshd from conda-forge, since Debian's package would start it on this machine.
+fn sshd() -> Result<PathBuf> {
+    crate::setup::programs(&[("ssh", "openssh-client")])?;
+    conda::program("sshd")
 }

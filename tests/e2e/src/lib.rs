@@ -19,6 +19,7 @@ pub mod failover;
 pub mod golden;
 pub mod manual;
 pub mod memory_limit;
+pub mod publisher;
 pub mod reference;
 pub mod releases;
 pub mod servers;

@@ -1,6 +1,7 @@
 //! Helpers for clusters with several servers.
 
 mod api;
+mod writes;
 
 use anyhow::{Context, Result, ensure};
 use corten_testkit::{Program, Sandbox, eventually};
@@ -8,6 +9,7 @@ use serde::Deserialize;
 
 use crate::cluster::TIMEOUT;
 pub use api::{Api, Response, block_on};
+pub use writes::Writes;
 
 /// Default port of the peer protocol.
 pub const PEER_PORT: u16 = 6444;

@@ -12,6 +12,7 @@ mod etcd_api;
 mod external_etcd;
 mod full_disk;
 mod images;
+mod maintenance;
 mod manual;
 mod objects;
 mod recovery;
