@@ -28,6 +28,7 @@ mod scheduler;
 mod soak;
 mod store;
 mod traffic;
+mod upgrade;
 mod watch;
 mod workloads;
 
@@ -50,4 +51,5 @@ pub use scale::{ScaleArgs, scale};
 pub use scheduler::{SchedulerArgs, scheduler};
 pub use soak::soak;
 pub use store::{StoreArgs, store};
+pub use upgrade::upgrade;
 pub use workloads::{WorkloadsArgs, workloads};

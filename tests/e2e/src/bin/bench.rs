@@ -109,6 +109,12 @@ enum Benchmark {
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(..=60))]
         stress_minutes: u64,
     },
+    /// `corten upgrade` and its rollback on five machines
+    Upgrade {
+        /// Number of runs; medians are printed
+        #[arg(long, default_value_t = 3)]
+        runs: usize,
+    },
     /// Three members beside etcd: puts, failover and idle CPU; one server beside another build
     Store(StoreArgs),
     /// Custom resources, CRDs and unused admission, beside kube-apiserver
@@ -138,6 +144,7 @@ fn main() -> ExitCode {
         Benchmark::Docker { runs, only_compose } => bench::docker(runs, only_compose),
         Benchmark::Ingress { runs, baseline } => bench::ingress(runs, baseline.as_deref()),
         Benchmark::Failover { stress_minutes } => bench::failover(Duration::from_mins(stress_minutes)),
+        Benchmark::Upgrade { runs } => bench::upgrade(runs),
         Benchmark::Store(args) => bench::store(&args),
         Benchmark::Extensions(args) => bench::extensions(&args),
         Benchmark::Dashboard(args) => bench::dashboard(&args),

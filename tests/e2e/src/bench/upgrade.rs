@@ -1,0 +1,43 @@
+//! `corten upgrade` on three servers and two workers.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use corten_testkit::Lan;
+
+use super::figures::{Figure, Figures};
+use crate::cluster::TIMEOUT;
+use crate::publisher::Publisher;
+use crate::servers::Writes;
+
+const SERVERS: usize = 3;
+const WORKERS: usize = 2;
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+const UPGRADE: [Figure; 2] = [
+    Figure::at_most(0, "upgrade of three servers and two workers", "s", 60.0),
+    Figure::at_most(1, "upgrade: longest pause of API writes", "s", 2.0),
+];
+const ROLLBACK: [Figure; 2] =
+    [Figure::without_goal(2, "rollback", "s"), Figure::at_most(3, "rollback: longest pause of API writes", "s", 2.0)];
+
+/// Returns a Markdown table.
+pub fn upgrade(runs: usize) -> Result<String> {
+    let mut lan = Lan::new(SERVERS + WORKERS).context("the benchmark cannot run here")?;
+    let publisher = Publisher::new(&lan.outside.dir().join("releases"))?;
+    let release = publisher.publish_build("next", lan.outside.program())?;
+    publisher.start(&mut lan, SERVERS, &[])?;
+    let server = lan.server();
+    let mut figures = Figures::default();
+    for _ in 0..runs {
+        for (argument, [duration, pause]) in [(release.as_os_str(), UPGRADE), ("rollback".as_ref(), ROLLBACK)] {
+            let command = server.inside([server.program()]).args(["upgrade", "--data-dir"]).args([server.data_dir()]);
+            let command = command.args([argument]).timeout(20 * TIMEOUT);
+            let writes = Writes::during(&lan.outside, &lan.hosts[..SERVERS], WRITE_INTERVAL, || {
+                let start = Instant::now();
+                command.run().map(|_| figures.add(duration, start.elapsed().as_secs_f64()))
+            })?;
+            figures.add(pause, writes.longest_pause.as_secs_f64());
+        }
+    }
+    Ok(figures.table())
+}
