@@ -24,8 +24,8 @@ use tokio_util::io::ReaderStream;
 use crate::maintenance::{Maintenance, Record, conflict};
 use crate::registry::OtherServers;
 
-/// The directory of the files in a server's data directory.
-pub const DIRECTORY: &str = "upgrade";
+/// The directory of the files in a server's data directory. It is not named `upgrade`: an operator may have one there.
+pub const DIRECTORY: &str = "corten-upgrade";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), 2, Duration::from_secs(5));
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: usize = 256 << 10;

@@ -72,8 +72,9 @@ fn ensure_runs<'a>(hosts: impl IntoIterator<Item = &'a Sandbox>, binary: &Path) 
 /// Waits until the machines have nothing of an upgrade on their disks.
 fn wait_until_clean(hosts: &[Sandbox]) -> Result<()> {
     eventually("the files of the upgrade are gone", TIMEOUT, || {
-        let paths =
-            hosts.iter().flat_map(|host| [host.data_dir().join("upgrade"), host.dir().join("bin/.corten-upgrade")]);
+        let paths = hosts
+            .iter()
+            .flat_map(|host| [host.data_dir().join("corten-upgrade"), host.dir().join("bin/.corten-upgrade")]);
         let left = Vec::from_iter(paths.filter(|path| path.exists()));
         ensure!(left.is_empty(), "{left:?}");
         Ok(())

@@ -20,6 +20,9 @@ fn a_cluster_refuses_bad_releases_survives_a_crash_and_upgrades() {
         kubectl(server, &["cordon", server.node_name()])?;
         start_pod(server, "kept", &[])?;
         let before = containers(server)?;
+        let own_file = server.data_dir().join("upgrade/before.tar.gz");
+        fs::create_dir_all(server.data_dir().join("upgrade"))?;
+        fs::write(&own_file, "an operator's copy")?;
 
         let stranger = Publisher::new(&lan.outside.dir().join("stranger"))?;
         let truncated = publisher.publish_script("truncated", CRASH, |_| {})?;
@@ -60,6 +63,7 @@ fn a_cluster_refuses_bad_releases_survives_a_crash_and_upgrades() {
         let new = publisher.binary("next")?;
         mentions(&upgrade_to(server, &release.join("corten.tar.gz")).run()?, &["The cluster runs", "(next)"])?;
         ensure_runs(&lan.hosts, &new)?;
+        ensure!(server.data_dir().join("corten-upgrade").is_dir());
         mentions(&corten(server, "snapshot list").run()?, &[".snapshot"])?;
         mentions(&upgrade_to(server, &crashing).fail()?, &["(next) is open"])?;
         worker.terminate()?;
@@ -90,6 +94,7 @@ fn a_cluster_refuses_bad_releases_survives_a_crash_and_upgrades() {
         mentions(&upgrade(server, "rollback").fail()?, &["is final", ".snapshot"])?;
         wait_until_clean(&lan.hosts)?;
         assert_eq!(containers(server)?, before);
+        ensure!(own_file.exists(), "the operator's file was deleted");
         Ok(())
     });
 }
