@@ -39,7 +39,7 @@ pub struct Turn {
     pub step: Step,
     /// The start of the step.
     pub since: Timestamp,
-    /// What the step waits for.
+    /// The condition that blocks the step.
     pub waiting_for: Option<String>,
 }
 

@@ -65,9 +65,9 @@ pub struct Proposal {
     pub waiting: Vec<String>,
     /// The nodes that are offline, and would catch up.
     pub offline: Vec<String>,
-    /// What rules the upgrade out.
+    /// The failed checks, which `force` does not override.
     pub refusals: Vec<String>,
-    /// What makes the cluster unhealthy.
+    /// The health problems of the cluster.
     pub faults: Vec<String>,
     /// The files that the nodes need.
     pub files: Vec<Artifact>,
@@ -85,7 +85,7 @@ pub struct Upgrade {
     pub cause: Option<String>,
     /// Its start.
     pub started: Timestamp,
-    /// Who started it.
+    /// The user who started it.
     pub user: String,
     /// The location of the snapshot from before it.
     pub snapshot: String,
@@ -128,7 +128,7 @@ pub struct NodeProgress {
     pub report: NodeReport,
 }
 
-/// What a node reports about an upgrade.
+/// A node's status report in an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeReport {
@@ -181,7 +181,7 @@ pub struct Task {
     pub attempt: u64,
     /// The release. The node verifies it with its own keys.
     pub release: Signed,
-    /// What the user has requested.
+    /// The requested goal.
     pub goal: Goal,
     /// The cluster version when the upgrade started.
     pub cluster_version: u32,

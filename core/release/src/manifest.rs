@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Content, Error, MANIFEST};
 
-/// What a release contains for servers and workers.
+/// The version of a release, and its files for servers and workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// [`Self::FORMAT`].

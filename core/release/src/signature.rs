@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{CHECKSUMS, Error, MANIFEST, MAX_DESCRIPTION_BYTES, Manifest};
 
-/// What precedes the point in the DER form of every P-256 public key.
+/// The bytes before the point in the DER form of every P-256 public key.
 const P256_PREFIX: &[u8] =
     b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00";
 

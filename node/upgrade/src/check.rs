@@ -12,7 +12,7 @@ use crate::{Installation, package};
 
 /// The version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// What an upgrade leaves free, so that it does not stop the store.
+/// The space that an upgrade leaves free, so that it does not stop the store.
 const RESERVE_BYTES: u64 = 64 << 20;
 
 /// The part of a release that this machine uses.

@@ -49,7 +49,7 @@ pub(crate) struct Arguments {
     options: Vec<String>,
 }
 
-/// What the probe found.
+/// The result of the probe.
 #[derive(Debug, PartialEq, Eq)]
 struct Remote {
     architecture: String,

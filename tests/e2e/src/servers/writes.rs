@@ -16,7 +16,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_WRITES: usize = 20_000;
 
-/// What the client saw.
+/// The client's measurements.
 #[derive(Debug, Default)]
 pub struct Writes {
     /// The number of acknowledged writes.

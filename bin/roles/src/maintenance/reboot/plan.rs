@@ -21,13 +21,13 @@ pub(in crate::maintenance) struct Series {
     boot_id: Option<String>,
 }
 
-/// What the series depends on.
+/// The cluster state that the next step depends on.
 pub(super) struct Observed<'a> {
     pub(super) machines: &'a [Machine],
     pub(super) has_external_etcd: bool,
     /// Whether a server is restarting for other reasons.
     pub(super) is_restarting: bool,
-    /// What keeps the current node from being drained.
+    /// The reason why the current node is not drained yet.
     pub(super) undrained: Option<String>,
     pub(super) now: Timestamp,
 }

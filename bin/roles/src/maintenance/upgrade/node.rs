@@ -17,7 +17,7 @@ use crate::maintenance::follower::{Follower, summarize};
 /// One interruption is a power failure. More suggest that the release takes the machine down.
 const MAX_INTERRUPTIONS: u32 = 1;
 
-/// What this machine has of a release.
+/// The state of a release on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Local {
     Nothing,
