@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::affinity::Preference;
 use super::prelude::Prelude;
 use super::rule::Rule;
-use super::upstream::{MAX_ATTEMPTS, next_endpoint};
+use super::upstream::{may_retry, next_endpoint};
 use super::{Worker, auth};
 
 /// Closes the connection if the client is not allowed, or if no endpoint accepts it.
@@ -15,12 +15,14 @@ pub(super) async fn relay(worker: &Worker, rule: &Rule, client: IpAddr, mut stre
     let _admission = rule.throttle(&worker.shared, client).ok()?;
     let backend = &rule.backends[rule.choose_backend()?];
     let mut failed = Vec::new();
-    while failed.len() < MAX_ATTEMPTS {
+    loop {
         let address = next_endpoint(worker, backend, Preference::Any, &failed).ok()?;
         match worker.pool.connect_tcp(address, rule.route.limits.connect).await {
             Ok(mut upstream) => return tokio::io::copy_bidirectional(&mut stream, &mut upstream).await.ok().map(drop),
             Err(_) => failed.push(address),
         }
+        if !may_retry(worker, backend, failed.len(), address).await {
+            return None;
+        }
     }
-    None
 }

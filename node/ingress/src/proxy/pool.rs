@@ -39,7 +39,7 @@ pub(super) type Request = http::Request<RequestBody>;
 
 pub(super) struct Pool {
     state: Mutex<State>,
-    nodes_changed: Notify,
+    changes: Notify,
     /// For backends without TLS settings.
     unverified: Option<Connector>,
 }
@@ -62,10 +62,16 @@ impl PartialEq for Transport {
 struct State {
     idle: BTreeMap<SocketAddr, Vec<Upstream>>,
     idle_count: usize,
-    unreachable: BTreeMap<SocketAddr, Instant>,
+    unreachable: BTreeMap<SocketAddr, Outage>,
     /// The addresses and pod CIDRs of the nodes that do not respond.
     unreachable_nodes: Vec<IpNet>,
     is_sweeping: bool,
+}
+
+/// The failed connections to an endpoint since the last successful one.
+struct Outage {
+    first: Instant,
+    last: Instant,
 }
 
 /// A connection to a backend.
@@ -85,12 +91,17 @@ enum Sender {
 impl Pool {
     pub(super) fn new() -> Arc<Self> {
         let unverified = Connector::new(&BackendTls::default());
-        Arc::new(Self { state: Mutex::default(), nodes_changed: Notify::new(), unverified })
+        Arc::new(Self { state: Mutex::default(), changes: Notify::new(), unverified })
     }
 
     pub(super) fn is_reachable(&self, address: SocketAddr) -> bool {
         let state = self.state.lock();
         !state.unreachable.contains_key(&address) && !contains(&state.unreachable_nodes, address.ip())
+    }
+
+    /// Returns since when connections to an endpoint fail.
+    pub(super) fn unreachable_since(&self, address: SocketAddr) -> Option<Instant> {
+        self.state.lock().unreachable.get(&address).map(|outage| outage.first)
     }
 
     pub(super) fn is_on_unreachable_node(&self, address: SocketAddr) -> bool {
@@ -99,19 +110,17 @@ impl Pool {
 
     pub(super) fn set_unreachable_nodes(&self, ranges: &[IpNet]) {
         ranges.clone_into(&mut self.state.lock().unreachable_nodes);
-        self.nodes_changed.notify_waiters();
+        self.changes.notify_waiters();
     }
 
     /// Returns after the next call of [`Self::set_unreachable_nodes`] or [`Self::endpoints_changed`].
     pub(super) fn changed(&self) -> impl Future<Output = ()> {
-        self.nodes_changed.notified()
+        self.changes.notified()
     }
 
-    /// A request that waits for a node that does not respond may have an alternative now.
+    /// A request that waits for an endpoint or a node that does not respond may have an alternative now.
     pub(super) fn endpoints_changed(&self) {
-        if !self.state.lock().unreachable_nodes.is_empty() {
-            self.nodes_changed.notify_waiters();
-        }
+        self.changes.notify_waiters();
     }
 
     /// Returns the idle connection that was used last.
@@ -165,11 +174,16 @@ impl Pool {
         limit: Duration,
         open: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        tokio::time::timeout(limit, open).await.unwrap_or(Err(io::ErrorKind::TimedOut.into())).inspect_err(|_| {
-            let mut state = self.state.lock();
-            state.unreachable.insert(address, Instant::now());
+        let result = tokio::time::timeout(limit, open).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
+        let mut state = self.state.lock();
+        if result.is_ok() {
+            state.unreachable.remove(&address);
+        } else {
+            let now = Instant::now();
+            state.unreachable.entry(address).or_insert(Outage { first: now, last: now }).last = now;
             self.start_sweeping(&mut state);
-        })
+        }
+        result
     }
 
     async fn handshake(
@@ -228,7 +242,7 @@ impl State {
             !idle.is_empty()
         });
         self.idle_count = self.idle.values().map(Vec::len).sum();
-        self.unreachable.retain(|_, since| since.elapsed() < AVOID_TIME);
+        self.unreachable.retain(|_, outage| outage.last.elapsed() < AVOID_TIME);
         self.is_sweeping = self.idle_count > 0 || !self.unreachable.is_empty();
         self.is_sweeping
     }

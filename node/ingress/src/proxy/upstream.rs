@@ -31,7 +31,10 @@ use super::throttle::Admission;
 use super::variables::Scope;
 use super::{Worker, compression, headers, mirror, rewrite};
 
-pub(super) const MAX_ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
+/// A deleted pod can exit before the table without it arrives. Requests wait for that table until this long after the
+/// first failed connection, so that a backend that stays down does not delay them all.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// HTTP/2 backends have no default limit, because a gRPC stream is one body.
 const DEFAULT_BODY_BYTES: u64 = 100 << 20;
 /// The limit of a response that the proxy reads for itself.
@@ -156,7 +159,7 @@ impl Destination<'_> {
         // After a retry, the previous endpoint is among the failed ones.
         let mut failed = Vec::from_iter(*endpoint);
         let mut cause = String::new();
-        for _ in 0..MAX_ATTEMPTS {
+        for attempt in 1.. {
             let address = *endpoint.insert(next_endpoint(worker, backend, preference, &failed)?);
             // The other idle connections may be as dead as the one that failed.
             let connected = match failed.is_empty().then(|| worker.pool.take(address, &transport)).flatten() {
@@ -187,6 +190,9 @@ impl Destination<'_> {
                 }
             }
             failed.push(address);
+            if !may_retry(worker, backend, attempt, address).await {
+                break;
+            }
         }
         Err(Failure::new(502, "the backend is unreachable, or its response is invalid").because(cause))
     }
@@ -241,6 +247,24 @@ pub(super) fn next_endpoint(
     let found =
         backend.service.as_ref().and_then(|it| worker.router().endpoint(it, preference, [&is_healthy, &is_alive]));
     found.ok_or(Failure::new(503, "the Service has no ready endpoint"))
+}
+
+/// Returns whether another attempt follows one that failed. There is an extra one if the endpoint leaves the table.
+pub(super) async fn may_retry(worker: &Worker, backend: &Backend, attempt: usize, address: SocketAddr) -> bool {
+    attempt < MAX_ATTEMPTS || (attempt == MAX_ATTEMPTS && Box::pin(await_removal(worker, backend, address)).await)
+}
+
+async fn await_removal(worker: &Worker, backend: &Backend, address: SocketAddr) -> bool {
+    let (Some(service), Some(since)) = (&backend.service, worker.pool.unreachable_since(address)) else { return false };
+    loop {
+        let changed = worker.pool.changed();
+        if !worker.router().endpoints(service).contains(&address) {
+            return true;
+        }
+        if tokio::time::timeout_at(since + REMOVAL_TIMEOUT, changed).await.is_err() {
+            return false;
+        }
+    }
 }
 
 /// Returns once an endpoint's node does not respond, and the Service has an endpoint on one that does.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corten_routes::Certificate;
@@ -65,6 +66,33 @@ async fn only_safe_requests_are_repeated_at_another_endpoint() {
         proxy.serve("a.test", &[open_rule()]);
         assert_eq!(status(&proxy.send(&format!("{method} / HTTP/1.0\nHost: a.test\n\n")).await), expected, "{method}");
     }
+}
+
+#[tokio::test]
+async fn a_request_waits_for_the_replacement_of_a_pod_that_has_just_exited() {
+    let mut proxy = Fixture::start(&[open_rule()]).await;
+    let exited = TcpSocket::new_v4().unwrap();
+    exited.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let set_endpoint = |proxy: &mut Fixture, endpoint| {
+        proxy.table.endpoints.insert("web".into(), Arc::new(vec![endpoint]));
+        proxy.send_table();
+    };
+    set_endpoint(&mut proxy, exited.local_addr().unwrap());
+    let post = proxy.open("POST / HTTP/1.0\nHost: a.test\nContent-Length: 1\n\na").await;
+    let early = tokio::time::timeout(Duration::from_millis(200), post.peek(&mut [0])).await;
+    assert!(early.is_err(), "the proxy responded before the table changed");
+    let replacement = proxy.backend;
+    set_endpoint(&mut proxy, replacement);
+    assert_has(&read_all(post).await, &[" 200 ", "POST / HTTP/1.1 1 bytes"]);
+
+    // Only the first requests wait for an endpoint that stays.
+    set_endpoint(&mut proxy, exited.local_addr().unwrap());
+    let failures = async {
+        for _ in 0..30 {
+            assert_eq!(status(&proxy.get("/", "").await), "502");
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), failures).await.expect("not every request waits");
 }
 
 #[tokio::test]
