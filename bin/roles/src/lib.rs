@@ -32,6 +32,7 @@ mod revocation;
 mod scheduling;
 pub mod sockets;
 mod transfer;
+mod turns;
 mod why;
 
 pub use alerts::reset_alerts;

@@ -15,7 +15,7 @@ use corten_client::Api;
 use corten_config::cluster::{Cache, Document, Own, Source};
 use corten_config::{Configuration, options};
 use corten_pki::Rotation;
-use corten_store::{Compare, Op, Outcome, Role, Txn, cluster_version};
+use corten_store::{Compare, Op, Role, Txn, cluster_version};
 use futures::FutureExt;
 use futures::future::select_all;
 use kube::api::{Patch, PatchParams};
@@ -27,8 +27,9 @@ use super::ca_rotation;
 use super::file_watch::FileWatch;
 use super::live::Phase;
 use super::records::{self, Fingerprint, Record};
-use super::servers::{self, RECORDS, RESTARTING, Servers, State};
+use super::servers::{self, RECORDS, Servers, State};
 use crate::maintenance::is_restarting_another;
+use crate::turns;
 
 const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// If a server does not return from its restart, the next one waits this long.
@@ -159,7 +160,7 @@ impl Reconciler {
 
         let mut writes = self.bookkeeping(&state, error, restart_reasons.is_empty());
         if restart_reasons.is_empty() && state.restarting.as_deref() == Some(servers.name()) {
-            writes.then.push(Op::Delete { key: RESTARTING.into() });
+            writes.then.push(Op::Delete { key: turns::OPTIONS.into() });
         }
         if !writes.then.is_empty() {
             servers.store.transact(writes).await.context("cannot record this server's state")?;
@@ -352,10 +353,8 @@ impl Reconciler {
                 return Ok(());
             }
             None if state.members.len() > 1 => {
-                let (key, lease) = (Bytes::from(RESTARTING), store.grant(RESTART_TIMEOUT).await?);
-                let compare = vec![Compare::CreateRevision(key.clone(), 0)];
-                let then = vec![Op::Put { key, value: self.servers.name().to_owned().into(), stamp: None, lease }];
-                if let Outcome::Conflict { .. } = store.transact(Txn { compare, then }).await? {
+                let lease = store.grant(RESTART_TIMEOUT).await?;
+                if !state.turns.write(store, turns::OPTIONS, self.servers.name().to_owned(), lease).await? {
                     return Ok(store.revoke(lease).await?);
                 }
             }

@@ -22,11 +22,10 @@ use kube::api::{DeleteParams, PostParams};
 
 use super::LiveConfig;
 use super::records::{self, Member, Record};
+use crate::turns::{self, Turns};
 
 /// Followed by the name of a server, the key of its [`Record`].
 pub(crate) const RECORDS: &str = "/registry/corten/servers/";
-/// Holds the name of the server that is restarting for new options.
-pub(super) const RESTARTING: &str = "/registry/corten/restarting";
 /// Replaced files that are kept, so that `corten undo` can return to them.
 const MAX_UNUSED_SECRETS: usize = 10;
 
@@ -54,6 +53,7 @@ pub(super) struct State {
     /// The names in records that belong to no member.
     pub(super) former_members: Vec<String>,
     pub(super) restarting: Option<String>,
+    pub(super) turns: Turns,
 }
 
 impl State {
@@ -110,8 +110,9 @@ impl Servers {
             members: Vec::new(),
             former_members: Vec::new(),
             restarting: snapshot
-                .get(RESTARTING.as_bytes())
+                .get(turns::OPTIONS.as_bytes())
                 .map(|entry| String::from_utf8_lossy(&entry.value).into_owned()),
+            turns: Turns::read(&snapshot),
         };
         // The store must copy on write while a snapshot is held.
         drop(snapshot);
@@ -214,7 +215,7 @@ impl Servers {
 
 /// Whether a server has the turn to restart for new options or keys.
 pub(crate) fn is_restarting_for_options(snapshot: &Snapshot) -> bool {
-    snapshot.get(RESTARTING.as_bytes()).is_some()
+    snapshot.get(turns::OPTIONS.as_bytes()).is_some()
 }
 
 pub(super) fn object_key() -> String {

@@ -25,6 +25,7 @@ use tokio::sync::Mutex;
 use crate::backup::Snapshots;
 use crate::health::Health;
 use crate::registry::OtherServers;
+use crate::turns::{self, Turns};
 pub use follower::Follower;
 use machines::{Machine, Machines};
 use record::Record;
@@ -71,12 +72,12 @@ pub(crate) fn start(
 
 /// Whether an upgrade or a reboot has stopped a node other than `name`, or is about to.
 pub(crate) fn is_restarting_another(snapshot: &Snapshot, epoch: Option<u64>, name: &str, now: Timestamp) -> bool {
-    Record::read(snapshot, epoch).0.restarting(now).is_some_and(|node| node != name)
+    Record::read(snapshot, epoch).restarting(now).is_some_and(|node| node != name)
 }
 
 /// Returns what the user should know of an unfinished upgrade.
 pub(crate) fn problem(snapshot: &Snapshot, epoch: Option<u64>, now: Timestamp) -> Option<Problem> {
-    Record::read(snapshot, epoch).0.open_upgrade()?.problem(now)
+    Record::read(snapshot, epoch).open_upgrade()?.problem(now)
 }
 
 impl Maintenance {
@@ -95,17 +96,17 @@ impl Maintenance {
 
     /// Returns this server's copy of the record, which may lag.
     fn local(&self) -> Record {
-        Record::read(&self.health.store.snapshot(), self.health.store.epoch()).0
+        Record::read(&self.health.store.snapshot(), self.health.store.epoch())
     }
 
-    /// Returns the current record and its revision.
-    async fn read(&self) -> Result<(Record, u64), Status> {
-        let store = &self.health.store;
-        Ok(Record::read(&store.read().await.map_err(unavailable)?, store.epoch()))
+    /// Returns the current record, and the condition for changing it.
+    async fn read(&self) -> Result<(Record, Turns), Status> {
+        let snapshot = self.health.store.read().await.map_err(unavailable)?;
+        Ok((Record::read(&snapshot, self.health.store.epoch()), Turns::read(&snapshot)))
     }
 
     async fn changed(&self, revision: u64) {
-        crate::records::changed(&self.health.store, record::KEY, revision).await;
+        crate::records::changed(&self.health.store, turns::MAINTENANCE, revision).await;
     }
 
     async fn machines(&self) -> Arc<[Machine]> {
@@ -119,15 +120,15 @@ impl Maintenance {
     ) -> Result<Record, Status> {
         let _writing = self.writing.lock().await;
         for _ in 0..MAX_ATTEMPTS {
-            let (mut record, revision) = self.read().await?;
+            let (mut record, turns) = self.read().await?;
             let machines = self.machines.current(&self.health, &self.nodes).await;
             let before = serde_json::json!(record);
             record.settle(&machines, self.now());
             change(&mut record, &machines)?;
             record.settle(&machines, self.now());
             let after = serde_json::json!(record);
-            let write = crate::records::write(&self.health.store, record::KEY, after.to_string(), revision);
-            if after == before || write.await.map_err(unavailable)?.is_some() {
+            let write = turns.write(&self.health.store, turns::MAINTENANCE, after.to_string(), 0);
+            if after == before || write.await.map_err(unavailable)? {
                 return Ok(record);
             }
         }

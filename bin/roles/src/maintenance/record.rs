@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::machines::Machine;
 use super::reboot::Series;
 use super::upgrade::{Proposal, Upgrade};
-
-pub(super) const KEY: &str = "/registry/corten/maintenance/v1";
+use crate::turns;
 
 /// Servers of two releases write it during an upgrade, so a new field needs a default and may be dropped.
 #[derive(Default, Serialize, Deserialize)]
@@ -23,11 +22,11 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Returns the record and its revision. That of an earlier epoch is empty: a restore must not resume anything.
-    pub(super) fn read(snapshot: &Snapshot, epoch: Option<u64>) -> (Self, u64) {
-        let (record, revision) = crate::records::read::<Self>(snapshot, KEY);
+    /// Returns the record. That of an earlier epoch is empty: a restore must not resume anything.
+    pub(super) fn read(snapshot: &Snapshot, epoch: Option<u64>) -> Self {
+        let (record, _) = crate::records::read::<Self>(snapshot, turns::MAINTENANCE);
         let empty = Self { epoch, serial: record.serial, ..Self::default() };
-        (if record.epoch == epoch { record } else { empty }, revision)
+        if record.epoch == epoch { record } else { empty }
     }
 
     pub(super) fn next_serial(&mut self) -> u64 {
