@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
+use super::system::oldest_cpu;
 use crate::architecture::Architecture;
 use crate::download::debian;
 use crate::run::{self, step};
@@ -26,7 +27,9 @@ pub(super) fn run(suite: &str, architecture: Architecture, options: &[&str], des
     let keyring = tempfile::tempdir()?;
     run::run(Command::new("cp").arg("-rT").arg(debian::keyring()).arg(keyring.path()))?;
     run::run(Command::new("chmod").args(["-R", "a+rX"]).arg(keyring.path()))?;
-    let mut mmdebstrap = Command::new("mmdebstrap");
+    // QEMU's default for arm64 emulates pointer authentication, which makes Debian 13's programs five times slower.
+    let mut mmdebstrap = Command::new("env");
+    mmdebstrap.args([&format!("QEMU_CPU={}", oldest_cpu(architecture)), "mmdebstrap"]);
     mmdebstrap.args(["--architectures", architecture.debian(), "--keyring"]).arg(keyring.path()).args(options);
     mmdebstrap.arg(suite).arg(std::path::absolute(destination)?).arg(debian::source(suite)?);
     // Under systemd, QEMU's package registers the emulator for the whole machine.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::system::System;
-use crate::run::{Background, output, target, wait_for};
+use crate::run::{Background, output, run, target, wait_for};
 
 /// How the guest reaches the loopback interface of QEMU's network namespace.
 pub(super) const HOST_ADDRESS: &str = "10.0.2.2";
@@ -21,8 +21,9 @@ pub(super) const SERVER_ADDRESS: &str = "10.0.2.15";
 pub(super) const WORKER_ADDRESS: &str = "10.0.2.16";
 const SERVER_SSH_PORT: u16 = 2222;
 const WORKER_SSH_PORT: u16 = 2223;
-/// Where the worker's QEMU connects to the network of the server's.
-const HUB: &str = "127.0.0.1:2224";
+/// QEMU's gateway also responds to frames for other machines, so a bridge must keep those from it.
+const CREATE_BRIDGE: &str = "ip link add lan up type bridge ageing_time 8640000
+    for tap in gateway server worker; do ip tuntap add $tap mode tap; ip link set $tap master lan up; done";
 const BOOT_TIMEOUT: Duration = Duration::from_secs(400);
 const COMMAND_TIMEOUT: &str = "400";
 
@@ -33,7 +34,7 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    /// Boots the first machine, which provides the network.
+    /// Boots the first machine, which provides the network. The caller must have a network namespace of its own.
     pub(super) fn boot_server(system: System) -> Result<Self> {
         let forwarded = [
             (SERVER_SSH_PORT, SERVER_ADDRESS, 22),
@@ -42,20 +43,24 @@ impl Guest {
             (8081, SERVER_ADDRESS, 8081),
         ];
         let rules = forwarded.map(|(from, address, to)| format!(",hostfwd=tcp:127.0.0.1:{from}-{address}:{to}"));
-        let network = [format!("user{}", rules.concat()), format!("socket,listen={HUB}")];
-        Self::boot(system, "server", SERVER_SSH_PORT, "52:54:00:00:00:01", &network)
+        run(Command::new("sh").args(["-ec", CREATE_BRIDGE]))?;
+        let gateway = [format!("user{}", rules.concat()), tap("gateway")];
+        Self::boot(system, "server", SERVER_SSH_PORT, "52:54:00:00:00:01", &gateway)
     }
 
     /// Boots a second machine in the network of this one.
     pub(super) fn boot_worker(&self) -> Result<Self> {
-        Self::boot(self.system, "worker", WORKER_SSH_PORT, "52:54:00:00:00:02", &[format!("socket,connect={HUB}")])
+        Self::boot(self.system, "worker", WORKER_SSH_PORT, "52:54:00:00:00:02", &[])
     }
 
     /// The machine has 1 GiB of memory. Its console is written to `target/vm/NAME.log`.
-    fn boot(system: System, name: &str, ssh_port: u16, mac: &str, network: &[String]) -> Result<Self> {
+    fn boot(system: System, name: &str, ssh_port: u16, mac: &str, gateway: &[String]) -> Result<Self> {
         let mut qemu = system.qemu("1G", "");
-        qemu.args(["-serial", "stdio", "-net", &format!("nic,model=virtio-net-pci,macaddr={mac}")]);
-        qemu.args(network.iter().flat_map(|backend| ["-net", backend]));
+        qemu.args(["-serial", "stdio", "-nic", &format!("{},model=virtio-net-pci,mac={mac}", tap(name))]);
+        for (index, backend) in gateway.iter().enumerate() {
+            qemu.args(["-netdev", &format!("{backend},id=backend{index}")]);
+            qemu.args(["-netdev", &format!("hubport,id=port{index},hubid=0,netdev=backend{index}")]);
+        }
         let qemu = Background::start(&mut qemu, &target().join(format!("vm/{name}.log")))?;
         let guest = Self { system, ssh_port, _qemu: qemu };
         wait_for("the boot", BOOT_TIMEOUT, || guest.boot_id())?;
@@ -81,7 +86,7 @@ impl Guest {
         output(self.ssh(&format!("install -D /dev/stdin '{destination}'")).stdin(File::open(file)?)).map(drop)
     }
 
-    fn boot_id(&self) -> Result<String> {
+    pub(super) fn boot_id(&self) -> Result<String> {
         output(&mut self.ssh("cat /proc/sys/kernel/random/boot_id"))
     }
 
@@ -94,4 +99,8 @@ impl Guest {
         ssh.arg("root@127.0.0.1").arg(format!("set -eo pipefail\n{script}"));
         ssh
     }
+}
+
+fn tap(name: &str) -> String {
+    format!("tap,ifname={name},script=no,downscript=no")
 }

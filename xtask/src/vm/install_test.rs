@@ -1,19 +1,19 @@
-//! Installs a release on a firewalled server and follows the README, with default paths. Then adds a worker.
+//! Installs a release on a firewalled server and follows the README, with default paths. Then adds a worker, and
+//! upgrades both.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten_release::{Artifact, CHECKSUMS, MANIFEST, Manifest, SIGNATURE, Server};
+use corten_release::{Artifact, Server};
 
 use super::guest::{CONTAINER_URL, Guest, HOST_ADDRESS, SERVER_ADDRESS, WEB_URL, WORKER_ADDRESS};
 use super::mirror;
+use super::release::{self, Release};
 use super::system::System;
-use crate::architecture::Architecture;
-use crate::run::{self, output, root, step, target, wait_for};
-use crate::{clients, dist};
+use crate::clients;
+use crate::run::{self, output, root, step, wait_for};
 
 /// The argument with which xtask runs itself in a network namespace that has no route out.
 pub(super) const ISOLATED: &str = "--isolated";
@@ -28,28 +28,15 @@ const GET_PAGE: &str =
 
 /// Tests the release in a directory, or else a new build. Either is signed with a new key.
 pub(super) fn run(system: System, given: Option<&str>) -> Result<()> {
-    if let Some(directory) = given {
-        ensure!(Path::new(directory).join(MANIFEST).exists(), "{directory} is not a release: it has no {MANIFEST}");
-    }
+    given.map(release::check).transpose()?;
     system.prepare()?;
     mirror::prepare(system.architecture)?;
     if !system.has_kubectl() {
         clients::stable_kubectl()?;
     }
-    let key = release().with_extension("key");
-    dist::generate_key(&key)?;
-    let program = match given {
-        Some(directory) => format!("--merge={directory}"),
-        None if system.architecture == Architecture::host()? => "--native".to_owned(),
-        None => format!("--target={}", system.architecture),
-    };
-    dist::run(&[&program, &format!("--key={}", key.display()), &format!("--out={}", release().display())])?;
+    release::build(system.architecture, given)?;
     step(format!("installation test on {}", system.name));
     run::run(Command::new("unshare").arg("--net").arg(std::env::current_exe()?).args(["vm", ISOLATED, system.name]))
-}
-
-fn release() -> PathBuf {
-    target().join("vm/release")
 }
 
 pub(super) fn run_isolated(system: System) -> Result<()> {
@@ -57,7 +44,7 @@ pub(super) fn run_isolated(system: System) -> Result<()> {
     let _mirror = mirror::serve(system.architecture)?;
     let guest = Guest::boot_server(system)?;
     let stages =
-        [prepare, follow_readme, restart_network_manager, reload_firewall, upgrade, add_worker, reboot, remove];
+        [prepare, follow_readme, restart_network_manager, reload_firewall, reinstall, add_worker, reboot, remove];
     stages.iter().try_for_each(|stage| stage(&guest)).inspect_err(|_| {
         let _ =
             guest.run(&format!("set +e; journalctl -n 80 -u 'corten*'; corten status; {KUBECTL} describe pods; true"));
@@ -68,7 +55,7 @@ pub(super) fn run_isolated(system: System) -> Result<()> {
 
 /// Sets up the server, and checks that it has the properties that the test is about.
 fn prepare(guest: &Guest) -> Result<()> {
-    provide_release(guest, |server| server.deb.as_ref())?;
+    provide_release(guest, |server| vec![server.deb])?;
     if !guest.system.has_kubectl() {
         guest.upload(&clients::stable_kubectl()?, "/usr/local/bin/kubectl")?;
     }
@@ -84,13 +71,9 @@ fn prepare(guest: &Guest) -> Result<()> {
 }
 
 /// Uploads the key and what install.sh needs for one kind of package, and configures the registry mirror.
-fn provide_release(guest: &Guest, select: fn(&Server) -> Option<&Artifact>) -> Result<()> {
-    let manifest: Manifest = serde_json::from_slice(&fs::read(release().join(MANIFEST))?)?;
-    let package = select(manifest.server(&guest.system.architecture.to_string())?).context("no such package")?;
-    for name in ["install.sh", CHECKSUMS, SIGNATURE, MANIFEST, &package.name] {
-        guest.upload(&release().join(name), &format!("target/dist/{name}"))?;
-    }
-    guest.upload(&release().with_extension("pub"), "release.pub")?;
+fn provide_release(guest: &Guest, select: fn(Server) -> Vec<Option<Artifact>>) -> Result<()> {
+    Release::First.upload(guest, "target/dist", select)?;
+    guest.upload(&release::public_key(), "release.pub")?;
     let script = format!(
         "mkdir /etc/corten
          echo 'mirrors: {{docker.io: {{endpoint: [\"http://{HOST_ADDRESS}:{}\"]}}}}' >/etc/corten/registries.yaml",
@@ -135,11 +118,11 @@ fn reload_firewall(guest: &Guest) -> Result<()> {
     Ok(())
 }
 
-fn upgrade(guest: &Guest) -> Result<()> {
+fn reinstall(guest: &Guest) -> Result<()> {
     let nginx = guest.run("pgrep -x nginx")?;
     let daemon = guest.run("cat /run/corten/corten.pid")?;
     guest.run("dpkg -i target/dist/corten_*.deb")?;
-    ensure!(guest.run("cat /run/corten/corten.pid")? != daemon, "the upgrade did not restart the service");
+    ensure!(guest.run("cat /run/corten/corten.pid")? != daemon, "the package did not restart the service");
     guest.run(
         "systemctl stop corten
          nsenter --target $(pgrep -ox nginx) --net --mount getent hosts web
@@ -150,11 +133,17 @@ fn upgrade(guest: &Guest) -> Result<()> {
     Ok(())
 }
 
-/// Joins a machine with the tarball. Its pod reaches the server's, and outlasts a second run of the script.
+/// Joins a machine over SSH, with sudo. Its pod reaches the server's, and outlasts install.sh and an upgrade.
 fn add_worker(server: &Guest) -> Result<()> {
     let worker = server.boot_worker()?;
-    provide_release(&worker, |server| Some(&server.archive))?;
+    provide_release(&worker, |server| vec![Some(server.archive)])?;
     server.run(&format!("ufw allow from {WORKER_ADDRESS}"))?;
+    let public_key = server.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519\ncat .ssh/id_ed25519.pub")?;
+    worker.run(&format!(
+        "useradd --create-home deploy
+         echo 'deploy ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/deploy
+         echo '{public_key}' | install -D /dev/stdin ~deploy/.ssh/authorized_keys"
+    ))?;
     let token = server.run("corten token create 2>/dev/null")?;
     let join = format!(
         "echo {} | {INSTALL} target/dist --key release.pub --format tar --join https://{SERVER_ADDRESS}:6443 \
@@ -166,7 +155,10 @@ fn add_worker(server: &Guest) -> Result<()> {
         wait_for("the page from the worker's pod", START_TIMEOUT, || is_page(server.run(&get)?))
     };
     let check = || {
-        worker.run(&format!("{join}\nsystemctl is-active corten"))?;
+        server.run(&format!(
+            "corten node add deploy@{WORKER_ADDRESS} --ssh-option StrictHostKeyChecking=no -- --node-name worker"
+        ))?;
+        worker.run("systemctl is-active corten")?;
         server.run(&format!(
             r#"{KUBECTL} run remote --image=nginx --overrides='{{"spec": {{"nodeName": "worker"}}}}'"#
         ))?;
@@ -175,13 +167,38 @@ fn add_worker(server: &Guest) -> Result<()> {
         worker.run(&join)?;
         wait_for_page()?;
         ensure!(worker.run("pgrep -x nginx")? == nginx, "nginx was restarted");
-        worker.reboot()?;
+        upgrade(server, &worker)?;
+        wait_for_page()?;
+        let boot = worker.boot_id()?;
+        server.run("corten node reboot worker")?;
+        ensure!(worker.boot_id()? != boot, "the worker has not rebooted");
         wait_for_page()
     };
     check().inspect_err(|_| drop(worker.run("journalctl -n 80 -u 'corten*'")))?;
     server.run(&format!("{KUBECTL} delete pod remote"))?;
     drop(worker);
     server.run(&format!("{KUBECTL} delete node worker")).map(drop)
+}
+
+/// Upgrades a server with the package and a worker with the tarball.
+fn upgrade(server: &Guest, worker: &Guest) -> Result<()> {
+    Release::Next.upload(server, "next", |server| vec![server.deb, Some(server.archive)])?;
+    let run_on_both = |script| [server, worker].iter().map(|guest| guest.run(script)).collect::<Result<Vec<_>>>();
+    let expect_binary = |release: Release, script| {
+        let expected = release.server(server.system.architecture)?.binary.sha256;
+        ensure!(run_on_both(script)?.iter().all(|sum| sum.starts_with(&expected)), "expected {expected}");
+        Ok(())
+    };
+    let (running, installed) = ("sha256sum /proc/$(cat /run/corten/corten.pid)/exe", "sha256sum $(command -v corten)");
+    let nginx = run_on_both("pgrep -x nginx")?;
+    server.run("corten upgrade next")?;
+    expect_binary(Release::Next, running)?;
+    expect_binary(Release::First, installed)?;
+    server.run("corten upgrade finalize\ndpkg --verify corten\nrm -r next")?;
+    expect_binary(Release::Next, installed)?;
+    run_on_both("systemctl is-active corten")?;
+    ensure!(run_on_both("pgrep -x nginx")? == nginx, "nginx was restarted");
+    wait_until_serving(server, REPAIR_TIMEOUT)
 }
 
 fn reboot(guest: &Guest) -> Result<()> {
@@ -211,7 +228,7 @@ fn remove(guest: &Guest) -> Result<()> {
     let left = guest.run(
         "set +e
          { nft list ruleset; iptables -S; ip link; mount; ps -eo comm; systemctl list-units; } | grep -E 'corten|nginx'
-         find /run/corten /var/log/pods/* /var/log/containers/* 2>/dev/null
+         find /run/corten /usr/bin/.corten-upgrade /var/log/pods/* /var/log/containers/* 2>/dev/null
          find /etc/systemd /sys/fs/cgroup -name 'corten*'",
     )?;
     ensure!(left.is_empty(), "the removal is incomplete");

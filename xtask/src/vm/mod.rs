@@ -8,6 +8,7 @@ mod guest;
 mod install_test;
 mod mirror;
 mod node_tests;
+mod release;
 mod system;
 
 use anyhow::{Result, bail};

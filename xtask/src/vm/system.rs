@@ -44,7 +44,7 @@ const SYSTEMS: [System; 3] = [
     },
 ];
 const PACKAGES: &str =
-    "systemd-sysv,dbus,udev,apparmor,iproute2,nftables,procps,openssh-server,ufw,ca-certificates,curl";
+    "systemd-sysv,dbus,udev,apparmor,iproute2,nftables,procps,openssh-server,sudo,ufw,ca-certificates,curl";
 const FILES: [(&str, &str); 2] = [("etc/hostname", "debian\n"), ("etc/hosts", "127.0.0.1 localhost debian\n")];
 const KERNEL_OPTIONS: &str = "root=/dev/vda rw net.ifnames=0 panic=-1 mitigations=off";
 
@@ -110,7 +110,8 @@ impl System {
     /// The command that boots the system.
     pub(super) fn qemu(&self, memory: &str, kernel_options: &str) -> Command {
         let directory = self.directory();
-        let Emulator { program, machine, cpu, console, .. } = self.emulator();
+        let Emulator { program, machine, console, .. } = self.emulator();
+        let cpu = oldest_cpu(self.architecture);
         let mut qemu = Command::new(program);
         qemu.args(["-accel", "tcg", "-machine", machine, "-cpu", cpu, "-smp", "2", "-m", memory, "-display", "none"]);
         qemu.args(["-device", "virtio-rng-pci", "-append"]);
@@ -127,14 +128,20 @@ impl System {
     fn emulator(&self) -> Emulator {
         let program = format!("qemu-system-{}", self.architecture);
         match self.architecture {
-            Architecture::X86_64 => {
-                Emulator { program, package: "qemu-system-x86", machine: "pc", cpu: "Nehalem", console: "ttyS0" }
-            }
-            // The Raspberry Pi 4's processor, which has no extension of ARMv8.1 or later.
+            Architecture::X86_64 => Emulator { program, package: "qemu-system-x86", machine: "pc", console: "ttyS0" },
             Architecture::Aarch64 => {
-                Emulator { program, package: "qemu-system-arm", machine: "virt", cpu: "cortex-a72", console: "ttyAMA0" }
+                Emulator { program, package: "qemu-system-arm", machine: "virt", console: "ttyAMA0" }
             }
         }
+    }
+}
+
+/// Returns QEMU's name for the oldest processor that a release must run on.
+pub(super) fn oldest_cpu(architecture: Architecture) -> &'static str {
+    match architecture {
+        Architecture::X86_64 => "Nehalem",
+        // The Raspberry Pi 4's, which has no extension of ARMv8.1 or later.
+        Architecture::Aarch64 => "cortex-a72",
     }
 }
 
@@ -142,6 +149,5 @@ struct Emulator {
     program: String,
     package: &'static str,
     machine: &'static str,
-    cpu: &'static str,
     console: &'static str,
 }
