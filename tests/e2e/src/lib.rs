@@ -10,6 +10,7 @@ pub mod advice;
 pub mod alerts;
 pub mod application;
 pub mod bench;
+pub mod blank_machine;
 pub mod chaos;
 pub mod cluster;
 pub mod differential;

@@ -1,9 +1,10 @@
-//! `corten node add`, with OpenSSH's server. It has a mount namespace in which the system's directories are private.
+//! `corten node add`, with OpenSSH's server.
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use corten_e2e::blank_machine;
 use corten_e2e::cluster::{TIMEOUT, kubectl};
 use corten_e2e::publisher::{Publisher, VERSION, trusted_key};
 use corten_e2e::servers::members;
@@ -12,16 +13,7 @@ use corten_testkit::{Background, Lan, Program, Sandbox, eventually};
 use super::{ensure_runs, mentions, upgrade, upgrade_to};
 use crate::objects::corten;
 
-/// Runs in the machine's directory. The machine has no systemd.
 const SERVE: &str = r#"
-    for name in etc usr var; do
-        mkdir -p layers/$name layers/$name.work
-        mount -t overlay -o "lowerdir=/$name,upperdir=layers/$name,workdir=layers/$name.work" overlay /$name
-    done
-    mkdir bin
-    mount --bind bin /usr/local/bin
-    [ ! -d /run/systemd ] || mount -t tmpfs empty /run/systemd
-    rm -rf /etc/corten /usr/bin/corten
     mkdir -p /var/empty
     echo sshd:x:990:65534::/var/empty:/bin/false >>/etc/passwd
     ssh-keygen -q -t ed25519 -N '' -f key
@@ -29,9 +21,8 @@ const SERVE: &str = r#"
 "#;
 
 fn serve_ssh(host: &Sandbox, sshd: &Path) -> Result<Background> {
-    let command = host.inside(["unshare", "--mount", "--propagation=slave", "env", "-C"]).args([host.dir()]);
     let log = host.dir().join("sshd.log");
-    let server = host.in_background(&command.args(["sh", "-ec", SERVE]).args([sshd]), &log)?;
+    let server = host.in_background(&blank_machine::run(host, SERVE).args([sshd]), &log)?;
     eventually("sshd listens", TIMEOUT, || mentions(&fs::read_to_string(&log)?, &["Server listening"]))?;
     Ok(server)
 }
@@ -43,9 +34,8 @@ fn add(lan: &Lan, host: &Sandbox, options: &[&str], join: &[&str]) -> Program {
     (corten(lan.server(), &format!("node add root@{}", host.address())))
         .args(ssh.map(|option| format!("--ssh-option={option}")))
         .args(options)
-        .args(["--", "--node-name", host.node_name(), "--cgroup-root", &format!("/{}", host.name())])
-        .args(["--data-dir".into(), host.data_dir(), "--run-dir".into(), host.run_dir()])
-        .args(["--pod-logs-dir", &text("log/pods")])
+        .args(["--"])
+        .args(blank_machine::node_options(host))
         .args(join)
         .timeout(5 * TIMEOUT)
 }
