@@ -119,8 +119,12 @@ impl Pool {
     }
 
     /// A request that waits for an endpoint or a node that does not respond may have an alternative now.
+    /// Otherwise nothing is notified, because that wakes every open request.
     pub(super) fn endpoints_changed(&self) {
-        self.changes.notify_waiters();
+        let state = self.state.lock();
+        if !state.unreachable_nodes.is_empty() || !state.unreachable.is_empty() {
+            self.changes.notify_waiters();
+        }
     }
 
     /// Returns the idle connection that was used last.
