@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use corten_config::files;
+use sd_notify::NotifyState;
 
 pub(crate) const SERVICE: &str = "corten.service";
 pub(crate) const SHUTDOWN_SERVICE: &str = "corten-shutdown.service";
@@ -72,9 +73,29 @@ fn reload() -> anyhow::Result<()> {
     if is_running() { systemctl(&["daemon-reload"]) } else { Ok(()) }
 }
 
+/// Tells systemd, if it started this process, that the start is over. The unit's status says why the node is not Ready.
+pub(crate) fn notify_started(not_ready: Option<&str>) {
+    let status = not_ready.unwrap_or_default().replace('\n', "; ");
+    if let Err(error) = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(&status)]) {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
+}
+
+/// Restarts the service, and fails unless its node becomes Ready.
+pub(crate) fn restart() -> anyhow::Result<()> {
+    systemctl(&["restart", SERVICE]).context("the service did not start (see `journalctl -u corten`)")?;
+    let status = systemctl_output(&["show", "--value", "--property=StatusText", SERVICE])?;
+    ensure!(status.is_empty(), "{status}\nThe service keeps running: see `systemctl status corten`");
+    Ok(())
+}
+
 pub(crate) fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
+    systemctl_output(arguments).map(drop)
+}
+
+fn systemctl_output(arguments: &[&str]) -> anyhow::Result<String> {
     let output = Command::new("systemctl").args(arguments).output().context("cannot run systemctl")?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`systemctl {}` failed: {}", arguments.join(" "), stderr.trim());
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -43,8 +43,17 @@ pub(super) fn run_isolated(system: System) -> Result<()> {
     run::run(Command::new("ip").args(["link", "set", "lo", "up"]))?;
     let _mirror = mirror::serve(system.architecture)?;
     let guest = Guest::boot_server(system)?;
-    let stages =
-        [prepare, follow_readme, restart_network_manager, reload_firewall, reinstall, add_worker, reboot, remove];
+    let stages = [
+        prepare,
+        follow_readme,
+        restart_network_manager,
+        reload_firewall,
+        reinstall,
+        add_worker,
+        reboot,
+        start_slowly,
+        remove,
+    ];
     stages.iter().try_for_each(|stage| stage(&guest)).inspect_err(|_| {
         let _ =
             guest.run(&format!("set +e; journalctl -n 80 -u 'corten*'; corten status; {KUBECTL} describe pods; true"));
@@ -209,6 +218,29 @@ fn reboot(guest: &Guest) -> Result<()> {
     ensure!(guest.run("cat /srv/stop")? == "prestop\nquit\nflushed\n", "the pod was not stopped gracefully");
     guest.run("journalctl -b -1 -u corten-shutdown | grep 'Deactivated successfully'")?;
     ensure!(guest.run(&format!("{KUBECTL} get nodes -o name"))? == "node/debian\n", "the node changed its name");
+    Ok(())
+}
+
+/// A policy keeps the node from registering. `corten install` says so, and systemd leaves the process alone.
+fn start_slowly(guest: &Guest) -> Result<()> {
+    guest.upload(&root().join("xtask/vm/no-new-nodes.yaml"), "no-new-nodes.yaml")?;
+    let installed = guest.run(&format!(
+        "{KUBECTL} apply -f no-new-nodes.yaml
+         {KUBECTL} delete node debian
+         if corten install 2>&1; then exit 1; fi"
+    ))?;
+    ensure!(installed.contains("the node did not become Ready"), "`corten install` did not give the cause");
+    let state = "systemctl show --property=ActiveState,MainPID,NRestarts corten";
+    let waiting = guest.run(state)?;
+    ensure!(waiting.contains("ActiveState=active") && waiting.contains("NRestarts=0"), "the service does not run");
+    guest.run(&format!("{KUBECTL} delete -f no-new-nodes.yaml"))?;
+    wait_for("an empty status", START_TIMEOUT, || {
+        guest.run("systemctl show --property=StatusText corten | grep -x StatusText=")
+    })?;
+    guest.run(&format!(
+        "{KUBECTL} wait --for=condition=Ready node/debian\n{KUBECTL} rollout status --timeout=180s deployment/web"
+    ))?;
+    ensure!(guest.run(state)? == waiting, "the service was restarted");
     Ok(())
 }
 

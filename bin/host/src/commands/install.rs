@@ -75,7 +75,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(running) = running {
         running.stop()?;
     }
-    systemd::systemctl(&["restart", SERVICE]).context("the service did not start (see `journalctl -u corten`)")?;
+    systemd::restart()?;
     say!("{}", report::summary(settings, &control::query(&settings.paths.run_dir, node_problems)?));
     Ok(ExitCode::SUCCESS)
 }

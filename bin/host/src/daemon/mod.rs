@@ -11,7 +11,6 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use corten_base::Clock;
 use corten_config::{Configuration, Settings, files, formats};
-use sd_notify::NotifyState;
 
 use crate::cluster::Cluster;
 use crate::instance::{self, DataLock};
@@ -21,6 +20,7 @@ use crate::report::{self, Report};
 use crate::signals::{Request, Signals};
 use crate::{
     address, checks, cluster_files, descriptors, logging, mounts, network_namespace, orphans, preflight, remove,
+    systemd,
 };
 pub(crate) use process::{Mode, Resume, command};
 
@@ -209,25 +209,21 @@ async fn report_ready(settings: &Settings, cluster: &Cluster, mode: Mode) -> any
     let problems = if let Ok(problems) = tokio::time::timeout(READY_TIMEOUT, &mut ready).await {
         problems
     } else {
+        let (seconds, cause) = (READY_TIMEOUT.as_secs(), cluster.describe_wait());
+        let delay = format!("the node did not become Ready within {seconds} s: {cause}");
         if mode.background && mode.resume.is_none() {
-            let log = logging::file(&settings.paths.run_dir);
-            bail!(
-                "the node did not become Ready within {} s: {}\nsee {}",
-                READY_TIMEOUT.as_secs(),
-                cluster.describe_wait(),
-                log.display()
-            );
+            bail!("{delay}\nsee {}", logging::file(&settings.paths.run_dir).display());
         }
-        tracing::warn!("the node is still not Ready after {} s: {}", READY_TIMEOUT.as_secs(), cluster.describe_wait());
+        tracing::warn!("{delay}");
+        // Otherwise systemd would kill a start that is only slow, again and again.
+        systemd::notify_started(Some(&delay));
         ready.await
     };
     if mode.background {
         return Report::Ready(report::summary(settings, &problems)).send();
     }
     say!("{}", report::summary(settings, &problems));
-    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        tracing::warn!(%error, "cannot notify systemd");
-    }
+    systemd::notify_started(None);
     Ok(())
 }
 
