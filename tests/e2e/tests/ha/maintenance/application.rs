@@ -11,7 +11,7 @@ use corten_e2e::servers::{Writes, leader};
 
 use super::{CRASH, containers, ensure_runs, mentions, upgrade, upgrade_to, wait_until_clean};
 
-/// The load takes a quarter of two cores, because four debug builds that verify and unpack a release need the rest.
+/// The load takes a quarter of two cores, because four nodes that verify and unpack a release need the rest.
 const INTERVAL: Duration = Duration::from_millis(600);
 
 #[test]

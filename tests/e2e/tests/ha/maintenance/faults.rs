@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use corten_e2e::alerts::Webhook;
 use corten_e2e::cluster::{TIMEOUT, kubectl};
 use corten_e2e::failover::{power_off, power_on};
 use corten_e2e::publisher::{Publisher, trusted_key};
@@ -77,6 +78,37 @@ fn a_release_that_exits_or_hangs_is_abandoned_within_the_supervised_process() {
         server.terminate()?;
         assert_eq!(supervised.wait(TIMEOUT)?, 0);
         Ok(())
+    });
+}
+
+#[test]
+fn a_release_whose_ingress_proxy_does_not_start_is_abandoned_with_an_alert() {
+    on_cluster(1, 0, &[], |lan, publisher| {
+        let (server, webhook) = (lan.server(), Webhook::start(&lan.outside)?);
+        corten(server, &format!("config set alert-url {}", webhook.url("/"))).run()?;
+        let release = publisher.publish_build("next", lan.outside.program())?;
+        kubectl(server, &["create", "ingress", "web", "--rule=web.test/=web:80"])?;
+        let get = lan.outside.inside(["curl", "-si", "--noproxy", "*"]).args([format!("http://{}", server.address())]);
+        eventually("the proxy responds", TIMEOUT, || mentions(&get.run()?, &["HTTP/1.1 404"]))?;
+        // A new proxy process needs this name for its socket.
+        let obstacle = server.run_dir().join("proxy.new");
+        fs::create_dir(&obstacle)?;
+        mentions(&upgrade_to(server, &release).fail()?, &["the new binary has failed", "the ingress proxy failed"])?;
+        ensure_runs([server], lan.outside.program())?;
+        mentions(&get.run()?, &["HTTP/1.1 404"])?;
+        let wait_for_alert = |state: &str| {
+            eventually(&format!("the alert is {state}"), 4 * TIMEOUT, || {
+                let alerts = webhook.alerts("/");
+                ensure!(alerts.iter().any(|it| it["cause"] == "UpgradeStopped" && it["state"] == state), "{alerts:?}");
+                Ok(())
+            })
+        };
+        wait_for_alert("firing")?;
+
+        fs::remove_dir(obstacle)?;
+        upgrade_to(server, &release).run()?;
+        ensure_runs([server], &publisher.binary("next")?)?;
+        wait_for_alert("resolved")
     });
 }
 
