@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::runtime::Handle;
 
 use super::go_json;
 use crate::error::{Error, Result};
@@ -134,20 +135,31 @@ impl Request {
 
     /// Returns the body as a stream for a blocking thread. A client that disconnects early causes a read error.
     pub(crate) fn into_reader(self) -> impl Read + Send + 'static {
-        BodyReader { body: self.inner.into_body(), chunk: Bytes::new(), runtime: tokio::runtime::Handle::current() }
+        BodyReader { body: Some(self.inner.into_body()), chunk: Bytes::new(), runtime: Handle::current() }
     }
 }
 
 struct BodyReader {
-    body: LingeringBody<Incoming>,
+    /// `None` only while it is dropped.
+    body: Option<LingeringBody<Incoming>>,
     chunk: Bytes,
-    runtime: tokio::runtime::Handle,
+    runtime: Handle,
+}
+
+impl Drop for BodyReader {
+    /// The body needs the runtime to discard its rest, and a thread that works in a container's root is outside it.
+    fn drop(&mut self) {
+        let _context = self.runtime.enter();
+        self.body = None;
+    }
 }
 
 impl Read for BodyReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
-            let Some(frame) = self.runtime.block_on(self.body.frame()) else { return Ok(0) };
+            let Some(frame) = self.body.as_mut().and_then(|body| self.runtime.block_on(body.frame())) else {
+                return Ok(0);
+            };
             self.chunk = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
         }
         let count = buffer.len().min(self.chunk.len());

@@ -144,14 +144,17 @@ fn a_reader_that_stalls_loses_no_output() -> Result<()> {
 #[test]
 fn an_error_reaches_a_client_that_is_still_sending() -> Result<()> {
     let Some(host) = Host::start()? else { return Ok(()) };
-    let mut socket = UnixStream::connect(host.socket())?;
-    let body = vec![0; 4 << 20];
-    let head = "PUT /containers/missing/archive?path=/ HTTP/1.1\r\nHost: docker";
-    write!(socket, "{head}\r\nContent-Length: {}\r\n\r\n", body.len())?;
-    socket.write_all(&body)?;
-    let mut status = [0; 12];
-    socket.read_exact(&mut status)?;
-    assert_eq!(&status, b"HTTP/1.1 404");
+    host.sh("docker create --name box busybox")?;
+    let body = vec![b'x'; 4 << 20];
+    // The second request fails during the extraction, on a thread of its own.
+    for target in ["missing/archive?path=/", "box/archive?path=/missing"] {
+        let mut socket = UnixStream::connect(host.socket())?;
+        write!(socket, "PUT /containers/{target} HTTP/1.1\r\nHost: docker\r\nContent-Length: {}\r\n\r\n", body.len())?;
+        socket.write_all(&body)?;
+        let mut status = [0; 12];
+        socket.read_exact(&mut status)?;
+        assert_eq!(&status, b"HTTP/1.1 404", "{target}");
+    }
     Ok(())
 }
 
