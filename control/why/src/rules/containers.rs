@@ -189,7 +189,8 @@ fn running(cx: &Context<'_>, container: Container<'_>, last: &Value) -> Option<F
     let is_repeated = container.status["restartCount"].int_or(0) >= 2 && run_seconds(last) < RECENT_SECONDS;
     let sandbox_created = container.pod.condition("PodReadyToStartContainers")["lastTransitionTime"].time();
     let is_crash = !is_lost(last) && sandbox_created < last["finishedAt"].time();
-    if is_recent && is_repeated && is_crash && seconds <= 2 * run_seconds(last) + 5 {
+    let has_outlived = seconds > 2 * run_seconds(last) + 5;
+    if is_recent && is_repeated && is_crash && !has_outlived {
         return Some(exited(cx, container, last, true));
     }
     if container.is_init && seconds >= STUCK_SECONDS {
@@ -199,8 +200,9 @@ fn running(cx: &Context<'_>, container: Container<'_>, last: &Value) -> Option<F
         return Some(container.with_log(finding.next(step), false));
     }
     // A failed start that has been overcome, such as one before the database was up, says nothing about now.
-    let has_failed_in_use = cx.is_targeted && is_crash && run_seconds(last) >= STARTED_SECONDS;
-    let is_notable = is_recent && (last["reason"] == "OOMKilled" || has_failed_in_use);
+    let is_overcome = has_outlived || container.status["ready"] == true;
+    let has_failed = is_crash && (run_seconds(last) >= STARTED_SECONDS || !is_overcome);
+    let is_notable = is_recent && (last["reason"] == "OOMKilled" || cx.is_targeted && has_failed);
     let restart = || is_notable.then(|| exited(cx, container, last, true).warning());
     (!container.is_init).then(|| probes::unready(cx, container)).flatten().or_else(restart)
 }

@@ -198,6 +198,18 @@ async fn a_crash_after_the_start_is_a_warning_for_a_named_pod() {
 }
 
 #[tokio::test]
+async fn a_failed_start_is_a_warning_until_the_next_one_gets_further() {
+    for (is_ready, started, expected) in [(false, 1, "CrashLoop?"), (true, 1, "Healthy"), (false, 25, "Progressing")] {
+        let status = format!(
+            "ready: {is_ready}, restartCount: 1, state: {{running: {{startedAt: ${started}}}}}, \
+             lastState: {{terminated: {{exitCode: 1, startedAt: ${}, finishedAt: ${started}}}}}",
+            started + 8
+        );
+        check(&[&pod("readinessProbe: {tcpSocket: {port: 80}}", &status), NODE], expected).await;
+    }
+}
+
+#[tokio::test]
 async fn the_spec_suggests_why_a_probe_is_rejected() {
     for (port, variable, expected) in
         [(8443, "A", "TLS port"), (80, "ALLOWED_HOSTS", "Host header"), (80, "A", "rejects the request")]

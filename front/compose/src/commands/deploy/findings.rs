@@ -1,7 +1,7 @@
 //! The findings of `why` about a failed deployment.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corten_admin_api::routes::WHY;
 use serde_json::Value;
@@ -13,6 +13,9 @@ use crate::translate::Manifests;
 
 /// The rollback waits for the diagnosis, because it removes the evidence.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to ask again about an object that is progressing, as a container is between its exit and its next run.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn print(cluster: &Cluster, manifests: &Manifests) {
     let objects = manifests.objects().filter(|object| live::is_workload(object) || Kind::of(object) == Kind::Ingress);
@@ -39,5 +42,13 @@ async fn diagnose(cluster: &Cluster, object: &Value) -> anyhow::Result<Value> {
     let group = kind.api_version().trim_end_matches("/v1");
     let uri =
         format!("{WHY}?group={group}&resource={}&namespace={}&name={}", kind.plural(), cluster.namespace, name(object));
-    Ok(cluster.client.request(http::Request::get(uri).body(Vec::new())?).await.unwrap_or_default())
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        let request = http::Request::get(&uri).body(Vec::new())?;
+        let report: Value = cluster.client.request(request).await.unwrap_or_default();
+        if report["items"][0]["state"] != "progressing" || Instant::now() >= deadline {
+            return Ok(report);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
