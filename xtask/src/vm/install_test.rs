@@ -221,7 +221,7 @@ fn reboot(guest: &Guest) -> Result<()> {
     Ok(())
 }
 
-/// A policy keeps the node from registering. `corten install` says so, and systemd leaves the process alone.
+/// A policy keeps the node from registering. `corten install` and the package say so, and systemd leaves the process alone.
 fn start_slowly(guest: &Guest) -> Result<()> {
     guest.upload(&root().join("xtask/vm/no-new-nodes.yaml"), "no-new-nodes.yaml")?;
     let installed = guest.run(&format!(
@@ -230,6 +230,8 @@ fn start_slowly(guest: &Guest) -> Result<()> {
          if corten install 2>&1; then exit 1; fi"
     ))?;
     ensure!(installed.contains("the node did not become Ready"), "`corten install` did not give the cause");
+    let upgraded = guest.run("dpkg -i target/dist/corten_*.deb 2>&1")?;
+    ensure!(upgraded.contains("the node did not become Ready"), "the package did not give the cause");
     let state = "systemctl show --property=ActiveState,MainPID,NRestarts corten";
     let waiting = guest.run(state)?;
     ensure!(waiting.contains("ActiveState=active") && waiting.contains("NRestarts=0"), "the service does not run");

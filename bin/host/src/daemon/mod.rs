@@ -26,6 +26,8 @@ pub(crate) use process::{Mode, Resume, command};
 
 /// A healthy node is Ready long before this.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the cause of a longer wait is checked.
+const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 /// Kept low, because each thread has its own memory pools and tasks are short.
 const MAX_WORKERS: usize = 4;
 
@@ -206,18 +208,23 @@ fn fall_back(config: &Configuration, mode: Mode, error: anyhow::Error) -> anyhow
 
 async fn report_ready(settings: &Settings, cluster: &Cluster, mode: Mode) -> anyhow::Result<()> {
     let mut ready = std::pin::pin!(cluster.ready());
-    let problems = if let Ok(problems) = tokio::time::timeout(READY_TIMEOUT, &mut ready).await {
-        problems
-    } else {
+    let mut reported = None;
+    let problems = loop {
+        let timeout = if reported.is_none() { READY_TIMEOUT } else { STATUS_INTERVAL };
+        if let Ok(problems) = tokio::time::timeout(timeout, &mut ready).await {
+            break problems;
+        }
         let (seconds, cause) = (READY_TIMEOUT.as_secs(), cluster.describe_wait());
         let delay = format!("the node did not become Ready within {seconds} s: {cause}");
         if mode.background && mode.resume.is_none() {
             bail!("{delay}\nsee {}", logging::file(&settings.paths.run_dir).display());
         }
-        tracing::warn!("{delay}");
-        // Otherwise systemd would kill a start that is only slow, again and again.
-        systemd::notify_started(Some(&delay));
-        ready.await
+        if reported.as_ref() != Some(&delay) {
+            tracing::warn!("{delay}");
+            // Otherwise systemd would kill a start that is only slow, again and again.
+            systemd::notify_started(Some(&delay));
+            reported = Some(delay);
+        }
     };
     if mode.background {
         return Report::Ready(report::summary(settings, &problems)).send();
