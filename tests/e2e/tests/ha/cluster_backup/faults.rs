@@ -358,7 +358,7 @@ fn a_move_that_fails_or_is_killed_loses_nothing() {
         sh(server, NAMESPACE, "rm -r /b/d")?;
 
         let last = count(server)?;
-        lan.throttle(1, 500)?;
+        lan.throttle(0, 500)?;
         let moving = server.in_background(&command(), &server.dir().join("move.log"))?;
         eventually("the pod waits for its data", 2 * TIMEOUT, || {
             let events = kubectl(server, &["get", "events", "--field-selector=reason=FailedMount"])?;
