@@ -34,6 +34,8 @@ pub(super) fn kill_leader(lan: &Lan) -> Result<String> {
     kubectl(survivor, &["cordon", victim.node_name()])?;
     // A NetworkPolicy would admit a new client only after a delay.
     kubectl(survivor, &["delete", "networkpolicies", "--all"])?;
+    // Otherwise the rollout could be over before the kill.
+    kubectl(survivor, &["patch", "deployment/web", "-p", r#"{"spec": {"minReadySeconds": 2}}"#])?;
     start_load(survivor)?;
 
     kubectl(survivor, &["set", "image", "deployment/web", "web=localhost/testbox:v2"])?;

@@ -6,7 +6,7 @@ mod upgrade;
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::TIMEOUT;
 use corten_e2e::servers::leader;
 use corten_testkit::{Program, Sandbox, eventually};
@@ -115,11 +115,18 @@ fn a_bucket_needs_credentials_on_each_server() {
 
         config(first, "set snapshot-dir s3://backups").run()?;
         assert_mentions(&status(second)?, &["SnapshotFailed", "no S3 credentials"]);
-        ensure!(!status(first)?.contains("SnapshotFailed"));
+        // The other server has no such problem, and reports this one once it is published.
+        let shown = eventually("the problem is published", TIMEOUT, || {
+            Some(status(first)?).filter(|shown| shown.contains("SnapshotFailed")).context("it is not shown")
+        })?;
+        ensure!(shown.lines().all(|line| !line.contains("SnapshotFailed") || line.contains("node-2")), "{shown}");
 
         let file = write_file(first, "credentials", "aws_access_key_id = a\naws_secret_access_key = b")?;
         config(second, &format!("set snapshot-s3-credentials-file {file}")).run()?;
-        ensure!(!status(second)?.contains("SnapshotFailed"));
+        eventually("the problem is withdrawn", TIMEOUT, || {
+            ensure!(!status(second)?.contains("SnapshotFailed"));
+            Ok(())
+        })?;
         assert_mentions(&config(second, "unset snapshot-s3-credentials-file").fail()?, &["no S3 credentials"]);
         Ok(())
     });
