@@ -4,6 +4,7 @@ use super::machine::Machine;
 
 const RELOAD: &str = "systemctl daemon-reload";
 const RESTART: &str = "systemctl try-restart corten.service";
+const READ_STATUS: &str = "systemctl show --value --property=StatusText corten.service";
 /// Makes rpm the machine's package manager.
 const USE_RPM: &str = r"
     : >/var/lib/dpkg/status
@@ -163,7 +164,7 @@ fn check_package_scripts(setup: &str, upgrade: &str, remove: &str) {
     as_root(&format!("CORTEN_NO_RESTART=1 {upgrade}"));
     assert_eq!(machine.calls(), [RELOAD]);
     as_root(upgrade);
-    assert_eq!(machine.calls(), [RELOAD, RESTART]);
+    assert_eq!(machine.calls(), [RELOAD, RESTART, READ_STATUS]);
     machine.sh("cmp /usr/bin/corten corten-0.4.0
          ls /usr/bin/.corten-upgrade /lib/systemd/system/corten.service /usr/share/doc/corten/third-party-licenses.md");
     as_root(remove);
