@@ -19,7 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn print(cluster: &Cluster, manifests: &Manifests) {
     let objects = manifests.objects().filter(|object| live::is_workload(object) || Kind::of(object) == Kind::Ingress);
-    let requests = concurrently(objects.map(|object| diagnose(cluster, object)));
+    // One for all objects, so that the waits of a large project do not add up to the timeout.
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let requests = concurrently(objects.map(|object| diagnose(cluster, object, deadline)));
     let Ok(Ok(reports)) = tokio::time::timeout(TIMEOUT, requests).await else { return };
     let findings = reports.iter().flat_map(|report| items(&report["items"])).flat_map(|item| items(&item["findings"]));
     let mut seen = BTreeSet::new();
@@ -37,12 +39,11 @@ pub(super) async fn print(cluster: &Cluster, manifests: &Manifests) {
 }
 
 /// Returns the report on an object; null if there is none, as for one that was never created.
-async fn diagnose(cluster: &Cluster, object: &Value) -> anyhow::Result<Value> {
+async fn diagnose(cluster: &Cluster, object: &Value, deadline: Instant) -> anyhow::Result<Value> {
     let kind = Kind::of(object);
     let group = kind.api_version().trim_end_matches("/v1");
     let uri =
         format!("{WHY}?group={group}&resource={}&namespace={}&name={}", kind.plural(), cluster.namespace, name(object));
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         let request = http::Request::get(&uri).body(Vec::new())?;
         let report: Value = cluster.client.request(request).await.unwrap_or_default();
