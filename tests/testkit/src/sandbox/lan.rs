@@ -133,10 +133,10 @@ impl Lan {
     }
 }
 
-fn ip(sandbox: &Sandbox, commands: &str) -> Result<()> {
+pub(super) fn ip(sandbox: &Sandbox, commands: &str) -> Result<()> {
     sandbox.inside(["ip", "-batch", "-"]).input(format!("{commands}\n")).run().map(drop)
 }
 
-fn nft(sandbox: &Sandbox, commands: &str) -> Result<()> {
+pub(super) fn nft(sandbox: &Sandbox, commands: &str) -> Result<()> {
     sandbox.inside(["nft", "-f", "-"]).input(format!("{commands}\n")).run().map(drop)
 }

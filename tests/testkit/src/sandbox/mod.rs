@@ -1,9 +1,11 @@
 //! Isolated environment for a real cluster: network namespace, directories and cgroup.
 
 mod background;
+mod capture;
 mod cleanup;
 mod faults;
 mod lan;
+mod topology;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -17,6 +19,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::program::Program;
 pub use background::Background;
+pub use capture::Capture;
 pub use cleanup::sweep;
 pub use lan::Lan;
 
