@@ -5,6 +5,9 @@ use std::net::Ipv4Addr;
 use corten_join::ServerUrl;
 use serde::{Deserialize, Serialize};
 
+/// A site is the value of a label.
+pub const MAX_SITE_LENGTH: usize = 63;
+
 /// The identity of this machine's node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -15,6 +18,9 @@ pub struct Identity {
     /// Its address.
     #[serde(rename = "nodeIp")]
     pub ip: Ipv4Addr,
+    /// Its address for clients outside of its network.
+    #[serde(rename = "nodeExternalIp", default, skip_serializing_if = "Option::is_none")]
+    pub external_ip: Option<Ipv4Addr>,
     /// Port of the kubelet API.
     #[serde(rename = "nodePort")]
     pub port: u16,
@@ -37,6 +43,12 @@ impl Identity {
     /// Returns the API server URL.
     pub fn url(&self) -> String {
         self.server.as_ref().map_or_else(|| format!("https://{}:{}", self.ip, self.api_port), ToString::to_string)
+    }
+
+    /// Returns the URL of a server's API at its external address.
+    #[must_use]
+    pub fn external_url(&self) -> Option<String> {
+        self.external_ip.filter(|_| !self.is_worker()).map(|address| format!("https://{address}:{}", self.api_port))
     }
 
     /// Fails on a worker.

@@ -23,7 +23,7 @@ pub struct Network {
     pub node_cidr_mask_size: u8,
     /// How pod traffic travels between nodes.
     pub overlay: Overlay,
-    /// UDP port of the VXLAN overlay.
+    /// UDP port of the tunnel.
     pub overlay_port: u16,
 }
 
@@ -69,24 +69,14 @@ impl Network {
             ("cluster-cidr", self.ranges.cluster_cidr.to_string()),
             ("service-cidr", self.ranges.service_cidr.to_string()),
             ("node-cidr-mask-size", self.node_cidr_mask_size.to_string()),
-            ("overlay", overlay_name(self.overlay).to_owned()),
+            ("overlay", self.overlay.name().to_owned()),
             ("overlay-port", self.overlay_port.to_string()),
         ]
     }
 }
 
-fn overlay_name(overlay: Overlay) -> &'static str {
-    match overlay {
-        Overlay::Vxlan => "vxlan",
-        Overlay::HostGw => "host-gw",
-    }
-}
-
 pub(crate) fn parse_overlay(text: &str) -> Result<Overlay, &'static str> {
-    [Overlay::Vxlan, Overlay::HostGw]
-        .into_iter()
-        .find(|overlay| overlay_name(*overlay) == text)
-        .ok_or("expected vxlan or host-gw")
+    Overlay::ALL.into_iter().find(|overlay| overlay.name() == text).ok_or("expected vxlan, wireguard or host-gw")
 }
 
 /// Pod and service CIDRs. Fixed when the cluster is created, because stored objects contain addresses from them.

@@ -84,6 +84,7 @@ impl Settings {
             node: Identity {
                 name: String::new(),
                 ip: Ipv4Addr::UNSPECIFIED,
+                external_ip: None,
                 port: 0,
                 api_port: 0,
                 server: None,

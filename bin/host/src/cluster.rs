@@ -10,7 +10,7 @@ use corten_admin_api::problem::Problem;
 use corten_admin_api::routes;
 use corten_apiserver::Identity;
 use corten_base::{Clock, Random, Tasks};
-use corten_client::Informers;
+use corten_client::{Informer, Informers};
 use corten_config::{Configuration, Settings};
 use corten_join::{Caller, KnownEpoch, ServerUrl, Worker};
 use corten_pki::NodePki;
@@ -81,10 +81,10 @@ impl Cluster {
         let (role, connection) = match &settings.node.server {
             Some(url) => start_worker(settings, url, &clock, &tasks)?,
             None => {
-                let listener = listeners.api.context("the API server's port is not bound")?;
-                let listener = TcpListener::from_std(listener).context("cannot use the API server's socket")?;
+                let api: Result<_, _> = listeners.api.into_iter().map(TcpListener::from_std).collect();
+                let api = api.context("cannot use the API server's socket")?;
                 let config = control_plane_config(&live, clock, random);
-                let control_plane = ControlPlane::start(config, listener, &tasks).await?;
+                let control_plane = ControlPlane::start(config, api, &tasks).await?;
                 let service = control_plane.server().service(Identity::admin());
                 let service = control_plane.fallback().service(service, Caller::Admin, control::concerns_cluster);
                 tasks.spawn("control", control::serve(socket()?, service, tasks.cancelled()));
@@ -96,7 +96,7 @@ impl Cluster {
             Role::Server(plane) => (Some(Arc::clone(plane.health())), None),
             Role::Worker(worker) => (None, Some(Arc::clone(worker))),
         };
-        let follow = known_servers::follow(role.server_listener(&config), &informers.get(), &settings.paths.data_dir);
+        let follow = known_servers::follow(role.server_listener(&config), &informers, settings);
         tasks.spawn("servers", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
         let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
         let node = node.start(connection, listener, &tasks).await?;
@@ -158,6 +158,10 @@ impl Cluster {
         self.config.reconciled().await;
         self.monitor.published().await;
         self.problems()
+    }
+
+    pub(crate) fn nodes(&self) -> &Informer<corten_api::api::core::v1::Node> {
+        &self.monitor.nodes
     }
 
     /// Returns the host's problems.

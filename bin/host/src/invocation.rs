@@ -7,7 +7,7 @@ use clap::Parser;
 use crate::commands::oci;
 use crate::{allocator, descriptors};
 
-/// Runs the CNI plugin, the DNS server, the ingress proxy, the socket keeper, the OCI runtime or a process of a backup.
+/// Runs the CNI plugin, the DNS server, WireGuard, the ingress proxy, the socket keeper, the OCI runtime or a process of a backup.
 /// Returns `None` for `corten` itself. During an upgrade, the selected release replaces the process first.
 #[must_use]
 pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
@@ -20,6 +20,7 @@ pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
             allocator::release_in_background();
             Some(Ok(corten_network::dns_main()))
         }
+        Some(name) if name == corten_network::WIREGUARD_PROGRAM => Some(Ok(corten_network::wireguard_main())),
         Some(name) if name == corten_ingress::PROXY_PROGRAM => {
             allocator::release_in_background();
             Some(Ok(corten_ingress::proxy_main()))

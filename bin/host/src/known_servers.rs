@@ -1,11 +1,14 @@
 //! The saved addresses of the cluster's servers. With them, a worker starts while its own server is down, and a server
 //! finds the others when it cannot use its store.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use corten_api::api::core::v1::Node;
 use corten_api::api::discovery::v1::EndpointSlice;
-use corten_client::Informer;
-use corten_config::files;
+use corten_api::node_network::{external_ip, internal_ip, site};
+use corten_client::{Informer, Informers};
+use corten_config::{Settings, files};
 use corten_join::ServerUrl;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -32,23 +35,34 @@ pub(crate) type Listener = Box<dyn Fn(&[ServerUrl]) + Send + Sync>;
 /// Passes on the saved servers, and returns a task that follows the endpoints of the `kubernetes` Service.
 pub(crate) fn follow(
     set_servers: Listener,
-    slices: &Informer<EndpointSlice>,
-    data_dir: &Path,
+    informers: &Informers,
+    settings: &Settings,
 ) -> impl Future<Output = ()> + use<> {
+    let data_dir = &settings.paths.data_dir;
+    let name = settings.node.name.clone();
+    let nodes = informers.get::<Node>();
     let path: PathBuf = data_dir.join(FILE);
     let mut known = load(data_dir);
     set_servers(&known);
     let (sender, mut alive) = watch::channel(Vec::new());
     let listener = sender.clone();
-    slices.on_change(move |_, slice| {
+    informers.get::<EndpointSlice>().on_change(move |_, slice| {
         if let Some(servers) = slice.and_then(corten_roles::api_servers) {
-            listener.send_replace(servers.into_iter().map(ServerUrl::from).collect());
+            listener.send_replace(servers);
+        }
+    });
+    let listener = sender.clone();
+    nodes.on_change(move |before, after| {
+        if before.and_then(external_ip) != after.and_then(external_ip) || before.map(site) != after.map(site) {
+            listener.send_modify(|_| {});
         }
     });
     async move {
         let _stays_open = sender;
+        nodes.synced().await;
         while alive.changed().await.is_ok() {
-            let servers = merge(alive.borrow_and_update().clone(), &known);
+            let addresses = alive.borrow_and_update().clone();
+            let servers = merge(addresses.into_iter().map(|address| url(address, &nodes, &name)).collect(), &known);
             if servers == std::mem::replace(&mut known, servers.clone()) {
                 continue;
             }
@@ -59,6 +73,15 @@ pub(crate) fn follow(
             }
         }
     }
+}
+
+/// A worker at another site uses a server's external address: the internal one needs the overlay, which needs the API.
+fn url(server: SocketAddr, nodes: &Informer<Node>, own_name: &str) -> ServerUrl {
+    if nodes.get("", own_name).is_none_or(|node| site(&node).is_empty()) {
+        return server.into();
+    }
+    let found = nodes.find(|node| site(node).is_empty() && internal_ip(node).is_some_and(|ip| ip == server.ip()));
+    found.iter().find_map(|node| external_ip(node)).map_or(server, |address| (address, server.port()).into()).into()
 }
 
 /// Keeps servers that are down after those that are alive, because they may be the first to come back.

@@ -1,6 +1,7 @@
 //! Precedence of a machine's own options: command line, configuration file, saved flags, options inherited from a
 //! snapshot or another server, defaults.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
@@ -27,9 +28,13 @@ pub(crate) struct Layers {
     inherited: Values,
     /// Flags of the previous start that no longer apply.
     pub(crate) dropped: Values,
+    /// Flags that `corten join` has added.
+    pub(crate) detected: Values,
     pub(crate) previous: Option<Settings>,
     /// The cluster that this machine has joined or is joining as a worker.
     pub(crate) membership: Option<Membership>,
+    /// The server through which this machine is joining as a server.
+    pub(crate) joins_through: Option<ServerUrl>,
     cache: Cache,
     /// The options of the cluster that this machine is joining as a server.
     joined: Option<Document>,
@@ -44,8 +49,8 @@ pub(crate) struct Membership {
 
 impl Membership {
     /// Returns the settings of an earlier start as those of a worker of this cluster.
-    pub(crate) fn apply_to(&self, settings: &Settings) -> Settings {
-        let node = Identity { server: Some(self.server.clone()), ..settings.node.clone() };
+    pub(crate) fn apply_to(&self, settings: &Settings, ip: Ipv4Addr) -> Settings {
+        let node = Identity { server: Some(self.server.clone()), ip, ..settings.node.clone() };
         Settings { node, network: self.network, ..settings.clone() }
     }
 }
@@ -65,8 +70,7 @@ impl Layers {
             }
             (named, _) => file::load(named.as_deref())?,
         };
-        let address_is_gone =
-            before.first("node-ip").and_then(|ip| ip.parse().ok()).is_some_and(|ip| !address::is_local(ip));
+        let address_is_gone = before.0.contains_key("node-ip") && previous.as_ref().is_some_and(address::is_replaced);
         let (flags, dropped) = inherit(given, &file_options, &before, address_is_gone);
         Ok(Self { typed: Some(given.clone()), dropped, ..Self::new(&data_dir, &flags, file_options, previous)? })
     }
@@ -91,9 +95,11 @@ impl Layers {
             file_options,
             inherited,
             dropped: Values::default(),
+            detected: Values::default(),
             membership: previous.as_ref().and_then(membership),
             previous,
             cache: Cache::load(data_dir)?,
+            joins_through: None,
             joined: None,
         })
     }
@@ -107,6 +113,13 @@ impl Layers {
         }
         (self.options, self.inherited, self.joined) = (all.parse()?, inherited, cluster);
         Ok(())
+    }
+
+    /// Acts as if `--node-site` had been given.
+    pub(crate) fn set_detected_site(&mut self, site: &str) {
+        self.options.node_site = Some(site.to_owned());
+        self.flags.set("node-site", site);
+        self.detected.set("node-site", site);
     }
 
     /// Adds the cluster's options, validates all, and fills in the defaults that depend on the host or on the previous
@@ -147,12 +160,18 @@ impl Layers {
                 ..Network::default()
             },
         };
-        let detect =
-            || address::node_ip(&network.ranges, server.as_ref(), self.previous.as_ref().map(|saved| saved.node.ip));
+        let is_forgotten = |saved: &Settings| {
+            // It is detected, so a value of the configuration file has been removed from there.
+            options.forget.iter().any(|name| name == "node-ip") || saved.sources.file_options.0.contains_key("node-ip")
+        };
+        let previous = self.previous.as_ref().filter(|saved| !is_forgotten(saved));
+        let towards = server.as_ref().or(self.joins_through.as_ref().filter(|_| previous.is_none()));
+        let detect = || address::node_ip(&network.ranges, towards, previous);
         let flags = self.flags.select(|policy| server.is_none() || !policy.is_for_servers());
         let node = Identity {
             name: self.node_name(),
-            ip: options.node_ip.map_or_else(detect, Ok)?,
+            ip: options.given_node_ip().map_or_else(detect, Ok)?,
+            external_ip: options.node_external_ip,
             port: options.node_port,
             api_port: options.api_port,
             server,

@@ -5,38 +5,44 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use anyhow::anyhow;
 use corten_admin_api::problem::{Problem, Severity};
-use corten_config::Settings;
+use corten_config::Configuration;
 
 /// Listening sockets. Early clients wait in the accept backlog.
 pub(crate) struct Listeners {
-    /// API server listener; `None` on a worker.
-    pub(crate) api: Option<TcpListener>,
+    /// API server listeners; none on a worker.
+    pub(crate) api: Vec<TcpListener>,
     /// Kubelet API listener.
     pub(crate) node: TcpListener,
 }
 
 impl Listeners {
-    pub(crate) fn bind(settings: &Settings) -> anyhow::Result<Self> {
+    pub(crate) fn bind(config: &Configuration) -> anyhow::Result<Self> {
         let error = |problem: Problem| anyhow!("{}: {}", problem.message, problem.remedy);
-        Ok(Self { api: bind_api(settings).map_err(error)?, node: bind_node(settings).map_err(error)? })
+        Ok(Self { api: bind_api(config).map_err(error)?, node: bind_node(config).map_err(error)? })
     }
 }
 
 /// Returns a problem for each port that cannot be bound.
-pub(crate) fn check(settings: &Settings) -> impl Iterator<Item = Problem> {
-    bind_api(settings).err().into_iter().chain(bind_node(settings).err())
+pub(crate) fn check(config: &Configuration) -> impl Iterator<Item = Problem> {
+    bind_api(config).err().into_iter().chain(bind_node(config).err())
 }
 
-fn bind_api(settings: &Settings) -> Result<Option<TcpListener>, Problem> {
-    settings.node.server.is_none().then(|| bind("--api-port", "the API server", settings.node.api_port)).transpose()
+/// The API stays on localhost, which is a name of the cluster's registry and the target of SSH tunnels.
+fn bind_api(config: &Configuration) -> Result<Vec<TcpListener>, Problem> {
+    let addresses = match config.options.bind_address {
+        _ if config.node().is_worker() => Vec::new(),
+        Ipv4Addr::UNSPECIFIED => vec![Ipv4Addr::UNSPECIFIED],
+        address => vec![address, Ipv4Addr::LOCALHOST],
+    };
+    addresses.into_iter().map(|address| bind("--api-port", "the API server", address, config.node().api_port)).collect()
 }
 
-fn bind_node(settings: &Settings) -> Result<TcpListener, Problem> {
-    bind("--node-port", "the node", settings.node.port)
+fn bind_node(config: &Configuration) -> Result<TcpListener, Problem> {
+    bind("--node-port", "the node", config.options.bind_address, config.node().port)
 }
 
-fn bind(option: &str, server: &str, port: u16) -> Result<TcpListener, Problem> {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
+fn bind(option: &str, server: &str, address: Ipv4Addr, port: u16) -> Result<TcpListener, Problem> {
+    let listener = corten_roles::sockets::listen(address, port);
     listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener)).map_err(|error| {
         let (message, alternative) = match error.kind() {
             ErrorKind::AddrInUse => {

@@ -36,7 +36,7 @@ impl Machine for ThisMachine {
     fn running_server(&self, dirs: &ClusterDirs) -> anyhow::Result<LocalServer> {
         let (settings, run_dir) = server(dirs)?;
         ensure!(instance::find(&run_dir)?.is_some(), "the cluster is not running: start it with `corten up`");
-        Ok(LocalServer { url: settings.node.url(), run_dir })
+        Ok(LocalServer { url: settings.node.url(), external_url: settings.node.external_url(), run_dir })
     }
 
     fn missing_dashboard(&self) -> Option<String> {

@@ -36,6 +36,14 @@ pub(crate) fn check(config: &Configuration) -> anyhow::Result<()> {
         options.datastore_tls()?;
     }
     settings.network.ranges.check(settings.node.ip, settings.network.node_cidr_mask_size)?;
+    if let Some(address) = settings.node.external_ip.filter(|address| settings.network.ranges.contains(*address)) {
+        bail!("--node-external-ip {address} is inside the pod or service CIDR: give the machine's public address");
+    }
+    if let Some(site) = options.node_site.as_ref().filter(|site| !site.is_empty() && !settings.node.is_worker()) {
+        bail!(
+            "--node-site {site} applies to workers, because servers must reach each other's node IP: omit it, or add `--forget node-site`"
+        );
+    }
     let plain = |path: &Path| !path.components().any(|part| matches!(part, Component::ParentDir | Component::CurDir));
     let root = &settings.paths.cgroup_root;
     if !root.is_absolute() || root == Path::new("/") || !plain(root) {

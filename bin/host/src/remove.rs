@@ -14,7 +14,7 @@ use crate::orphans::Orphans;
 use crate::{cluster_files, docker_link, instance, known_servers, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 23] = [
+const DATA_DIR_ENTRIES: [&str; 27] = [
     CACHE_FILE,
     "cluster-config.tmp",
     "journal",
@@ -27,6 +27,10 @@ const DATA_DIR_ENTRIES: [&str; 23] = [
     "cluster-options.tmp",
     known_servers::FILE,
     "servers.tmp",
+    crate::address::PIN_FILE,
+    "node-address.tmp",
+    corten_network::WIREGUARD_KEY_FILE,
+    "wireguard-keys.tmp",
     "pki",
     "images",
     "agent",
@@ -247,7 +251,7 @@ impl StoppedCluster {
 
 /// Removes the files of a join that failed. Images that were imported before stay.
 pub(crate) fn undo_join(settings: &Settings) -> anyhow::Result<()> {
-    for name in ["pki", "store", KEY_FILE, CACHE_FILE, "corten.json", "corten.lock"] {
+    for name in ["pki", "store", KEY_FILE, CACHE_FILE, crate::address::PIN_FILE, "corten.json", "corten.lock"] {
         remove(&settings.paths.data_dir.join(name))?;
     }
     for dir in settings.private_dirs(&settings.paths.data_dir).iter().chain([&settings.paths.data_dir]) {
@@ -256,12 +260,13 @@ pub(crate) fn undo_join(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Stops the ingress proxy and the DNS server, if they are running.
+/// Stops the ingress proxy, the DNS server and userspace WireGuard, if they are running.
 fn stop_auxiliary_processes(settings: &Settings) -> anyhow::Result<()> {
-    let socket = corten_roles::dns_process(&settings.paths.run_dir, &settings.paths.cgroup_root).control_socket;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(corten_ingress::stop_proxy(&settings.paths.run_dir));
-    runtime.block_on(corten_network::stop_dns(&socket)).context("cannot stop the DNS server")
+    runtime
+        .block_on(corten_network::stop_processes(&settings.paths.run_dir))
+        .context("cannot stop the network's processes")
 }
 
 #[cfg(test)]

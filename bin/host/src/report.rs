@@ -24,6 +24,7 @@ pub(crate) fn summary(settings: &Settings, problems: &[Problem]) -> String {
             ),
         ],
     };
+    lines.extend(settings.node.external_url().map(|url| format!("From other networks, the API server is {url}")));
     if settings.paths.external_runtime.is_none() {
         lines.push(format!(
             "Use this machine with docker:\n    export DOCKER_HOST=unix://{}",

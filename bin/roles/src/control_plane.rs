@@ -103,10 +103,10 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts the components as `tasks`. The API server is serving on `listener` when this returns.
+    /// Starts the components as `tasks`. The API server is serving on `listeners` when this returns.
     pub fn start(
         mut config: ControlPlaneConfig,
-        listener: TcpListener,
+        listeners: Vec<TcpListener>,
         tasks: &Tasks,
     ) -> BoxFuture<'_, anyhow::Result<Self>> {
         Box::pin(async move {
@@ -148,7 +148,9 @@ impl ControlPlane {
             let copies = config.options().image_copies.into();
             crate::image_copies::start(&server, &store, &informers, registry, copies, tasks);
             crate::config::start(&config.live, &server, &store, &informers, &pki, &config.clock, tasks);
-            tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
+            for listener in listeners {
+                tasks.spawn("api", Arc::clone(&server).serve(listener, pki.apiserver_tls()?, tasks.cancelled()));
+            }
             let save = Arc::clone(&config.save_credentials);
             tasks.spawn("renewal", renew(Arc::clone(&pki), save, config.clock.clone(), tasks.cancelled()));
             let control_plane =

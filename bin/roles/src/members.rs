@@ -1,7 +1,7 @@
 //! The servers of a cluster: starts replication, and serves the routes that add, list and remove servers.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Weak};
 
 use anyhow::Context;
@@ -68,9 +68,9 @@ fn describe(Member { id, peer, is_voter, status }: Member) -> MemberInfo {
 }
 
 /// Binds the peer port.
-pub fn peer_config(peer: Peer, pki: &Pki) -> anyhow::Result<PeerConfig> {
+pub fn peer_config(peer: Peer, bind_address: Ipv4Addr, pki: &Pki) -> anyhow::Result<PeerConfig> {
     let port = peer.address.port();
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| {
+    let listener = crate::sockets::listen(bind_address, port).with_context(|| {
         format!("cannot listen on port {port} of the server {}; free it, or choose another with --peer-port", peer.name)
     })?;
     let (server_tls, client_tls) = (pki.servers_tls()?, pki.kubelet_client_tls()?);
@@ -155,7 +155,9 @@ impl Members {
     async fn replicate(&self) -> anyhow::Result<Option<Invitation>> {
         let _starting = self.starting.lock().await;
         if let (Some(peer), None) = (&self.peer, self.store.invitation().await) {
-            self.store.replicate(peer_config(peer.clone(), &self.pki)?).await?;
+            self.store
+                .replicate(peer_config(peer.clone(), self.live.started().options.bind_address, &self.pki)?)
+                .await?;
         }
         Ok(self.store.invitation().await)
     }

@@ -1,11 +1,23 @@
-//! Unix sockets that only root, or one group, can use.
+//! Listening sockets: TCP ports, and Unix sockets that only root, or one group, can use.
 
 use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::net::UnixListener;
+
+/// Listens on a TCP port. The host need not have the address yet: its link may come up later.
+pub fn listen(address: Ipv4Addr, port: u16) -> io::Result<TcpListener> {
+    let socket = rustix::net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    sockopt::set_ip_freebind(&socket, true)?;
+    rustix::net::bind(&socket, &SocketAddrV4::new(address, port))?;
+    rustix::net::listen(&socket, -1)?; // the kernel's maximum
+    Ok(socket.into())
+}
 
 /// Binds a socket that only its owner can use, replacing a stale one.
 pub fn bind(path: &Path) -> anyhow::Result<UnixListener> {

@@ -81,6 +81,7 @@ pub(crate) struct Slice {
 #[derive(PartialEq)]
 pub(crate) struct Node {
     pub(crate) address: Option<IpAddr>,
+    pub(crate) external_address: Option<IpAddr>,
     pub(crate) is_ready: bool,
     pub(crate) is_labelled: bool,
     pub(crate) is_excluded: bool,
@@ -218,6 +219,7 @@ fn node(node: &core::Node) -> Node {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     Node {
         address: addresses.find(|it| it.type_ == "InternalIP").and_then(|it| it.address.parse().ok()),
+        external_address: corten_api::node_network::external_ip(node).map(IpAddr::V4),
         is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
         is_labelled: node.labels().get(NODE_LABEL).is_some_and(|value| value != "false"),
         is_excluded: node.labels().contains_key(EXCLUDE_FROM_BALANCERS_LABEL),

@@ -14,6 +14,7 @@ pub mod json;
 pub mod label;
 pub mod names;
 pub mod networks;
+pub mod node_network;
 pub mod openapi;
 pub mod patch;
 pub mod placement;

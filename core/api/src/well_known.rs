@@ -58,6 +58,8 @@ pub const INGRESS_PORTS_ANNOTATION: &str = "corten.dev/ingress-ports";
 pub const BALANCER_PORTS_ANNOTATION: &str = "corten.dev/local-balancer-ports";
 /// Annotation of a node: why its ingress proxy does not listen on a port that a route needs.
 pub const INGRESS_ERROR_ANNOTATION: &str = "corten.dev/ingress-error";
+/// Label of a server's node. A node cannot set it.
+pub const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// Label that keeps load balancers and the ingress proxy off a node.
 pub const EXCLUDE_FROM_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 

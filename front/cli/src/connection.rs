@@ -123,6 +123,15 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
+    fn is_remote(&self, machine: &dyn Machine) -> bool {
+        self.remote.is_given() || machine.is_client() && has_default_kubeconfig()
+    }
+
+    /// Returns the URL for clients in other networks, if the server is on this machine and has an external address.
+    pub(crate) fn external_url(&self, machine: &dyn Machine) -> Option<String> {
+        if self.is_remote(machine) { None } else { machine.running_server(&self.dirs).ok()?.external_url }
+    }
+
     /// Runs `command` with a connection and the server's URL. `timeout` is that of a server on this machine.
     pub(crate) fn run<T>(
         &self,
@@ -130,7 +139,7 @@ impl ServerOptions {
         timeout: Duration,
         command: impl AsyncFnOnce(&Connection, &str) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        if self.remote.is_given() || machine.is_client() && has_default_kubeconfig() {
+        if self.is_remote(machine) {
             return self
                 .remote
                 .run(async |connection| command(connection, &connection.url().unwrap_or_default()).await);

@@ -49,7 +49,10 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
     let (server, Code { code, expires, user }) = arguments.cluster.run(machine, async |connection| {
         let (server, missing) = match &connection.server {
             Some(url) => (url.to_string(), missing_on_server(&connection).await),
-            None => (machine.running_server(&arguments.cluster.dirs())?.url, machine.missing_dashboard()),
+            None => {
+                let server = machine.running_server(&arguments.cluster.dirs())?;
+                (server.external_url.unwrap_or(server.url), machine.missing_dashboard())
+            }
         };
         if let Some(reason) = missing {
             bail!("{}", printable(reason.trim()));

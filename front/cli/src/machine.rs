@@ -30,6 +30,8 @@ pub struct ClusterDirs {
 pub struct LocalServer {
     /// The URL of its API.
     pub url: String,
+    /// The same at its external address, if it has one.
+    pub external_url: Option<String>,
     /// Its run directory.
     pub run_dir: PathBuf,
 }

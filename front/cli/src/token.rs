@@ -69,7 +69,7 @@ pub(crate) fn run(command: &Token, machine: &dyn Machine) -> anyhow::Result<Exit
         let secrets = Api::namespaced(connection.client.clone(), format::NAMESPACE);
         match command {
             Token::Create { ttl, description, server, .. } => {
-                create(connection, url, *ttl, description.as_deref(), *server).await
+                create(connection, url, target.external_url(machine), *ttl, description.as_deref(), *server).await
             }
             Token::List { output, .. } => list(connection, &secrets, *output).await,
             Token::Delete { tokens, .. } => delete(connection, &secrets, tokens).await,
@@ -85,6 +85,7 @@ pub(crate) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
 async fn create(
     connection: &Connection,
     url: &str,
+    external_url: Option<String>,
     ttl: Duration,
     description: Option<&str>,
     for_servers: bool,
@@ -94,6 +95,9 @@ async fn create(
     let validity = expires.map_or("never expires".to_owned(), |time| format!("expires at {time}"));
     eprintln!("The token {validity}. Run this as root on each machine to add:");
     eprintln!("    corten join {url} --token {token}{}", if for_servers { " --server" } else { "" });
+    if let Some(url) = external_url.filter(|_| !for_servers) {
+        eprintln!("On a machine outside this server's network:\n    corten join {url} --token {token}");
+    }
     Ok(())
 }
 

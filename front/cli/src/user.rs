@@ -119,7 +119,9 @@ fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
 
 pub(crate) fn run(command: &Command, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
     let change = |Target { name, cluster }: &Target, done: &str, action: &dyn Fn(&str) -> Action| {
+        let external_url = cluster.external_url(machine);
         let outcome = cluster.run(machine, TIMEOUT, async |connection, url| {
+            let url = external_url.as_deref().unwrap_or(url);
             connection.post(USERS.path(), &Change { name: name.clone(), action: action(url) }).await
         })?;
         report(&outcome, &format!("{done} {name}"))

@@ -50,6 +50,8 @@ pub struct Config {
     pub builder: Option<Arc<dyn Builder>>,
     /// Address of the node, published as its InternalIP.
     pub node_ip: IpAddr,
+    /// Published as its ExternalIP.
+    pub external_ip: Option<IpAddr>,
     /// Name servers for pods with `dnsPolicy: ClusterFirst`; empty if the cluster has no DNS.
     pub cluster_dns: Vec<IpAddr>,
     /// Such as `cluster.local`.
@@ -66,6 +68,8 @@ pub struct Config {
     pub unsafe_sysctls: Vec<String>,
     /// Labels of the node beyond the well-known ones.
     pub labels: BTreeMap<String, String>,
+    /// Labels that are set only when the Node is created.
+    pub initial_labels: BTreeMap<String, String>,
     /// Source of static pods; `None` if the node has none.
     pub manifests: Option<Manifests>,
     /// Whether plugins may register through sockets under the data directory.

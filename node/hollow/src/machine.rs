@@ -155,6 +155,8 @@ impl Machine {
             docker_socket: None,
             builder: None,
             node_ip: IpAddr::V4(options.address),
+            external_ip: None,
+            initial_labels: BTreeMap::new(),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: options.dir.join("resolv.conf"),

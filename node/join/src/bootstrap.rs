@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::connection::{Connection, RESPONSE_TIMEOUT};
-use crate::{ClusterInfo, Error, JoinToken, ServerUrl, compatibility, csr};
+use crate::{Addresses, ClusterInfo, Error, JoinToken, Placement, ServerUrl, compatibility, csr};
 
 /// A connection to a verified server, authenticated by a join token. Nothing that it does adds a node.
 pub struct Bootstrap {
@@ -56,6 +56,25 @@ impl Bootstrap {
     /// Downloads the settings that all nodes share.
     pub async fn cluster_config<T: DeserializeOwned>(&self) -> Result<T, Error> {
         self.document(CLUSTER_CONFIG).await
+    }
+
+    /// Tests the path to the server's node IP. `is_local` recognizes this machine's addresses.
+    pub async fn placement(&self, token: &JoinToken, is_local: fn(IpAddr) -> bool) -> Result<Placement, Error> {
+        #[derive(serde::Deserialize)]
+        struct Document {
+            addresses: Option<Addresses>,
+        }
+        // A server of an earlier release reports none, and knows no sites.
+        let Some(at_url) = self.cluster_config::<Document>().await?.addresses else { return Ok(Placement::Inside) };
+        let url = ServerUrl::from(at_url.server);
+        let direct = if url == self.connection.url {
+            Some(at_url)
+        } else {
+            // The token is sent only if the certificate is the cluster's.
+            let connection = Connection::new(&url, self.ca.api_tls(None)?, Some(&token.bearer()), &self.clock);
+            connection.document::<Document>(CLUSTER_CONFIG).await.ok().and_then(|response| response.ok()?.addresses)
+        };
+        Ok(Placement::of(at_url, direct, is_local))
     }
 
     async fn document<T: DeserializeOwned>(&self, route: Route) -> Result<T, Error> {

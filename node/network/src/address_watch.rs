@@ -1,7 +1,18 @@
-//! Notifications of changes that can affect the choice of the node's address.
+//! The host's addresses, and notifications of changes that can affect the choice among them.
 
-use crate::Error;
-use crate::netlink::Events;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use crate::netlink::{Events, Socket};
+use crate::{Error, routing};
+
+/// Returns the IPv4 addresses of the current network namespace, each with the name of its interface.
+#[must_use]
+pub fn host_addresses() -> BTreeMap<Ipv4Addr, String> {
+    let Ok(socket) = Socket::route() else { return BTreeMap::new() };
+    let with_name = |(index, address)| Some((address, routing::link_by_index(&socket, index).ok()??.name));
+    routing::addresses(&socket).unwrap_or_default().into_iter().filter_map(with_name).collect()
+}
 
 /// Watches the IPv4 addresses and default routes of the current network namespace.
 pub struct AddressWatch(Events);
@@ -20,7 +31,7 @@ impl AddressWatch {
                 libc::RTM_NEWROUTE | libc::RTM_DELROUTE => message.body.get(1) == Some(&0), // prefix length
                 // The routes of a link that goes down are removed without a notification.
                 libc::RTM_NEWLINK | libc::RTM_DELLINK => {
-                    let link = crate::routing::read_link(message);
+                    let link = routing::read_link(message);
                     !link.is_up && !link.name.starts_with(crate::links::PREFIX)
                 }
                 _ => true,

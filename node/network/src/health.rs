@@ -69,10 +69,11 @@ pub(crate) struct HealthCheckListeners {
 
 impl HealthCheckListeners {
     /// Opens the node's listener, which reports a failure until [`Self::set_node`] is called.
-    pub(crate) fn new(node_port: Option<u16>) -> Self {
+    pub(crate) fn new(address: Ipv4Addr, node_port: Option<u16>) -> Self {
         let (node, health) = watch::channel(NodeHealth::default());
         let respond = move |path: &str| node_response(path, *health.borrow());
-        let listener = node_port.map(|port| listen(port, "--proxy-health-port".to_owned(), Arc::new(respond)));
+        let listener =
+            node_port.map(|port| listen((address, port), "--proxy-health-port".to_owned(), Arc::new(respond)));
         Self { node, _node_listener: listener, ports: BTreeMap::new(), listeners: BTreeMap::new() }
     }
 
@@ -92,7 +93,7 @@ impl HealthCheckListeners {
                 let (sender, health) = watch::channel(health);
                 let node = self.node.subscribe();
                 let respond = move |_: &str| service_response(&health.borrow(), *node.borrow());
-                self.listeners.insert(port, (sender, listen(port, owner, Arc::new(respond))));
+                self.listeners.insert(port, (sender, listen((Ipv4Addr::UNSPECIFIED, port), owner, Arc::new(respond))));
             }
         }
         // A port that passed to another Service keeps its listener.
@@ -109,15 +110,15 @@ impl HealthCheckListeners {
 /// Computes the response for a path.
 type Respond = Arc<dyn Fn(&str) -> Response<String> + Send + Sync>;
 
-fn listen(port: u16, owner: String, respond: Respond) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tokio::spawn(serve(port, owner, respond)))
+fn listen(address: (Ipv4Addr, u16), owner: String, respond: Respond) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(serve(address, owner, respond)))
 }
 
 /// Serves health checks on `port` until the future is dropped.
-async fn serve(port: u16, owner: String, respond: Respond) {
+async fn serve((address, port): (Ipv4Addr, u16), owner: String, respond: Respond) {
     let mut has_warned = false;
     let listener = loop {
-        match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
+        match TcpListener::bind((address, port)).await {
             Ok(listener) => break listener,
             Err(error) if !std::mem::replace(&mut has_warned, true) => {
                 tracing::warn!(owner, port, %error, "cannot bind a health-check port; retrying");

@@ -7,7 +7,7 @@
 //! - [`Network::expose`] maps host ports to pods.
 //! - [`Network::run`] reconciles the rules and DNS records with the API.
 //! - [`Network::bridges`] connects Docker containers.
-//! - [`purge`] and [`stop_dns`] remove everything.
+//! - [`purge`] and [`stop_processes`] remove everything.
 //!
 //! Architecture invariant: kernel state is never duplicated in files.
 
@@ -28,6 +28,7 @@ mod policy;
 mod policy_routing;
 mod probe;
 mod problems;
+mod processes;
 mod reconcile;
 mod resolvers;
 mod routing;
@@ -37,13 +38,15 @@ mod sys;
 
 use std::net::{IpAddr, Ipv4Addr};
 
-pub use address_watch::AddressWatch;
+pub use address_watch::{AddressWatch, host_addresses};
 pub use bridge::{Bridge, Bridges, DEFAULT_BRIDGE, Endpoint, PortRequest, PublishedPort, bridge_name};
-pub use dns::{DNS_PROGRAM, DnsProcess, EMBEDDED_DNS, EmbeddedDns, Names, dns_main, stop_dns};
+pub use dns::{DNS_PROGRAM, EMBEDDED_DNS, EmbeddedDns, Names, dns_main};
 pub use error::Error;
 pub use network::{Network, purge};
+pub use overlay::wireguard::{WIREGUARD_KEY_FILE, WIREGUARD_PROGRAM, wireguard_main};
 pub use overlay::{Overlay, UnreachableNode, VXLAN_PORT};
 pub use problems::{Problem, diagnose};
+pub use processes::{Processes, stop_processes};
 pub use service_cache::Protocol;
 pub use services::host_ports::HostPort;
 pub use services::reserved::Server;
@@ -58,6 +61,12 @@ pub struct Config {
     pub node_name: String,
     /// Address of this node.
     pub node_ip: IpAddr,
+    /// Its address for clients outside of its network, which no interface need have.
+    pub external_ip: Option<Ipv4Addr>,
+    /// The address on which [`Self::health_port`] listens.
+    pub bind_address: Ipv4Addr,
+    /// The directory of the node's WireGuard keys.
+    pub data_dir: std::path::PathBuf,
     /// Pod CIDR of the whole cluster.
     pub cluster_range: Range,
     /// Service CIDR.
@@ -68,11 +77,11 @@ pub struct Config {
     pub cluster_domain: String,
     /// The node's resolver configuration. Queries outside the cluster domain are forwarded to its name servers.
     pub resolv_conf: std::path::PathBuf,
-    /// The DNS server process.
-    pub dns: DnsProcess,
+    /// The processes that outlive the daemon.
+    pub processes: Processes,
     /// How pod traffic travels between nodes.
     pub overlay: Overlay,
-    /// UDP port of the VXLAN overlay.
+    /// UDP port of the tunnel.
     pub overlay_port: u16,
     /// TCP ports of this node's own components, which no Service or pod can take.
     pub reserved_ports: Vec<u16>,

@@ -39,6 +39,7 @@ impl Network {
             for (pod, address) in links::pods(&Socket::route()?)? {
                 shared.addresses.lock().reserve(&pod, address);
             }
+            overlay::block_plain_text(&shared.config)?;
             let _ = host::enable_forwarding(); // `run` reports a failure
             shared.reconcile_host()
         })
@@ -236,6 +237,12 @@ impl Network {
     #[must_use]
     pub fn unreachable_nodes(&self) -> watch::Receiver<Vec<UnreachableNode>> {
         self.state.unreachable.subscribe()
+    }
+
+    /// The running nodes that this one cannot exchange pod traffic with, if it is the side that should get no new pods.
+    #[must_use]
+    pub fn cut_off_from(&self) -> watch::Receiver<Vec<String>> {
+        self.state.cut_off_from.subscribe()
     }
 
     /// The faults that currently keep pods from resolving names or reaching Services.

@@ -3,6 +3,8 @@
 //! The cluster's routes are in the main table. VPN clients and hosts with several uplinks have rules that consult
 //! another table first, whose default route then wins. Only on such hosts, corten inserts earlier rules that select the
 //! main table.
+//!
+//! With WireGuard, one more rule sends pods' packets for other nodes' own addresses to the overlay's table.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -10,21 +12,28 @@ use std::net::Ipv4Addr;
 use rustix::io::Errno;
 
 use crate::netlink::{Batch, Message, Socket, attribute, first_error, u32_at};
+use crate::overlay::{NODE_MARK, NODE_TABLE};
 use crate::routing::{ACK, CREATE, ROUTE_PROTOCOL, address};
-use crate::{Config, Problem, Range, in_range};
+use crate::{Config, Overlay, Problem, Range, in_range};
 
 // From linux/fib_rules.h.
 const ATTRIBUTE_DESTINATION: u16 = 1;
 const ATTRIBUTE_PRIORITY: u16 = 6;
+const ATTRIBUTE_MARK: u16 = 10;
+const ATTRIBUTE_MARK_MASK: u16 = 16;
 const ATTRIBUTE_PROTOCOL: u16 = 21;
 const ACTION_LOOKUP: u8 = 1;
 const FLAG_INVERT: u32 = 2;
 /// Priority of the kernel's own rule for the main table.
 const MAIN_PRIORITY: u32 = 32_766;
+/// Matches [`NODE_MARK`], before the rules of VPN clients.
+const NODE_RULE: Rule =
+    Rule { priority: 67, to: (Ipv4Addr::UNSPECIFIED, 0), table: Some(NODE_TABLE), is_inverted: false, is_ours: true };
 
 /// Adds, moves or removes our rules. Writes only differences. Blocks.
 pub(crate) fn reconcile(config: &Config) -> Result<(), Problem> {
-    update(&[config.cluster_range, config.service_range]).map_err(|error| Problem {
+    let node_rule = (config.overlay == Overlay::Wireguard).then_some(NODE_RULE);
+    update(&[config.cluster_range, config.service_range], node_rule).map_err(|error| Problem {
         reason: "RoutingRulesConflict",
         message: format!("the host's routing rules may divert traffic for pods and Services: {error}"),
         remedy: "list them with `ip rule`, and leave a free priority after the rule for the local table".to_owned(),
@@ -33,13 +42,13 @@ pub(crate) fn reconcile(config: &Config) -> Result<(), Problem> {
 
 /// Removes our rules.
 pub(crate) fn purge() -> io::Result<()> {
-    update(&[])
+    update(&[], None)
 }
 
-fn update(ranges: &[Range]) -> io::Result<()> {
+fn update(ranges: &[Range], node_rule: Option<Rule>) -> io::Result<()> {
     let socket = Socket::route()?;
     let rules = read(&socket)?;
-    let desired: Vec<Rule> =
+    let mut desired: Vec<Rule> =
         ranges.iter().filter_map(|range| plan(&rules, *range).transpose()).collect::<Result<_, _>>()?;
     let mut batch = Batch::default();
     for rule in desired.iter().filter(|rule| !rules.contains(rule)) {
@@ -47,6 +56,10 @@ fn update(ranges: &[Range]) -> io::Result<()> {
         tracing::info!("adding a routing rule: ip rule add to {network}/{length} lookup main priority {priority}");
         rule.write(&mut batch, libc::RTM_NEWRULE, CREATE);
     }
+    if let Some(rule) = node_rule.filter(|rule| !rules.contains(rule)) {
+        rule.write(&mut batch, libc::RTM_NEWRULE, CREATE);
+    }
+    desired.extend(node_rule);
     for rule in rules.iter().filter(|rule| rule.is_ours && !desired.contains(rule)) {
         rule.write(&mut batch, libc::RTM_DELRULE, ACK);
     }
@@ -84,7 +97,7 @@ impl Rule {
     fn may_divert(&self, range: Range) -> bool {
         let covers_range = self.is_inverted || (self.to.1 < range.1 && in_range(self.to, range.0));
         let is_standard = matches!(self.table, Some(libc::RT_TABLE_MAIN | libc::RT_TABLE_LOCAL));
-        self.priority < MAIN_PRIORITY && covers_range && !is_standard
+        self.priority < MAIN_PRIORITY && covers_range && !is_standard && !self.is_ours
     }
 
     fn decode(message: &Message) -> Option<Self> {
@@ -101,9 +114,15 @@ impl Rule {
 
     /// Encodes one of our rules.
     fn write(&self, batch: &mut Batch, kind: u16, flags: i32) {
-        let header = [libc::AF_INET as u8, self.to.1, 0, 0, libc::RT_TABLE_MAIN, 0, 0, ACTION_LOOKUP, 0, 0, 0, 0];
+        let table = self.table.unwrap_or(libc::RT_TABLE_MAIN);
+        let header = [libc::AF_INET as u8, self.to.1, 0, 0, table, 0, 0, ACTION_LOOKUP, 0, 0, 0, 0];
         batch.push(kind, flags, &header, |a| {
-            a.put(ATTRIBUTE_DESTINATION, &self.to.0.octets());
+            if *self == NODE_RULE {
+                a.number(ATTRIBUTE_MARK, NODE_MARK);
+                a.number(ATTRIBUTE_MARK_MASK, NODE_MARK);
+            } else {
+                a.put(ATTRIBUTE_DESTINATION, &self.to.0.octets());
+            }
             a.number(ATTRIBUTE_PRIORITY, self.priority);
             a.put(ATTRIBUTE_PROTOCOL, &[ROUTE_PROTOCOL]);
         });

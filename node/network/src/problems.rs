@@ -15,6 +15,14 @@ pub struct Problem {
     pub remedy: String,
 }
 
+impl Problem {
+    /// Whether pods reach each other in spite of it.
+    #[must_use]
+    pub fn is_warning(&self) -> bool {
+        crate::overlay::WARNINGS.contains(&self.reason)
+    }
+}
+
 /// Lists the problems that a cluster with this pod range would have in the current network namespace. Changes nothing
 /// and needs no running cluster. Blocks.
 #[must_use]

@@ -47,6 +47,8 @@ pub(crate) struct State {
     pub(crate) dns_replacement: Mutex<Option<dns::Replacement>>,
     /// The verdict of failure detection.
     pub(crate) unreachable: watch::Sender<Vec<UnreachableNode>>,
+    /// The peers for whose sake this node should get no new pods.
+    pub(crate) cut_off_from: watch::Sender<Vec<String>>,
     /// The Node annotations that describe this node's rules to the others.
     pub(crate) annotations: watch::Sender<NodeAnnotations>,
     pub(crate) firewall: firewall::Signals,
@@ -71,12 +73,23 @@ impl State {
             dns_port,
             dns_replacement: Mutex::default(),
             unreachable: watch::Sender::default(),
+            cut_off_from: watch::Sender::default(),
             annotations: watch::Sender::default(),
             firewall: firewall::Signals::default(),
             policy: policy::Enforcer::default(),
             resolvers: resolvers::Resolvers::default(),
             problems,
         }
+    }
+
+    /// Sets or removes an annotation of this node's Node.
+    pub(crate) fn annotate(&self, key: &'static str, value: Option<String>) {
+        self.annotations.send_if_modified(|all| {
+            let is_changed = !all.contains(&(key, value.clone()));
+            all.retain(|(other, _)| *other != key);
+            all.push((key, value));
+            is_changed
+        });
     }
 
     pub(crate) fn services_changed(&self) {

@@ -59,7 +59,7 @@ pub(crate) fn add(state: &State, uid: &str, namespace: &str, resolver: &Resolver
         is_internal: resolver.internal == Some(true),
         netns,
     };
-    Clients::beside(&state.config.dns.control_socket).set(address, &client)?;
+    Clients::beside(&state.config.processes.dns_socket()).set(address, &client)?;
     let own_addresses: Vec<Ipv4Addr> = resolver.networks.values().flatten().copied().collect();
     configure(&client.netns, address, &own_addresses)?;
     write_table(&client.netns, DNS_TABLE, &[(EMBEDDED_DNS, state.config.dns_address)].into())?;
@@ -70,7 +70,7 @@ pub(crate) fn add(state: &State, uid: &str, namespace: &str, resolver: &Resolver
 
 /// Removes the record of an address, unless it is that of the pod `keep`. Blocks.
 pub(crate) fn release(state: &State, address: Ipv4Addr, keep: Option<&str>) -> io::Result<()> {
-    let clients = Clients::beside(&state.config.dns.control_socket);
+    let clients = Clients::beside(&state.config.processes.dns_socket());
     let Some(client) = clients.get(address.into()).filter(|client| Some(&*client.pod) != keep) else { return Ok(()) };
     state.resolvers.pods.lock().remove(&client.pod);
     clients.remove(address)

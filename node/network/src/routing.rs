@@ -43,10 +43,13 @@ pub(crate) struct Link {
 #[derive(Clone, Copy)]
 pub(crate) enum Setting {
     Forwarding = 1,
+    ReversePathFilter = 8,
     ArpNotify = 22,
     RouteLocalnet = 26,
 }
 
+/// `RTM_F_FIB_MATCH`: asks for the matching route instead of the result of the lookup.
+const FIB_MATCH: u32 = 0x2000;
 const IPV4_SETTINGS: u16 = 1; // IFLA_INET_CONF
 /// The route metric for the path MTU (`RTAX_MTU`).
 pub(crate) const METRIC_MTU: u16 = 2;
@@ -54,11 +57,21 @@ pub(crate) const METRIC_MTU: u16 = 2;
 impl Link {
     /// The value of a setting; `None` on a link without IPv4.
     pub(crate) fn setting(&self, setting: Setting) -> Option<bool> {
-        self.settings.chunks(4).nth(setting as usize - 1).map(|value| value != [0; 4])
+        self.number(setting).map(|value| value != 0)
+    }
+
+    /// The value of a setting that has more than two.
+    pub(crate) fn number(&self, setting: Setting) -> Option<u32> {
+        self.settings.chunks(4).nth(setting as usize - 1).map(|value| u32_at(value, 0))
+    }
+
+    /// The kind of a virtual link, such as `veth`.
+    pub(crate) fn kind(&self) -> String {
+        attribute(&self.info, libc::IFLA_INFO_KIND).map(text).unwrap_or_default()
     }
 }
 
-/// An IPv4 route in the main table.
+/// An IPv4 route.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub(crate) to: Range,
@@ -69,6 +82,7 @@ pub(crate) struct Route {
     pub(crate) gateway: Option<Ipv4Addr>,
     /// The path MTU, if the route overrides the MTU of its link.
     pub(crate) mtu: Option<u32>,
+    pub(crate) table: u8,
     pub(crate) scope: u8,
     pub(crate) kind: u8,
     pub(crate) protocol: u8,
@@ -140,7 +154,7 @@ pub(crate) fn disable_ipv6_autoconf(batch: &mut Batch, index: u32) {
 }
 
 /// Changes an IPv4 setting of a link.
-pub(crate) fn configure(batch: &mut Batch, index: u32, setting: Setting, value: bool) {
+pub(crate) fn configure(batch: &mut Batch, index: u32, setting: Setting, value: impl Into<u32>) {
     batch.push(libc::RTM_SETLINK, ACK, &link_header(index, 0), |a| {
         a.nest(libc::IFLA_AF_SPEC, |a| {
             a.nest(libc::AF_INET as u16, |a| a.nest(IPV4_SETTINGS, |a| a.number(setting as u16, value.into())));
@@ -310,12 +324,34 @@ pub(crate) fn read_neighbour(message: &Message) -> Option<(u32, Ipv4Addr)> {
 
 /// The routes of the main table.
 pub(crate) fn routes(socket: &Socket) -> io::Result<Vec<Route>> {
+    Ok(all_routes(socket)?.into_iter().filter(|route| route.table == libc::RT_TABLE_MAIN).collect())
+}
+
+/// The routes of all tables.
+pub(crate) fn all_routes(socket: &Socket) -> io::Result<Vec<Route>> {
     let messages = socket.list(libc::RTM_GETROUTE, &[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])?;
-    Ok(messages.iter().filter_map(read_route).collect())
+    Ok(messages.iter().filter_map(read_any_route).collect())
+}
+
+/// Returns the route that a packet would take, if there is one. That of several next hops has no link.
+pub(crate) fn find_route(socket: &Socket, from: Option<Ipv4Addr>, to: Ipv4Addr) -> Option<Route> {
+    let mut header = [libc::AF_INET as u8, 32, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    header[8..].copy_from_slice(&FIB_MATCH.to_ne_bytes());
+    let mut batch = Batch::default();
+    batch.push(libc::RTM_GETROUTE, libc::NLM_F_REQUEST, &header, |a| {
+        a.put(libc::RTA_DST, &to.octets());
+        a.put(libc::RTA_SRC, &from.unwrap_or(Ipv4Addr::UNSPECIFIED).octets());
+    });
+    read_any_route(&socket.get(&batch).ok()?)
 }
 
 /// Decodes a route message; `None` for other tables than the main one.
 pub(crate) fn read_route(message: &Message) -> Option<Route> {
+    read_any_route(message).filter(|route| route.table == libc::RT_TABLE_MAIN)
+}
+
+/// Decodes a route message of any table.
+pub(crate) fn read_any_route(message: &Message) -> Option<Route> {
     let (header, body) = message.body.split_at_checked(12)?;
     let link = attribute(body, libc::RTA_OIF).map_or(0, |value| u32_at(value, 0));
     let to = attribute(body, libc::RTA_DST).and_then(address).unwrap_or(Ipv4Addr::UNSPECIFIED);
@@ -323,8 +359,7 @@ pub(crate) fn read_route(message: &Message) -> Option<Route> {
     let gateway = attribute(body, libc::RTA_GATEWAY).and_then(address);
     let mtu = [libc::RTA_METRICS, METRIC_MTU].into_iter().try_fold(body, attribute).map(|value| u32_at(value, 0));
     let (protocol, scope, kind) = (header[5], header[6], header[7]);
-    let main = header[4] == libc::RT_TABLE_MAIN;
-    main.then_some(Route { to: (to, header[1]), link, source, gateway, mtu, scope, kind, protocol })
+    Some(Route { to: (to, header[1]), table: header[4], link, source, gateway, mtu, scope, kind, protocol })
 }
 
 /// All IPv4 addresses: index of the link and address.

@@ -37,6 +37,22 @@ pub(crate) fn unshare_network() -> io::Result<()> {
     Ok(unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) }?)
 }
 
+/// Opens the TUN link with this name, without blocking. A new one persists, and only root can open it again.
+pub(crate) fn open_tun(name: &str) -> io::Result<OwnedFd> {
+    use rustix::fs::{Mode, OFlags};
+    let tun = rustix::fs::open("/dev/net/tun", OFlags::RDWR | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty())?;
+    let mut request = [0_u8; size_of::<libc::ifreq>()];
+    request[..name.len()].copy_from_slice(name.as_bytes());
+    request[libc::IFNAMSIZ..][..2].copy_from_slice(&((libc::IFF_TUN | libc::IFF_NO_PI) as u16).to_ne_bytes());
+    // SAFETY: the kernel reads and writes one `ifreq`, the size of `request`. The other calls take integers.
+    unsafe {
+        check(libc::ioctl(tun.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()))?;
+        check(libc::ioctl(tun.as_raw_fd(), libc::TUNSETOWNER, 0_usize))?;
+        check(libc::ioctl(tun.as_raw_fd(), libc::TUNSETPERSIST, 1_usize))?;
+    }
+    Ok(tun)
+}
+
 fn check(result: i32) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

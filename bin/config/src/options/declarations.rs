@@ -69,6 +69,16 @@ options! {
         /// IP address of this node [default: the source address of the default route, tracked as it changes]
         #[arg(value_name = "ADDRESS")]
         node_ip: Option<Ipv4Addr> = NODE;
+        /// Public address of this node, behind 1:1 NAT or on another interface; shown by Services, Ingresses and links
+        #[arg(value_name = "ADDRESS", value_parser = parse::unicast_address)]
+        node_external_ip: Option<Ipv4Addr> = NODE;
+        /// Network of a worker that cannot use the servers' node IPs; applies when its Node is created [default: detected
+        /// by `corten join`]
+        #[arg(value_name = "NAME", value_parser = parse::site)]
+        node_site: Option<String> = NODE;
+        /// Address on which the API, the kubelet API, replication and the health port listen; becomes the node IP
+        #[arg(value_name = "ADDRESS", default_value = "0.0.0.0", value_parser = parse::bind_address)]
+        bind_address: Ipv4Addr = NODE;
         /// Port of the kubelet API
         #[arg(value_name = "PORT", default_value_t = 10250, value_parser = clap::value_parser!(u16).range(1..))]
         node_port: u16 = NODE;
@@ -137,10 +147,10 @@ options! {
         /// Prefix length of each new node's pod CIDR
         #[arg(value_name = "BITS", default_value_t = NODE_CIDR_MASK_SIZE, value_parser = clap::value_parser!(u8).range(16..=28))]
         node_cidr_mask_size: u8 = NETWORK;
-        /// How pod traffic travels between nodes: vxlan, or host-gw if all nodes are on one link
+        /// How pod traffic travels between nodes: vxlan, wireguard to encrypt it, or host-gw if all nodes are on one link
         #[arg(value_name = "MODE", default_value = "vxlan", value_parser = network::parse_overlay)]
         overlay: Overlay = NETWORK;
-        /// UDP port of the VXLAN overlay
+        /// UDP port of the VXLAN or WireGuard overlay
         #[arg(value_name = "PORT", default_value_t = VXLAN_PORT, value_parser = clap::value_parser!(u16).range(1..))]
         overlay_port: u16 = NETWORK;
         /// Addresses for LoadBalancer Services, announced by ARP, such as 192.0.2.240-192.0.2.250 [default: use the nodes'

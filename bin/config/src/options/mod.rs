@@ -167,6 +167,14 @@ impl Options {
                 "--api-address {address} is not in --load-balancer-pool: add it to the pool, or choose one of its addresses"
             );
         }
+        if let Some(address) = self.node_ip.filter(|_| !self.bind_address.is_unspecified()) {
+            ensure!(
+                address == self.bind_address,
+                "--bind-address {} differs from --node-ip {address}, at which nodes and pods connect: give both the same \
+                 address, or use --bind-address 0.0.0.0",
+                self.bind_address
+            );
+        }
         self.check_datastore()?;
         self.audit()?;
         self.oidc()?;
@@ -178,7 +186,14 @@ impl Options {
     /// Returns the names and addresses that the options add to the API server's certificate.
     #[must_use]
     pub fn certificate_names(&self) -> Vec<String> {
-        self.tls_san.iter().cloned().chain(self.api_address.map(|address| address.to_string())).collect()
+        let addresses = self.api_address.iter().chain(&self.node_external_ip);
+        self.tls_san.iter().cloned().chain(addresses.map(ToString::to_string)).collect()
+    }
+
+    /// Returns the node IP, unless it is to be detected.
+    #[must_use]
+    pub fn given_node_ip(&self) -> Option<std::net::Ipv4Addr> {
+        self.node_ip.or(Some(self.bind_address).filter(|address| !address.is_unspecified()))
     }
 
     /// Returns the scheduler's profiles.

@@ -1,6 +1,6 @@
 //! Parsers and types of single option values.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -86,6 +86,27 @@ pub(super) fn subject_alt_name(text: &str) -> Result<String, &'static str> {
 pub(super) fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     let address = text.strip_prefix("https://").unwrap_or(text).parse::<SocketAddr>().ok();
     address.filter(|address| address.port() != 0).ok_or("expected an IP address and a port, such as 127.0.0.1:2379")
+}
+
+pub(super) fn unicast_address(text: &str) -> Result<Ipv4Addr, &'static str> {
+    let address = text.parse().ok().filter(|address| corten_api::node_network::is_unicast(*address));
+    address.ok_or("expected one IPv4 address that other machines can reach, such as 203.0.113.7")
+}
+
+pub(super) fn bind_address(text: &str) -> Result<Ipv4Addr, &'static str> {
+    match text {
+        "0.0.0.0" => Ok(Ipv4Addr::UNSPECIFIED),
+        _ => unicast_address(text)
+            .map_err(|_| "expected 0.0.0.0, or an IPv4 address that pods and other nodes can reach"),
+    }
+}
+
+pub(super) fn site(text: &str) -> Result<String, &'static str> {
+    match text.len() {
+        0 => Ok(String::new()),
+        1..=crate::identity::MAX_SITE_LENGTH => crate::identity::check_node_name(text).map(|()| text.to_owned()),
+        _ => Err("it is longer than 63 characters"),
+    }
 }
 
 pub(super) fn email(text: &str) -> Result<String, &'static str> {

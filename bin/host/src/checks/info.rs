@@ -63,7 +63,7 @@ pub(super) fn read(settings: &Settings) -> HostInfo {
         has_ca_bundle: corten_http::system_ca_certificates() > 0,
         now: Clock::system().now(),
         ca_valid_from: ca_valid_from(settings),
-        has_node_ip: address::is_local(settings.node.ip),
+        has_node_ip: address::is_local(settings.node.ip.into()),
         networks: networks(&read_text("/proc/net/route")),
     }
 }

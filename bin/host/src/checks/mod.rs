@@ -15,7 +15,8 @@ pub(crate) use monitor::Monitor;
 
 /// Converts a problem that the network crate has found.
 pub(crate) fn network_problem(problem: corten_network::Problem) -> Problem {
-    Problem::new(Severity::Error, problem.reason, problem.message, problem.remedy)
+    let severity = if problem.is_warning() { Severity::Warning } else { Severity::Error };
+    Problem::new(severity, problem.reason, problem.message, problem.remedy)
 }
 
 /// Checks the firewall and the kernel's network features before a start.

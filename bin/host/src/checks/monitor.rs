@@ -1,6 +1,7 @@
 //! Publishes the host's problems: in the log, at `/corten/v1/problems`, and as a node condition.
 //!
-//! The `Ready` condition is not affected. Clearing it would evict pods and remove endpoints that may still work.
+//! The `Ready` condition is not affected. Clearing it would evict pods and remove endpoints that may still work. A node
+//! that is cut off from other pods has the condition `NetworkUnavailable`, whose taint keeps only new pods away.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +10,7 @@ use std::time::Duration;
 use corten_admin_api::problem::{ANNOTATION, CONDITION, Problem, Severity};
 use corten_api::api::core::v1::{Node, NodeCondition};
 use corten_api::meta::Time;
+use corten_api::node_network::{SITE_LABEL, site};
 use corten_base::{Clock, Timestamp, chain};
 use corten_client::{Api, Informer};
 use corten_config::Settings;
@@ -22,6 +24,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::{Notify, watch};
 
+const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
+const CUT_OFF: &str = "PeerUnreachable";
 const RETRY: Duration = Duration::from_secs(1);
 /// Limits the rate of checks and writes when the node object changes often.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
@@ -30,7 +34,7 @@ pub(crate) struct Monitor {
     config: LiveConfig,
     network: Arc<Network>,
     engine: Option<Arc<Engine>>,
-    nodes: Informer<Node>,
+    pub(crate) nodes: Informer<Node>,
     worker: Option<Arc<Worker>>,
     server: Option<Arc<Health>>,
     node_deleted: AtomicBool,
@@ -88,6 +92,7 @@ impl Monitor {
             }
         });
         let (api, mut network, mut logged) = (Api::<Node>::all(client), self.network.problems(), Vec::new());
+        let mut cut_off = self.network.cut_off_from();
         let mut options = self.config.problems();
         let (mut role, mut own) = self.server.as_deref().map(Health::subscribe).unzip();
         // Without the API server the network is never reconciled, and the reason must still be logged.
@@ -113,6 +118,7 @@ impl Monitor {
                 () = self.network.reconciled(), if !is_reconciled => is_reconciled = true,
                 () = self.recheck.notified() => {}
                 Ok(()) = network.changed() => {}
+                Ok(()) = cut_off.changed() => {}
                 Ok(()) = options.changed() => {}
                 () = addresses.changed() => {}
                 Some(()) = connection_changed => {}
@@ -131,7 +137,19 @@ impl Monitor {
             let remedy = "restart corten to register it again, or run `corten reset` to delete it and its volumes";
             Problem::new(Severity::Error, "NodeDeleted", message, remedy)
         });
-        faults.chain(deleted).collect()
+        faults.chain(deleted).chain(self.site_problem()).collect()
+    }
+
+    fn site_problem(&self) -> Option<Problem> {
+        let given = self.config.started().options.node_site.as_deref()?;
+        let name = &self.settings().node.name;
+        let node = self.nodes.get("", name).filter(|node| site(node) != given)?;
+        let message = format!("node {name} is at the site {:?}, so --node-site {given:?} has no effect", site(&node));
+        let remedy = format!(
+            "run `kubectl label --overwrite node {name} {SITE_LABEL}={given}`, or start corten with --node-site={}",
+            site(&node)
+        );
+        Some(Problem::new(Severity::Warning, "NodeSiteDiffers", message, remedy))
     }
 
     fn check(&self) -> Vec<Problem> {
@@ -151,8 +169,10 @@ impl Monitor {
     }
 
     async fn publish(&self, api: &Api<Node>, node: &Node, problems: &[Problem]) -> Result<(), kube::Error> {
-        if let Some(condition) = changed_condition(node, problems, Clock::system().now()) {
-            let mut patch = json!({"status": {"conditions": [condition]}});
+        let conditions =
+            changed_conditions(node, problems, &self.network.cut_off_from().borrow(), Clock::system().now());
+        if !conditions.is_empty() {
+            let mut patch = json!({"status": {"conditions": conditions}});
             let listed = (!problems.is_empty()).then(|| json!(problems).to_string());
             if listed.as_ref() != node.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION)) {
                 patch["metadata"] = json!({"annotations": {ANNOTATION: listed}});
@@ -165,18 +185,44 @@ impl Monitor {
     }
 }
 
-/// The condition to write, unless the node has it already.
-fn changed_condition(node: &Node, problems: &[Problem], now: Timestamp) -> Option<NodeCondition> {
-    let (status, reason, message) = match problems.first() {
-        Some(first) => ("True", first.reason.clone(), Problem::condition_message(problems)),
-        None => ("False", "HostChecksPassed".to_owned(), "the host passed all checks".to_owned()),
+/// The conditions to write. `cut_off_from` names the peers for whose sake the node gets no new pods.
+fn changed_conditions(
+    node: &Node,
+    problems: &[Problem],
+    cut_off_from: &[String],
+    now: Timestamp,
+) -> Vec<NodeCondition> {
+    let host = match problems.first() {
+        Some(first) => ("True", first.reason.as_str(), Problem::condition_message(problems)),
+        None => ("False", "HostChecksPassed", "the host passed all checks".to_owned()),
     };
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let current = conditions.find(|condition| condition.type_ == CONDITION && condition.status == status);
+    let network = if cut_off_from.is_empty() {
+        // A cloud controller may own the condition.
+        let is_ours = condition(node, NETWORK_UNAVAILABLE).is_some_and(|it| it.reason.as_deref() == Some(CUT_OFF));
+        is_ours.then(|| ("False", "NotCutOff", "the node is no longer cut off from a running node".to_owned()))
+    } else {
+        Some(("True", CUT_OFF, format!("pods cannot reach those of these running nodes: {}", cut_off_from.join(", "))))
+    };
+    let network = network.and_then(|wanted| changed_condition(node, NETWORK_UNAVAILABLE, wanted, now));
+    changed_condition(node, CONDITION, host, now).into_iter().chain(network).collect()
+}
+
+fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
+    node.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
+}
+
+/// The condition to write, unless the node has it already.
+fn changed_condition(
+    node: &Node,
+    kind: &str,
+    (status, reason, message): (&str, &str, String),
+    now: Timestamp,
+) -> Option<NodeCondition> {
+    let current = condition(node, kind).filter(|condition| condition.status == status);
     current.is_none_or(|current| current.message.as_ref() != Some(&message)).then(|| NodeCondition {
-        type_: CONDITION.to_owned(),
+        type_: kind.to_owned(),
         status: status.to_owned(),
-        reason: Some(reason),
+        reason: Some(reason.to_owned()),
         message: Some(message),
         last_heartbeat_time: Some(Time(now)),
         last_transition_time: current.and_then(|current| current.last_transition_time.clone()).or(Some(Time(now))),

@@ -123,7 +123,8 @@ fn run_directory(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
 fn node_address(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
     (!facts.has_node_ip).then(|| {
         let message = format!("no interface has the node's address {}", settings.node.ip);
-        let remedy = "restore the address or correct --node-ip; a public address behind NAT belongs in --tls-san";
+        let remedy = "restore the address, or start corten with another --node-ip; a public address behind NAT belongs in \
+                      --node-external-ip";
         Problem::new(Error, "NodeAddressMissing", message, remedy)
     })
 }

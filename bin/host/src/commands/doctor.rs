@@ -97,7 +97,7 @@ fn check_running_cluster(settings: &Settings, pid: i32) -> Vec<Problem> {
 fn check_before_start(config: &Configuration) -> Vec<Problem> {
     let settings = &config.settings;
     let mut problems = checks::check(settings);
-    problems.extend(listeners::check(settings));
+    problems.extend(listeners::check(config));
     problems.extend(checks::check_network(config));
     let resources =
         [preflight::check_capacity(config), preflight::check_free_space(settings)].into_iter().filter_map(Result::err);

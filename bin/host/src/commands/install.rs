@@ -59,7 +59,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         checks::require(settings)?;
     }
     if !arguments.no_start && running.is_none() {
-        Listeners::bind(settings)?;
+        Listeners::bind(&config)?;
     }
 
     write_layers(&flags.filter(|name| name != "config"))?;

@@ -7,16 +7,18 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, ensure};
+use corten_api::node_network::is_public;
 use corten_base::Clock;
-use corten_config::Values;
+use corten_config::identity::MAX_SITE_LENGTH;
 use corten_config::network::NetworkDocument;
 use corten_config::options::{self, Policy};
-use corten_join::{Bootstrap, JoinToken, KnownEpoch, ServerUrl, Worker};
+use corten_config::{Configuration, Values};
+use corten_join::{Bootstrap, JoinToken, KnownEpoch, Placement, ServerUrl, Worker};
 use corten_pki::NodePki;
 
 use crate::instance::DataLock;
 use crate::layers::{Layers, Membership};
-use crate::{checks, daemon, preflight, remove};
+use crate::{address, checks, daemon, preflight, remove};
 
 const MAX_TOKEN_FILE_BYTES: u64 = 4096;
 
@@ -65,8 +67,10 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         false => runtime.block_on(join(&mut layers, &arguments.url, token.as_ref(), arguments.force))?,
     }
     runtime.shutdown_background();
+    let mut flags = arguments.flags.clone();
+    flags.0.extend(layers.detected.0);
     // A new program image, so that the token is not in the arguments of the long-running process.
-    Err(daemon::command().arg("up").args(arguments.flags.arguments()).exec()).context("cannot start corten")
+    Err(daemon::command().arg("up").args(flags.arguments()).exec()).context("cannot start corten")
 }
 
 impl Arguments {
@@ -109,9 +113,10 @@ async fn join(layers: &mut Layers, server: &ServerUrl, token: Option<&JoinToken>
                 Ok(network) => {
                     let membership = Membership { server: server.clone(), network: network.into() };
                     layers.membership = Some(membership.clone());
-                    let _reserved = daemon::reserve(layers, &layers.resolve()?, false)?;
+                    let config = layers.resolve()?;
+                    let _reserved = daemon::reserve(layers, &config, false)?;
                     let _lock = DataLock::acquire(saved)?;
-                    return membership.apply_to(saved).save();
+                    return membership.apply_to(saved, config.node().ip).save();
                 }
                 // The token replaces the certificates. The handshake has shown that this is the node's cluster.
                 Err(error) if error.reason == "CertificateRejected" && token.is_some() => {}
@@ -128,7 +133,42 @@ async fn join(layers: &mut Layers, server: &ServerUrl, token: Option<&JoinToken>
     let network = bootstrap.cluster_config::<NetworkDocument>().await?.into();
     let membership = Membership { server: server.clone(), network };
     layers.membership = Some(membership.clone());
+    if layers.options.node_site.is_none() {
+        detect_site(layers, bootstrap.placement(token, address::is_local).await?);
+    }
     enroll(layers, &membership, &bootstrap, &clock).await
+}
+
+/// Gives a machine outside of the servers' network a site of its own.
+fn detect_site(layers: &mut Layers, placement: Placement) {
+    match placement {
+        Placement::Inside => {}
+        Placement::Outside => {
+            let name = layers.node_name();
+            let site = name.get(..MAX_SITE_LENGTH).unwrap_or(&name).trim_end_matches(['-', '.']);
+            eprintln!("This machine is outside the servers' network, so it gets a site of its own: --node-site {site}");
+            layers.set_detected_site(site);
+        }
+        Placement::Unreachable(server) => eprintln!(
+            "warning: this machine does not reach the server's own address {server}, as its pods must: allow that \
+             traffic or, if the server is behind NAT, start it with --node-external-ip and join again"
+        ),
+    }
+}
+
+/// Fails if the overlay cannot reach the node's site.
+fn check_site(config: &Configuration) -> anyhow::Result<()> {
+    let node = config.node();
+    let overlay = config.network().overlay;
+    ensure!(
+        config.options.node_site.as_ref().is_none_or(String::is_empty)
+            || overlay.connects_sites(node.external_ip.is_some() || is_public(node.ip)),
+        "the overlay {} cannot reach {} outside the servers' network: run `corten config set overlay wireguard` on a \
+         server; with vxlan, a machine behind 1:1 NAT needs --node-external-ip",
+        overlay.name(),
+        node.ip
+    );
+    Ok(())
 }
 
 /// Obtains certificates and creates the Node. A failure leaves neither a node nor a data directory.
@@ -139,6 +179,7 @@ async fn enroll(layers: &Layers, membership: &Membership, bootstrap: &Bootstrap,
     let _reserved = daemon::reserve(layers, &config, false)?;
     if !layers.options.ignore_preflight_errors {
         checks::require_to_join(&config)?;
+        check_site(&config)?;
     }
     let address = IpAddr::V4(settings.node.ip);
     let pki = bootstrap.request_certificates(&settings.node.name, address).await?;
@@ -146,9 +187,11 @@ async fn enroll(layers: &Layers, membership: &Membership, bootstrap: &Bootstrap,
     let _lock = DataLock::acquire(settings)?;
     let register = async {
         // First, so that `reset` finds the files. The settings of an earlier start locate pods that may still run.
-        membership.apply_to(layers.previous.as_ref().unwrap_or(settings)).save()?;
+        membership.apply_to(layers.previous.as_ref().unwrap_or(settings), settings.node.ip).save()?;
         pki.save(&settings.paths.pki_dir())?;
-        Ok(Worker::new(&membership.server, pki, &settings.node.name, clock)?.register(address).await?)
+        Ok(Worker::new(&membership.server, pki, &settings.node.name, clock)?
+            .register(address, layers.options.node_site.as_deref())
+            .await?)
     };
     register.await.inspect_err(|_| {
         if layers.previous.is_none() {

@@ -81,8 +81,7 @@ pub(crate) fn run(layers: &Layers, mode: Mode) -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let workers = std::thread::available_parallelism().map_or(2, usize::from).min(MAX_WORKERS);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
-    let follow_address = layers.options.node_ip.is_none();
-    let result = runtime.block_on(serve(&config, listeners, mode, follow_address));
+    let result = runtime.block_on(serve(&config, listeners, mode));
     if let Ok(Exit::Reconfigure) = result {
         // Certificates, the kubeconfig, endpoints, routes and statuses all derive from the address at startup.
         return Err(process::restart(&settings.paths.data_dir, mode));
@@ -127,18 +126,13 @@ pub(crate) fn reserve(
     if !layers.options.ignore_preflight_errors && !is_resumed {
         checks::require(settings)?;
     }
-    let listeners = Listeners::bind(settings).map_err(|error| already_running(settings).unwrap_or(error))?;
+    let listeners = Listeners::bind(config).map_err(|error| already_running(settings).unwrap_or(error))?;
     let claim = network_namespace::claim()?;
     preflight::check_capacity(config)?;
     Ok((listeners, claim))
 }
 
-async fn serve(
-    config: &Arc<Configuration>,
-    listeners: Listeners,
-    mode: Mode,
-    follow_address: bool,
-) -> anyhow::Result<Exit> {
+async fn serve(config: &Arc<Configuration>, listeners: Listeners, mode: Mode) -> anyhow::Result<Exit> {
     let settings = &config.settings;
     let mut signals = Signals::new()?;
     tracing::info!(
@@ -169,7 +163,7 @@ async fn serve(
             () = failed.cancelled() => Err(anyhow!("a cluster component exited unexpectedly: see the log")),
             Err(error) = report_ready(settings, &cluster, mode), if !mode.is_trial() => Err(error),
             passed = trial::prove(&cluster), if mode.is_trial() => passed.map(|()| Exit::Healthy),
-            changed = address::changed(settings), if follow_address => changed.map(|()| Exit::Reconfigure),
+            changed = address::changed(config, cluster.nodes()) => changed.map(|()| Exit::Reconfigure),
             () = clock::set_back(Clock::system()) => Ok(Exit::Reconfigure),
             () = cluster.config.outdated() => Ok(Exit::Reconfigure),
         },

@@ -4,6 +4,7 @@ pub(crate) mod ca_rotation;
 pub(crate) mod file_watch;
 mod guard;
 mod live;
+mod overlay;
 mod reconcile;
 mod records;
 mod routes;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use corten_admin_api::config::{Change, Value};
 use corten_admin_api::problem::{Problem, Severity};
 use corten_api::api::core::v1::Node;
+use corten_api::well_known::SERVER_LABEL;
 use corten_apiserver::Identity;
 use corten_base::{Backoff, blocking};
 use corten_client::Api;
@@ -31,7 +32,6 @@ use super::servers::{self, RECORDS, Servers, State};
 use crate::maintenance::is_restarting_another;
 use crate::turns;
 
-const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// If a server does not return from its restart, the next one waits this long.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// Lets the response to the request that caused a restart reach its client.
@@ -132,7 +132,7 @@ fn supported_version() -> u32 {
 }
 
 fn has_label(node: &Node) -> bool {
-    node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(ROLE_LABEL))
+    node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVER_LABEL))
 }
 
 impl Reconciler {
@@ -375,7 +375,7 @@ impl Reconciler {
             let nodes = Api::<Node>::all(
                 servers.client(Identity::controller_manager()).map_err(|status| anyhow!(status.message))?,
             );
-            let patch = Patch::Merge(json!({"metadata": {"labels": {ROLE_LABEL: ""}}}));
+            let patch = Patch::Merge(json!({"metadata": {"labels": {SERVER_LABEL: ""}}}));
             nodes
                 .patch(servers.name(), &PatchParams::default(), &patch)
                 .await

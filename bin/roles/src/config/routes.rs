@@ -37,13 +37,31 @@ pub(super) fn serve(server: &Server, servers: &Arc<Servers>, stop: CancellationT
         task.map(|result| result.map_err(Status::internal).flatten()).boxed()
     });
     let live = servers.live.clone();
-    server.add_document(routes::CLUSTER_CONFIG, move |path| {
-        path.is_empty().then(|| json!(NetworkDocument::from(*live.current().network())))
+    server.add_route(routes::CLUSTER_CONFIG, move |request| {
+        std::future::ready(cluster_config(&live.current(), &request).map(|document| request.respond(&document))).boxed()
     });
     let shared = Arc::clone(servers);
     server.add_route(routes::NODE_CONFIG, move |request| {
         std::future::ready(stream_to_worker(&shared, &request, stop.clone())).boxed()
     });
+}
+
+/// Returns the network options, and the addresses from which a joining machine detects NAT.
+fn cluster_config(config: &corten_config::Configuration, request: &RouteRequest) -> Result<serde_json::Value, Status> {
+    if ![Method::GET, Method::HEAD].contains(&request.method) {
+        return Err(Status::method_not_allowed());
+    }
+    if !request.path.is_empty() {
+        return Err(Status::no_such_path());
+    }
+    let node = config.node();
+    let mut document = json!(NetworkDocument::from(*config.network()));
+    document["addresses"] = json!(corten_join::Addresses {
+        client: request.peer,
+        server: (node.ip, node.api_port).into(),
+        external: node.external_ip.map(Into::into),
+    });
+    Ok(document)
 }
 
 async fn handle(servers: &Servers, request: &RouteRequest) -> Result<Report, Status> {

@@ -159,6 +159,7 @@ impl Servers {
         let config = self.live.started();
         let nodes: Vec<IpAddr> = self.node_addresses().into_iter().map(|(_, address)| address).collect();
         cluster::validate(old, new, config.network().ranges, &nodes, &config.paths().run_dir)
+            .and_then(|()| super::overlay::check_change(old, new, &self.nodes.list()))
             .map_err(|error| Status::failure(422, "Invalid", format!("{error:#}")))
     }
 

@@ -19,7 +19,7 @@ use corten_pki::NodePki;
 use corten_runtime::EngineConfig;
 use corten_store::Endpoint;
 
-use super::resolver::{HOST_RESOLV_CONF, dns_process};
+use super::resolver::{HOST_RESOLV_CONF, network_processes};
 use crate::LiveConfig;
 
 /// Loads the registry configuration.
@@ -119,13 +119,16 @@ fn network(config: &Configuration) -> corten_network::Config {
     corten_network::Config {
         node_name: node.name.clone(),
         node_ip: IpAddr::V4(node.ip),
+        external_ip: node.external_ip,
+        bind_address: options.bind_address,
+        data_dir: config.paths().data_dir.clone(),
         cluster_range: split_cidr(ranges.cluster_cidr),
         service_range: split_cidr(ranges.service_cidr),
         dns_address: ranges.dns_address(),
         cluster_domain: DOMAIN.to_owned(),
         // Upstream queries are sent from the host network namespace, so a stub resolver is reachable.
         resolv_conf: PathBuf::from(HOST_RESOLV_CONF),
-        dns: dns_process(&config.paths().run_dir, &config.paths().cgroup_root),
+        processes: network_processes(&config.paths().run_dir, &config.paths().cgroup_root),
         overlay: options.overlay,
         overlay_port: options.overlay_port,
         reserved_ports: if node.is_worker() {

@@ -32,10 +32,10 @@ pub(super) fn start(
         node_name: config.network.node_name.clone(),
         internal_ranges: ranges.map(to_net).into(),
         unreachable: unreachable.subscribe(),
-        program: config.network.dns.program.clone(),
+        program: config.network.processes.program.clone(),
         data_dir: data_dir(config),
         run_dir: config.paths().run_dir.clone(),
-        move_to_cgroup: Arc::clone(&config.network.dns.move_to_cgroup),
+        move_to_cgroup: Arc::clone(&config.network.processes.move_to_cgroup),
         publish_logs: Box::new(move |directory| log_agent.add_system_logs(PROXY_PROGRAM, directory)),
         publish_problems: Box::new(move |problems| {
             let warning = |(object, Problem { reason, message, .. })| Warning { object, reason, message };

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use corten_agent::Agent;
+use corten_api::node_network::SITE_LABEL;
 use corten_api::pod_options;
 use corten_base::{Tasks, chain};
 use corten_client::{Informers, keep_node_annotations};
@@ -102,6 +103,13 @@ impl OpeningNode {
                 docker_socket: docker.clone().map(|server| Arc::new(docker::Socket(server)) as _),
                 builder: builder.map(|(server, engine)| Arc::new(docker::Builder { server, engine, reserve }) as _),
                 node_ip: config.network.node_ip,
+                external_ip: config.network.external_ip.map(IpAddr::V4),
+                initial_labels: config
+                    .options()
+                    .node_site
+                    .iter()
+                    .map(|it| (SITE_LABEL.to_owned(), it.clone()))
+                    .collect(),
                 cluster_dns: vec![IpAddr::V4(config.network.dns_address)],
                 cluster_domain: config.network.cluster_domain.clone(),
                 resolv_conf: config.network.resolv_conf.clone(),

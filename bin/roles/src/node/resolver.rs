@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::{ResolvConf, blocking};
-use corten_network::{DNS_PROGRAM, DnsProcess, Network};
+use corten_network::{DNS_PROGRAM, Network, Processes};
 use corten_runtime::Executable;
 
 /// The host's resolver configuration.
@@ -17,13 +17,12 @@ const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Configures the DNS server to run from the current executable, even if an upgrade has replaced the file.
-#[must_use]
-pub fn dns_process(run_dir: &Path, cgroup_root: &Path) -> DnsProcess {
+/// Configures the DNS server and userspace WireGuard to run from the current executable, even if an upgrade has replaced the file.
+pub(super) fn network_processes(run_dir: &Path, cgroup_root: &Path) -> Processes {
     let root = cgroup_root.to_owned();
-    DnsProcess {
+    Processes {
         program: PathBuf::from(THIS_PROGRAM),
-        control_socket: run_dir.join("dns.sock"),
+        run_dir: run_dir.to_owned(),
         move_to_cgroup: Arc::new(move |pid| corten_runtime::move_to_auxiliary_cgroup(&root, pid)),
     }
 }

@@ -4,6 +4,7 @@
 //! and nodes with `?view=network`, which is authorized as the subresource `network`.
 
 use bytes::Bytes;
+use corten_api::node_network;
 use corten_api::status::Status;
 use corten_api::well_known::{BALANCER_PORTS_ANNOTATION, INGRESS_ERROR_ANNOTATION, INGRESS_PORTS_ANNOTATION};
 use serde_json::{Map, Value};
@@ -35,6 +36,9 @@ const FIELDS: &[&[&str]] = &[
     &["metadata", "annotations", INGRESS_PORTS_ANNOTATION],
     &["metadata", "annotations", INGRESS_ERROR_ANNOTATION],
     &["metadata", "annotations", BALANCER_PORTS_ANNOTATION],
+    &["metadata", "annotations", node_network::PUBLIC_KEY_ANNOTATION],
+    &["metadata", "annotations", node_network::RETIRED_KEY_ANNOTATION],
+    &["metadata", "annotations", node_network::UNREACHABLE_PEERS_ANNOTATION],
     &["spec", "podCIDR"],
     &["spec", "podCIDRs"],
     &["spec", "taints"],
@@ -45,6 +49,7 @@ const FIELDS: &[&[&str]] = &[
     // Both.
     &["status", "conditions", "type"],
     &["status", "conditions", "status"],
+    &["status", "conditions", "reason"],
     &["status", "conditions", "lastTransitionTime"],
 ];
 

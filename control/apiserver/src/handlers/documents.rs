@@ -29,6 +29,8 @@ pub struct RouteRequest {
     pub body: Bytes,
     /// The user.
     pub user: Identity,
+    /// The address from which the request came; `None` for in-process clients.
+    pub peer: Option<std::net::IpAddr>,
 }
 
 impl RouteRequest {
@@ -69,6 +71,6 @@ impl Documents {
         let (method, body, user) = (request.method.clone(), request.body.clone(), request.user.clone());
         let path = path.iter().map(ToString::to_string).collect();
         let query = request.uri.query().unwrap_or_default().to_owned();
-        handler(RouteRequest { method, path, query, body, user }).await
+        handler(RouteRequest { method, path, query, body, user, peer: request.peer }).await
     }
 }

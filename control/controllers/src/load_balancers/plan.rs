@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, Pod, PortStatus, Service, ServicePort, ServiceSpec};
+use corten_api::node_network;
 use corten_api::well_known::TO_BE_DELETED_TAINT;
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, ingress_ports};
 use corten_client::Key;
@@ -116,10 +117,10 @@ pub(super) fn external_ip_conflicts<'a>(view: &'a View, ranges: &[Ipv4Net]) -> V
         if let Some(range) = ranges.iter().find(|range| range.contains(&parsed)) {
             return Some(format!("external IP {address} is in the cluster's range {range}; choose another address"));
         }
-        targets.iter().find(|target| target.address == address)?;
+        let target = targets.iter().find(|target| target.has(address))?;
         let key = Key::from_object(service);
         ports(service).map(service_port).find_map(|(protocol, port)| {
-            let holder = taken.other_owner(address, (protocol, port), &key)?;
+            let holder = taken.other_owner(target.address, (protocol, port), &key)?;
             Some(format!(
                 "port {port}/{protocol} of external IP {address} conflicts with {holder}; choose another port"
             ))
@@ -153,6 +154,8 @@ fn assign<'a>(service: &'a Service, view: &'a View, targets: &[NodeTarget<'a>], 
     for NodeTarget { address, .. } in eligible {
         let holder = |port: &Port<'a>| taken.other_owner(address, *port, &key).map(|holder| (*port, holder));
         match ports.iter().find_map(holder) {
+            // Nodes behind one NAT share their external address.
+            None if free.contains(&address) => {}
             None => free.push(address),
             Some(((protocol, port), holder)) if conflict.is_empty() => {
                 conflict = format!("no node has port {port}/{protocol} free: at {address} it is taken by {holder}");
@@ -179,8 +182,7 @@ fn eligible_targets<'a>(
     if eligible.is_empty() {
         // No node is ready, for example after a power outage. Keep the current addresses, which will probably work
         // again soon.
-        eligible =
-            targets.iter().copied().filter(|target| ingress_ips(service).any(|ip| ip == target.address)).collect();
+        eligible = targets.iter().copied().filter(|target| ingress_ips(service).any(|ip| target.has(ip))).collect();
     }
     if eligible.is_empty() {
         return Err(PendingReason::no_nodes("no eligible node is Ready"));
@@ -191,18 +193,21 @@ fn eligible_targets<'a>(
             eligible.retain(|target| nodes.is_some_and(|nodes| nodes.contains(target.name)));
         } else {
             // Keep the current addresses, for example while the only pod is replaced.
-            eligible.retain(|target| ingress_ips(service).any(|ip| ip == target.address));
+            eligible.retain(|target| ingress_ips(service).any(|ip| target.has(ip)));
         }
         if eligible.is_empty() {
             return Err(PendingReason::no_nodes("externalTrafficPolicy is Local, and none has a ready endpoint"));
         }
     }
     if let Some(requested) = requested_ip(service) {
-        eligible.retain(|target| target.address == requested);
+        eligible.retain(|target| target.has(requested));
         if eligible.is_empty() {
             let message = format!("spec.loadBalancerIP {requested} is not the address of a node that can serve it");
             return Err(PendingReason::failed(message));
         }
+    }
+    if eligible.iter().any(|target| !target.is_behind_nat) {
+        eligible.retain(|target| !target.is_behind_nat);
     }
     Ok(eligible)
 }
@@ -233,10 +238,20 @@ fn service_port(port: &ServicePort) -> Port<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeTarget<'a> {
     name: &'a str,
+    /// The address in a Service's status: the external one, if the node has one.
     address: &'a str,
+    internal_address: &'a str,
     /// The kubelet's port.
     kubelet_port: Option<i32>,
     is_ready: bool,
+    /// Whether only the clients at its own site reach it.
+    is_behind_nat: bool,
+}
+
+impl NodeTarget<'_> {
+    fn has(&self, address: &str) -> bool {
+        [self.address, self.internal_address].contains(&address)
+    }
 }
 
 /// Returns a node as a target; `None` if it is excluded. As upstream, a cordoned node stays a target.
@@ -246,13 +261,17 @@ pub(super) fn node_target(node: &Node) -> Option<NodeTarget<'_>> {
     let to_be_deleted =
         node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == TO_BE_DELETED_TAINT);
     let status = node.status.as_ref().filter(|_| !is_excluded && !to_be_deleted)?;
-    let mut addresses = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
-    // Only the node's internal IPv4 address is usable for Services.
-    let address = addresses.find(|address| address.address.parse::<Ipv4Addr>().is_ok())?;
+    let address = |kind: &str| {
+        let all = status.addresses.iter().flatten().filter(|address| address.type_ == kind);
+        all.map(|address| address.address.as_str()).find(|address| address.parse::<Ipv4Addr>().is_ok())
+    };
+    let internal_address = address("InternalIP")?;
     let kubelet = status.daemon_endpoints.as_ref().and_then(|endpoints| endpoints.kubelet_endpoint.as_ref());
     Some(NodeTarget {
         name: node.metadata.name.as_deref()?,
-        address: &address.address,
+        address: address("ExternalIP").unwrap_or(internal_address),
+        internal_address,
+        is_behind_nat: !node_network::site(node).is_empty() && node_network::public_ip(node).is_none(),
         kubelet_port: kubelet.map(|endpoint| endpoint.port),
         is_ready: is_ready(node),
     })
@@ -302,7 +321,7 @@ impl<'a> UsedPorts<'a> {
         let mut taken = Self::default();
         taken.reserve(None, SSH, PortOwner::Node("ssh"));
         taken.reserve(None, ("TCP", view.peer_port.into()), PortOwner::Node("store replication"));
-        taken.reserve(None, ("UDP", view.overlay_port.into()), PortOwner::Node("VXLAN overlay"));
+        taken.reserve(None, ("UDP", view.overlay_port.into()), PortOwner::Node("overlay"));
         view.api_ports.iter().for_each(|port| taken.reserve(None, ("TCP", *port), PortOwner::Node("API server")));
         for target in targets {
             let kubelet = target.kubelet_port.into_iter();
@@ -320,23 +339,26 @@ impl<'a> UsedPorts<'a> {
                 taken.reserve(Some(address), (protocol, *number), PortOwner::Pod(pod.clone()));
             }
         }
+        // Both addresses of a node lead to the same ports.
+        let published: HashMap<&str, &str> = targets.iter().map(|it| (it.internal_address, it.address)).collect();
+        let published = |address: &'a str| published.get(address).copied().unwrap_or(address);
         let mut assigned = HashSet::new();
         for service in &view.services {
             for port in ports(service) {
                 if let Some(number) = port.node_port.filter(|number| *number > 0) {
                     taken.reserve(None, (protocol(port), number), PortOwner::Service(Key::from_object(&**service)));
                 }
-                assigned.extend(ingress_ips(service).map(|address| (address, service_port(port))));
+                assigned.extend(ingress_ips(service).map(|address| (published(address), service_port(port))));
             }
         }
         for service in oldest_first(view) {
             for (address, port) in held_ports(service) {
-                taken.reserve(Some(address), port, PortOwner::Service(Key::from_object(service)));
+                taken.reserve(Some(published(address)), port, PortOwner::Service(Key::from_object(service)));
             }
         }
         let node_addresses: HashSet<&str> = addresses.into_values().collect();
         for service in &view.services {
-            for address in external_ips(service).filter(|address| node_addresses.contains(address)) {
+            for address in external_ips(service).map(published).filter(|address| node_addresses.contains(address)) {
                 // An external IP does not displace a load balancer.
                 for port in ports(service).map(service_port).filter(|port| !assigned.contains(&(address, *port))) {
                     taken.reserve(Some(address), port, PortOwner::Service(Key::from_object(&**service)));

@@ -236,7 +236,7 @@ fn addresses_follow_nodes_that_join_leave_or_fail() {
     check(
         &[node(1, json!({})), node(2, down), node(4, json!({})), web, overlay],
         expect![[r#"
-        a/overlay SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 8472/UDP free: at 10.0.0.1 it is taken by the node's VXLAN overlay
+        a/overlay SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 8472/UDP free: at 10.0.0.1 it is taken by the node's overlay
         a/web 10.0.0.1,10.0.0.4
     "#]],
     );
@@ -378,4 +378,33 @@ fn a_service_cannot_take_a_port_from_its_user() {
         api: port 6443/TCP of external IP 10.0.0.1 conflicts with the node's API server; choose another port
         dns: external IP 10.43.0.10 is in the cluster's range 10.43.0.0/16; choose another address"#]]
     .assert_eq(&lines.join("\n"));
+}
+
+#[test]
+fn external_addresses_are_published_and_share_their_ports_with_the_internal_ones() {
+    let machine = |number: u8, site: &str, external: Option<&str>| {
+        let mut addresses = vec![json!({"type": "InternalIP", "address": format!("10.0.0.{number}")})];
+        addresses.extend(external.map(|address| json!({"type": "ExternalIP", "address": address})));
+        json!({"kind": "Node", "metadata": {"name": format!("node-{number}"), "labels": {"corten.dev/site": site}},
+            "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]}})
+    };
+    let held = json!({"ingress": [{"ip": "10.0.0.1", "ports": [{"port": 81, "protocol": "TCP"}]}]});
+    check(
+        &[
+            machine(1, "", Some("203.0.113.1")),
+            machine(2, "home", None),
+            machine(3, "", Some("203.0.113.1")),
+            machine(4, "", None),
+            service("all", 0, 80, json!({})),
+            service("older", 1, 81, json!({})),
+            service("holder", 2, 81, json!({"spec": {"loadBalancerIP": "10.0.0.1"}, "status": {"loadBalancer": held}})),
+            service("local", 3, 82, json!({"spec": {"externalTrafficPolicy": "Local"}})),
+        ],
+        expect![[r#"
+            a/all 203.0.113.1,10.0.0.4
+            a/holder 203.0.113.1
+            a/local 10.0.0.2
+            a/older 10.0.0.4
+        "#]],
+    );
 }

@@ -57,7 +57,7 @@ impl<'a> Exposure<'a> {
             return None;
         }
         let competes = |service: &Service| {
-            node.address.is_some_and(|address| service.addresses.contains(&address))
+            node.address.iter().chain(&node.external_address).any(|address| service.addresses.contains(address))
                 || (service.is_balanced && !self.has_pool)
         };
         self.user(port, competes, |pods_node| pods_node == name)
@@ -79,7 +79,12 @@ impl<'a> Exposure<'a> {
     /// Returns where all of these ports are served.
     pub(super) fn of(&mut self, ports: &[u16]) -> &Served {
         if !self.known.contains_key(ports) {
-            let mut addresses: Vec<IpAddr> = self.listening(ports).into_iter().map(|(_, address)| address).collect();
+            let mut addresses = Vec::new();
+            for (name, internal) in self.listening(ports) {
+                let address = self.cluster.nodes[&name].external_address.unwrap_or(internal);
+                // Nodes behind one NAT share their external address.
+                addresses.extend((!addresses.contains(&address)).then_some(address));
+            }
             let pooled = self.cluster.services.get(&Key::new(NAMESPACE, POOL_SERVICE)).map(|it| &it.addresses);
             if let Some(pooled) = pooled.filter(|it| self.has_pool && !it.is_empty() && !addresses.is_empty()) {
                 addresses.clone_from(pooled);

@@ -1,6 +1,7 @@
 //! Nodes that are down, short of a resource, or report a problem of their host.
 
 use corten_admin_api::problem::{self, Problem};
+use corten_api::well_known::SERVER_LABEL;
 use serde_json::Value;
 
 use super::finding::Diagnosis;
@@ -11,7 +12,6 @@ use crate::json::Json;
 use crate::object::Object;
 use crate::report::{Cause, Finding, Source};
 
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 const HEARTBEAT_SECONDS: u64 = 10;
 const MAX_CLOCK_OFFSET_SECONDS: i64 = 30;

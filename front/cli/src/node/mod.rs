@@ -3,6 +3,7 @@
 mod add;
 mod reboot;
 mod remove;
+mod rotate_key;
 
 use std::process::ExitCode;
 
@@ -16,6 +17,8 @@ pub(crate) enum Command {
     Reboot(reboot::Arguments),
     /// Delete a worker's Node, and revoke its certificates, the tokens of its pods and the join tokens
     Remove(remove::Arguments),
+    /// Make nodes replace their WireGuard key, one at a time
+    RotateKey(rotate_key::Arguments),
 }
 
 pub(crate) fn run(command: Command, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
@@ -23,5 +26,6 @@ pub(crate) fn run(command: Command, machine: &dyn Machine) -> anyhow::Result<Exi
         Command::Add(arguments) => add::run(&arguments, machine).map(|()| ExitCode::SUCCESS),
         Command::Reboot(arguments) => reboot::run(&arguments, machine).map(|()| ExitCode::SUCCESS),
         Command::Remove(arguments) => remove::run(arguments, machine),
+        Command::RotateKey(arguments) => rotate_key::run(&arguments, machine).map(|()| ExitCode::SUCCESS),
     }
 }

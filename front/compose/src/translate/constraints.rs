@@ -1,13 +1,13 @@
 //! The constraints of `deploy.placement`, as node affinity.
 
 use corten_api::well_known::HOSTNAME_LABEL;
+use corten_api::well_known::SERVER_LABEL;
 use serde_json::{Value, json};
 
 use super::{Service, Translator};
 use crate::json::{items, text};
 
 const KEY: &str = "deploy.placement.constraints";
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 impl Translator<'_> {
     /// Adds the constraints to a pod. Docker Compose ignores them, so those that no node meets are only reported.

@@ -10,6 +10,7 @@ use corten_api::api::coordination::v1::{Lease, LeaseSpec};
 use corten_api::api::core::v1::{Node, NodeStatus, ObjectReference};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use corten_api::meta::{MicroTime, ObjectMeta, OwnerReference};
+use corten_api::node_network::annotation;
 use corten_base::{Backoff, chain};
 use corten_client::{Api, Informer, Recorder, reference};
 use kube::ResourceExt;
@@ -29,6 +30,8 @@ use crate::shutdown::NodeShutdown;
 /// Lease duration and renewal, as upstream's defaults.
 const LEASE_SECONDS: i32 = 40;
 const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// Tells the ExternalIP that the agent has published, and must remove, from that of a cloud controller.
+const EXTERNAL_IP_ANNOTATION: &str = "corten.dev/external-ip";
 /// An unchanged status is still reported this often, as upstream's default.
 const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay between renewing the lease and reporting the status of a node marked Unknown. The control plane may lag, and
@@ -306,6 +309,7 @@ impl NodeStatusManager {
         let before = self.api().get_opt(&self.config.node_name).await.ok().flatten();
         let node = before.clone().map(Arc::new).or_else(|| self.nodes.get("", &self.config.node_name));
         let addresses = node.as_deref().and_then(pod_addresses);
+        let had_external_ip = node.as_deref().is_some_and(|node| annotation(node, EXTERNAL_IP_ANNOTATION).is_some());
         let before = before.and_then(|node| node.status);
         let devices = self.inputs.devices.borrow().clone();
         let extended = object::extended_resource_changes(before.as_ref(), &devices);
@@ -318,6 +322,12 @@ impl NodeStatusManager {
             now: self.config.clock.now(),
         };
         let mut change = json!({"status": object::status(&self.config, &self.machine, &before, &state)});
+        if had_external_ip || self.config.external_ip.is_some() {
+            change["metadata"] = json!({"annotations": {EXTERNAL_IP_ANNOTATION: self.config.external_ip}});
+            if let (None, Some(list)) = (self.config.external_ip, change["status"]["addresses"].as_array_mut()) {
+                list.push(json!({"type": "ExternalIP", "$patch": "delete"}));
+            }
+        }
         if let Some(addresses) = addresses.filter(|addresses| *addresses < self.config.node.max_pods) {
             for field in ["capacity", "allocatable"] {
                 change["status"][field]["pods"] = json!(addresses.to_string());

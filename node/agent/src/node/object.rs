@@ -29,7 +29,7 @@ pub(crate) fn object(config: &Config, machine: &Machine) -> Node {
     Node {
         metadata: ObjectMeta {
             name: Some(config.node_name.clone()),
-            labels: Some(labels(config)),
+            labels: Some(config.initial_labels.clone().into_iter().chain(labels(config)).collect()),
             annotations: Some(annotations(config)),
             ..ObjectMeta::default()
         },
@@ -86,11 +86,11 @@ pub(crate) fn fixed_status(config: &Config, machine: &Machine) -> NodeStatus {
     };
     let Allocatable { cpu_millis, memory_bytes, ephemeral_bytes, .. } = config.node.allocatable(machine);
     let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
+    let mut addresses = vec![address("InternalIP", config.node_ip.to_string())];
+    addresses.extend(config.external_ip.map(|ip| address("ExternalIP", ip.to_string())));
+    addresses.push(address("Hostname", config.node_name.clone()));
     NodeStatus {
-        addresses: Some(vec![
-            address("InternalIP", config.node_ip.to_string()),
-            address("Hostname", config.node_name.clone()),
-        ]),
+        addresses: Some(addresses),
         allocatable: Some(amounts(cpu_millis, memory_bytes, ephemeral_bytes)),
         capacity: Some(amounts(machine.cpus * 1000, machine.memory, machine.storage)),
         daemon_endpoints: Some(NodeDaemonEndpoints {

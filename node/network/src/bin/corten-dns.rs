@@ -1,5 +1,9 @@
-//! The DNS server process on its own, for this crate's tests. `corten` runs the same code from its own binary.
+//! The DNS server and userspace WireGuard on their own, for this crate's tests. `corten` runs the same code from its
+//! own binary.
 
 fn main() -> std::process::ExitCode {
-    corten_network::dns_main()
+    match std::env::args_os().next() {
+        Some(name) if name == corten_network::WIREGUARD_PROGRAM => corten_network::wireguard_main(),
+        _ => corten_network::dns_main(),
+    }
 }

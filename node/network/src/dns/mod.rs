@@ -24,7 +24,7 @@ pub(crate) use clients::{Client, Clients};
 pub use embedded::{EMBEDDED_DNS, EmbeddedDns, Names};
 pub(crate) use forward::Forwarder;
 pub use process::{DNS_PROGRAM, dns_main};
-pub use supervisor::{DnsProcess, stop_dns};
+pub(crate) use supervisor::stop;
 pub(crate) use supervisor::{Replacement, Supervisor};
 
 /// The port that clients use.

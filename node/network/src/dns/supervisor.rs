@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use corten_client::Key;
-use corten_supervisor::{Launch, MoveToCgroup, Process};
+use corten_supervisor::{Launch, Process};
 use parking_lot::RwLock;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -34,19 +34,8 @@ pub(crate) struct Replacement {
     pub(crate) done: tokio::sync::oneshot::Sender<()>,
 }
 
-/// How to run the DNS server process.
-#[derive(Clone)]
-pub struct DnsProcess {
-    /// A program of this very version that calls [`crate::dns_main`] when it is run as [`DNS_PROGRAM`].
-    pub program: PathBuf,
-    /// The Unix socket through which the next daemon finds the server.
-    pub control_socket: PathBuf,
-    /// Moves a process, by PID, to a cgroup that outlives the daemon's.
-    pub move_to_cgroup: MoveToCgroup,
-}
-
 /// Kills the DNS server process behind a control socket, if there is one, and removes its files.
-pub async fn stop_dns(control_socket: &Path) -> io::Result<()> {
+pub(crate) async fn stop(control_socket: &Path) -> io::Result<()> {
     if let Some(mut server) = Process::connect(control_socket).await {
         server.kill();
         close(server).await;
@@ -94,7 +83,7 @@ impl<'a> Supervisor<'a> {
     }
 
     async fn supervise(&self, sockets: &Sockets) -> io::Result<Infallible> {
-        let mut server = self.start(&self.state.config.dns.program, sockets).await?;
+        let mut server = self.start(&self.state.config.processes.program, sockets).await?;
         loop {
             let Replacement { program, done } = self.send_updates(&mut server).await?;
             let successor = self.start(&program, sockets).await?;
@@ -111,7 +100,7 @@ impl<'a> Supervisor<'a> {
             program,
             copy_dir: None,
             stdin: stdin.into_std()?.into(),
-            move_to_cgroup: &self.state.config.dns.move_to_cgroup,
+            move_to_cgroup: &self.state.config.processes.move_to_cgroup,
         };
         let mut server = Process::spawn(launch, feed).await?;
         self.initialize(&mut server, sockets).await?;
@@ -126,7 +115,7 @@ impl<'a> Supervisor<'a> {
             ranges: [config.service_range, config.cluster_range],
         };
         let setup =
-            Setup { zone, resolv_conf: config.resolv_conf.clone(), control_socket: config.dns.control_socket.clone() };
+            Setup { zone, resolv_conf: config.resolv_conf.clone(), control_socket: config.processes.dns_socket() };
         let cache = || self.cache.write();
         cache().mark_all_changed();
         server.exchange(TIMEOUT, |feed| sockets.send(feed)).await?;
@@ -169,7 +158,7 @@ impl<'a> Supervisor<'a> {
 /// Takes the sockets of a running server, or binds new ones, and publishes their port.
 async fn listen(state: &State) -> io::Result<Sockets> {
     let address = state.config.dns_address;
-    let inherited = match Process::adopt(&state.config.dns.control_socket).await {
+    let inherited = match Process::adopt(&state.config.processes.dns_socket()).await {
         Some(server) => fetch_sockets(server).await.map(|(_, sockets)| sockets),
         None => None,
     };

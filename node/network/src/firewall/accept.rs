@@ -22,6 +22,7 @@ pub(crate) struct PeerAccess {
 /// The address of another node, and a destination port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodePort {
+    /// Unspecified for nodes behind NAT, which can have any address.
     pub(crate) address: Ipv4Addr,
     pub(crate) protocol: Protocol,
     pub(crate) port: u16,
@@ -135,7 +136,7 @@ impl Selector {
         match self {
             Self::Links => None,
             Self::Pods(range) => Some(range),
-            Self::Node(node) => Some((node.address, 32)),
+            Self::Node(node) => Some((node.address, if node.address.is_unspecified() { 0 } else { 32 })),
         }
     }
 

@@ -110,7 +110,11 @@ impl Zone {
             sources = (missing.cloned().collect(), stale.cloned().collect());
         } else if self.is_active {
             rules.extend(peers.inbound.iter().map(|NodePort { address, protocol, port }| {
-                format!(r#"{RICH_RULE}{address}" port port="{port}" protocol="{}" accept"#, protocol_name(*protocol))
+                let prefix = if address.is_unspecified() { "/0" } else { "" };
+                format!(
+                    r#"{RICH_RULE}{address}{prefix}" port port="{port}" protocol="{}" accept"#,
+                    protocol_name(*protocol)
+                )
             }));
         }
         let calls = [

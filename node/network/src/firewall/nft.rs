@@ -100,6 +100,7 @@ fn write_rule(rule: &mut expressions::Rule<'_, '_>, accept: &Accept, table: &Tab
         match (accept.selector.range(), side) {
             (None, Side::Source) => rule.is_pod_link(Meta::InputName),
             (None, Side::Destination) => rule.is_pod_link(Meta::OutputName),
+            (Some((_, 0)), _) => {}
             (Some(range), Side::Source) => rule.source_in(range, true),
             (Some(range), Side::Destination) => rule.destination_in(range, true),
         }

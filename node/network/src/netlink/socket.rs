@@ -5,13 +5,13 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::net::netlink::{NETFILTER, SOCK_DIAG, SocketAddrNetlink};
+use rustix::net::netlink::{GENERIC, NETFILTER, SOCK_DIAG, SocketAddrNetlink};
 use rustix::net::sockopt::{
     Timeout, set_socket_recv_buffer_size_force, set_socket_send_buffer_size_force, set_socket_timeout,
 };
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto, socket_with};
 
-use super::message::{Batch, Message, messages, u32_at};
+use super::message::{Attributes, Batch, Message, messages, u32_at};
 
 const DUMP: i32 = libc::NLM_F_REQUEST | libc::NLM_F_DUMP;
 
@@ -53,6 +53,11 @@ impl Socket {
     /// Opens a sock_diag socket, for listing sockets.
     pub(crate) fn diagnostics() -> io::Result<Self> {
         Self::open(Some(SOCK_DIAG), 0)
+    }
+
+    /// Opens a generic netlink socket, for WireGuard.
+    pub(crate) fn generic() -> io::Result<Self> {
+        Self::open(Some(GENERIC), 0)
     }
 
     /// The ID that notifications carry for changes made through this socket.
@@ -112,9 +117,20 @@ impl Socket {
     }
 
     /// Sends a dump request and passes each response to `visit`, for dumps too large to collect.
-    pub(crate) fn for_each(&self, kind: u16, header: &[u8], mut visit: impl FnMut(Message)) -> io::Result<()> {
+    pub(crate) fn for_each(&self, kind: u16, header: &[u8], visit: impl FnMut(Message)) -> io::Result<()> {
+        self.dump(kind, header, |_| {}, visit)
+    }
+
+    /// Like [`Self::for_each`], for a request with attributes.
+    pub(crate) fn dump(
+        &self,
+        kind: u16,
+        header: &[u8],
+        fill: impl FnOnce(&mut Attributes<'_>),
+        mut visit: impl FnMut(Message),
+    ) -> io::Result<()> {
         let mut batch = Batch::default();
-        batch.push(kind, DUMP, header, |_| {});
+        batch.push(kind, DUMP, header, fill);
         self.send(&batch)?;
         loop {
             for message in self.receive()? {

@@ -81,6 +81,14 @@ impl Rule<'_, '_> {
         self.payload(2, 2, 2, to);
     }
 
+    /// Ends the rule unless the packet has this protocol and destination port.
+    pub(crate) fn port_is(&mut self, protocol: crate::Protocol, port: u16) {
+        self.meta(Meta::Protocol, REGISTER);
+        self.compare(REGISTER, true, &[protocol as u8]);
+        self.destination_port(REGISTER);
+        self.compare(REGISTER, true, &port.to_be_bytes());
+    }
+
     /// Loads packet metadata.
     pub(crate) fn meta(&mut self, key: Meta, to: u32) {
         self.expression("meta", |a| {

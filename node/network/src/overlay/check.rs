@@ -15,7 +15,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::kernel::PathMtus;
+use super::paths::Path;
 use super::ping::{self, TIMEOUT};
+use super::wireguard::PublicKey;
 
 /// Failed attempts before a peer is reported. They take about ten seconds, in which a starting peer sets up its side.
 const MAX_FAILURES: u32 = 4;
@@ -32,6 +34,10 @@ pub(super) struct Target {
     pub(super) name: String,
     pub(super) address: Ipv4Addr,
     pub(super) gateway: Ipv4Addr,
+    /// This node's gateway address.
+    pub(super) source: Ipv4Addr,
+    pub(super) path: Path,
+    pub(super) key: Option<PublicKey>,
     /// The MTU of local pods.
     pub(super) mtu: u32,
     /// The verdict of failure detection.
@@ -95,6 +101,13 @@ impl Checks {
         self.tasks.keys().filter(|target| outcomes.get(target) == Some(&Outcome::Unreachable)).collect()
     }
 
+    /// The names of the peers that have passed their check, or may still do so.
+    pub(super) fn not_failing(&self) -> BTreeSet<&str> {
+        let outcomes = self.outcomes.borrow();
+        let usable = self.tasks.keys().filter(|target| outcomes.get(target) != Some(&Outcome::Unreachable));
+        usable.map(|target| target.name.as_str()).collect()
+    }
+
     /// Returns when a check has a new result. Cancel safe.
     pub(super) async fn changed(&mut self) {
         let _ = self.outcomes.changed().await; // `self` has a sender
@@ -124,7 +137,7 @@ async fn check(target: Target, outcomes: watch::Sender<Outcomes>, permits: Arc<S
 
 /// Returns the path MTU if the peer responds.
 async fn attempt(target: &Target) -> Option<u32> {
-    let measure = || ping::path_mtu(target.gateway, target.mtu);
+    let measure = || ping::path_mtu(target.source, target.gateway, target.mtu);
     if let Ok(mtu) = measure().await {
         return Some(mtu);
     }

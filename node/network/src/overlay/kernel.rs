@@ -5,15 +5,15 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use super::check::Target;
-use super::nodes::Peer;
-use super::plan::{Desired, Mesh, gateway};
-use super::routes::{self, Entry};
+use super::entries::{self, Addresses, Host};
+use super::plan::{Desired, Mesh};
 use super::table::{self, Contents};
-use super::{Overlay, link, problems};
+use super::underlay::Underlay;
+use super::wireguard::Backend;
+use super::{Overlay, link, problems, routes};
 use crate::host::Uplink;
 use crate::netlink::{Events, Message, Socket};
-use crate::routing::{self, Route};
-use crate::{Config, Problem, Range, in_range, links};
+use crate::{Config, Problem, Range, in_range, links, routing};
 
 /// The measured path MTU to each checked peer.
 pub(super) type PathMtus = BTreeMap<Target, u32>;
@@ -29,6 +29,8 @@ pub(super) struct Kernel {
     is_table_damaged: bool,
     tunnel: Option<u32>,
     local_range: Option<Range>,
+    peer_addresses: BTreeSet<Ipv4Addr>,
+    underlay: Underlay,
     /// Whether everything has been removed.
     is_clean: bool,
 }
@@ -41,8 +43,11 @@ pub(super) struct Applied {
     /// Those of the peers that are Ready.
     pub(super) targets: Vec<Target>,
     pub(super) problems: Vec<Problem>,
-    /// Whether the link had another MTU, which has then limited the measurements.
-    pub(super) is_mtu_corrected: bool,
+    pub(super) addresses: Addresses,
+    /// The implementation of a WireGuard link.
+    pub(super) backend: Option<Backend>,
+    /// Whether the results of the checks are outdated, as after a wrong MTU has limited the measurements.
+    pub(super) needs_new_checks: bool,
 }
 
 impl Applied {
@@ -79,22 +84,40 @@ impl Kernel {
         let uplink = Uplink::find(&socket, config).map_err(failed)?;
         // An old port is closed before the table stops filtering it, and a new one opens after the table filters it.
         let existing = link::remove_outdated(&socket, config, mesh).map_err(failed)?;
-        // Without a link there is no traffic to disturb, and the table may have the chains of the other mode.
-        self.write_table(Contents::new(config, mesh), existing.is_none())
+        self.peer_addresses = mesh.peers.iter().map(|peer| peer.address).collect();
+        let (confinement, diverted) = match config.overlay {
+            Overlay::HostGw => Default::default(),
+            _ => self.underlay.observe(&socket, mesh).map_err(failed)?,
+        };
+        let host_routes = routing::all_routes(&socket).map_err(failed)?;
+        let (addresses, overlapping) = Addresses::plan(config, mesh, &host_routes);
+        let found = [problems::diverted(&confinement.link, &diverted), problems::address_overlap(&overlapping)];
+        // Without a link there is no traffic to disturb, and the table may have the chains of another mode.
+        self.write_table(Contents::new(config, mesh, &addresses, confinement), existing.is_none())
             .map_err(|error| problems::table_failed(&error))?;
-        let is_mtu_corrected =
-            config.overlay == Overlay::Vxlan && existing.as_ref().is_some_and(|link| link.mtu != uplink.pod_mtu);
-        let index = link::ensure(&socket, config, mesh, existing, uplink.source.map(|_| uplink.pod_mtu))
+        let needs_new_checks =
+            config.overlay.is_tunnel() && existing.as_ref().is_some_and(|link| link.mtu != uplink.pod_mtu);
+        let link = link::ensure(&socket, config, mesh, existing, uplink.source.map(|_| uplink.pod_mtu))
             .map_err(|error| problems::link_failed(config.overlay, config.overlay_port, &error))?;
-        self.tunnel = (config.overlay == Overlay::Vxlan).then_some(index);
-        let host_routes = routing::routes(&socket).map_err(failed)?;
-        let present = routes::read(&socket, &host_routes, self.tunnel).map_err(failed)?;
-        let (desired, mut applied) = entries(mesh, self.tunnel, &host_routes, uplink.pod_mtu, mtus);
+        self.tunnel = config.overlay.is_tunnel().then_some(link.index);
+        let vxlan = self.tunnel.filter(|_| config.overlay == Overlay::Vxlan);
+        let present = routes::read(&socket, &host_routes, vxlan).map_err(failed)?;
+        let host = Host {
+            tunnel: self.tunnel,
+            address: uplink.source,
+            routes: &host_routes,
+            mtu: uplink.pod_mtu,
+            path_mtus: mtus,
+        };
+        let (desired, mut applied) = entries::plan(config, mesh, addresses, &host);
         routes::write(&socket, &present, &desired).map_err(failed)?;
+        applied.problems.extend(found.into_iter().flatten());
         if uplink.source.is_none() {
-            applied = Applied::default(); // the host checks report the missing address, which is the cause
+            // The host checks report the missing address, which is the cause.
+            applied.problems.clear();
+            applied.targets.clear();
         }
-        Ok(Applied { is_mtu_corrected, ..applied })
+        Ok(Applied { backend: Backend::of(&link), needs_new_checks, ..applied })
     }
 
     fn write_table(&mut self, contents: Contents, replace: bool) -> io::Result<()> {
@@ -115,14 +138,16 @@ impl Kernel {
     /// Filters out what concerns only local pods or other networks.
     fn is_relevant(&self, config: &Config, message: &Message) -> bool {
         match message.kind {
-            libc::RTM_NEWROUTE | libc::RTM_DELROUTE => routing::read_route(message).is_some_and(|route| {
+            libc::RTM_NEWROUTE | libc::RTM_DELROUTE => routing::read_any_route(message).is_some_and(|route| {
                 if in_range(config.cluster_range, route.to.0) {
-                    !self.local_range.is_some_and(|local| in_range(local, route.to.0))
+                    !self.local_range.is_some_and(|local| route.to.1 >= local.1 && in_range(local, route.to.0))
                 } else {
-                    config.overlay == Overlay::HostGw && route.scope == libc::RT_SCOPE_LINK
+                    self.peer_addresses.range(route.to.0..).next().is_some_and(|peer| in_range(route.to, *peer))
                 }
             }),
-            libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH => routes::is_neighbour_on(message, self.tunnel),
+            libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH => {
+                config.overlay == Overlay::Vxlan && routes::is_neighbour_on(message, self.tunnel)
+            }
             libc::RTM_NEWLINK | libc::RTM_DELLINK => {
                 let link = routing::read_link(message);
                 !links::is_pod_link(&link) && !crate::bridge::is_endpoint_link(&link)
@@ -131,41 +156,6 @@ impl Kernel {
             _ => true,
         }
     }
-}
-
-/// The desired entries for all peers. Pure.
-fn entries(mesh: &Mesh, tunnel: Option<u32>, host: &[Route], mtu: u32, mtus: &PathMtus) -> (BTreeSet<Entry>, Applied) {
-    let source = gateway(mesh.range);
-    let by_range: BTreeMap<Range, &Route> = host.iter().rev().map(|route| (route.to, route)).collect();
-    let direct: Vec<Route> = host.iter().filter(|route| route.scope == libc::RT_SCOPE_LINK).cloned().collect();
-    let (mut entries, mut targets, mut shadowed, mut off_link) = (BTreeSet::new(), Vec::new(), Vec::new(), Vec::new());
-    let mut routed = Mesh { peers: Vec::new(), ..*mesh };
-    for peer @ &Peer { address, range, .. } in &mesh.peers {
-        let (existing, remote) = (by_range.get(&range), gateway(range));
-        if existing.is_some_and(|route| route.protocol == libc::RTPROT_KERNEL) {
-            shadowed.push(peer);
-            continue;
-        }
-        let (link, gateway): (u32, Ipv4Addr) = if let Some(link) = tunnel {
-            let mac = link::tunnel_mac(remote);
-            entries.insert(Entry::Forwarding { link, mac, node: address });
-            entries.insert(Entry::Neighbour { link, gateway: remote, mac });
-            (link, remote)
-        } else if let Some(link) = routes::on_link(&direct, address) {
-            (link, address)
-        } else {
-            off_link.push(peer);
-            continue;
-        };
-        let target = Target { name: peer.name.clone(), address, gateway: remote, mtu, is_unreachable: false };
-        // An earlier measurement, possibly by an earlier process, holds until the next one.
-        let path_mtu = mtus.get(&target).copied().or_else(|| existing?.mtu).filter(|path_mtu| *path_mtu < mtu);
-        entries.insert(Entry::Route { to: range, link, gateway, source: Some(source), mtu: path_mtu });
-        targets.extend(peer.is_ready.then_some(target));
-        routed.peers.push(peer.clone());
-    }
-    let problems = problems::local_network(&shadowed).into_iter().chain(problems::not_on_link(&off_link)).collect();
-    (entries, Applied { mesh: Some(routed), targets, problems, is_mtu_corrected: false })
 }
 
 /// Subscriptions to the kernel's changes.

@@ -1,4 +1,4 @@
-//! The link that holds the node's gateway address: the VXLAN tunnel, or a dummy link with direct routes. Blocks.
+//! The link that holds the node's gateway address: a tunnel, or a dummy link with direct routes. Blocks.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -6,21 +6,17 @@ use std::net::Ipv4Addr;
 use rustix::io::Errno;
 
 use super::Overlay;
+use super::nodes::Peer;
 use super::plan::{Mesh, gateway};
+use super::wireguard::{self, Backend};
 use crate::netlink::{Batch, Socket, attribute, first_error};
 use crate::routing::{self, CREATE, Link, Mac, Setting};
 use crate::{Config, host, links};
 
 /// The VXLAN network identifier. It differs from the defaults of other pod networks, which may share the port.
 pub(super) const VNI: u32 = 67;
-
-/// The name of a mode's link. It has the prefix of pod links, so the firewall rules for those cover the tunnel.
-fn name(mode: Overlay) -> &'static str {
-    match mode {
-        Overlay::Vxlan => "corten-vxlan",
-        Overlay::HostGw => "corten-gw",
-    }
-}
+/// The value of `rp_filter` that accepts any routable source.
+const LOOSE: u32 = 2;
 
 /// Derives the MAC address of a node's tunnel from its gateway address. It must never change between releases.
 pub(super) fn tunnel_mac(gateway: Ipv4Addr) -> Mac {
@@ -33,32 +29,43 @@ pub(super) fn remove_outdated(socket: &Socket, config: &Config, mesh: &Mesh) -> 
     let (addresses, gateway) = (routing::addresses(socket)?, gateway(mesh.range));
     let is_current = |link: &Link| {
         let data = attribute(&link.info, libc::IFLA_INFO_DATA).unwrap_or_default();
-        let is_tunnel = link.mac == Some(tunnel_mac(gateway))
-            && parameters(config, mesh).iter().all(|(kind, value)| attribute(data, *kind) == Some(value));
-        link.name == name(config.overlay)
-            && (is_tunnel || config.overlay == Overlay::HostGw)
+        // The kernel omits an unspecified address.
+        let has = |(kind, value): &(u16, Vec<u8>)| attribute(data, *kind).unwrap_or(&[0; 4]) == value;
+        let is_usable = match config.overlay {
+            Overlay::Vxlan => {
+                link.mac == Some(tunnel_mac(gateway)) && parameters(config, mesh, &addresses).iter().all(has)
+            }
+            Overlay::HostGw => true,
+            Overlay::Wireguard => Backend::of(link).is_some(),
+        };
+        link.name == config.overlay.link()
+            && is_usable
             && addresses.iter().all(|(index, address)| *index != link.index || *address == gateway)
     };
-    let (mut current, outdated): (Vec<_>, Vec<_>) = find_all(socket)?.into_iter().partition(is_current);
+    let (mut current, outdated): (Vec<_>, Vec<_>) = find(socket, &Overlay::ALL)?.into_iter().partition(is_current);
     links::remove(socket, &outdated)?;
     Ok(current.pop())
 }
 
-/// Creates the link unless it is `existing`, and configures it. Writes only differences. Returns its index.
+/// Creates the link unless it is `existing`, and configures it. Writes only differences.
 pub(super) fn ensure(
     socket: &Socket,
     config: &Config,
     mesh: &Mesh,
     existing: Option<Link>,
     mtu: Option<u32>,
-) -> io::Result<u32> {
+) -> io::Result<Link> {
     let link = existing.map_or_else(|| create(socket, config, mesh), Ok)?;
     let (mut batch, address) = (Batch::default(), gateway(mesh.range));
-    if let Some(mtu) = mtu.filter(|mtu| config.overlay == Overlay::Vxlan && *mtu != link.mtu) {
+    if let Some(mtu) = mtu.filter(|mtu| config.overlay.is_tunnel() && *mtu != link.mtu) {
         routing::set_mtu(&mut batch, link.index, mtu);
     }
     if link.setting(Setting::Forwarding) == Some(false) {
         routing::configure(&mut batch, link.index, Setting::Forwarding, true);
+    }
+    // Replies from a node's own address arrive here, although its route leads elsewhere. WireGuard checks the source.
+    if config.overlay == Overlay::Wireguard && link.number(Setting::ReversePathFilter) != Some(LOOSE) {
+        routing::configure(&mut batch, link.index, Setting::ReversePathFilter, LOOSE);
     }
     if !routing::addresses(socket)?.contains(&(link.index, address)) {
         // Host scope keeps the kernel from choosing this address as the source for other destinations.
@@ -68,26 +75,15 @@ pub(super) fn ensure(
         routing::bring_up(&mut batch, link.index); // opens the UDP port
     }
     first_error(socket.call(&batch)?, &[])?;
-    Ok(link.index)
+    Ok(link)
 }
 
 fn create(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<Link> {
-    let name = name(config.overlay);
-    if config.overlay == Overlay::HostGw {
-        host::add_dummy_link(socket, name)?;
-    } else {
-        let mut batch = Batch::default();
-        batch.push(libc::RTM_NEWLINK, CREATE, &routing::link_header(0, 0), |a| {
-            a.text(libc::IFLA_IFNAME, name);
-            a.put(libc::IFLA_ADDRESS, &tunnel_mac(gateway(mesh.range)));
-            a.nest(libc::IFLA_LINKINFO, |a| {
-                a.put(libc::IFLA_INFO_KIND, b"vxlan");
-                a.nest(libc::IFLA_INFO_DATA, |a| {
-                    parameters(config, mesh).iter().for_each(|(kind, value)| a.put(*kind, value));
-                });
-            });
-        });
-        first_error(socket.call(&batch)?, &[])?;
+    let name = config.overlay.link();
+    match config.overlay {
+        Overlay::Vxlan => add_vxlan(socket, config, mesh)?,
+        Overlay::HostGw => host::add_dummy_link(socket, name)?,
+        Overlay::Wireguard => wireguard::add_link(socket)?,
     }
     let link = routing::find_link(socket, name)?.ok_or(io::ErrorKind::NotFound)?;
     let mut batch = Batch::default();
@@ -96,16 +92,34 @@ fn create(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<Link> {
     Ok(link)
 }
 
+fn add_vxlan(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<()> {
+    let parameters = parameters(config, mesh, &routing::addresses(socket)?);
+    let mut batch = Batch::default();
+    batch.push(libc::RTM_NEWLINK, CREATE, &routing::link_header(0, 0), |a| {
+        a.text(libc::IFLA_IFNAME, Overlay::Vxlan.link());
+        a.put(libc::IFLA_ADDRESS, &tunnel_mac(gateway(mesh.range)));
+        a.nest(libc::IFLA_LINKINFO, |a| {
+            a.put(libc::IFLA_INFO_KIND, b"vxlan");
+            a.nest(libc::IFLA_INFO_DATA, |a| parameters.iter().for_each(|(kind, value)| a.put(*kind, value)));
+        });
+    });
+    first_error(socket.call(&batch)?, &[])
+}
+
 /// The tunnel's `IFLA_VXLAN_*` attributes. It is bound to no lower link, so each peer is reached by the host's routes.
-fn parameters(config: &Config, mesh: &Mesh) -> [(u16, Vec<u8>); 5] {
+fn parameters(config: &Config, mesh: &Mesh, addresses: &[(u32, Ipv4Addr)]) -> [(u16, Vec<u8>); 5] {
     const ID: u16 = 1;
     const LOCAL: u16 = 4;
     const LEARNING: u16 = 7;
     const PORT: u16 = 15;
     const UDP_CHECKSUM: u16 = 18;
+    // With a public interface for other sites and a private one, the route to each peer must choose the source.
+    let has_two_sources = mesh.peers.iter().any(Peer::is_remote)
+        && addresses.iter().any(|(_, address)| Some(*address) == config.external_ip && *address != mesh.address);
+    let source = if has_two_sources { Ipv4Addr::UNSPECIFIED } else { mesh.address };
     [
         (ID, VNI.to_ne_bytes().into()),
-        (LOCAL, mesh.address.octets().into()),
+        (LOCAL, source.octets().into()),
         (LEARNING, vec![0]),
         (PORT, config.overlay_port.to_be_bytes().into()),
         // From a verified outer checksum the receiver derives the inner one, which GRO needs.
@@ -113,13 +127,11 @@ fn parameters(config: &Config, mesh: &Mesh) -> [(u16, Vec<u8>); 5] {
     ]
 }
 
-/// Removes the link of either mode, and with it the routes, neighbours and forwarding entries.
-pub(super) fn remove_all() -> io::Result<()> {
-    let socket = Socket::route()?;
-    links::remove(&socket, &find_all(&socket)?)
+/// Removes the links of these modes, and with them their routes, neighbours and forwarding entries.
+pub(super) fn remove(socket: &Socket, modes: &[Overlay]) -> io::Result<()> {
+    links::remove(socket, &find(socket, modes)?)
 }
 
-fn find_all(socket: &Socket) -> io::Result<Vec<Link>> {
-    let modes = [Overlay::Vxlan, Overlay::HostGw].into_iter();
-    modes.filter_map(|mode| routing::find_link(socket, name(mode)).transpose()).collect()
+fn find(socket: &Socket, modes: &[Overlay]) -> io::Result<Vec<Link>> {
+    modes.iter().filter_map(|mode| routing::find_link(socket, mode.link()).transpose()).collect()
 }

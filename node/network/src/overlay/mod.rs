@@ -1,4 +1,4 @@
-//! Pod traffic between nodes: one route to the pod CIDR of each other node, through a VXLAN tunnel or directly.
+//! Pod traffic between nodes: one route to the pod CIDR of each other node, through a tunnel or directly.
 //!
 //! A node takes the gateway address of its pod CIDR, and uses it as the source of its own traffic to remote pods. Both
 //! ends of every packet between nodes are therefore in the cluster CIDR, and replies take the same path.
@@ -6,60 +6,49 @@
 //! Everything derives from the Node objects. A node without peers has no link, table, socket or timer here.
 
 mod check;
+mod cut_off;
+mod entries;
 mod kernel;
 mod link;
 mod liveness;
+mod mode;
 pub(crate) mod nodes;
+mod paths;
 mod ping;
 mod plan;
 mod problems;
 mod routes;
 mod table;
+mod underlay;
+pub(crate) mod wireguard;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::Node;
+use corten_api::node_network::UNREACHABLE_PEERS_ANNOTATION;
 use corten_base::{Backoff, blocking};
 use corten_client::Informers;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use self::check::Checks;
 use self::kernel::{Applied, Kernel, Notifications};
 pub use self::liveness::UnreachableNode;
+pub use self::mode::{Overlay, VXLAN_PORT};
 use self::nodes::Nodes;
 use self::plan::{Desired, Mesh, Plan};
+pub(crate) use self::problems::WARNINGS;
+pub(crate) use self::routes::NODE_TABLE;
+pub(crate) use self::table::NODE_MARK;
+use self::wireguard::Wireguard;
+use crate::Config;
+use crate::netlink::Socket;
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
 
-/// The IANA port of VXLAN.
-pub const VXLAN_PORT: u16 = 4789;
-
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
-
-/// How pod traffic travels between nodes. All nodes of a cluster must agree.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Overlay {
-    /// Encapsulated in UDP, across any routed network.
-    #[default]
-    Vxlan,
-    /// Routed directly, which requires all nodes to be on one link.
-    HostGw,
-}
-
-impl Overlay {
-    /// The number of bytes that are added to a packet.
-    pub(crate) fn overhead(self) -> u32 {
-        match self {
-            Self::Vxlan => 20 + 8 + 8 + 14, // IP, UDP, VXLAN and the inner Ethernet header
-            Self::HostGw => 0,
-        }
-    }
-}
 
 /// Reconciles after each change of the nodes or the kernel's state. Changes nothing until the nodes are known. Returns
 /// only if it cannot subscribe to changes. `services_port` identifies the nftables changes of the service rules.
@@ -91,8 +80,16 @@ async fn reconcile(
     let (nodes, nodes_changed) = &*shared;
     let (mut kernel, mut notifications, mut checks) = (Kernel::default(), None, Checks::default());
     let mut backoff = Backoff::new(RETRY_DELAY, 2, MAX_RETRY_DELAY);
+    let mut wireguard = Wireguard::default();
     loop {
-        let Plan { desired, access, mut problems } = plan::plan(config, &nodes.lock());
+        let silent: Vec<String> = unreachable.borrow_and_update().iter().map(|node| node.name.clone()).collect();
+        let local = nodes.lock().local.clone();
+        let has_peers = !nodes.lock().others.is_empty();
+        wireguard.publish_key(state, local.as_ref(), has_peers).await?;
+        let Plan { desired, access, ready, mut problems } = plan::plan(config, &nodes.lock(), &silent);
+        if config.overlay != Overlay::Wireguard || matches!(desired, Desired::Alone) {
+            wireguard.stop(config).await;
+        }
         if let Some(access) = access.map(Arc::new) {
             state.firewall.peers.send_if_modified(|known| known.replace(Arc::clone(&access)) != Some(access));
         }
@@ -103,8 +100,14 @@ async fn reconcile(
             notifications = Some(Notifications::open(services_port, &mut kernel)?);
         }
         let (shared_config, path_mtus) = (config.clone(), checks.path_mtus());
-        let result;
+        let mut result;
         (result, kernel) = blocking(move || (kernel.reconcile(&shared_config, &desired, &path_mtus), kernel)).await?;
+        if let Ok(Applied { mesh: Some(mesh), backend: Some(backend), addresses, needs_new_checks, .. }) = &mut result {
+            match wireguard.configure(config, *backend, mesh, addresses).await {
+                Ok(is_new_device) => *needs_new_checks |= is_new_device,
+                Err(error) => result = Err(problems::wireguard_failed(config.overlay_port, &error)),
+            }
+        }
         tracing::debug!(succeeded = result.is_ok(), "synced overlay");
         let retry = result.is_err().then(|| backoff.next_delay());
         let mut applied = result.inspect(|_| backoff.reset()).unwrap_or_else(Applied::failed);
@@ -112,16 +115,15 @@ async fn reconcile(
         if retry.is_none() {
             meshes.send_replace(applied.mesh.take());
         }
-        for node in unreachable.borrow_and_update().iter() {
-            applied.targets.iter_mut().for_each(|target| target.is_unreachable |= target.name == node.name);
-        }
-        if applied.is_mtu_corrected {
+        applied.targets.iter_mut().for_each(|target| target.is_unreachable = silent.contains(&target.name));
+        if applied.needs_new_checks {
             checks = Checks::default();
         }
         checks.set_targets(&applied.targets);
         problems.extend(applied.problems.iter().cloned());
         problems.extend(problems::unreachable(config, &checks.unreachable()));
         state.problems.report(Source::Overlay, problems);
+        publish_reachability(state, &nodes.lock(), ready, &checks);
         let kernel_changed = async {
             match &mut notifications {
                 Some(notifications) => notifications.changed(config, &mut kernel, retry.is_some()).await,
@@ -133,14 +135,37 @@ async fn reconcile(
             () = async { tokio::time::sleep(retry.unwrap_or_default()).await }, if retry.is_some() => {}
             () = nodes_changed.notified() => {}
             () = checks.changed() => {}
+            () = wireguard.exited() => {}
             _ = unreachable.changed() => {}
         }
     }
 }
 
+/// Tells the other nodes which of the `ready` ones this one cannot reach, and finds out whether it is cut off.
+fn publish_reachability(state: &State, nodes: &Nodes, ready: Vec<String>, checks: &Checks) {
+    let usable = checks.not_failing();
+    let failed = ready.into_iter().filter(|name| !usable.contains(name.as_str()));
+    let failed: Vec<String> = failed.take(cut_off::MAX_REPORTED).collect();
+    state.annotate(UNREACHABLE_PEERS_ANNOTATION, Some(failed.join(",")).filter(|list| !list.is_empty()));
+    let peers = cut_off::from(&state.config.node_name, &failed, nodes);
+    state.cut_off_from.send_if_modified(|known| std::mem::replace(known, peers.clone()) != peers);
+}
+
+/// With WireGuard, keeps pod traffic off the default route and another mode's link until the nodes are known. Blocks.
+pub(crate) fn block_plain_text(config: &Config) -> io::Result<()> {
+    if config.overlay != Overlay::Wireguard {
+        return Ok(());
+    }
+    let socket = Socket::route()?;
+    routes::write(&socket, &[].into(), &[routes::Entry::Blackhole { to: config.cluster_range }].into())?;
+    link::remove(&socket, &[Overlay::Vxlan, Overlay::HostGw])
+}
+
 /// Removes the link, the routes and the table. Idempotent. Blocks.
 pub(crate) fn purge() -> io::Result<()> {
-    // The kernel deletes the routes with their source address. The table goes last, after the port is closed.
-    link::remove_all()?;
+    let socket = Socket::route()?;
+    // The table goes last, after the port is closed.
+    link::remove(&socket, &Overlay::ALL)?;
+    routes::write(&socket, &routes::read(&socket, &crate::routing::all_routes(&socket)?, None)?, &[].into())?;
     table::remove()
 }

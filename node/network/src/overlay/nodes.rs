@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use corten_api::api::core::v1::Node;
-use corten_api::well_known::HOLLOW_NODE_LABEL;
+use corten_api::node_network::{self, annotation, is_unicast};
+use corten_api::well_known::{HOLLOW_NODE_LABEL, SERVER_LABEL};
 use corten_base::Timestamp;
 
+use super::cut_off::MAX_REPORTED;
+use super::paths::{Location, Path};
+use super::wireguard::PublicKey;
 use crate::{Range, ipam};
 
 /// The nodes of the cluster.
@@ -19,10 +23,15 @@ pub(super) struct Nodes {
 }
 
 /// This node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Local {
     pub(super) range: Range,
     pub(super) kubelet_port: Option<u16>,
+    pub(super) created: Option<Timestamp>,
+    pub(super) location: Location,
+    /// The key that the other nodes know.
+    pub(super) key: Option<PublicKey>,
+    pub(super) retired_key: Option<PublicKey>,
 }
 
 /// Another node.
@@ -34,6 +43,30 @@ pub(super) struct Peer {
     pub(super) kubelet_port: Option<u16>,
     pub(super) is_ready: bool,
     pub(super) created: Option<Timestamp>,
+    pub(super) location: Location,
+    pub(super) key: Option<PublicKey>,
+    /// The nodes that it reports as unreachable.
+    pub(super) unreachable_peers: Vec<String>,
+    /// Set by the plan.
+    pub(super) path: Path,
+}
+
+#[cfg(test)]
+impl Peer {
+    pub(super) fn for_tests(index: u8) -> Self {
+        Self {
+            name: index.to_string(),
+            address: Ipv4Addr::new(192, 0, 2, index),
+            range: (Ipv4Addr::new(10, 42, index, 0), 24),
+            kubelet_port: None,
+            is_ready: true,
+            created: None,
+            location: Location::default(),
+            key: Some(PublicKey([index; 32])),
+            unreachable_peers: Vec::new(),
+            path: Path::Internal,
+        }
+    }
 }
 
 impl Nodes {
@@ -41,14 +74,25 @@ impl Nodes {
     pub(super) fn update(&mut self, local_name: &str, before: Option<&Node>, after: Option<&Node>) -> bool {
         let Some(name) = after.or(before).and_then(|node| node.metadata.name.as_deref()) else { return false };
         if name == local_name {
-            let local = after.and_then(|node| Some(Local { range: range(node)?, kubelet_port: kubelet_port(node) }));
-            return local.is_some() && std::mem::replace(&mut self.local, local) != local;
+            let local = after.and_then(local);
+            return local.is_some() && std::mem::replace(&mut self.local, local.clone()) != local;
         }
         match after.and_then(|node| peer(name, node)) {
             Some(peer) => self.others.insert(name.to_owned(), peer.clone()) != Some(peer),
             None => self.others.remove(name).is_some(),
         }
     }
+}
+
+fn local(node: &Node) -> Option<Local> {
+    Some(Local {
+        range: range(node)?,
+        kubelet_port: kubelet_port(node),
+        created: created(node),
+        location: location(node),
+        key: annotation(node, node_network::PUBLIC_KEY_ANNOTATION).and_then(PublicKey::parse),
+        retired_key: annotation(node, node_network::RETIRED_KEY_ANNOTATION).and_then(PublicKey::parse),
+    })
 }
 
 fn peer(name: &str, node: &Node) -> Option<Peer> {
@@ -58,19 +102,30 @@ fn peer(name: &str, node: &Node) -> Option<Peer> {
     let status = node.status.as_ref()?;
     let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
     let address = internal.filter_map(|address| address.address.parse().ok()).find(|address| is_unicast(*address))?;
+    let unreachable = annotation(node, node_network::UNREACHABLE_PEERS_ANNOTATION).unwrap_or_default();
     Some(Peer {
         name: name.to_owned(),
         address,
         range: range(node)?,
         kubelet_port: kubelet_port(node),
         is_ready: status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True"),
-        created: node.metadata.creation_timestamp.as_ref().map(|time| time.0),
+        created: created(node),
+        location: location(node),
+        key: annotation(node, node_network::PUBLIC_KEY_ANNOTATION).and_then(PublicKey::parse),
+        unreachable_peers: unreachable.split_terminator(',').take(MAX_REPORTED).map(str::to_owned).collect(),
+        path: Path::Internal,
     })
 }
 
-/// Whether an address can be that of another machine.
-pub(super) fn is_unicast(address: Ipv4Addr) -> bool {
-    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || address.is_broadcast())
+fn created(node: &Node) -> Option<Timestamp> {
+    node.metadata.creation_timestamp.as_ref().map(|time| time.0)
+}
+
+fn location(node: &Node) -> Location {
+    let is_relay = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVER_LABEL));
+    // Every worker reaches the servers, so one without a public address is reached at its private one.
+    let endpoint = node_network::public_ip(node).or(node_network::internal_ip(node).filter(|_| is_relay));
+    Location { site: node_network::site(node).to_owned(), endpoint: endpoint.filter(|it| is_unicast(*it)), is_relay }
 }
 
 /// The IPv4 pod CIDR, without host bits. `None` also if it is too small to hold a pod.

@@ -28,8 +28,8 @@ const IDENTIFIER: [u8; 2] = *b"co";
 
 /// Returns the size of the largest packet, up to `max`, that an address responds to. Fails if it responds to none,
 /// or if the path changes.
-pub(super) async fn path_mtu(to: Ipv4Addr, max: u32) -> io::Result<u32> {
-    let mut pinger = Pinger::open(to)?;
+pub(super) async fn path_mtu(from: Ipv4Addr, to: Ipv4Addr, max: u32) -> io::Result<u32> {
+    let mut pinger = Pinger::open(from, to)?;
     // The first response shows that the path is set up, so that later losses are due to size.
     pinger.fits(SMALL).await?;
     if pinger.fits(max).await? {
@@ -54,10 +54,11 @@ struct Pinger {
 }
 
 impl Pinger {
-    fn open(to: Ipv4Addr) -> io::Result<Self> {
+    fn open(from: Ipv4Addr, to: Ipv4Addr) -> io::Result<Self> {
         let socket = raw_socket()?;
         // Forbids fragmentation, and ignores the result of an earlier measurement in the route.
         set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
+        rustix::net::bind(&socket, &SocketAddrV4::new(from, 0))?;
         rustix::net::connect(&socket, &SocketAddrV4::new(to, 0))?;
         Ok(Self { socket: crate::sys::register(socket)?, sequence: 0 })
     }

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::nodes::{Local, Nodes, Peer, is_unicast};
-use super::{Overlay, problems};
+use corten_api::node_network::is_unicast;
+
+use super::nodes::{Local, Nodes, Peer};
+use super::{Overlay, paths, problems};
 use crate::firewall::{NodePort, PeerAccess};
 use crate::{Config, Problem, Protocol, Range, in_range, ipam};
 
@@ -12,6 +14,8 @@ pub(super) struct Plan {
     pub(super) desired: Desired,
     /// `None` leaves the firewall as it is.
     pub(super) access: Option<PeerAccess>,
+    /// The names of the Ready nodes that this one must reach.
+    pub(super) ready: Vec<String>,
     pub(super) problems: Vec<Problem>,
 }
 
@@ -30,6 +34,8 @@ pub(super) enum Desired {
 pub(super) struct Mesh {
     pub(super) address: Ipv4Addr,
     pub(super) range: Range,
+    pub(super) site: String,
+    /// In the order of their age.
     pub(super) peers: Vec<Peer>,
 }
 
@@ -38,10 +44,12 @@ pub(super) fn gateway(range: Range) -> Ipv4Addr {
     ipam::gateway(range).unwrap_or(range.0)
 }
 
-pub(super) fn plan(config: &Config, nodes: &Nodes) -> Plan {
+/// `silent` names the nodes that do not respond.
+pub(super) fn plan(config: &Config, nodes: &Nodes, silent: &[String]) -> Plan {
     // A Node with this machine's address is left over from a rename.
     let others: Vec<&Peer> = nodes.others.values().filter(|peer| peer.address != config.node_ip).collect();
-    let alone = |problems| Plan { desired: Desired::Alone, access: Some(PeerAccess::default()), problems };
+    let alone =
+        |problems| Plan { desired: Desired::Alone, access: Some(PeerAccess::default()), ready: Vec::new(), problems };
     if others.is_empty() {
         return alone(Vec::new());
     }
@@ -49,14 +57,19 @@ pub(super) fn plan(config: &Config, nodes: &Nodes) -> Plan {
         IpAddr::V4(address) if is_unicast(address) => address,
         address => return alone(vec![problems::local_address(address)]),
     };
-    let Some(local) = nodes.local else {
-        return Plan { desired: Desired::Unknown, access: None, problems: Vec::new() };
+    let Some(local) = &nodes.local else {
+        return Plan { desired: Desired::Unknown, access: None, ready: Vec::new(), problems: Vec::new() };
     };
-    let (peers, problems) = select(config.cluster_range, (&config.node_name, local.range), others.clone());
+    let (mut peers, mut problems) = select(config.cluster_range, (&config.node_name, local.range), others.clone());
+    paths::assign(config.overlay, &local.location, local.key, &mut peers, silent);
+    problems.extend(problems::unencrypted(config.overlay, &peers));
     let access = Some(access(config, local, &others, &peers));
     let range = local.range;
-    let desired = if peers.is_empty() { Desired::Alone } else { Desired::Connected(Mesh { address, range, peers }) };
-    Plan { desired, access, problems }
+    let site = local.location.site.clone();
+    let desired =
+        if peers.is_empty() { Desired::Alone } else { Desired::Connected(Mesh { address, range, site, peers }) };
+    let ready = others.iter().filter(|peer| peer.is_ready).map(|peer| peer.name.clone()).collect();
+    Plan { desired, access, ready, problems }
 }
 
 /// Returns the nodes that can be routed, and the problems of the others. Of two overlapping pod CIDRs, this node's
@@ -93,19 +106,27 @@ fn select(cluster: Range, local: (&str, Range), mut others: Vec<&Peer>) -> (Vec<
 }
 
 /// The overlay port comes first, because each of its packets passes the firewall's rules.
-fn access(config: &Config, local: Local, others: &[&Peer], routed: &[Peer]) -> PeerAccess {
-    let tunnelled = routed.iter().filter(|_| config.overlay == Overlay::Vxlan);
-    let overlay: BTreeSet<_> = tunnelled.map(|peer| (peer.address, config.overlay_port)).collect();
-    let with_kubelet = |port: &dyn Fn(&Peer) -> Option<u16>| {
-        let kubelet: BTreeSet<_> = others.iter().filter_map(|peer| Some((peer.address, port(peer)?))).collect();
+fn access(config: &Config, local: &Local, others: &[&Peer], routed: &[Peer]) -> PeerAccess {
+    let site = &local.location.site;
+    let tunnelled = routed.iter().filter(|_| config.overlay.is_tunnel());
+    let overlay = tunnelled.filter_map(|peer| Some((peer.address_from(site)?, config.overlay_port))).collect();
+    let anywhere =
+        accepts_any_source(config.overlay, routed).then(|| [(Ipv4Addr::UNSPECIFIED, config.overlay_port)].into());
+    let with_kubelet = |overlay: &BTreeSet<_>, port: &dyn Fn(&Peer) -> Option<u16>| {
+        let kubelet: BTreeSet<_> = others.iter().filter_map(|peer| peer.address_from(site).zip(port(peer))).collect();
         let all = overlay.iter().map(|it| (Protocol::Udp, it)).chain(kubelet.iter().map(|it| (Protocol::Tcp, it)));
         all.map(|(protocol, &(address, port))| NodePort { address, protocol, port }).collect()
     };
     PeerAccess {
         is_routed: config.overlay == Overlay::HostGw && !routed.is_empty(),
-        inbound: with_kubelet(&|_| local.kubelet_port),
-        outbound: with_kubelet(&|peer| peer.kubelet_port),
+        inbound: with_kubelet(anywhere.as_ref().unwrap_or(&overlay), &|_| local.kubelet_port),
+        outbound: with_kubelet(&overlay, &|peer| peer.kubelet_port),
     }
+}
+
+/// Whether the tunnel's packets can come from an address that NAT has chosen. WireGuard authenticates them.
+pub(super) fn accepts_any_source(mode: Overlay, peers: &[Peer]) -> bool {
+    mode == Overlay::Wireguard && peers.iter().any(Peer::is_remote)
 }
 
 #[cfg(test)]
@@ -125,9 +146,7 @@ mod tests {
                 name: format!("{index:02}"),
                 address: Ipv4Addr::new(192, 168, 0, index as u8),
                 range: ((u32::from_be_bytes([10, 42, third, 0]) & u32::MAX << (32 - length)).into(), length),
-                kubelet_port: None,
-                is_ready: true,
-                created: None,
+                ..Peer::for_tests(0)
             };
             let all: Vec<Peer> = ranges.into_iter().enumerate().map(peer).collect();
             let mut expected = vec![all[0].clone()];

@@ -3,11 +3,18 @@
 use std::io;
 use std::net::IpAddr;
 
+use corten_api::node_network::is_public;
+
 use super::Overlay;
 use super::check::Target;
 use super::nodes::Peer;
+use super::paths::Path;
 use crate::{Config, Problem, Range};
 
+const UNENCRYPTED: &str = "OverlayUnencrypted";
+const ADDRESS_OVERLAP: &str = "NodeAddressOverlap";
+/// The reasons in spite of which pods reach each other.
+pub(crate) const WARNINGS: [&str; 2] = [UNENCRYPTED, ADDRESS_OVERLAP];
 const MAX_LISTED: usize = 5;
 const REJOIN: &str = "delete the node with `kubectl delete node` and join it again, so that it gets a free pod CIDR";
 
@@ -65,12 +72,53 @@ pub(super) fn not_on_link(peers: &[&Peer]) -> Option<Problem> {
     })
 }
 
+pub(super) fn unencrypted(mode: Overlay, peers: &[Peer]) -> Option<Problem> {
+    let public = peers.iter().filter_map(|peer| Some((&peer.name, peer.endpoint().filter(|it| is_public(*it))?)));
+    let public: Vec<_> = public.filter(|_| mode != Overlay::Wireguard).collect();
+    let nodes = list(&public, |(name, address)| format!("{name} ({address})"))?;
+    Some(Problem {
+        reason: UNENCRYPTED,
+        message: format!("pod traffic to the public addresses of these nodes is not encrypted: {nodes}"),
+        remedy: "run `corten config set overlay wireguard` on a server".to_owned(),
+    })
+}
+
+pub(super) fn address_overlap(peers: &[&Peer]) -> Option<Problem> {
+    let nodes = list(peers, |peer| format!("{} ({})", peer.name, peer.address))?;
+    Some(Problem {
+        reason: ADDRESS_OVERLAP,
+        message: format!(
+            "this machine's own networks include the addresses of nodes at other sites, so it may not reach their logs, \
+             images and hostNetwork pods: {nodes}"
+        ),
+        remedy: "give nodes on one network the same label corten.dev/site; otherwise renumber one of the networks"
+            .to_owned(),
+    })
+}
+
+pub(super) fn diverted(link: &str, peers: &[&Peer]) -> Option<Problem> {
+    let nodes = list(peers, |peer| format!("{} ({})", peer.name, peer.address))?;
+    Some(Problem {
+        reason: "PeerRouteLost",
+        message: format!(
+            "{link} no longer leads to these nodes, and pod traffic does not take the default route: {nodes}"
+        ),
+        remedy: format!("restore {link} and its routes, or add a route to those addresses through another link"),
+    })
+}
+
 pub(super) fn unreachable(config: &Config, targets: &[&Target]) -> Option<Problem> {
-    let nodes = list(targets, |target| format!("{} ({})", target.name, target.address))?;
+    let nodes = list(targets, |Target { name, address, path, .. }| match path {
+        Path::Internal => format!("{name} ({address})"),
+        Path::External(endpoint) => format!("{name} ({endpoint})"),
+        Path::Inbound => format!("{name} (behind NAT)"),
+        Path::Relayed(relay) => format!("{name} (through {relay})"),
+        Path::Missing(why) => format!("{name} ({why})"),
+    })?;
     let remedy = match config.overlay {
-        Overlay::Vxlan => format!(
+        Overlay::Vxlan | Overlay::Wireguard => format!(
             "allow UDP port {} between the nodes in both directions, in host firewalls and security groups; \
-             the nodes must reach each other's addresses without NAT",
+             the nodes of one site must reach each other's addresses without NAT",
             config.overlay_port
         ),
         Overlay::HostGw => format!(
@@ -87,8 +135,8 @@ pub(super) fn unreachable(config: &Config, targets: &[&Target]) -> Option<Proble
 /// Describes a failure to set up the overlay's link.
 pub(super) fn link_failed(mode: Overlay, port: u16, error: &io::Error) -> Problem {
     match (mode, error.raw_os_error()) {
-        // The latter comes from another VXLAN link with the same port and network identifier.
-        (Overlay::Vxlan, Some(libc::EADDRINUSE | libc::EEXIST)) => Problem {
+        // The former comes from another VXLAN link with the same port and network identifier.
+        (Overlay::Vxlan, Some(libc::EEXIST)) | (_, Some(libc::EADDRINUSE)) => Problem {
             reason: "OverlayPortInUse",
             message: format!("another program or tunnel uses the overlay's UDP port {port}"),
             remedy: format!(
@@ -103,7 +151,23 @@ pub(super) fn link_failed(mode: Overlay, port: u16, error: &io::Error) -> Proble
                      or restart the server with --overlay host-gw"
                 .to_owned(),
         },
+        (Overlay::Wireguard, Some(libc::ENOENT | libc::ENODEV | libc::EPERM)) => Problem {
+            reason: "WireGuardUnavailable",
+            message: format!("the kernel has no WireGuard support, and /dev/net/tun cannot be used: {error}"),
+            remedy: "run `modprobe wireguard` or `modprobe tun`; after a kernel upgrade, reboot first".to_owned(),
+        },
         _ => routes_failed(error),
+    }
+}
+
+pub(super) fn wireguard_failed(port: u16, error: &io::Error) -> Problem {
+    if error.raw_os_error() == Some(libc::EADDRINUSE) {
+        return link_failed(Overlay::Wireguard, port, error);
+    }
+    Problem {
+        reason: "OverlayFailed",
+        message: format!("cannot configure WireGuard: {error}"),
+        remedy: "it is retried automatically; if this persists, check free memory and the run directory".to_owned(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The kernel's entries for each peer: a route, and with VXLAN a neighbour and a forwarding database (FDB) entry.
+//! The kernel's entries for each peer: routes, and with VXLAN a neighbour and a forwarding database (FDB) entry.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,6 +10,10 @@ use crate::netlink::{Batch, Message, Socket, attribute, first_error, u16_at, u32
 use crate::routing::{self, ACK, METRIC_MTU, Mac, REPLACE, ROUTE_PROTOCOL, Route};
 use crate::{Range, in_range};
 
+/// The routing table for packets with [`super::NODE_MARK`].
+pub(crate) const NODE_TABLE: u8 = 67;
+/// Higher than that of any route that leads somewhere.
+const BLACKHOLE_METRIC: u32 = 67_000_000;
 /// Messages per request; their acknowledgements have to fit the socket's buffer.
 const BATCH_SIZE: usize = 64;
 /// `RTNH_F_ONLINK`: the gateway needs no route of its own.
@@ -18,6 +22,10 @@ const ON_LINK: u32 = 4;
 /// The variants are in the order in which they are added, so that a route never leads to a missing entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Entry {
+    /// Keeps pod traffic off the default route while its own route is missing.
+    Blackhole {
+        to: Range,
+    },
     /// The node to which frames for a MAC address are sent.
     Forwarding {
         link: u32,
@@ -30,6 +38,7 @@ pub(super) enum Entry {
         mac: Mac,
     },
     Route {
+        table: u8,
         to: Range,
         link: u32,
         gateway: Ipv4Addr,
@@ -38,12 +47,13 @@ pub(super) enum Entry {
     },
 }
 
-/// Reads the entries. Of corten's routes, only the overlay's have a gateway.
+/// Reads the entries. Of corten's routes, only the overlay's have a gateway or are blackholes.
 pub(super) fn read(socket: &Socket, routes: &[Route], tunnel: Option<u32>) -> io::Result<BTreeSet<Entry>> {
     let ours = routes.iter().filter(|route| route.protocol == ROUTE_PROTOCOL);
     let mut entries: BTreeSet<Entry> = ours
-        .filter_map(|&Route { to, link, gateway, source, mtu, .. }| {
-            Some(Entry::Route { to, link, gateway: gateway?, source, mtu })
+        .filter_map(|&Route { to, link, gateway, source, mtu, table, kind, .. }| match kind {
+            libc::RTN_BLACKHOLE => Some(Entry::Blackhole { to }),
+            _ => Some(Entry::Route { table, to, link, gateway: gateway?, source, mtu }),
         })
         .collect();
     let Some(tunnel) = tunnel else { return Ok(entries) };
@@ -107,7 +117,8 @@ impl Entry {
         match self {
             Self::Forwarding { link, mac, .. } => Self::Forwarding { link, mac, node: NONE },
             Self::Neighbour { link, gateway, .. } => Self::Neighbour { link, gateway, mac: [0; 6] },
-            Self::Route { to, .. } => Self::Route { to, link: 0, gateway: NONE, source: None, mtu: None },
+            Self::Blackhole { .. } => self,
+            Self::Route { table, to, .. } => Self::Route { table, to, link: 0, gateway: NONE, source: None, mtu: None },
         }
     }
 
@@ -125,8 +136,16 @@ impl Entry {
         match self {
             Self::Forwarding { link, mac, node } => neighbour(libc::AF_BRIDGE, link, node, mac),
             Self::Neighbour { link, gateway, mac } => neighbour(libc::AF_INET, link, gateway, mac),
-            Self::Route { to, link, gateway, source, mtu } => {
+            Self::Blackhole { to } => {
+                let header = routing::route_header(to.1, libc::RT_SCOPE_UNIVERSE, libc::RTN_BLACKHOLE);
+                batch.push(if add { libc::RTM_NEWROUTE } else { libc::RTM_DELROUTE }, flags, &header, |a| {
+                    a.put(libc::RTA_DST, &to.0.octets());
+                    a.number(libc::RTA_PRIORITY, BLACKHOLE_METRIC);
+                });
+            }
+            Self::Route { table, to, link, gateway, source, mtu } => {
                 let mut header = routing::route_header(to.1, libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST);
+                header[4] = table;
                 header[8..12].copy_from_slice(&ON_LINK.to_ne_bytes());
                 batch.push(if add { libc::RTM_NEWROUTE } else { libc::RTM_DELROUTE }, flags, &header, |a| {
                     a.put(libc::RTA_DST, &to.0.octets());

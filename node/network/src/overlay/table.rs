@@ -1,26 +1,40 @@
-//! The nftables table `ip corten-overlay`: source NAT to the node's gateway address, and the filter of the VXLAN port.
+//! The nftables table `ip corten-overlay`: source NAT to the node's gateway address, and the filters of the tunnel.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 
 use super::Overlay;
+use super::entries::Addresses;
 use super::link::VNI;
-use super::plan::{Mesh, gateway};
+use super::nodes::Peer;
+use super::paths::Path;
+use super::plan::{Mesh, accepts_any_source, gateway};
+use super::underlay::Confinement;
 use crate::netlink::{Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, GET_TABLE, IP, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
-use crate::services::MASQUERADE_MARK;
-use crate::{Config, Range};
+use crate::services::{MASQUERADE_MARK, interface_name};
+use crate::{Config, Protocol, Range};
 
 const TABLE: (u8, &str) = (IP, "corten-overlay");
-/// The set of the other nodes' addresses.
+/// The bit of the packet mark that selects [`super::NODE_TABLE`].
+pub(crate) const NODE_MARK: u32 = 0x1000;
+/// The set of the tunnel's other ends.
 const PEERS: &str = "peers";
+/// Those of them that are at this node's site.
+const SITE: &str = "site";
+/// The set of [`Confinement::peers`].
+const CONFINED: &str = "confined";
+/// The set of the node IPs that are routed through the tunnel.
+const NODES: &str = "nodes";
 /// An attribute's length has 16 bits.
 const MAX_ELEMENTS_PER_MESSAGE: usize = 1000;
 const CREATE: i32 = libc::NLM_F_CREATE;
 /// Before connection tracking.
 const RAW_PRIORITY: i32 = -300;
+/// After the DNAT of the service rules.
+const MARK_PRIORITY: i32 = -90;
 /// Before the masquerading of the service rules.
 const NAT_PRIORITY: i32 = 90;
 
@@ -29,16 +43,38 @@ const NAT_PRIORITY: i32 = 90;
 pub(super) struct Contents {
     cluster: Range,
     local: Range,
-    /// The node's address and the VXLAN port; `None` with direct routes.
-    tunnel: Option<(Ipv4Addr, u16)>,
+    mode: Overlay,
+    port: u16,
+    address: Ipv4Addr,
+    /// Set if packets from other sites may arrive at it.
+    external_address: Option<Ipv4Addr>,
+    accepts_any_source: bool,
     peers: BTreeSet<Ipv4Addr>,
+    site: BTreeSet<Ipv4Addr>,
+    nodes: BTreeSet<Ipv4Addr>,
+    /// The kubelets at other sites that only marked packets reach through the tunnel.
+    kubelets: BTreeSet<(Ipv4Addr, u16)>,
+    confinement: Confinement,
 }
 
 impl Contents {
-    pub(super) fn new(config: &Config, mesh: &Mesh) -> Self {
-        let tunnel = (config.overlay == Overlay::Vxlan).then_some((mesh.address, config.overlay_port));
-        let peers = mesh.peers.iter().filter(|_| tunnel.is_some()).map(|peer| peer.address).collect();
-        Self { cluster: config.cluster_range, local: mesh.range, tunnel, peers }
+    pub(super) fn new(config: &Config, mesh: &Mesh, nodes: &Addresses, confinement: Confinement) -> Self {
+        let tunnelled = mesh.peers.iter().filter(|_| config.overlay.is_tunnel());
+        let public = mesh.peers.iter().filter(|peer| peer.is_remote() && nodes.table(peer) == Some(super::NODE_TABLE));
+        Self {
+            cluster: config.cluster_range,
+            local: mesh.range,
+            mode: config.overlay,
+            port: config.overlay_port,
+            address: mesh.address,
+            external_address: config.external_ip.filter(|_| mesh.peers.iter().any(Peer::is_remote)),
+            accepts_any_source: accepts_any_source(config.overlay, &mesh.peers),
+            peers: tunnelled.clone().filter_map(Peer::endpoint).collect(),
+            site: tunnelled.filter(|peer| peer.path == Path::Internal).map(|peer| peer.address).collect(),
+            nodes: nodes.all(),
+            kubelets: public.filter_map(|peer| Some((peer.address, peer.kubelet_port?))).collect(),
+            confinement,
+        }
     }
 
     /// Writes the table in one transaction. Existing chains are reused, unless `replace` is set, because a packet in
@@ -51,9 +87,12 @@ impl Contents {
         table.push(NEW_TABLE, CREATE, |a| a.number_be(2, 0)); // no flags, such as dormant
         table.push(DELETE_RULE, 0, |_| {});
         self.source_nat(&mut table);
-        if let Some((address, port)) = self.tunnel {
-            peers(&mut table, &self.peers);
-            filter(&mut table, address, port);
+        if self.mode.is_tunnel() {
+            self.filter(&mut table);
+        }
+        if self.mode == Overlay::Wireguard {
+            self.set_source(&mut table);
+            self.mark_node_traffic(&mut table);
         }
         table.commit(socket)
     }
@@ -77,73 +116,177 @@ impl Contents {
             rule.source_in(self.cluster, false);
             translate(rule);
         });
+        if !self.nodes.is_empty() {
+            table.rule("postrouting", |rule| {
+                leaves_through(rule, self.mode.link(), true);
+                rule.destination_in(self.cluster, false);
+                rule.change_mark(MASQUERADE_MARK, false, REGISTER);
+                snat(rule, gateway(self.local));
+            });
+        }
+    }
+
+    /// Ends the rule unless the packet is one of the tunnel's. Other VXLAN networks may share the port.
+    fn is_overlay(&self, rule: &mut Rule<'_, '_>) {
+        const TRANSPORT: u32 = libc::NFT_PAYLOAD_TRANSPORT_HEADER as u32;
+        rule.port_is(Protocol::Udp, self.port);
+        if self.mode == Overlay::Vxlan {
+            rule.payload(TRANSPORT, 12, 3, REGISTER);
+            rule.compare(REGISTER, true, &VNI.to_be_bytes()[1..]);
+        } else {
+            rule.payload(TRANSPORT, 8, 1, REGISTER);
+            rule.compare(REGISTER, false, &[8]); // the flags of VXLAN
+        }
+    }
+
+    /// Accepts overlay packets only from other nodes. Exempts those of VXLAN from connection tracking and hence from NAT.
+    fn filter(&self, table: &mut Transaction) {
+        let addresses = [self.address].into_iter().chain(self.external_address);
+        let is_from_peer = |rule: &mut Rule<'_, '_>, address| {
+            self.is_overlay(rule);
+            rule.destination_in((address, 32), true);
+            rule.source_address(REGISTER);
+            rule.in_set(PEERS, REGISTER);
+        };
+        set(table, PEERS, &self.peers);
+        set(table, CONFINED, &self.confinement.peers);
+        table.chain("output", "filter", libc::NF_INET_LOCAL_OUT, RAW_PRIORITY);
+        if self.mode == Overlay::Vxlan {
+            table.chain("prerouting", "filter", libc::NF_INET_PRE_ROUTING, RAW_PRIORITY);
+            for address in addresses.clone() {
+                table.rule("prerouting", |rule| {
+                    is_from_peer(rule, address);
+                    rule.expression("notrack", |_| {});
+                });
+            }
+            table.rule("output", |rule| {
+                self.is_overlay(rule);
+                destination_in_set(rule, PEERS);
+                rule.expression("notrack", |_| {});
+            });
+        }
+        table.rule("output", |rule| {
+            // Without a known link, no packet may leave.
+            if !self.confinement.link.is_empty() {
+                leaves_through(rule, &self.confinement.link, false);
+            }
+            self.is_overlay(rule);
+            destination_in_set(rule, CONFINED);
+            discard(rule);
+        });
+        table.chain("input", "filter", libc::NF_INET_LOCAL_IN, 0);
+        // A pod can forge its source address.
+        table.rule("input", |rule| {
+            self.is_overlay(rule);
+            rule.is_pod_link(Meta::InputName);
+            discard(rule);
+        });
+        if !self.accepts_any_source {
+            for address in addresses {
+                table.rule("input", |rule| {
+                    is_from_peer(rule, address);
+                    rule.verdict(Verdict::Accept);
+                });
+            }
+            table.rule("input", |rule| {
+                self.is_overlay(rule);
+                discard(rule);
+            });
+        }
+        // Masquerading would give a forwarded packet this node's address, which the peer trusts.
+        table.chain("forward", "filter", libc::NF_INET_FORWARD, 0);
+        table.rule("forward", |rule| {
+            self.is_overlay(rule);
+            destination_in_set(rule, PEERS);
+            discard(rule);
+        });
+    }
+
+    /// Sends WireGuard's packets within the site from the node IP. WireGuard has no setting for its source address.
+    fn set_source(&self, table: &mut Transaction) {
+        set(table, SITE, &self.site);
+        table.rule("output", |rule| {
+            rule.source_in((self.address, 32), false);
+            self.is_overlay(rule);
+            destination_in_set(rule, SITE);
+            load(rule, self.address);
+            rule.expression("payload", |a| {
+                a.number_be(5, REGISTER);
+                a.number_be(2, libc::NFT_PAYLOAD_NETWORK_HEADER as u32);
+                a.number_be(3, 12); // the offset and the length of the source address
+                a.number_be(4, 4);
+                a.number_be(6, libc::NFT_PAYLOAD_CSUM_INET as u32);
+                a.number_be(7, 10); // the offset of the IP checksum
+                a.number_be(8, 1); // the UDP checksum changes too
+            });
+        });
+    }
+
+    /// Sends the connections of pods and Services to other nodes' own addresses through the tunnel, or nowhere.
+    fn mark_node_traffic(&self, table: &mut Transaction) {
+        let mark = |rule: &mut Rule<'_, '_>| {
+            destination_in_set(rule, NODES);
+            // A reply must return the way its request came.
+            rule.expression("ct", |a| {
+                a.number_be(1, REGISTER);
+                a.number_be(2, libc::NFT_CT_DIRECTION as u32);
+            });
+            rule.compare(REGISTER, true, &[0]);
+            rule.change_mark(NODE_MARK, true, REGISTER);
+        };
+        set(table, NODES, &self.nodes);
+        table.chain("to-nodes", "filter", libc::NF_INET_PRE_ROUTING, MARK_PRIORITY);
+        table.rule("to-nodes", |rule| {
+            rule.source_in(self.local, true);
+            mark(rule);
+        });
+        table.rule("to-nodes", |rule| {
+            rule.has_dnat_status();
+            mark(rule);
+        });
+        // So the kubelet port need not be open between sites.
+        for (address, port) in &self.kubelets {
+            table.chain("to-kubelets", "route", libc::NF_INET_LOCAL_OUT, MARK_PRIORITY);
+            table.rule("to-kubelets", |rule| {
+                rule.port_is(Protocol::Tcp, *port);
+                rule.destination_in((*address, 32), true);
+                mark(rule);
+            });
+        }
+        table.rule("forward", |rule| {
+            rule.has_mark(NODE_MARK);
+            destination_in_set(rule, NODES);
+            leaves_through(rule, self.mode.link(), false);
+            discard(rule);
+        });
     }
 }
 
-/// Accepts overlay packets only from other nodes, and exempts them from connection tracking and hence from NAT.
-fn filter(table: &mut Transaction, address: Ipv4Addr, port: u16) {
-    let is_overlay = |rule: &mut Rule<'_, '_>| {
-        rule.meta(Meta::Protocol, REGISTER);
-        rule.compare(REGISTER, true, &[libc::IPPROTO_UDP as u8]);
-        rule.destination_port(REGISTER);
-        rule.compare(REGISTER, true, &port.to_be_bytes());
-        // Other VXLAN networks may share the port.
-        rule.payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER as u32, 12, 3, REGISTER);
-        rule.compare(REGISTER, true, &VNI.to_be_bytes()[1..]);
-    };
-    let is_from_peer = |rule: &mut Rule<'_, '_>| {
-        is_overlay(rule);
-        rule.destination_in((address, 32), true);
-        rule.source_address(REGISTER);
-        rule.in_set(PEERS, REGISTER);
-    };
-    let is_to_peer = |rule: &mut Rule<'_, '_>| {
-        is_overlay(rule);
-        rule.destination_address(REGISTER);
-        rule.in_set(PEERS, REGISTER);
-    };
-    let drop = |rule: &mut Rule<'_, '_>| {
-        rule.count();
-        rule.verdict(Verdict::Drop);
-    };
-    table.chain("prerouting", "filter", libc::NF_INET_PRE_ROUTING, RAW_PRIORITY);
-    table.rule("prerouting", |rule| {
-        is_from_peer(rule);
-        rule.expression("notrack", |_| {});
-    });
-    table.chain("output", "filter", libc::NF_INET_LOCAL_OUT, RAW_PRIORITY);
-    table.rule("output", |rule| {
-        is_to_peer(rule);
-        rule.expression("notrack", |_| {});
-    });
-    table.chain("input", "filter", libc::NF_INET_LOCAL_IN, 0);
-    // A pod can forge its source address.
-    table.rule("input", |rule| {
-        is_overlay(rule);
-        rule.is_pod_link(Meta::InputName);
-        drop(rule);
-    });
-    table.rule("input", |rule| {
-        is_from_peer(rule);
-        rule.verdict(Verdict::Accept);
-    });
-    table.rule("input", |rule| {
-        is_overlay(rule);
-        drop(rule);
-    });
-    // Masquerading would give a forwarded packet this node's address, which the peer trusts.
-    table.chain("forward", "filter", libc::NF_INET_FORWARD, 0);
-    table.rule("forward", |rule| {
-        is_to_peer(rule);
-        drop(rule);
-    });
+fn discard(rule: &mut Rule<'_, '_>) {
+    rule.count();
+    rule.verdict(Verdict::Drop);
 }
 
-fn snat(rule: &mut Rule<'_, '_>, address: Ipv4Addr) {
+/// Ends the rule unless the packet leaves (or does not leave) through a link.
+fn leaves_through(rule: &mut Rule<'_, '_>, link: &str, equal: bool) {
+    rule.meta(Meta::OutputName, REGISTER);
+    rule.compare(REGISTER, equal, &interface_name(link));
+}
+
+fn destination_in_set(rule: &mut Rule<'_, '_>, set: &str) {
+    rule.destination_address(REGISTER);
+    rule.in_set(set, REGISTER);
+}
+
+fn load(rule: &mut Rule<'_, '_>, address: Ipv4Addr) {
     rule.expression("immediate", |a| {
         a.number_be(1, REGISTER);
         a.nest(2, |a| a.put(1, &address.octets()));
     });
+}
+
+fn snat(rule: &mut Rule<'_, '_>, address: Ipv4Addr) {
+    load(rule, address);
     rule.expression("nat", |a| {
         a.number_be(1, libc::NFT_NAT_SNAT as u32);
         a.number_be(2, IP.into());
@@ -169,19 +312,19 @@ pub(super) fn remove() -> io::Result<()> {
     table.commit(&socket)
 }
 
-/// Creates the set of peers if it is missing, and replaces its elements.
-fn peers(table: &mut Transaction, addresses: &BTreeSet<Ipv4Addr>) {
+/// Creates a set if it is missing, and replaces its elements.
+fn set(table: &mut Transaction, name: &str, addresses: &BTreeSet<Ipv4Addr>) {
     const IPV4_ADDRESS_TYPE: u32 = 7;
     table.push(NEW_SET, CREATE, |a| {
-        a.text(2, PEERS);
+        a.text(2, name);
         a.number_be(4, IPV4_ADDRESS_TYPE);
         a.number_be(5, 4); // key length
         a.number_be(10, 1); // ID within the transaction
     });
-    table.push(DELETE_ELEMENT, 0, |a| a.text(2, PEERS));
+    table.push(DELETE_ELEMENT, 0, |a| a.text(2, name));
     for chunk in Vec::from_iter(addresses).chunks(MAX_ELEMENTS_PER_MESSAGE) {
         table.push(NEW_ELEMENT, CREATE, |a| {
-            a.text(2, PEERS);
+            a.text(2, name);
             a.nest(3, |a| chunk.iter().for_each(|it| a.nest(1, |a| a.nest(1, |a| a.put(1, &it.octets())))));
         });
     }

@@ -16,7 +16,7 @@ use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::State;
 use crate::service_cache::ServiceCache;
-use crate::{Problem, firewall};
+use crate::{Config, Overlay, Problem, firewall};
 use corten_base::{blocking, try_blocking};
 use parking_lot::RwLock;
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io:
 /// A first failure may be a repair in progress, or a deny rule that the firewall loop can get past.
 async fn check(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<Option<Problem>> {
     let probe = || {
-        let (state, api) = (Arc::clone(state), api_service(&cache.read()));
+        let (state, api) = (Arc::clone(state), api_service(&state.config, &cache.read()));
         blocking(move || pods::probe(&state.config, api).err())
     };
     match probe().await? {
@@ -64,9 +64,14 @@ async fn check(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<O
 }
 
 /// The address of the `kubernetes` Service, if it has an endpoint.
-fn api_service(cache: &ServiceCache) -> Option<SocketAddr> {
+fn api_service(config: &Config, cache: &ServiceCache) -> Option<SocketAddr> {
     let (key, service) = cache.service("default", "kubernetes")?;
-    cache.slices(key).flat_map(|slice| &slice.endpoints).find(|endpoint| endpoint.ready)?;
+    let endpoints = || cache.slices(key).flat_map(|slice| &slice.endpoints);
+    endpoints().find(|endpoint| endpoint.ready)?;
+    // The connection would test the tunnel, whose own checks name the cause of a failure.
+    if config.overlay == Overlay::Wireguard && endpoints().any(|endpoint| endpoint.address != config.node_ip) {
+        return None;
+    }
     Some((service.cluster_ip?, service.ports.first()?.port).into())
 }
 

@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use corten_api::api::core::v1::{Namespace, Node, Service as ApiService};
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_api::networks::{self, Member};
+use corten_api::node_network::{external_ip, internal_ip};
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, TO_BE_DELETED_TAINT};
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,7 @@ pub(crate) struct ServiceCache {
     pooled: BTreeSet<Key>,
     /// The nodes that may announce pool addresses, and whether each is Ready.
     balancer_nodes: BTreeMap<String, bool>,
-    /// The ports that each node forwards to load balancers with the `Local` policy, by its internal address and name.
+    /// The ports that each node forwards to load balancers with the `Local` policy, by each of its addresses and its name.
     node_addresses: BTreeMap<(Ipv4Addr, String), Ports>,
     /// The addresses and pod CIDRs of the nodes that do not respond.
     unreachable: Vec<Range>,
@@ -233,7 +234,7 @@ impl ServiceCache {
     pub(crate) fn set_node(&mut self, before: Option<&Node>, after: Option<&Node>, this_node: &str) -> bool {
         let Some(name) = after.or(before).and_then(|node| node.metadata.name.as_ref()) else { return false };
         let ports = after.map(forwarded::of).unwrap_or_default();
-        let mut is_affected = self.move_node(name, before.and_then(node_address), after.and_then(node_address), ports);
+        let mut is_affected = self.move_node(name, node_addresses(before), node_addresses(after), &ports);
         let readiness = after.and_then(balancer_readiness);
         if self.balancer_nodes.get(name) != readiness.as_ref() {
             self.balancer_nodes.remove(name);
@@ -256,19 +257,19 @@ impl ServiceCache {
         is_affected
     }
 
-    /// Records a node's address and forwarded ports. Returns whether a Service has the old or the new address.
-    fn move_node(&mut self, name: &str, old: Option<Ipv4Addr>, new: Option<Ipv4Addr>, ports: Ports) -> bool {
-        if old == new && new.is_none_or(|address| self.node_addresses.get(&(address, name.to_owned())) == Some(&ports))
+    /// Records a node's addresses and forwarded ports. Returns whether a Service has an old or a new address.
+    fn move_node(&mut self, name: &str, old: Vec<Ipv4Addr>, new: Vec<Ipv4Addr>, ports: &Ports) -> bool {
+        if old == new && new.iter().all(|address| self.node_addresses.get(&(*address, name.to_owned())) == Some(ports))
         {
             return false;
         }
-        if let Some(address) = old {
-            self.node_addresses.remove(&(address, name.to_owned()));
+        for address in &old {
+            self.node_addresses.remove(&(*address, name.to_owned()));
         }
-        self.node_addresses.extend(new.map(|address| ((address, name.to_owned()), ports)));
+        self.node_addresses.extend(new.iter().map(|address| ((*address, name.to_owned()), ports.clone())));
         let mut is_affected = false;
         for (key, service) in &self.services {
-            if service.external_ips.iter().chain(&service.balancer_ips).any(|ip| [old, new].contains(&Some(*ip))) {
+            if service.external_ips.iter().chain(&service.balancer_ips).any(|ip| old.contains(ip) || new.contains(ip)) {
                 self.unplanned.insert(key.clone());
                 is_affected = true;
             }
@@ -340,9 +341,8 @@ fn owner(slice: &EndpointSlice) -> Option<(Key, String)> {
     Some((Key::new(namespace, service), slice.metadata.name.clone().unwrap_or_default()))
 }
 
-fn node_address(node: &Node) -> Option<Ipv4Addr> {
-    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())
+fn node_addresses(node: Option<&Node>) -> Vec<Ipv4Addr> {
+    node.and_then(internal_ip).into_iter().chain(node.and_then(external_ip)).collect()
 }
 
 fn is_leaving(node: &Node) -> bool {

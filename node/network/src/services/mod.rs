@@ -67,7 +67,13 @@ impl ServiceProxy {
         };
         let internal_ranges = [config.cluster_range, config.service_range];
         Ok(Self {
-            node: Node { name: config.node_name.clone(), address, dns_address: config.dns_address, internal_ranges },
+            node: Node {
+                name: config.node_name.clone(),
+                address,
+                external_address: config.external_ip,
+                dns_address: config.dns_address,
+                internal_ranges,
+            },
             planner: Planner::new(address),
             host_ports: HostPorts::new(),
             dns_port: None,

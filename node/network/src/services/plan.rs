@@ -17,6 +17,8 @@ use crate::{Range, in_range};
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) address: Option<Ipv4Addr>,
+    /// NAT delivers the packets for this address to `address`.
+    pub(crate) external_address: Option<Ipv4Addr>,
     /// Always routed to the built-in DNS server, regardless of its Service's endpoints.
     pub(crate) dns_address: Ipv4Addr,
     /// The pod and Service CIDRs.
@@ -32,7 +34,8 @@ impl Node {
         claim: Claim,
     ) -> Option<Claim> {
         // Only the node that has an address knows which of its ports are free, so other traffic goes there unchanged.
-        let other_node = cache.forwarded_ports(address).filter(|_| Some(address) != self.address);
+        let other_node =
+            cache.forwarded_ports(address).filter(|_| ![self.address, self.external_address].contains(&Some(address)));
         let is_internal = self.internal_ranges.iter().any(|range| in_range(*range, address));
         match (claim.kind, other_node) {
             (Kind::LoadBalancer, Some(ports)) => {
@@ -49,6 +52,7 @@ impl Node {
         Self {
             name: "here".to_owned(),
             address: Some(address),
+            external_address: None,
             dns_address: Ipv4Addr::new(10, 43, 0, 10),
             internal_ranges: [42, 43].map(|second| (Ipv4Addr::new(10, second, 0, 0), 16)),
         }
@@ -61,8 +65,10 @@ pub(super) fn claims(cache: &ServiceCache, key: &Key, node: &Node) -> Vec<(Front
     if service.foreign || service.cluster_ip.is_none_or(|address| address == node.dns_address) {
         return Vec::new(); // headless, without an address yet, another proxy's, or the DNS
     }
-    let listed =
-        service.ports.iter().flat_map(|port| port_claims(&Targets::for_port(cache, key, port, node), service, port));
+    let listed = service
+        .ports
+        .iter()
+        .flat_map(|port| port_claims(&Targets::for_port(cache, key, port, node), service, port, node));
     let others = service.cluster_ip.filter(|_| service.all_ports).map(|address| {
         let endpoints: Vec<_> =
             cache.slices(key).flat_map(|slice| &slice.endpoints).map(|endpoint| (endpoint, 0)).collect();
@@ -80,7 +86,7 @@ pub(super) fn dns_claims(address: Ipv4Addr, port: u16) -> Vec<(Frontend, Claim)>
     vec![(frontend(Protocol::Udp), claim.clone()), (frontend(Protocol::Tcp), claim)]
 }
 
-fn port_claims(targets: &Targets, service: &Service, port: &Port) -> Vec<(Frontend, Claim)> {
+fn port_claims(targets: &Targets, service: &Service, port: &Port, node: &Node) -> Vec<(Frontend, Claim)> {
     let frontend = |address, number| Frontend { address, protocol: port.protocol, port: number };
     let claim = |kind, targets: &[Target]| Claim {
         created: service.created,
@@ -98,7 +104,10 @@ fn port_claims(targets: &Targets, service: &Service, port: &Port) -> Vec<(Fronte
     claims.extend(service.cluster_ip.map(|address| (frontend(address, port.port), claim(Kind::ClusterIp, internal))));
     claims.extend(port.node_port.map(|number| (frontend(Ipv4Addr::UNSPECIFIED, number), external(Kind::NodePort))));
     for (kind, addresses) in [(Kind::LoadBalancer, &service.balancer_ips), (Kind::ExternalIp, &service.external_ips)] {
-        claims.extend(addresses.iter().map(|address| (frontend(*address, port.port), external(kind))));
+        let is_translated = node.external_address.is_some_and(|address| addresses.contains(&address));
+        let translated = node.address.filter(|address| is_translated && !addresses.contains(address));
+        claims
+            .extend(addresses.iter().chain(&translated).map(|address| (frontend(*address, port.port), external(kind))));
     }
     claims
 }

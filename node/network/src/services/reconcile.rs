@@ -77,7 +77,7 @@ async fn reconcile_service_rules(
     mut candidacies: Candidacies,
 ) -> io::Result<()> {
     let mut events = Events::nftables(table.port_id()?)?;
-    let mut health_checks = HealthCheckListeners::new(state.config.health_port);
+    let mut health_checks = HealthCheckListeners::new(state.config.bind_address, state.config.health_port);
     // The Services whose rules have been planned, but not yet their health checks and announcements.
     let mut changed = BTreeSet::new();
     let mut next_poll = Instant::now() + POLL_INTERVAL;
@@ -154,8 +154,7 @@ fn sync_rules(
     // After the table, which has the rules that make `route_localnet` safe.
     if result.is_ok() {
         update_loopback_targets(state, table);
-        let annotations = vec![(BALANCER_PORTS_ANNOTATION, forwarded::encode(table.planner.local_balancer_ports()))];
-        state.annotations.send_if_modified(|last| std::mem::replace(last, annotations.clone()) != annotations);
+        state.annotate(BALANCER_PORTS_ANNOTATION, forwarded::encode(table.planner.local_balancer_ports()));
     }
     (changed, result)
 }

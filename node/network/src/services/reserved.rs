@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use super::encode::{RuleConfig, Transaction, load_frontend};
 use super::tables::SetId;
-use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
+use crate::nftables::expressions::{REGISTER, Verdict};
 use crate::{Config, Protocol, dns};
 
 pub(super) const CHAIN: &str = "reserved";
@@ -45,14 +45,14 @@ impl Reserved {
 pub(super) fn write_rules(transaction: &mut Transaction, config: &RuleConfig) {
     for (protocol, port) in &config.reserved.inbound {
         transaction.rule(CHAIN, |rule| {
-            port_is(rule, *protocol, *port);
+            rule.port_is(*protocol, *port);
             rule.destination_is_local();
             rule.verdict(Verdict::Accept);
         });
     }
     for (address, protocol, port) in &config.reserved.outbound {
         transaction.rule(CHAIN, |rule| {
-            port_is(rule, *protocol, *port);
+            rule.port_is(*protocol, *port);
             rule.source_is_local();
             if let Some(address) = address {
                 rule.destination_in((*address, 32), true);
@@ -66,11 +66,4 @@ pub(super) fn write_rules(transaction: &mut Transaction, config: &RuleConfig) {
             rule.verdict(Verdict::Accept);
         });
     }
-}
-
-fn port_is(rule: &mut Rule<'_, '_>, protocol: Protocol, port: u16) {
-    rule.meta(Meta::Protocol, REGISTER);
-    rule.compare(REGISTER, true, &[protocol as u8]);
-    rule.destination_port(REGISTER);
-    rule.compare(REGISTER, true, &port.to_be_bytes());
 }

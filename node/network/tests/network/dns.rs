@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_client::Informers;
-use corten_network::{Config, Network, stop_dns};
+use corten_network::{Config, Network, stop_processes};
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -122,7 +122,7 @@ fn check_lookups() {
 }
 
 fn server_pid() -> Pid {
-    let control = std::os::unix::net::UnixStream::connect(config().dns.control_socket).expect("a server");
+    let control = std::os::unix::net::UnixStream::connect(config().processes.dns_socket()).expect("a server");
     rustix::net::sockopt::socket_peercred(&control).expect("its credentials").pid
 }
 
@@ -197,7 +197,7 @@ fn a_dead_or_hung_server_is_replaced() {
 
         let third = server_pid();
         cluster.stop().await;
-        stop_dns(&config().dns.control_socket).await.expect("stop");
+        stop_processes(&config().processes.run_dir).await.expect("stop");
         exit_of(third).await;
     });
 }

@@ -31,6 +31,7 @@ pub(super) async fn join(
     force: bool,
 ) -> anyhow::Result<()> {
     layers.membership = None;
+    layers.joins_through = Some(url.clone());
     let former = FormerNode::find(layers, url, token, force).await?;
     if let Some(former) = former.as_ref().filter(|_| !force)
         && former.is_member(url).await
@@ -91,7 +92,9 @@ async fn enroll(layers: &mut Layers, response: JoinResponse, former: Option<&For
         // First, so that `reset` finds the files. The settings of an earlier start locate pods that may still run.
         let mut saved = layers.previous.as_ref().unwrap_or(settings).clone();
         (saved.node.server, saved.sources.inherited) = (None, settings.sources.inherited.clone());
+        saved.node.ip = settings.node.ip;
         saved.save()?;
+        crate::address::pin(settings);
         config.cache.save(&settings.paths.data_dir)?;
         former.map_or(Ok(()), |former| former.set_store_aside(files.get(KEY_FILE)))?;
         cluster_files::install_keys(&settings.paths.pki_dir(), &files)?;
@@ -145,7 +148,7 @@ async fn join_store(
 ) -> anyhow::Result<()> {
     let peer = Peer { name: settings.node.name.clone(), address: (settings.node.ip, options.peer_port).into() };
     let is_second = invitation.addresses.len() == 1;
-    Store::join(settings.store_directory(), members::peer_config(peer, pki)?, invitation)
+    Store::join(settings.store_directory(), members::peer_config(peer, options.bind_address, pki)?, invitation)
         .await
         .context("cannot join the store")?;
     if is_second {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use corten_api::node_network::SITE_LABEL;
 use corten_api::status::Status;
 use serde_json::Value;
 
@@ -45,6 +46,8 @@ pub(super) fn check(request: &NodeRequest<'_>) -> Result<(), Status> {
                 &changed_labels(old, new),
                 &format!("node {node:?} is not allowed to modify labels"),
             )?;
+            let why = format!("node {node:?} is not allowed to modify labels: {SITE_LABEL}");
+            request.require(!changed_labels(old, new).contains(SITE_LABEL), why)?;
             let why = format!("node {node:?} is not allowed to modify ownerReferences");
             request.require(is_same(&old["metadata"]["ownerReferences"], &new["metadata"]["ownerReferences"]), why)
         }

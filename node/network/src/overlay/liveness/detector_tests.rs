@@ -18,15 +18,7 @@ struct Network {
 }
 
 fn peer(index: usize) -> Peer {
-    let index = u8::try_from(index).expect("a small cluster");
-    Peer {
-        name: index.to_string(),
-        address: Ipv4Addr::new(192, 0, 2, index),
-        range: (Ipv4Addr::new(10, 42, index, 0), 24),
-        kubelet_port: None,
-        is_ready: true,
-        created: None,
-    }
+    Peer::for_tests(u8::try_from(index).expect("a small cluster"))
 }
 
 impl Network {

@@ -60,6 +60,7 @@ async fn monitor(state: &State, socket: &ProbeSocket, meshes: &mut watch::Receiv
     loop {
         if meshes.has_changed().unwrap_or(true) {
             let Some(mesh) = &*meshes.borrow_and_update() else { return };
+            socket.bind(gateway(mesh.range));
             detector.set_peers(gateway(mesh.range), &mesh.peers);
         }
         for packet in socket.receive() {

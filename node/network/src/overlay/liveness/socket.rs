@@ -35,6 +35,11 @@ impl ProbeSocket {
         Ok(Self(socket))
     }
 
+    /// Sets the source address, which the route to a peer's gateway address does not always give.
+    pub(super) fn bind(&self, gateway: Ipv4Addr) {
+        let _ = rustix::net::bind(&self.0, &SocketAddrV4::new(gateway, 0)); // the repair of the link calls this again
+    }
+
     pub(super) fn probe(&self, to: Ipv4Addr) {
         self.send(to, &ping::request(PROBE, 0, &[]));
     }

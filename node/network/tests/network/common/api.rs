@@ -53,11 +53,36 @@ impl FakeApi {
         state.version += 1;
         object["metadata"]["resourceVersion"] = json!(state.version.to_string());
         let (kind, key) = (text(&object["kind"]), key_of(&object));
+        // As with `kubectl apply`, a node's own annotations stay.
+        if let Some(old) = state.objects.get(&(kind.clone(), key.clone())).filter(|_| kind == "Node")
+            && object["metadata"]["annotations"].is_null()
+        {
+            object["metadata"]["annotations"] = old["metadata"]["annotations"].clone();
+        }
         let verb = match state.objects.insert((kind.clone(), key), object.clone()) {
             Some(_) => "MODIFIED",
             None => "ADDED",
         };
         state.publish(kind, json!({ "type": verb, "object": object }));
+    }
+
+    /// Sets or removes annotations of a Node, if it exists.
+    pub(crate) fn annotate(&self, node: &str, annotations: &[(&str, Option<String>)]) {
+        let mut state = self.0.lock();
+        let version = state.version + 1;
+        let is_node = |object: &&mut Value| object["kind"] == "Node" && object["metadata"]["name"] == node;
+        let Some(object) = state.objects.values_mut().find(is_node) else { return };
+        let before = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+        let mut after = before.clone();
+        after.extend(annotations.iter().map(|(key, value)| ((*key).to_owned(), json!(value))));
+        after.retain(|_, value| !value.is_null());
+        if after != before {
+            object["metadata"]["annotations"] = after.into();
+            object["metadata"]["resourceVersion"] = json!(version.to_string());
+            let event = json!({ "type": "MODIFIED", "object": object });
+            state.version = version;
+            state.publish("Node".to_owned(), event);
+        }
     }
 
     /// Deletes an object.

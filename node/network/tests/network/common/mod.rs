@@ -12,7 +12,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use corten_network::{Config, DnsProcess, Network};
+use corten_network::{Config, Network, Processes};
 use futures::TryStreamExt;
 pub(crate) use namespace::Namespace;
 use rtnetlink::{Handle, LinkUnspec, LinkVeth};
@@ -60,7 +60,7 @@ impl Drop for Machine {
             // A server that is still starting fails once the directory has moved.
             let directory = namespace::directory().with_extension("ended");
             std::fs::rename(namespace::directory(), &directory).expect("rename");
-            block_on(corten_network::stop_dns(&directory.join("dns.sock"))).expect("stop");
+            block_on(corten_network::stop_processes(&directory)).expect("stop");
             std::fs::remove_dir_all(directory).expect("remove");
         });
     }
@@ -112,9 +112,12 @@ pub(crate) fn config() -> Config {
         dns_address: DNS,
         cluster_domain: "cluster.local".to_owned(),
         resolv_conf: PathBuf::from("/nonexistent/resolv.conf"),
-        dns: DnsProcess {
+        external_ip: None,
+        bind_address: Ipv4Addr::UNSPECIFIED,
+        data_dir: namespace::directory(),
+        processes: Processes {
             program: env!("CARGO_BIN_EXE_corten-dns").into(),
-            control_socket: namespace::directory().join("dns.sock"),
+            run_dir: namespace::directory(),
             move_to_cgroup: std::sync::Arc::new(|_| Ok(())),
         },
         overlay: corten_network::Overlay::Vxlan,

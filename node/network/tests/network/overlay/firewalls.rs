@@ -3,7 +3,7 @@
 use corten_network::Overlay;
 use expect_test::expect;
 
-use super::lan::{Host, Lan, PORT, get, in_both_modes, node, not_ready, run, wait};
+use super::lan::{Host, Lan, PORT, get, in_every_mode, node, not_ready, run, wait};
 use crate::common::echo::serve_tcp;
 use crate::firewalls::{install_firewalls, start_firewalld};
 
@@ -36,6 +36,13 @@ fn check(lan: &Lan, a: &Host, b: &Host) {
     a.wait_for_problems(&[]);
 }
 
+fn node_at_another_site() -> serde_json::Value {
+    let mut node = not_ready(node("home", "198.51.100.9", "10.42.9.0/24"));
+    node["metadata"]["labels"]["corten.dev/site"] = "home".into();
+    node["metadata"]["annotations"]["corten.dev/wireguard-key"] = format!("{}A=", "B".repeat(42)).into();
+    node
+}
+
 /// Runs the life of a cluster behind a firewall. Returns the rules for other nodes.
 fn life_cycle(lan: &Lan, load: &str, list: &str) -> String {
     let a = host(lan);
@@ -58,6 +65,14 @@ fn life_cycle(lan: &Lan, load: &str, list: &str) -> String {
     };
     let has_rules = |host: &Host| sorted(host.sh(list)) == sorted(rules.clone());
     wait("the third node's rules are gone", || has_rules(&a));
+    if lan.mode == Overlay::Wireguard {
+        let remote = node_at_another_site();
+        lan.api.apply(remote.clone());
+        wait("the port is open to any address", || a.sh(list).contains("0.0.0.0:4789/udp"));
+        b.wait_for(&a);
+        lan.api.delete(&remote);
+        wait("the port is closed again", || has_rules(&a));
+    }
     a.sh(load);
     wait("the rules are back after a reload", || has_rules(&a));
 
@@ -86,7 +101,7 @@ fn iptables(lan: &Lan, program: &str) {
     );
     let rules = life_cycle(lan, &load, &format!("{program} --wait -S"));
     match lan.mode {
-        Overlay::Vxlan => expect![[r#"
+        Overlay::Vxlan | Overlay::Wireguard => expect![[r#"
             -A INPUT -s 192.168.77.2/32 -p udp -m udp --dport 4789 -m comment --comment "corten: from node 192.168.77.2:4789/udp" -j ACCEPT
             -A INPUT -s 192.168.77.2/32 -p tcp -m tcp --dport 10250 -m comment --comment "corten: from node 192.168.77.2:10250/tcp" -j ACCEPT
             -A OUTPUT -d 192.168.77.2/32 -p udp -m udp --dport 4789 -m comment --comment "corten: to node 192.168.77.2:4789/udp" -j ACCEPT
@@ -106,12 +121,12 @@ fn iptables(lan: &Lan, program: &str) {
     .assert_eq(&rules);
 }
 
-in_both_modes!(iptables_nft);
+in_every_mode!(iptables_nft);
 fn iptables_nft(lan: &Lan) {
     iptables(lan, "iptables-nft");
 }
 
-in_both_modes!(iptables_legacy);
+in_every_mode!(iptables_legacy);
 fn iptables_legacy(lan: &Lan) {
     iptables(lan, "iptables-legacy");
 }
@@ -121,11 +136,11 @@ const NATIVE: &str = "nft 'add table inet office; delete table inet office; tabl
     chain routed { type filter hook forward priority 0; policy drop; }
 }'";
 
-in_both_modes!(native_tables);
+in_every_mode!(native_tables);
 fn native_tables(lan: &Lan) {
     let rules = life_cycle(lan, NATIVE, "nft --stateless list table inet office");
     match lan.mode {
-        Overlay::Vxlan => expect![[r#"
+        Overlay::Vxlan | Overlay::Wireguard => expect![[r#"
             ip saddr 192.168.77.2 udp dport 4789 counter accept comment "corten: from node 192.168.77.2:4789/udp"
             ip saddr 192.168.77.2 tcp dport 10250 counter accept comment "corten: from node 192.168.77.2:10250/tcp"
         "#]],
@@ -141,7 +156,7 @@ fn native_tables(lan: &Lan) {
     .assert_eq(&rules);
 }
 
-in_both_modes!(ufw_enabled_later);
+in_every_mode!(ufw_enabled_later);
 fn ufw_enabled_later(lan: &Lan) {
     let (a, b) = (host(lan).joined(), lan.join(2));
     a.sh("ufw --force enable");
@@ -149,7 +164,7 @@ fn ufw_enabled_later(lan: &Lan) {
     check(lan, &a, &b);
 }
 
-in_both_modes!(firewalld_with_a_locked_table);
+in_every_mode!(firewalld_with_a_locked_table);
 fn firewalld_with_a_locked_table(lan: &Lan) {
     let a = host(lan);
     let _daemons = a.block_on(start_firewalld("yes"));
@@ -159,12 +174,16 @@ fn firewalld_with_a_locked_table(lan: &Lan) {
     let (mut a, b) = (a.joined(), lan.join(2));
     let has_rules = |a: &Host| {
         let rules = a.sh(list);
-        rules.contains("dport 10250") && (lan.mode == Overlay::Vxlan || rules.contains("10.42.0.0/16"))
+        rules.contains("dport 10250") && (lan.mode != Overlay::HostGw || rules.contains("10.42.0.0/16"))
     };
     wait("the rules are added", || has_rules(&a));
     check(lan, &a, &b);
     a.sh("firewall-cmd --reload");
     wait("the rules are back", || has_rules(&a));
+    if lan.mode == Overlay::Wireguard {
+        lan.api.apply(node_at_another_site());
+        wait("the port is open to any address", || a.sh("firewall-cmd --list-rich-rules").contains("0.0.0.0/0"));
+    }
     b.wait_for(&a);
     a.purge();
     assert_eq!(a.sh(list), pristine);

@@ -121,12 +121,21 @@ impl Host {
         node(&self.config.node_name, &self.address().to_string(), &format!("{}/24", self.range))
     }
 
-    /// Returns after the first reconcile.
+    /// Returns after the first reconcile, and keeps the annotations of the Node as the daemon does.
     pub(super) fn start(&mut self) {
         let api = self.api.clone();
         self.start_with(self.block_on(async move { api.client() }));
         let network = self.network();
+        let annotations = network.annotations();
         self.block_on(async move { network.reconciled().await });
+        let api = self.api.clone();
+        let name = self.config.node_name.clone();
+        self.runtime.spawn(async move {
+            loop {
+                api.annotate(&name, &annotations.borrow());
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        });
     }
 
     /// Starts with an API server that never responds.
@@ -183,7 +192,7 @@ impl Host {
         self.namespace().run(move || handle.block_on(future))
     }
 
-    fn network(&self) -> Arc<Network> {
+    pub(super) fn network(&self) -> Arc<Network> {
         Arc::clone(&self.running.as_ref().expect("a running node").0)
     }
 
@@ -229,8 +238,8 @@ impl Host {
 
     /// The overlay's links, addresses, routes, neighbours, FDB entries, sockets and rules.
     pub(super) fn overlay_state(&self) -> String {
-        self.sh("ip -4 -brief address 2>/dev/null | grep -E '^corten-(vxlan|gw)' | awk '{ print $1, $3 }'
-            ip route show protocol 67 2>/dev/null | grep via | sed 's/ linkdown//'
+        self.sh("ip -4 -brief address 2>/dev/null | grep -E '^corten-(vxlan|gw|wg)' | awk '{ print $1, $3 }'
+            ip route show protocol 67 2>/dev/null | grep '/.* via' | sed 's/ linkdown//'
             ip neighbour show nud permanent 2>/dev/null | grep corten-vxlan | sort
             bridge fdb 2>/dev/null | grep corten-vxlan | sort
             ss -Huln | awk '$4 ~ /:(4789|8472)$/ { print \"udp\", $4 }'
@@ -283,7 +292,7 @@ pub(super) fn wait(what: &str, mut check: impl FnMut() -> bool) {
 }
 
 /// Defines a test for each mode.
-macro_rules! in_both_modes {
+macro_rules! in_every_mode {
     ($test:ident) => {
         mod $test {
             use corten_network::Overlay;
@@ -295,6 +304,12 @@ macro_rules! in_both_modes {
             }
 
             #[test]
+            fn wireguard() {
+                let Some(lan) = super::Lan::new(Overlay::Wireguard) else { return };
+                super::$test(&lan);
+            }
+
+            #[test]
             fn host_gw() {
                 let Some(lan) = super::Lan::new(Overlay::HostGw) else { return };
                 super::$test(&lan);
@@ -302,4 +317,4 @@ macro_rules! in_both_modes {
         }
     };
 }
-pub(super) use in_both_modes;
+pub(super) use in_every_mode;

@@ -6,7 +6,7 @@ use corten_network::Overlay;
 use expect_test::expect;
 use serde_json::json;
 
-use super::lan::{Lan, in_both_modes, node, not_ready, wait};
+use super::lan::{Lan, in_every_mode, node, not_ready, wait};
 
 #[test]
 fn the_state_of_each_mode_replaces_that_of_the_other() {
@@ -42,20 +42,26 @@ fn the_state_of_each_mode_replaces_that_of_the_other() {
         		elements = { 192.168.77.2 }
         	}
 
+        	set confined {
+        		type ipv4_addr
+        		elements = { 192.168.77.2 }
+        	}
+
         	chain postrouting {
         		type nat hook postrouting priority srcnat - 10; policy accept;
         		meta mark & 0x00004000 == 0x00004000 ip daddr 10.42.0.0/16 ip daddr != 10.42.0.0/24 meta mark set meta mark & 0xffffbfff snat to 10.42.0.1
         		ip saddr != 10.42.0.0/16 ip daddr 10.42.0.0/16 ip daddr != 10.42.0.0/24 meta mark set meta mark & 0xffffbfff snat to 10.42.0.1
         	}
 
-        	chain prerouting {
-        		type filter hook prerouting priority raw; policy accept;
-        		udp dport 8472 @th,96,24 0x43 ip daddr 192.168.77.1 ip saddr @peers notrack
-        	}
-
         	chain output {
         		type filter hook output priority raw; policy accept;
         		udp dport 8472 @th,96,24 0x43 ip daddr @peers notrack
+        		oifname != "uplink" udp dport 8472 @th,96,24 0x43 ip daddr @confined counter drop
+        	}
+
+        	chain prerouting {
+        		type filter hook prerouting priority raw; policy accept;
+        		udp dport 8472 @th,96,24 0x43 ip daddr 192.168.77.1 ip saddr @peers notrack
         	}
 
         	chain input {
@@ -87,7 +93,7 @@ fn the_state_of_each_mode_replaces_that_of_the_other() {
     assert_eq!(restart(Overlay::Vxlan, 4789).0, vxlan);
 }
 
-in_both_modes!(nodes_come_and_go);
+in_every_mode!(nodes_come_and_go);
 fn nodes_come_and_go(lan: &Lan) {
     let a = lan.join(1);
     assert_eq!(a.overlay_state(), "", "a single node");
@@ -135,7 +141,7 @@ fn nodes_come_and_go(lan: &Lan) {
     a.wait_for_problems(&[]);
 }
 
-in_both_modes!(nodes_without_a_network_are_ignored);
+in_every_mode!(nodes_without_a_network_are_ignored);
 fn nodes_without_a_network_are_ignored(lan: &Lan) {
     for number in 0..3000_u32 {
         let (address, range) = (Ipv4Addr::from(0xc612_0001 + number), Ipv4Addr::from(0x0a2a_0100 + (number << 8)));
@@ -158,7 +164,7 @@ fn nodes_without_a_network_are_ignored(lan: &Lan) {
     assert_eq!((a.overlay_state(), a.problems()), (String::new(), vec![]));
 }
 
-in_both_modes!(hundreds_of_peers_get_routes);
+in_every_mode!(hundreds_of_peers_get_routes);
 fn hundreds_of_peers_get_routes(lan: &Lan) {
     let peers = (0..1000_u32).map(|number| {
         let (address, range) = (Ipv4Addr::from(0xac10_0002 + number), Ipv4Addr::from(0x0a2a_0100 + (number << 4)));

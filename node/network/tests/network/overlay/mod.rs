@@ -7,3 +7,4 @@ mod mtu;
 mod problems;
 mod repair;
 mod traffic;
+mod wireguard;

@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use corten_network::Overlay;
 
-use super::lan::{Host, Lan, in_both_modes, run, wait};
+use super::lan::{Host, Lan, in_every_mode, run, wait};
 use super::traffic::transfer;
 
 fn overhead(lan: &Lan) -> u32 {
-    if lan.mode == Overlay::Vxlan { 50 } else { 0 }
+    match lan.mode {
+        Overlay::Vxlan => 50,
+        Overlay::HostGw => 0,
+        Overlay::Wireguard => 80,
+    }
 }
 
 /// The distinct MTUs of the tunnel and of both ends of the pod links.
@@ -17,7 +21,7 @@ fn mtus(host: &Host) -> Vec<u32> {
     // `ip` warns about the links of probe pods that are being removed.
     let list = |names: &str| format!("ip -oneline link 2>/dev/null | awk '$2 ~ /^({names})/ {{ print $5 }}'");
     let pod_ends: String = host.pods.iter().map(|pod| run(&pod.namespace, &list("eth0"))).collect();
-    let all = host.sh(&list("corten[a-z2-7]|corten-vxlan")) + &pod_ends;
+    let all = host.sh(&list("corten[a-z2-7]|corten-vxlan|corten-wg")) + &pod_ends;
     Vec::from_iter(all.lines().map(|mtu| mtu.parse().expect(mtu)).collect::<std::collections::BTreeSet<_>>())
 }
 
@@ -45,7 +49,7 @@ fn check_large_packets(a: &Host, b: &Host) {
     }
 }
 
-in_both_modes!(links_follow_the_uplink);
+in_every_mode!(links_follow_the_uplink);
 fn links_follow_the_uplink(lan: &Lan) {
     let [a, b] = [1, 2].map(|number| lan.host(number));
     [&a, &b].into_iter().for_each(|host| set_uplink_mtu(lan, host, 1400));
@@ -62,7 +66,7 @@ fn links_follow_the_uplink(lan: &Lan) {
     }
 }
 
-in_both_modes!(pods_of_the_previous_release_send_large_packets);
+in_every_mode!(pods_of_the_previous_release_send_large_packets);
 fn pods_of_the_previous_release_send_large_packets(lan: &Lan) {
     let mut hosts = [1, 2].map(|number| {
         let host = lan.host(number);
@@ -84,19 +88,20 @@ fn pods_of_the_previous_release_send_large_packets(lan: &Lan) {
     check_large_packets(&hosts[0], &hosts[1]);
 }
 
-in_both_modes!(the_route_to_a_peer_with_a_smaller_mtu_is_limited);
+in_every_mode!(the_route_to_a_peer_with_a_smaller_mtu_is_limited);
 fn the_route_to_a_peer_with_a_smaller_mtu_is_limited(lan: &Lan) {
     let a = lan.host(1);
     set_uplink_mtu(lan, &a, 9000);
     let (mut a, b) = (a.joined(), lan.join(2));
     let route_mtu = |host: &Host| {
-        let route = host.sh("ip route show protocol 67 | grep via || true");
+        let route = host.sh("ip route show protocol 67 | grep '/.* via' || true");
         route.split_once(" mtu ").map(|(_, mtu)| mtu.trim().parse::<u32>().expect("a number") + overhead(lan))
     };
     wait("the path MTU is measured", || route_mtu(&a).is_some());
     let measured = route_mtu(&a);
     // Links accept four more bytes, for a VLAN tag.
-    assert!(matches!(measured, Some(1500..=1504)), "{measured:?}");
+    let unused = if lan.mode == Overlay::Wireguard { 20 } else { 0 }; // the room for an IPv6 header
+    assert!(measured.is_some_and(|mtu| (1500..=1504 + unused).contains(&mtu)), "{measured:?}");
     check_large_packets(&a, &b);
     assert_eq!(route_mtu(&b), None);
 
@@ -111,12 +116,27 @@ fn the_route_to_a_peer_with_a_smaller_mtu_is_limited(lan: &Lan) {
     a.wait_for_problems(&[]);
 }
 
+/// The router drops what is too large, and fragments, without an error.
+#[test]
+fn a_narrow_path_between_equal_links_is_measured() {
+    for lan in [Overlay::Vxlan, Overlay::Wireguard].into_iter().filter_map(Lan::new) {
+        run(
+            &lan.switch,
+            "nft 'table bridge narrow { chain c { type filter hook forward priority 0;
+            ip length 1301-1500 drop; ip frag-off & 0x3fff != 0 drop; }; }'",
+        );
+        let hosts = [1, 2].map(|number| lan.join(number));
+        wait("both routes are limited", || hosts.iter().all(|host| host.overlay_state().contains(" mtu 12")));
+        check_large_packets(&hosts[0], &hosts[1]);
+    }
+}
+
 #[test]
 fn a_limit_that_ends_during_the_measurement_is_not_kept() {
     let Some(lan) = Lan::new(Overlay::Vxlan) else { return };
     let (a, b) = (lan.join(1), lan.join(2));
     a.wait_for(&b);
-    let route = || a.sh("ip route show protocol 67 | grep via");
+    let route = || a.sh("ip route show protocol 67 | grep '/.* via'");
     // The peer drops large requests, until it has seen the second size of the search.
     b.sh("nft 'table ip narrow { chain c { type filter hook prerouting priority -400;
         icmp type echo-request ip length > 1000 counter drop; }; }'");

@@ -22,7 +22,7 @@ fn a_blocked_port_is_reported_until_it_is_opened() {
     let a = lan.join(1);
     expect![[r#"
         test packets to the pod network of these Ready nodes get no response: n2 (192.168.77.2)
-          if those machines are running, allow UDP port 4789 between the nodes in both directions, in host firewalls and security groups; the nodes must reach each other's addresses without NAT
+          if those machines are running, allow UDP port 4789 between the nodes in both directions, in host firewalls and security groups; the nodes of one site must reach each other's addresses without NAT
     "#]].assert_eq(&a.wait_for_problems(&["PeerUnreachable"]));
     run(&lan.switch, "nft delete table bridge filter");
     a.wait_for_problems(&[]);

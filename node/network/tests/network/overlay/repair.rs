@@ -5,26 +5,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use corten_network::Overlay;
 
-use super::lan::{Lan, PORT, get, in_both_modes, wait};
+use super::lan::{Lan, PORT, get, in_every_mode, wait};
 use crate::common::dump_network_state;
 
-in_both_modes!(damage_is_repaired);
+in_every_mode!(damage_is_repaired);
 fn damage_is_repaired(lan: &Lan) {
     let (a, b) = (lan.join(1), lan.join(2));
     a.wait_for(&b);
     let state = || {
         let rest = "nft --stateless list table ip corten-overlay 2>&1 || true
-            ip -oneline link 2>/dev/null | grep -Eo 'corten-(vxlan|gw).* mtu [0-9]+' || true
+            ip -oneline link 2>/dev/null | grep -Eo 'corten-(vxlan|gw|wg).* mtu [0-9]+' || true
+            ip rule; ip route show table all protocol 67 2>/dev/null | grep -E 'blackhole|table 67' || true
             cat /proc/sys/net/ipv4/conf/corten-vxlan/forwarding 2>&1 || true";
         a.overlay_state() + &a.sh(rest)
     };
-    let (intact, link) = (state(), if lan.mode == Overlay::Vxlan { "corten-vxlan" } else { "corten-gw" });
+    let intact = state();
+    let link = match lan.mode {
+        Overlay::Vxlan => "corten-vxlan",
+        Overlay::HostGw => "corten-gw",
+        Overlay::Wireguard => "corten-wg",
+    };
     let common = [
         "nft flush ruleset",
         "nft flush table ip corten-overlay",
         "nft 'add table ip corten-overlay { flags dormant; }'",
         "nft 'add chain ip corten-overlay other { type filter hook forward priority 0; policy drop; }'",
         "ip route flush protocol 67",
+        "ip route flush type blackhole",
+        "ip route flush table 67 2>&1 || true",
+        "ip rule flush protocol 67",
         "ip route replace 10.42.1.0/24 via 192.168.77.254",
         "ip route add 10.42.7.0/24 via 192.168.77.254 protocol 67",
         &format!("ip link delete {link}"),
@@ -54,13 +63,13 @@ fn damage_is_repaired(lan: &Lan) {
     a.wait_for_problems(&[]);
 }
 
-in_both_modes!(restarts_cause_no_gap_and_purge_leaves_nothing);
+in_every_mode!(restarts_cause_no_gap_and_purge_leaves_nothing);
 fn restarts_cause_no_gap_and_purge_leaves_nothing(lan: &Lan) {
     let a = lan.host(1);
     let pristine = a.block_on(dump_network_state());
     let (mut a, b) = (a.joined(), lan.join(2));
     a.wait_for(&b);
-    let index = "ip -oneline link 2>/dev/null | grep -Eo '^[0-9]+: corten-(vxlan|gw)'";
+    let index = "ip -oneline link 2>/dev/null | grep -Eo '^[0-9]+: corten-(vxlan|gw|wg)'";
     let before = (a.overlay_state(), a.sh(index));
 
     let (client, target, done) = (a.namespace().clone(), b.pods[0].address, Arc::new(AtomicBool::new(false)));

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use corten_network::{Overlay, VXLAN_PORT};
 
-use super::lan::{CLIENT, Host, Lan, PORT, WEB, get, in_both_modes, run, wait};
+use super::lan::{CLIENT, Host, Lan, PORT, WEB, get, in_every_mode, run, wait};
 use crate::common::Namespace;
 use crate::common::api::{service, slice};
 use crate::common::echo::{request_udp, serve_tcp, serve_udp};
 
-in_both_modes!(pods_nodes_and_services_reach_remote_pods);
+in_every_mode!(pods_nodes_and_services_reach_remote_pods);
 fn pods_nodes_and_services_reach_remote_pods(lan: &Lan) {
     let hosts = [1, 2, 3].map(|number| lan.join(number));
     for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 0)] {
@@ -20,7 +20,12 @@ fn pods_nodes_and_services_reach_remote_pods(lan: &Lan) {
     let [a, b, _] = &hosts;
     b.namespace().run(|| serve_tcp("host", 9000));
     let pod = &a.pods[0];
-    assert_eq!(get(&pod.namespace, (b.address(), 9000)), format!("host {}", a.address()));
+    let source = if lan.mode == Overlay::Wireguard { a.gateway() } else { a.address() };
+    assert_eq!(get(&pod.namespace, (b.address(), 9000)), format!("host {source}"));
+    b.namespace().run(|| serve_udp("host", 9000));
+    let to = (b.address(), 9000);
+    let response = pod.namespace.run(move || request_udp(&UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?, to));
+    assert_eq!(response.ok(), Some(format!("host {source}")));
     assert_eq!(get(&pod.namespace, (b.gateway(), 9000)), format!("host {}", pod.address));
     assert_eq!(get(&pod.namespace, (Ipv4Addr::new(10, 42, 1, 77), PORT)), "No route to host (os error 113)");
 
@@ -115,8 +120,12 @@ pub(super) fn transfer(from: &Namespace, to: &Namespace, address: Ipv4Addr, byte
 }
 
 // Segmentation offload is what keeps the overlay fast: one large packet passes all rules and links.
-in_both_modes!(bulk_transfers_stay_unsegmented);
-fn bulk_transfers_stay_unsegmented(lan: &Lan) {
+#[test]
+fn bulk_transfers_stay_unsegmented() {
+    [Overlay::Vxlan, Overlay::HostGw].into_iter().filter_map(Lan::new).for_each(|lan| check_bulk_transfer(&lan));
+}
+
+fn check_bulk_transfer(lan: &Lan) {
     const BYTES: usize = 16 << 20;
     let (a, b) = (lan.join(1), lan.join(2));
     a.wait_for(&b);

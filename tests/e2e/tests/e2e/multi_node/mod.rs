@@ -7,10 +7,12 @@ mod overlay;
 mod partition;
 mod policy;
 mod services;
+mod topology;
+mod wireguard;
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{NAMESPACE, TIMEOUT, get, kubectl};
-use corten_testkit::{Lan, Sandbox, eventually};
+use corten_testkit::{Lan, Program, Sandbox, eventually};
 use serde_json::{Value, json};
 
 const NONE: [&str; 0] = [];
@@ -28,6 +30,51 @@ fn start(lan: &Lan, server_options: &[&str]) -> Result<()> {
     lan.hosts.iter().try_for_each(|host| host.import("v1").map(drop))?;
     lan.start(server_options)?;
     create_namespace(lan.server(), NAMESPACE)
+}
+
+/// Defines a test for each overlay, which gets the server's option.
+macro_rules! with_every_overlay {
+    ($test:ident) => {
+        mod $test {
+            #[test]
+            fn vxlan() {
+                super::$test("--overlay=vxlan");
+            }
+
+            #[test]
+            fn host_gw() {
+                super::$test("--overlay=host-gw");
+            }
+
+            #[test]
+            fn wireguard() {
+                super::$test("--overlay=wireguard");
+            }
+        }
+    };
+}
+use with_every_overlay;
+
+/// A command with subcommands, for the cluster on this machine.
+fn corten(host: &Sandbox, words: &str) -> Program {
+    host.inside([host.program()])
+        .args(words.split(' '))
+        .args(["--data-dir"])
+        .args([host.data_dir()])
+        .timeout(TIMEOUT * 3)
+}
+
+/// `corten join` through any URL of the first server.
+fn join_at(lan: &Lan, host: usize, url: &str) -> Result<Program> {
+    Ok(lan.hosts[host].join(url).args(["--token", lan.server().token(["create"]).run()?.trim()]))
+}
+
+fn wait_for_field(server: &Sandbox, object: &str, path: &str, expected: &str) -> Result<()> {
+    eventually(&format!("{object} has {path} {expected:?}"), TIMEOUT * 2, || {
+        let found = kubectl(server, &["get", object, &format!("-ojsonpath={{{path}}}")])?;
+        ensure!(found == expected, "{found:?}");
+        Ok(())
+    })
 }
 
 fn create_namespace(server: &Sandbox, name: &str) -> Result<()> {

@@ -6,15 +6,21 @@ use corten_testkit::{Lan, eventually};
 
 use super::{NONE, check, client_address, container, create_namespace, exec, pod, run_pods, start, wait_for_problems};
 
+/// The text that [`check_mesh`] sends between pods.
+pub(super) const PAYLOAD: &str = "top-secret";
+pub(super) const FIREWALL: &str = "table inet host {
+    chain input { type filter hook input priority 0; policy drop; ct state established accept; iif lo accept; tcp dport 6443 accept; }
+    chain forward { type filter hook forward priority 0; policy drop; }
+}";
 const PODS: [&str; 3] = ["p1", "p2", "p3"];
 
-fn run_one_pod_per_node(lan: &Lan) -> Result<[String; 3]> {
+pub(super) fn run_one_pod_per_node(lan: &Lan) -> Result<[String; 3]> {
     run_pods(lan.server(), [0, 1, 2].map(|index| pod(PODS[index], lan.hosts[index].node_name(), "web")))
 }
 
 /// Every pod reaches every pod under its own address and with large packets, and so does every node.
-fn check_mesh(lan: &Lan, addresses: &[String]) -> Result<()> {
-    let (server, large) = (lan.server(), "x".repeat(20_000));
+pub(super) fn check_mesh(lan: &Lan, addresses: &[String]) -> Result<()> {
+    let (server, large) = (lan.server(), PAYLOAD.repeat(2000));
     for (from, source) in addresses.iter().enumerate() {
         for target in addresses.iter().filter(|target| *target != source) {
             let url = format!("http://{target}:8080/client");
@@ -65,10 +71,6 @@ fn pods_communicate_in_both_modes_and_workers_follow_the_server() {
 
 #[test]
 fn the_overlay_is_repaired_and_passes_a_firewall_that_drops_by_default() {
-    const FIREWALL: &str = "table inet host {
-        chain input { type filter hook input priority 0; policy drop; ct state established accept; iif lo accept; tcp dport 6443 accept; }
-        chain forward { type filter hook forward priority 0; policy drop; }
-    }";
     check(3, |lan| {
         lan.hosts.iter().try_for_each(|host| host.inside(["nft", "-f", "-"]).input(FIREWALL).run().map(drop))?;
         start(lan, &[])?;

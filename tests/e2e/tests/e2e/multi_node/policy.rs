@@ -57,10 +57,10 @@ fn pid(server: &Sandbox, (namespace, name): (&str, &str)) -> Result<i32> {
     processes(id.rsplit('/').next().unwrap_or_default())?.first().copied().context("no process")
 }
 
-#[test]
-fn policies_give_the_expected_truth_tables() {
+super::with_every_overlay!(policies_give_the_expected_truth_tables);
+fn policies_give_the_expected_truth_tables(overlay: &str) {
     check(3, |lan| {
-        start(lan, &[])?;
+        start(lan, &[overlay])?;
         let server = lan.server();
         create_namespace(server, "other")?;
         let mut foreign = pod("d", "node-2", "a");

@@ -29,10 +29,10 @@ fn ingress(lan: &Lan, name: &str) -> Result<Vec<String>> {
     Ok(entries.iter().filter_map(|entry| entry["ip"].as_str().map(str::to_owned)).collect())
 }
 
-#[test]
-fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes() {
+super::with_every_overlay!(cluster_ips_and_node_ports_reach_endpoints_on_other_nodes);
+fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes(overlay: &str) {
     check(3, |lan| {
-        start(lan, &[])?;
+        start(lan, &[overlay])?;
         let server = lan.server();
         let node_port = |port: u16, policy: &str| json!({"type": "NodePort", "externalTrafficPolicy": policy, "ports": [{"nodePort": port}]});
         apply(

@@ -1,0 +1,68 @@
+//! The addresses of a Node, and the labels and annotations that tell the other nodes how to reach it.
+
+use std::net::Ipv4Addr;
+
+use crate::api::core::v1::Node;
+
+/// Label of a worker that is outside the servers' network. Nodes with the same value reach each other's internal
+/// address. It decides where the others send traffic, so a node can set it only when it registers.
+pub const SITE_LABEL: &str = "corten.dev/site";
+/// Annotation with a node's public WireGuard key, in base64.
+pub const PUBLIC_KEY_ANNOTATION: &str = "corten.dev/wireguard-key";
+/// Annotation with a public WireGuard key that the node must replace.
+pub const RETIRED_KEY_ANNOTATION: &str = "corten.dev/retired-wireguard-key";
+/// Annotation with the names of the Ready nodes whose pods this node cannot reach, separated by commas.
+pub const UNREACHABLE_PEERS_ANNOTATION: &str = "corten.dev/unreachable-peers";
+
+/// Returns the IPv4 address that the node has on one of its interfaces.
+#[must_use]
+pub fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
+    address(node, "InternalIP")
+}
+
+/// Returns the IPv4 address at which clients outside of its network reach the node.
+#[must_use]
+pub fn external_ip(node: &Node) -> Option<Ipv4Addr> {
+    address(node, "ExternalIP")
+}
+
+/// Returns the address at which other sites reach the node; `None` if it is behind NAT.
+#[must_use]
+pub fn public_ip(node: &Node) -> Option<Ipv4Addr> {
+    external_ip(node).or_else(|| internal_ip(node).filter(|address| is_public(*address)))
+}
+
+/// Returns the node's site; empty for that of the servers.
+#[must_use]
+pub fn site(node: &Node) -> &str {
+    node.metadata.labels.as_ref().and_then(|labels| labels.get(SITE_LABEL)).map_or("", String::as_str)
+}
+
+/// Returns the value of an annotation.
+#[must_use]
+pub fn annotation<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    node.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
+/// Whether an address can be that of another machine.
+#[must_use]
+pub fn is_unicast(address: Ipv4Addr) -> bool {
+    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || address.is_broadcast())
+}
+
+/// Whether an address is in a private range, or in 100.64.0.0/10, which carriers and VPNs use.
+#[must_use]
+pub fn is_private(address: Ipv4Addr) -> bool {
+    address.is_private() || matches!(address.octets(), [100, 64..128, ..])
+}
+
+/// Whether an address can be one of the internet.
+#[must_use]
+pub fn is_public(address: Ipv4Addr) -> bool {
+    is_unicast(address) && !is_private(address) && !address.is_link_local()
+}
+
+fn address(node: &Node, kind: &str) -> Option<Ipv4Addr> {
+    let addresses = node.status.as_ref()?.addresses.iter().flatten();
+    addresses.filter(|address| address.type_ == kind).find_map(|address| address.address.parse().ok())
+}
