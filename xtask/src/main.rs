@@ -63,6 +63,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   upgrade [FILTER]
                   build the releases from the git history, and test the upgrade of their clusters to this checkout
   bench NAME      run a benchmark with a release build and print its medians; `bench --help` lists them
+  vm bench        measure the overlay with the kernel's WireGuard, in the virtual machine
   soak [--minutes N]
                   churn pods, Services, custom resources and builds with corten limited to 256 MiB, and check that its
                   memory, descriptors and disk use stay flat
@@ -138,6 +139,9 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     }
     if let ("bench", Some(&("docker" | "deploy"))) = (program, words.first()) {
         command.envs(docker::programs()?);
+    }
+    if program == "bench" && words.iter().any(|word| word.ends_with("wireguard")) {
+        setup::packages(&["wireguard-go", "wireguard-tools"])?;
     }
     if let ("bench", Some(&"store")) = (program, words.first()) {
         command.env(ha::ETCD.variable, ha::etcd()?);

@@ -14,12 +14,26 @@ const KERNEL_OPTIONS: &str =
 
 /// Runs the tests of nextest's profile `vm`; with filters, those whose names contain one.
 pub(super) fn test(filters: &[&str]) -> Result<()> {
+    run_in_guest(&format!(
+        "cargo-nextest nextest run --profile vm --show-progress counter \
+         --binaries-metadata /mnt/binaries.json --cargo-metadata /mnt/cargo.json {}",
+        filters.join(" ")
+    ))
+}
+
+/// Compares the overlay with a tunnel that is set up by hand, both with the kernel's WireGuard.
+pub(super) fn bench() -> Result<()> {
+    // The program is built with the tests, and spends its time in system calls.
+    run_in_guest(&format!("'{}/debug/bench' network --overlay wireguard --throughput-only", target().display()))
+}
+
+fn run_in_guest(command: &str) -> Result<()> {
     system::DEFAULT.prepare()?;
     download::cargo::install("cargo-nextest")?;
     let exchange = target().join("vm/exchange");
     let _ = fs::remove_dir_all(&exchange);
     fs::create_dir_all(&exchange)?;
-    prepare_exchange(&exchange, filters)?;
+    prepare_exchange(&exchange, command)?;
 
     let mut qemu = system::DEFAULT.qemu("4G", KERNEL_OPTIONS);
     qemu.args(["-no-reboot", "-nic", "none", "-serial", "stdio"]);
@@ -34,7 +48,7 @@ pub(super) fn test(filters: &[&str]) -> Result<()> {
 }
 
 /// Builds the tests and writes their runner to the exchange directory, which the guest mounts at `/mnt`.
-fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
+fn prepare_exchange(exchange: &Path, command: &str) -> Result<()> {
     testbox::build()?;
     // Emulation is ten times slower, and so is a debug build.
     native::server()?;
@@ -56,7 +70,7 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
     let programs = [("CORTEN_BUSYBOX", docker::busybox()?), ("CORTEN_RESTIC", ha::restic()?)];
     let variables = docker::programs()?.into_iter().chain(programs);
     let variables = variables.map(|(name, path)| format!("{name}='{}'", path.display())).collect::<Vec<_>>().join(" ");
-    let (must_run, filters, kubectl) = (requirements::MUST_RUN, filters.join(" "), kubectl.display());
+    let (must_run, kubectl) = (requirements::MUST_RUN, kubectl.display());
     // The directory of Docker's clients links to kubectl by its path on this machine.
     let script = format!(
         "mount --mkdir -t 9p -o ro,cache=loose,msize=512000 root '{root}'
@@ -66,8 +80,7 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
          test -e '{kubectl}' || install -D /mnt/kubectl '{kubectl}'
          export CORTEN_BIN=/usr/local/bin/corten CORTEN_KUBECTL=kubectl CORTEN_TESTBOX='{target}/testbox'
          export HOME=/root TERM=dumb CORTEN_VM=1 {must_run}=1 {variables}
-         cargo-nextest nextest run --profile vm --show-progress counter \
-             --binaries-metadata /mnt/binaries.json --cargo-metadata /mnt/cargo.json {filters}
+         {command}
          touch /mnt/passed"
     );
     Ok(fs::write(exchange.join("run"), script)?)

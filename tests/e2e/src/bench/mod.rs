@@ -28,6 +28,7 @@ mod scheduler;
 mod soak;
 mod store;
 mod traffic;
+mod tunnel;
 mod upgrade;
 mod watch;
 mod workloads;

@@ -14,13 +14,14 @@ use super::figures::{Figure, Figures, percentile};
 use super::first_light::{milliseconds, wait_for_api};
 use super::machine;
 use super::traffic::{self, Sink, in_namespace};
+use super::tunnel::Tunnel;
 use crate::cluster::{TIMEOUT, create_pod, get, kubectl, processes};
 
 const JOIN: Figure = Figure::at_most(0, "corten join to node Ready", "ms", 1000.0);
 const MEMORY: Figure = Figure::at_most(1, "idle memory of a worker and its corten-dns (PSS)", "MiB", 35.0);
 const BARE: Figure = Figure::without_goal(2, "one TCP stream between the nodes", "Gbit/s");
-const OVERLAY: Figure = Figure::at_least(3, "one TCP stream between their pods, of that", "%", 90.0);
-const SHAPED: Figure = Figure::at_least(4, "the same ratio on a link limited to 1 Gbit/s", "%", 90.0);
+const MANUAL: Figure = Figure::without_goal(3, "the same through a tunnel that was set up by hand", "Gbit/s");
+const OVERLAY: Figure = Figure::at_least(4, "one TCP stream between their pods, of that", "%", 90.0);
 const WRITE: Figure = Figure::without_goal(5, "update of an EndpointSlice among 5,000 Services", "ms");
 const APPLIED: Figure = Figure::at_most(6, "from its request to the first redirected connection", "ms", 5.0);
 const RATE: Figure = Figure::without_goal(7, "connections between pods without policies", "/s");
@@ -68,7 +69,7 @@ impl Peer {
 }
 
 /// Runs the benchmark `runs` times, each on new machines. Returns a Markdown table.
-pub fn network(runs: usize, overlay: &str) -> Result<String> {
+pub fn network(runs: usize, overlay: &str, throughput_only: bool) -> Result<String> {
     let mut figures = Figures::default();
     for run in 1..=runs {
         let mut lan = Lan::new(2).context("the benchmark cannot run here")?;
@@ -77,6 +78,7 @@ pub fn network(runs: usize, overlay: &str) -> Result<String> {
             tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(
                 &lan,
                 overlay,
+                throughput_only,
                 &mut figures,
             ))
         })?;
@@ -85,7 +87,7 @@ pub fn network(runs: usize, overlay: &str) -> Result<String> {
     Ok(figures.table())
 }
 
-async fn measure(lan: &Lan, overlay: &str, figures: &mut Figures) -> Result<()> {
+async fn measure(lan: &Lan, overlay: &str, throughput_only: bool, figures: &mut Figures) -> Result<()> {
     let (server, worker) = (lan.server(), &lan.hosts[1]);
     server.import("v1")?;
     server.up().args(["--detach", "--overlay", overlay]).run()?;
@@ -101,22 +103,20 @@ async fn measure(lan: &Lan, overlay: &str, figures: &mut Figures) -> Result<()> 
         (Peer::start(worker.pid()?, worker.address(), 0)?, Peer::start(server.pid()?, server.address(), 0)?);
     let client = Peer::pod(server, "client", worker.node_name(), 0)?;
     let backends = [Peer::pod(server, "a", server.node_name(), 1)?, Peer::pod(server, "b", server.node_name(), 2)?];
-    let compare = || {
-        let (mut bare, mut ratios) = (Vec::new(), Vec::new());
-        for _ in 0..SAMPLES {
-            let link = from_node.measure(&to_node, traffic::throughput)?;
-            ratios.push(client.measure(&backends[0], traffic::throughput)? / link * 100.0);
-            bare.push(link);
-        }
-        anyhow::Ok((percentile(&bare, 50), percentile(&ratios, 50)))
-    };
-    let (bare, ratio) = compare()?;
-    figures.add(BARE, bare);
-    figures.add(OVERLAY, ratio);
-    let tc = |command: &str| worker.inside(["tc", "qdisc"]).args(command.split(' ')).run();
-    tc("add dev eth0 root tbf rate 1gbit burst 256k latency 50ms")?;
-    figures.add(SHAPED, compare()?.1);
-    tc("del dev eth0 root")?;
+    let tunnel = Tunnel::set_up(overlay, [server, worker])?;
+    let through_tunnel = || traffic::throughput(SocketAddr::new(tunnel.address.parse()?, PORT), SAMPLE_TIME);
+    let mut samples = Vec::new();
+    for _ in 0..SAMPLES {
+        let bare = from_node.measure(&to_node, traffic::throughput)?;
+        let manual = in_namespace(&from_node.namespace, through_tunnel)?;
+        samples.push([bare, manual, client.measure(&backends[0], traffic::throughput)? / manual * 100.0]);
+    }
+    for (column, figure) in [BARE, MANUAL, OVERLAY].into_iter().enumerate() {
+        figures.add(figure, percentile(&Vec::from_iter(samples.iter().map(|sample| sample[column])), 50));
+    }
+    if throughput_only {
+        return Ok(());
+    }
 
     let api = wait_for_api(server).await?;
     policies(&api, &client, &backends[0], figures).await?;

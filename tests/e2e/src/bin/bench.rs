@@ -76,8 +76,11 @@ enum Benchmark {
         #[arg(long, default_value_t = 3)]
         runs: usize,
         /// How pod traffic travels between the nodes
-        #[arg(long, default_value = "vxlan", value_parser = ["vxlan", "host-gw"])]
+        #[arg(long, default_value = "vxlan", value_parser = ["vxlan", "host-gw", "wireguard"])]
         overlay: String,
+        /// Skip the Services and the NetworkPolicies
+        #[arg(long)]
+        throughput_only: bool,
     },
     /// `corten deploy` over a slow link, beside Docker's build, push, pull and up
     Deploy {
@@ -140,7 +143,7 @@ fn main() -> ExitCode {
         Benchmark::Soak { minutes } => bench::soak(minutes),
         Benchmark::Runtime { runs } => bench::runtime(runs),
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
-        Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),
+        Benchmark::Network { runs, overlay, throughput_only } => bench::network(runs, &overlay, throughput_only),
         Benchmark::Docker { runs, only_compose } => bench::docker(runs, only_compose),
         Benchmark::Ingress { runs, baseline } => bench::ingress(runs, baseline.as_deref()),
         Benchmark::Failover { stress_minutes } => bench::failover(Duration::from_mins(stress_minutes)),
