@@ -41,7 +41,7 @@ mod smoke {
                 (config(server, "set max-pods 1"), "not a cluster option"),
                 (config(server, "unset service-cidr"), "is fixed"),
                 (config(server, "set oidc-ca-file /nonexistent"), "No such file"),
-                (patch(r#"{"overlay":"wireguard"}"#), "expected vxlan or host-gw"),
+                (patch(r#"{"overlay":"ipsec"}"#), "expected vxlan, wireguard or host-gw"),
                 (patch(r#"{"private-registry":"absent"}"#), "must name an immutable Secret"),
                 (kubectl(server, "delete -n kube-system configmap corten-config"), "corten config unset"),
             ] {
