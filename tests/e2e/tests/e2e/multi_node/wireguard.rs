@@ -1,5 +1,7 @@
 //! Encrypted pod traffic, also with workers behind NAT.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::{NAMESPACE, TIMEOUT, kubectl, processes};
 use corten_testkit::{Capture, Lan, Program, Sandbox, eventually};
@@ -122,6 +124,32 @@ fn workers_behind_nat_reach_each_other_through_any_server() {
         lan.hosts[4].power_off()?;
         lan.hosts[4].resume()?;
         reaches(&lan.hosts[2])
+    });
+}
+
+#[test]
+fn three_servers_switch_and_renew_their_sessions_without_corten() {
+    /// The protocol rejects a session after 180 s.
+    const DURATION: Duration = Duration::from_secs(185);
+    check(3, |lan| {
+        let server = lan.server();
+        server.import("v1")?;
+        lan.start_servers(3, &[])?;
+        create_namespace(server, NAMESPACE)?;
+        let addresses = run_one_pod_per_node(lan)?;
+        corten(server, "config set overlay wireguard").run()?;
+        eventually("all servers have switched", TIMEOUT, || {
+            lan.hosts.iter().try_for_each(|host| host.inside(["ip", "link", "show", "corten-wg"]).run().map(drop))?;
+            check_mesh(lan, &addresses)
+        })?;
+        let client = in_pod(lan, "p1")?;
+        lan.hosts.iter().try_for_each(Sandbox::kill)?;
+        let start = Instant::now();
+        while start.elapsed() < DURATION {
+            client(&["udp", &format!("{}:7001", addresses[1]), "busy"]).run()?;
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        client(&["udp", &format!("{}:7001", addresses[2]), "idle"]).run().map(drop)
     });
 }
 
