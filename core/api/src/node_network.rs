@@ -7,6 +7,8 @@ use crate::api::core::v1::Node;
 /// Label of a worker that is outside the servers' network. Nodes with the same value reach each other's internal
 /// address. It decides where the others send traffic, so a node can set it only when it registers.
 pub const SITE_LABEL: &str = "corten.dev/site";
+/// Annotation with the `ExternalIP` that the node itself has published, and serves.
+pub const EXTERNAL_IP_ANNOTATION: &str = "corten.dev/external-ip";
 /// Annotation with a node's public WireGuard key, in base64.
 pub const PUBLIC_KEY_ANNOTATION: &str = "corten.dev/wireguard-key";
 /// Annotation with a public WireGuard key that the node must replace.
@@ -17,13 +19,15 @@ pub const UNREACHABLE_PEERS_ANNOTATION: &str = "corten.dev/unreachable-peers";
 /// Returns the IPv4 address that the node has on one of its interfaces.
 #[must_use]
 pub fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
-    address(node, "InternalIP")
+    let addresses = node.status.as_ref()?.addresses.iter().flatten();
+    addresses.filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())
 }
 
-/// Returns the IPv4 address at which clients outside of its network reach the node.
+/// Returns the IPv4 address at which clients outside of its network reach the node. An `ExternalIP` from a cloud
+/// controller does not count, because the node has no rules for it.
 #[must_use]
 pub fn external_ip(node: &Node) -> Option<Ipv4Addr> {
-    address(node, "ExternalIP")
+    annotation(node, EXTERNAL_IP_ANNOTATION)?.parse().ok()
 }
 
 /// Returns the address at which other sites reach the node; `None` if it is behind NAT.
@@ -60,9 +64,4 @@ pub fn is_private(address: Ipv4Addr) -> bool {
 #[must_use]
 pub fn is_public(address: Ipv4Addr) -> bool {
     is_unicast(address) && !is_private(address) && !address.is_link_local()
-}
-
-fn address(node: &Node, kind: &str) -> Option<Ipv4Addr> {
-    let addresses = node.status.as_ref()?.addresses.iter().flatten();
-    addresses.filter(|address| address.type_ == kind).find_map(|address| address.address.parse().ok())
 }

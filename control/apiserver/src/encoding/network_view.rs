@@ -36,6 +36,7 @@ const FIELDS: &[&[&str]] = &[
     &["metadata", "annotations", INGRESS_PORTS_ANNOTATION],
     &["metadata", "annotations", INGRESS_ERROR_ANNOTATION],
     &["metadata", "annotations", BALANCER_PORTS_ANNOTATION],
+    &["metadata", "annotations", node_network::EXTERNAL_IP_ANNOTATION],
     &["metadata", "annotations", node_network::PUBLIC_KEY_ANNOTATION],
     &["metadata", "annotations", node_network::RETIRED_KEY_ANNOTATION],
     &["metadata", "annotations", node_network::UNREACHABLE_PEERS_ANNOTATION],

@@ -261,15 +261,14 @@ pub(super) fn node_target(node: &Node) -> Option<NodeTarget<'_>> {
     let to_be_deleted =
         node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == TO_BE_DELETED_TAINT);
     let status = node.status.as_ref().filter(|_| !is_excluded && !to_be_deleted)?;
-    let address = |kind: &str| {
-        let all = status.addresses.iter().flatten().filter(|address| address.type_ == kind);
-        all.map(|address| address.address.as_str()).find(|address| address.parse::<Ipv4Addr>().is_ok())
-    };
-    let internal_address = address("InternalIP")?;
+    let is_ipv4 = |address: &&str| address.parse::<Ipv4Addr>().is_ok();
+    let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
+    let internal_address = internal.map(|address| address.address.as_str()).find(is_ipv4)?;
+    let external_address = node_network::annotation(node, node_network::EXTERNAL_IP_ANNOTATION).filter(is_ipv4);
     let kubelet = status.daemon_endpoints.as_ref().and_then(|endpoints| endpoints.kubelet_endpoint.as_ref());
     Some(NodeTarget {
         name: node.metadata.name.as_deref()?,
-        address: address("ExternalIP").unwrap_or(internal_address),
+        address: external_address.unwrap_or(internal_address),
         internal_address,
         is_behind_nat: !node_network::site(node).is_empty() && node_network::public_ip(node).is_none(),
         kubelet_port: kubelet.map(|endpoint| endpoint.port),

@@ -383,9 +383,12 @@ fn a_service_cannot_take_a_port_from_its_user() {
 #[test]
 fn external_addresses_are_published_and_share_their_ports_with_the_internal_ones() {
     let machine = |number: u8, site: &str, external: Option<&str>| {
-        let mut addresses = vec![json!({"type": "InternalIP", "address": format!("10.0.0.{number}")})];
-        addresses.extend(external.map(|address| json!({"type": "ExternalIP", "address": address})));
-        json!({"kind": "Node", "metadata": {"name": format!("node-{number}"), "labels": {"corten.dev/site": site}},
+        let from_cloud_controller = "198.51.100.1";
+        let addresses = json!([{"type": "InternalIP", "address": format!("10.0.0.{number}")},
+            {"type": "ExternalIP", "address": external.unwrap_or(from_cloud_controller)}]);
+        let annotations = external.map(|address| json!({"corten.dev/external-ip": address}));
+        json!({"kind": "Node",
+            "metadata": {"name": format!("node-{number}"), "labels": {"corten.dev/site": site}, "annotations": annotations},
             "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]}})
     };
     let held = json!({"ingress": [{"ip": "10.0.0.1", "ports": [{"port": 81, "protocol": "TCP"}]}]});

@@ -10,7 +10,7 @@ use corten_api::api::coordination::v1::{Lease, LeaseSpec};
 use corten_api::api::core::v1::{Node, NodeStatus, ObjectReference};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use corten_api::meta::{MicroTime, ObjectMeta, OwnerReference};
-use corten_api::node_network::annotation;
+use corten_api::node_network::{EXTERNAL_IP_ANNOTATION, annotation};
 use corten_base::{Backoff, chain};
 use corten_client::{Api, Informer, Recorder, reference};
 use kube::ResourceExt;
@@ -30,8 +30,6 @@ use crate::shutdown::NodeShutdown;
 /// Lease duration and renewal, as upstream's defaults.
 const LEASE_SECONDS: i32 = 40;
 const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// Tells the ExternalIP that the agent has published, and must remove, from that of a cloud controller.
-const EXTERNAL_IP_ANNOTATION: &str = "corten.dev/external-ip";
 /// An unchanged status is still reported this often, as upstream's default.
 const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay between renewing the lease and reporting the status of a node marked Unknown. The control plane may lag, and

@@ -117,7 +117,7 @@ pub(super) fn plan(config: &Config, mesh: &Mesh, addresses: Addresses, host: &Ho
         if config.overlay == Overlay::Wireguard || peer.is_remote() {
             // Requests for the node IP come from the peer's gateway address, and a UDP server that listens on all
             // addresses replies from the source of this route.
-            entries.extend(host.address.map(|own| route(libc::RT_TABLE_MAIN, (remote, 32), own)));
+            entries.extend(host.address.map(|source| route(libc::RT_TABLE_MAIN, (remote, 32), source)));
         }
         targets.extend(peer.is_ready.then_some(target));
         routed.peers.push(peer.clone());

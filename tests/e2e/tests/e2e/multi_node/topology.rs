@@ -52,6 +52,7 @@ fn machines_behind_one_to_one_nat_use_their_external_addresses() {
 
         lan.hosts[1].terminate()?;
         lan.hosts[1].corten("up", ["--detach", "--forget=node-external-ip"]).run()?;
+        wait_for_field(server, "node/node-2", ".status.addresses[?(@.type=='ExternalIP')].address", "")?;
         wait_for_field(server, "service/web", BALANCER_IPS, "203.0.113.1 172.30.0.2 203.0.113.3")
     });
 }
