@@ -1,8 +1,9 @@
 //! The addresses of a Node, and the labels and annotations that tell the other nodes how to reach it.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use crate::api::core::v1::Node;
+use crate::ip_family::IpFamily;
 
 /// Label of a worker that is outside the servers' network. Nodes with the same value reach each other's internal
 /// address. It decides where the others send traffic, so a node can set it only when it registers.
@@ -16,11 +17,22 @@ pub const RETIRED_KEY_ANNOTATION: &str = "corten.dev/retired-wireguard-key";
 /// Annotation with the names of the Ready nodes whose pods this node cannot reach, separated by commas.
 pub const UNREACHABLE_PEERS_ANNOTATION: &str = "corten.dev/unreachable-peers";
 
-/// Returns the IPv4 address that the node has on one of its interfaces.
+/// Returns the addresses that the node has on its interfaces. The first is its node IP.
+pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> + '_ {
+    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    addresses.filter(|address| address.type_ == "InternalIP").filter_map(|address| address.address.parse().ok())
+}
+
+/// Returns the node IP.
 #[must_use]
-pub fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
-    let addresses = node.status.as_ref()?.addresses.iter().flatten();
-    addresses.filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())
+pub fn internal_ip(node: &Node) -> Option<IpAddr> {
+    internal_ips(node).next()
+}
+
+/// Returns the node's address of one family.
+#[must_use]
+pub fn internal_ip_of(node: &Node, family: IpFamily) -> Option<IpAddr> {
+    internal_ips(node).find(|address| family.has(*address))
 }
 
 /// Returns the IPv4 address at which clients outside of its network reach the node. An `ExternalIP` from a cloud
@@ -32,8 +44,8 @@ pub fn external_ip(node: &Node) -> Option<Ipv4Addr> {
 
 /// Returns the address at which other sites reach the node; `None` if it is behind NAT.
 #[must_use]
-pub fn public_ip(node: &Node) -> Option<Ipv4Addr> {
-    external_ip(node).or_else(|| internal_ip(node).filter(|address| is_public(*address)))
+pub fn public_ip(node: &Node) -> Option<IpAddr> {
+    external_ip(node).map(IpAddr::V4).or_else(|| internal_ip(node).filter(|address| is_public(*address)))
 }
 
 /// Returns the node's site; empty for that of the servers.
@@ -50,18 +62,32 @@ pub fn annotation<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
 
 /// Whether an address can be that of another machine.
 #[must_use]
-pub fn is_unicast(address: Ipv4Addr) -> bool {
-    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || address.is_broadcast())
+pub fn is_unicast(address: impl Into<IpAddr>) -> bool {
+    let address = address.into();
+    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || address == Ipv4Addr::BROADCAST)
 }
 
-/// Whether an address is in a private range, or in 100.64.0.0/10, which carriers and VPNs use.
+/// Whether an address is valid on one link only.
 #[must_use]
-pub fn is_private(address: Ipv4Addr) -> bool {
-    address.is_private() || matches!(address.octets(), [100, 64..128, ..])
+pub fn is_link_local(address: impl Into<IpAddr>) -> bool {
+    match address.into() {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    }
+}
+
+/// Whether an address is in a private or unique local range, or in 100.64.0.0/10, which carriers and VPNs use.
+#[must_use]
+pub fn is_private(address: impl Into<IpAddr>) -> bool {
+    match address.into() {
+        IpAddr::V4(address) => address.is_private() || matches!(address.octets(), [100, 64..128, ..]),
+        IpAddr::V6(address) => address.is_unique_local(),
+    }
 }
 
 /// Whether an address can be one of the internet.
 #[must_use]
-pub fn is_public(address: Ipv4Addr) -> bool {
-    is_unicast(address) && !is_private(address) && !address.is_link_local()
+pub fn is_public(address: impl Into<IpAddr>) -> bool {
+    let address = address.into();
+    is_unicast(address) && !is_private(address) && !is_link_local(address)
 }
