@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::api::core::v1::{Node, NodeSpec, Taint};
 use corten_api::field::FieldErrors;
+use corten_api::ip_family::IpFamily;
 use corten_api::label;
 use corten_api::names::{Names, Scope};
 use corten_api::quantity::Quantity;
@@ -120,7 +121,13 @@ impl Kind for Nodes {
             errs.invalid("spec.podCIDRs", ranges, why);
         }
         let Some(before) = old.map(|old| old.spec.as_ref().unwrap_or(&empty)) else { return };
-        if before.pod_cidr.as_ref().is_some_and(|range| !range.is_empty()) && before.pod_cidrs != spec.pod_cidrs {
+        // Unlike upstream, a node of a cluster that becomes dual-stack gains the other family in place.
+        let gains_family = matches!(
+            (before.pod_cidrs.as_deref(), ranges),
+            (Some([only]), [first, second]) if only == first && IpFamily::of_text(first) != IpFamily::of_text(second)
+        );
+        let had_range = before.pod_cidr.as_ref().is_some_and(|range| !range.is_empty());
+        if had_range && before.pod_cidrs != spec.pod_cidrs && !gains_family {
             errs.forbidden("spec.podCIDRs", "node updates may not change podCIDR except from \"\" to valid");
         }
         let given = before.provider_id.as_ref().is_some_and(|id| !id.is_empty());

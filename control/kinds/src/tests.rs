@@ -296,6 +296,27 @@ fn changes_to_immutable_fields_are_rejected() {
 }
 
 #[test]
+fn a_node_gains_only_a_pod_cidr_of_the_other_family() {
+    let update = |before: &str, after: &str| {
+        let list = |text: &str| json!(text.split(' ').collect::<Vec<_>>());
+        let old = create("Node", json!({"metadata": {"name": "n"}, "spec": {"podCIDRs": list(before)}}));
+        let mut new = old.clone();
+        new["spec"]["podCIDRs"] = list(after);
+        process("Node", new, Operation::Update { old: &old }).is_ok()
+    };
+    for (before, after, is_allowed) in [
+        ("10.42.0.0/24", "10.42.0.0/24 fd00::/64", true),
+        ("10.42.0.0/24", "10.42.0.0/24 10.42.1.0/24", false),
+        ("10.42.0.0/24", "fd00::/64 10.42.0.0/24", false),
+        ("10.42.0.0/24", "10.42.1.0/24 fd00::/64", false),
+        ("10.42.0.0/24 fd00::/64", "10.42.0.0/24 fd01::/64", false),
+        ("10.42.0.0/24 fd00::/64", "10.42.0.0/24", false),
+    ] {
+        assert_eq!(update(before, after), is_allowed, "{before} to {after}");
+    }
+}
+
+#[test]
 fn existing_invalid_finalizer_does_not_block_updates() {
     let mut old = create("ConfigMap", json!({"metadata": {"name": "a", "finalizers": ["example.com/a"]}}));
     old["metadata"]["finalizers"] = json!(["mine", "example.com/a"]);

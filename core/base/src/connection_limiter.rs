@@ -70,7 +70,7 @@ impl ConnectionLimiter {
     {
         // A socket without a peer address is already closed.
         let Ok(peer) = stream.peer_addr() else { return };
-        let slot = Arc::new(self.register(peer.ip()));
+        let slot = Arc::new(self.register(peer.ip().to_canonical()));
         let served = Box::pin(serve(stream, Arc::clone(&slot)));
         tokio::spawn(async move {
             tokio::select! {

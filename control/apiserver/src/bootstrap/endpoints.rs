@@ -7,11 +7,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_api::ip_family::IpFamily;
 use corten_api::status::Status;
 use corten_store::{LeaseId, Op, Snapshot, Store, StoreError, Txn};
 use serde_json::{Value, json};
 
-use super::ensure;
+use super::{delete, ensure};
+use crate::storage;
 use crate::write::Pipeline;
 
 /// The keys of the servers that are alive.
@@ -56,6 +58,9 @@ pub(crate) async fn unregister(store: &Store, address: IpAddr) -> Result<(), Sto
 
 /// Writes the Endpoints and the EndpointSlice, if they differ.
 pub(crate) async fn publish(pipeline: &Pipeline, servers: &[IpAddr], port: u16) -> Result<(), Status> {
+    // A slice has one family, and so have the node IPs of the servers.
+    let family = servers.iter().copied().map(IpFamily::of).min().unwrap_or(IpFamily::V4);
+    let servers: Vec<IpAddr> = servers.iter().copied().filter(|ip| family.has(*ip)).collect();
     let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
     let addresses: Vec<Value> = servers.iter().map(|ip| json!({"ip": ip})).collect();
     let endpoints = json!({
@@ -69,7 +74,13 @@ pub(crate) async fn publish(pipeline: &Pipeline, servers: &[IpAddr], port: u16) 
     let slice = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": metadata(json!({"kubernetes.io/service-name": "kubernetes"})),
-        "addressType": "IPv4", "endpoints": endpoints, "ports": ports,
+        "addressType": family.name(), "endpoints": endpoints, "ports": ports,
     });
+    // The type is immutable, and changes if the cluster is restored on a machine with the other family.
+    let key = storage::key("endpointslices", Some("default"), "kubernetes");
+    let stored: Option<Value> = pipeline.storage().snapshot().get(&key).and_then(|entry| storage::decode(entry).ok());
+    if stored.is_some_and(|stored| stored["addressType"] != family.name()) {
+        delete(pipeline, "EndpointSlice", Some("default"), "kubernetes").await?;
+    }
     ensure(pipeline, "EndpointSlice", Some("default"), "kubernetes", slice, true).await
 }

@@ -140,11 +140,7 @@ async fn ensure(
     object: Value,
     overwrite: bool,
 ) -> Result<(), Status> {
-    let kind = KINDS
-        .iter()
-        .find(|candidate| candidate.names().kind == kind)
-        .ok_or_else(|| Status::internal(format!("{kind} is not served")))?;
-    let target = Target::object(kind, namespace, name);
+    let target = target(kind, namespace, name)?;
     let writer = FieldManager::server();
     let admin = Identity::admin();
     let write = Write::new(&admin, &target, Tracking::Update(&writer));
@@ -167,13 +163,28 @@ async fn ensure(
         }
     }
     // Skip existing objects, which may no longer pass validation: their service range may be terminating, for example.
-    if pipeline.storage().snapshot().get(&storage::key(kind.storage(), namespace, name)).is_some() {
+    if pipeline.storage().snapshot().get(&storage::key(target.kind.storage(), namespace, name)).is_some() {
         return Ok(());
     }
     match pipeline.create(&write, object).await {
         Err(status) if status.code == 409 => Ok(()),
         result => result.map(|_| ()),
     }
+}
+
+async fn delete(pipeline: &Pipeline, kind: &str, namespace: Option<&str>, name: &str) -> Result<(), Status> {
+    let target = target(kind, namespace, name)?;
+    let writer = FieldManager::server();
+    let admin = Identity::admin();
+    match pipeline.delete_internal(&Write::new(&admin, &target, Tracking::Update(&writer))).await {
+        Err(status) if status.code == 404 => Ok(()),
+        result => result.map(|_| ()),
+    }
+}
+
+fn target(kind: &str, namespace: Option<&str>, name: &str) -> Result<Target, Status> {
+    let found = KINDS.iter().find(|candidate| candidate.names().kind == kind);
+    Ok(Target::object(found.ok_or_else(|| Status::internal(format!("{kind} is not served")))?, namespace, name))
 }
 
 /// The first address of the service range: that of the `kubernetes` service.

@@ -155,7 +155,7 @@ fn group(Group { name, versions }: &Group<'_>) -> Value {
 
 fn legacy_versions(core: &[Group<'_>], address: SocketAddr) -> Value {
     let versions: Vec<&str> = core.iter().flat_map(|group| &group.versions).map(|version| version.name).collect();
-    let address = format!("{}:{}", address.ip(), address.port());
+    let address = address.to_string();
     json!({
         "kind": "APIVersions",
         "versions": versions,

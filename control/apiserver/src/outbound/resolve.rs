@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use corten_api::Typed;
 use corten_api::api::core::v1::Service;
 use corten_api::api::discovery::v1::{EndpointConditions, EndpointSlice};
+use corten_api::ip_family::keep_one_family;
 use corten_store::Snapshot;
 use serde_json::Value;
 
@@ -131,5 +132,6 @@ fn addresses(
             }
         }
     }
+    keep_one_family(&mut found, SocketAddr::ip);
     found
 }

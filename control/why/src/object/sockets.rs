@@ -26,13 +26,18 @@ impl Sockets {
 pub(crate) struct Listeners<'a>(pub(crate) &'a [SocketAddr]);
 
 impl Listeners<'_> {
-    /// Returns the ports that other pods can reach. Pods have only IPv4 addresses.
+    /// Returns the ports that other pods can reach over IPv4.
     pub(crate) fn open_ports(self) -> impl Iterator<Item = i64> {
         self.0.iter().filter(|socket| socket.is_ipv4() && !socket.ip().is_loopback()).map(|socket| socket.port().into())
     }
 
     pub(crate) fn is_open(self, port: i64) -> bool {
         self.open_ports().any(|open| open == port)
+    }
+
+    /// Whether a socket that accepts only IPv6 serves other pods on this port.
+    pub(crate) fn is_open_to_ipv6(self, port: i64) -> bool {
+        self.0.iter().any(|socket| socket.is_ipv6() && !socket.ip().is_loopback() && i64::from(socket.port()) == port)
     }
 
     /// Returns the socket on a port, if other pods cannot reach it.

@@ -1,6 +1,6 @@
 //! Follows a failed connection in a container's log to the Service that it was meant for.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 
@@ -211,7 +211,7 @@ fn wrong_port(service: &Object, connection: &FailedConnection) -> Option<Explana
             format!("Connect to port {target}, or use a Service that has a cluster IP."),
         ));
     }
-    let maps_ports = service.spec["clusterIP"].text().parse::<Ipv4Addr>().is_ok() && service.spec["allPorts"] != true;
+    let maps_ports = service.spec["clusterIP"].text().parse::<IpAddr>().is_ok() && service.spec["allPorts"] != true;
     (maps_ports && !has_port(service, connection.port?)).then(|| {
         let ports = text::list(service.spec["ports"].items().iter().map(|port| port["port"].to_string()));
         Explanation::new(

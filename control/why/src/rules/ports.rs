@@ -38,6 +38,7 @@ pub(super) fn examine(
     }
     let mut diagnosis = Diagnosis::default();
     let mut closed = None;
+    let is_ipv6 = service.spec["clusterIP"].text().contains(':');
     let mut is_served = false;
     for (pod, number) in representatives(backends) {
         if protocol == "TCP" && pod.pod.probed_ports.contains(&number) {
@@ -46,7 +47,9 @@ pub(super) fn examine(
         }
         let age = cx.since(pod.pod.ready_since);
         match cx.listeners(pod, protocol) {
-            Some(listeners) if listeners.is_open(number) => is_served = true,
+            Some(listeners) if listeners.is_open(number) || is_ipv6 && listeners.is_open_to_ipv6(number) => {
+                is_served = true;
+            }
             _ if age < SETTLE_SECONDS => diagnosis.is_progressing = true,
             Some(listeners) if listeners.0.is_empty() && age < cx.listen_seconds() => diagnosis.is_progressing = true,
             Some(listeners) => closed = Some((pod, number, listeners)),

@@ -61,7 +61,7 @@ fn external_name<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
         Finding::new(Cause::NoEndpoints, service, format!("The externalName {problem}."))
             .with(Source::Spec, format!("externalName: {name}"))
     };
-    if name.parse::<std::net::Ipv4Addr>().is_ok() {
+    if name.parse::<std::net::IpAddr>().is_ok() {
         let step = "Use a host name, or a Service without a selector and an EndpointSlice with the address.";
         return finding("is an IP address, which DNS treats as a name and cannot resolve").next(step).into();
     }

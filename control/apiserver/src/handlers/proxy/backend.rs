@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use corten_api::Typed;
 use corten_api::api::core::v1::{Node, Pod, Service};
 use corten_api::api::discovery::v1::{Endpoint, EndpointSlice};
+use corten_api::ip_family::keep_one_family;
 use corten_api::status::Status;
 use corten_kinds::ProxyTarget;
 
@@ -173,6 +174,7 @@ fn ready_endpoints(storage: &Storage, target: &Target, name: &str, port: &str) -
             found.extend(address.and_then(|address| address.parse().ok()).map(|address| (address, number)));
         }
     }
+    keep_one_family(&mut found, |(address, _)| *address);
     found
 }
 
