@@ -1,9 +1,12 @@
 //! Serves the API at an address of the load balancer pool: a Service with the endpoints of the `kubernetes` Service.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 
-use corten_api::api::core::v1::Service;
+use corten_api::api::core::v1::{Node, Service};
 use corten_api::api::discovery::v1::EndpointSlice;
+use corten_api::ip_family::IpFamily;
+use corten_api::node_network::{internal_ip, internal_ip_of};
 use corten_client::{Api, Informer, Key, Kind, Next};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams};
@@ -21,8 +24,14 @@ pub(crate) async fn run(cx: Context) {
     let (services, slices) = (cx.informers.get::<Service>(), cx.informers.get::<EndpointSlice>());
     enqueue_changes(&cx, &services);
     enqueue_changes(&cx, &slices);
-    tokio::join!(services.synced(), slices.synced());
-    cx.run_workers(1, move |cx, _| sync(cx, services.clone(), slices.clone())).await;
+    let (nodes, queue) = (cx.informers.get::<Node>(), cx.queue.clone());
+    nodes.on_change(move |old, new| {
+        if old.and_then(ipv4_behind_ipv6) != new.and_then(ipv4_behind_ipv6) {
+            queue.add(Key::default());
+        }
+    });
+    tokio::join!(services.synced(), slices.synced(), nodes.synced());
+    cx.run_workers(1, move |cx, _| sync(cx, services.clone(), slices.clone(), nodes.clone())).await;
 }
 
 fn enqueue_changes<K: Kind>(cx: &Context, objects: &Informer<K>) {
@@ -34,7 +43,12 @@ fn enqueue_changes<K: Kind>(cx: &Context, objects: &Informer<K>) {
     });
 }
 
-async fn sync(cx: Context, services: Informer<Service>, slices: Informer<EndpointSlice>) -> Result<Next, Error> {
+async fn sync(
+    cx: Context,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    nodes: Informer<Node>,
+) -> Result<Next, Error> {
     let service_api = Api::<Service>::namespaced(cx.client.clone(), NAMESPACE);
     let slice_api = Api::<EndpointSlice>::namespaced(cx.client.clone(), NAMESPACE);
     let Some(address) = cx.config.api_address else {
@@ -46,15 +60,22 @@ async fn sync(cx: Context, services: Informer<Service>, slices: Informer<Endpoin
         return Ok(Next::Wait);
     };
     if let Some(servers) = slices.get("default", "kubernetes") {
-        let ([service, slice], params) = (plan(address, &servers), PatchParams::apply(MANAGER).force());
+        let with_both = nodes.find(|node| ipv4_behind_ipv6(node).is_some());
+        let second_ips = with_both.iter().filter_map(|node| ipv4_behind_ipv6(node)).collect();
+        let ([service, slice], params) = (plan(address, &servers, &second_ips), PatchParams::apply(MANAGER).force());
         service_api.patch(NAME, &params, &Patch::Apply(service)).await?;
         slice_api.patch(NAME, &params, &Patch::Apply(slice)).await?;
     }
     Ok(Next::Wait)
 }
 
-/// Returns the Service and its EndpointSlice.
-fn plan(address: Ipv4Addr, servers: &EndpointSlice) -> [Value; 2] {
+/// Returns the node IP and the second address of a node whose node IP is IPv6.
+fn ipv4_behind_ipv6(node: &Node) -> Option<(IpAddr, IpAddr)> {
+    internal_ip(node).filter(IpAddr::is_ipv6).zip(internal_ip_of(node, IpFamily::V4))
+}
+
+/// Returns the Service and its EndpointSlice. The pool is IPv4, so a server with an IPv6 node IP needs a second address.
+fn plan(address: Ipv4Addr, servers: &EndpointSlice, second_ips: &BTreeMap<IpAddr, IpAddr>) -> [Value; 2] {
     let ports: Value =
         servers.ports.iter().flatten().map(|port| json!({"name": port.name, "port": port.port})).collect();
     let service = json!({
@@ -65,7 +86,9 @@ fn plan(address: Ipv4Addr, servers: &EndpointSlice) -> [Value; 2] {
         .endpoints
         .iter()
         .flatten()
-        .map(|server| json!({"addresses": server.addresses, "conditions": {"ready": true}}))
+        .filter_map(|server| server.addresses.first()?.parse::<IpAddr>().ok())
+        .filter_map(|ip| if ip.is_ipv4() { Some(ip) } else { second_ips.get(&ip).copied() })
+        .map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}}))
         .collect();
     let labels = json!({"kubernetes.io/service-name": NAME, "endpointslice.kubernetes.io/managed-by": MANAGER});
     let slice = json!({

@@ -11,6 +11,7 @@ use corten_api::api::core::v1::{Node, Pod, Service};
 use corten_api::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
 };
+use corten_api::ip_family::IpFamily;
 use corten_api::meta::ObjectMeta;
 use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
@@ -64,7 +65,29 @@ fn plan(
     existing: &[Arc<EndpointSlice>],
     zone_of: impl Fn(&str) -> Option<String>,
 ) -> Plan {
-    let Some(mut groups) = backends(service, pods) else { return Plan::default() };
+    let families = IpFamily::of_service(service);
+    let mut plan = Plan::default();
+    for &family in families {
+        let own: Vec<_> = existing.iter().filter(|slice| slice.address_type == family.name()).cloned().collect();
+        let Some(part) = plan_family(service, family, pods, &own, &zone_of) else { return plan };
+        plan.create.extend(part.create);
+        plan.update.extend(part.update);
+        plan.delete.extend(part.delete);
+    }
+    let is_released = |slice: &&Arc<EndpointSlice>| families.iter().all(|family| slice.address_type != family.name());
+    plan.delete.extend(existing.iter().filter(is_released).map(|slice| slice.name_any()));
+    plan
+}
+
+/// Plans the slices of one family; `None` if the Service has no backends by its nature.
+fn plan_family(
+    service: &Service,
+    family: IpFamily,
+    pods: &[Arc<Pod>],
+    existing: &[Arc<EndpointSlice>],
+    zone_of: impl Fn(&str) -> Option<String>,
+) -> Option<Plan> {
+    let mut groups = backends(service, family, pods)?;
     let endpoint = |backend: &Backend| endpoint(service, backend, backend.node.as_deref().and_then(&zone_of));
     let mut plan = Plan::default();
     if groups.is_empty() {
@@ -93,11 +116,11 @@ fn plan(
                 |slice: &&mut EndpointSlice| slice.endpoints.as_ref().map_or(0, Vec::len) < MAX_ENDPOINTS_PER_SLICE;
             match new_slices.iter_mut().find(has_capacity) {
                 Some(slice) => slice.endpoints.get_or_insert_default().push(endpoint(backend)),
-                None => new_slices.push(slice(service, ports, vec![endpoint(backend)])),
+                None => new_slices.push(slice(service, family, ports, vec![endpoint(backend)])),
             }
         }
         if new_slices.is_empty() {
-            new_slices.push(slice(service, ports, Vec::new()));
+            new_slices.push(slice(service, family, ports, Vec::new()));
         }
         let several = new_slices.len() > 1;
         for slice in new_slices {
@@ -117,9 +140,9 @@ fn plan(
     plan.delete.extend(existing.iter().map(|slice| slice.name_any()).filter(|name| !kept.contains(name)));
     let changed = plan.create.iter_mut().chain(&mut plan.update).map(|slice| &mut slice.metadata);
     let published = (!existing.is_empty()).then(|| published_addresses(existing));
-    let changed_at = trigger_time(service, pods, published.as_ref());
+    let changed_at = trigger_time(service, family, pods, published.as_ref());
     changed.for_each(|slice| set_trigger_time(slice, changed_at));
-    plan
+    Some(plan)
 }
 
 /// Returns the addresses in the slices, each with its pod's readiness.
@@ -182,7 +205,7 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
     labels
 }
 
-fn slice(service: &Service, ports: &[Port], endpoints: Vec<Endpoint>) -> EndpointSlice {
+fn slice(service: &Service, family: IpFamily, ports: &[Port], endpoints: Vec<Endpoint>) -> EndpointSlice {
     EndpointSlice {
         metadata: ObjectMeta {
             generate_name: Some(format!("{}-", service.name_any())),
@@ -191,7 +214,7 @@ fn slice(service: &Service, ports: &[Port], endpoints: Vec<Endpoint>) -> Endpoin
             owner_references: Some(vec![owners::reference(service)]),
             ..ObjectMeta::default()
         },
-        address_type: "IPv4".to_owned(),
+        address_type: family.name().to_owned(),
         endpoints: Some(endpoints),
         ports: Some(endpoint_ports(ports)),
     }
@@ -325,5 +348,32 @@ mod tests {
         let existing = named(plan.create);
         let none = super::plan(&service, &[], &existing, no_zone);
         assert_eq!(none.create.len() + none.update.len(), 1, "one empty slice stays");
+    }
+
+    #[test]
+    fn each_family_of_a_service_has_its_slices() {
+        let with_families = |families: &[&str]| {
+            let mut service = service(json!(80));
+            let spec = service.spec.as_mut().expect("a spec");
+            spec.cluster_ip = Some("None".to_owned());
+            spec.ip_families = Some(families.iter().map(ToString::to_string).collect());
+            service
+        };
+        let mut pods = [pod(1, true, false), pod(2, true, false)];
+        Arc::make_mut(&mut pods[0]).status.as_mut().expect("a status").pod_ips =
+            serde_json::from_value(json!([{"ip": "10.42.0.1"}, {"ip": "fd00::1"}])).expect("addresses");
+        let describe = |slice: &EndpointSlice| {
+            let addresses = slice.endpoints.iter().flatten().map(|endpoint| endpoint.addresses.join(","));
+            format!("{} {}", slice.address_type, addresses.collect::<Vec<_>>().join(" "))
+        };
+        let dual = with_families(&["IPv6", "IPv4"]);
+        let created = plan(&dual, &pods, &[], no_zone).create;
+        assert_eq!(created.iter().map(describe).collect::<Vec<_>>(), ["IPv6 fd00::1", "IPv4 10.42.0.1 10.42.0.2"]);
+        let existing = named(created);
+        for (service, deleted) in [(dual, &[][..]), (with_families(&["IPv6"]), &["web-1"])] {
+            let next = plan(&service, &pods, &existing, no_zone);
+            assert!(next.create.is_empty() && next.update.is_empty());
+            assert_eq!(next.delete, deleted);
+        }
     }
 }

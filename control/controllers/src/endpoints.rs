@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
+use corten_api::ip_family::IpFamily;
 use corten_api::meta::ObjectMeta;
 use corten_client::{Api, Informer, Key, Next, Writes};
 use kube::ResourceExt;
@@ -33,7 +34,7 @@ pub(crate) async fn run(cx: Context) {
 
 /// Returns the subsets of a Service and whether they are complete; `None` if it has no selector.
 fn plan(service: &Service, pods: &[Arc<Pod>]) -> Option<(Vec<EndpointSubset>, bool)> {
-    let groups = backends(service, pods)?;
+    let groups = backends(service, primary_family(service), pods)?;
     // Skip pods that have none of the ports, unless the Service has no ports.
     let has_ports =
         service.spec.as_ref().is_some_and(|spec| spec.ports.as_ref().is_some_and(|ports| !ports.is_empty()));
@@ -60,6 +61,11 @@ fn plan(service: &Service, pods: &[Arc<Pod>]) -> Option<(Vec<EndpointSubset>, bo
     let is_complete = truncate_addresses(&mut subsets);
     subsets.retain(|subset| subset.addresses.is_some() || subset.not_ready_addresses.is_some());
     Some((subsets, is_complete))
+}
+
+/// As upstream, Endpoints have only this family.
+fn primary_family(service: &Service) -> IpFamily {
+    IpFamily::of_service(service)[0]
 }
 
 /// Truncates the addresses to the limit, dropping unready ones first. Returns `true` if none was dropped.
@@ -139,7 +145,7 @@ async fn sync(
                 },
                 subsets,
             };
-            set_trigger_time(&mut new.metadata, trigger_time(&service, &pods, None));
+            set_trigger_time(&mut new.metadata, trigger_time(&service, primary_family(&service), &pods, None));
             ignore_already_exists(api.create(&PostParams::default(), &new).await)?
                 .iter()
                 .for_each(|new| writes.record(&endpoints, new));
@@ -149,7 +155,10 @@ async fn sync(
             new.subsets = subsets;
             new.metadata.labels = Some(labels);
             new.metadata.annotations = Some(annotations);
-            set_trigger_time(&mut new.metadata, trigger_time(&service, &pods, Some(&published_addresses(&old))));
+            set_trigger_time(
+                &mut new.metadata,
+                trigger_time(&service, primary_family(&service), &pods, Some(&published_addresses(&old))),
+            );
             let replaced = api.replace(&key.name, &PostParams::default(), &new).await;
             ignore_not_found(replaced)?.iter().for_each(|new| writes.record(&endpoints, new));
         }

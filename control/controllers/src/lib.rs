@@ -60,12 +60,21 @@ use corten_base::{Clock, Random, Tasks};
 use corten_client::{Client, Informers};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use tokio_util::sync::CancellationToken;
 
 pub use certificate_requests::{CertificateOrder, Signer};
 use context::Context;
 pub use load_balancers::parse_address_range;
+
+/// The range from which nodes get their pod CIDR of one family.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterCidr {
+    /// The range.
+    pub cidr: IpNet,
+    /// Prefix length of each new pod CIDR.
+    pub node_mask_size: u8,
+}
 
 /// Controller configuration.
 #[derive(Clone, Debug)]
@@ -80,16 +89,14 @@ pub struct Config {
     pub signer: Signer,
     /// Addresses in the API server's certificate. No other node gets a certificate for them.
     pub apiserver_addresses: Vec<std::net::IpAddr>,
-    /// Pod CIDR of the cluster.
-    pub cluster_cidr: Ipv4Net,
-    /// Prefix length of each node's pod CIDR.
-    pub node_cidr_mask_size: u8,
+    /// Pod CIDRs of the cluster, one for each family, IPv4 first.
+    pub cluster_cidrs: Vec<ClusterCidr>,
     /// Addresses for LoadBalancer Services. If empty, they are published at the nodes' addresses.
     pub load_balancer_pool: Vec<std::ops::RangeInclusive<std::net::Ipv4Addr>>,
     /// The address from that pool at which the API is served.
     pub api_address: Option<std::net::Ipv4Addr>,
-    /// CIDR of cluster IPs.
-    pub service_cidr: ipnet::Ipv4Net,
+    /// CIDRs of cluster IPs, one for each family.
+    pub service_cidrs: Vec<IpNet>,
     /// UDP port of the overlay, which no Service gets on a node's address.
     pub overlay_port: u16,
     /// TCP port of the store's replication, which no Service gets on a node's address.

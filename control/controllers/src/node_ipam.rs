@@ -1,48 +1,53 @@
-//! Node IPAM controller: allocates each node a pod CIDR from the cluster CIDR.
+//! Node IPAM controller: allocates each node a pod CIDR from each of the cluster's CIDRs.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::Node;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
-use ipnet::Ipv4Net;
+use ipnet::{IpAdd, IpNet};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use crate::ClusterCidr;
 use crate::context::{Context, Error, ignore_not_found};
 
 /// The pod CIDRs of all nodes, sorted.
-type Taken = Arc<Mutex<Vec<Ipv4Net>>>;
+type Taken = Arc<Mutex<Vec<IpNet>>>;
 
 pub(crate) async fn run(cx: Context) {
     let nodes = cx.informers.get::<Node>();
     let queue = cx.queue.clone();
+    let families = cx.config.cluster_cidrs.len();
     let waiting = Mutex::new(BTreeSet::new());
     let taken = Taken::default();
     let tracked = Arc::clone(&taken);
     nodes.on_change(move |old, new| {
-        let [before, after] = [old, new].map(|node| subnet(node?));
+        let [before, after] = [old, new].map(|node| node.map(subnets).unwrap_or_default());
         if before != after {
             let mut taken = tracked.lock();
-            if let Some(Ok(at)) = before.map(|subnet| taken.binary_search(&subnet)) {
-                taken.remove(at);
+            for subnet in &before {
+                if let Ok(at) = taken.binary_search(subnet) {
+                    taken.remove(at);
+                }
             }
-            if let Some(subnet) = after {
-                let at = taken.partition_point(|other| *other < subnet);
-                taken.insert(at, subnet);
+            for subnet in &after {
+                let at = taken.partition_point(|other| other < subnet);
+                taken.insert(at, *subnet);
             }
         }
         let Some(key) = new.or(old).map(Key::from_object) else { return };
         let mut waiting = waiting.lock();
-        if new.is_some_and(|node| pod_cidr(node).is_none()) {
+        if new.is_some() && after.len() < families {
             waiting.insert(key.clone());
             queue.add(key);
         } else {
             waiting.remove(&key);
         }
-        // A deleted node frees its CIDR.
+        // A deleted node frees its CIDRs.
         if new.is_none() {
             waiting.iter().for_each(|key| queue.add(key.clone()));
         }
@@ -52,55 +57,77 @@ pub(crate) async fn run(cx: Context) {
     cx.run_workers(1, move |cx, key| sync(cx, nodes.clone(), Arc::clone(&taken), key)).await;
 }
 
-fn pod_cidr(node: &Node) -> Option<&str> {
-    node.spec.as_ref()?.pod_cidr.as_deref().filter(|range| !range.is_empty())
+fn subnets(node: &Node) -> Vec<IpNet> {
+    let all = node.spec.iter().flat_map(|spec| match &spec.pod_cidrs {
+        Some(all) if !all.is_empty() => all.as_slice(),
+        _ => spec.pod_cidr.as_slice(),
+    });
+    all.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Returns the first free subnet with this prefix length. Allocated subnets may have other lengths, because the mask
-/// size can change during a cluster's lifetime.
-fn plan(cluster: Ipv4Net, size: u8, mut taken: Vec<Ipv4Net>) -> Option<Ipv4Net> {
+/// Returns a message that says what to do if one more node would lack a pod CIDR.
+pub(crate) fn shortage(clusters: &[ClusterCidr], nodes: &[Arc<Node>]) -> Option<String> {
+    let mut taken: Vec<IpNet> = nodes.iter().flat_map(|node| subnets(node)).collect();
     taken.sort_unstable();
-    let mut free = cluster.subnets(size).ok()?;
-    let mut first = free.next()?;
-    for other in taken {
-        while first.contains(&other) || other.contains(&first) {
-            first = free.next()?;
+    plan(clusters, Vec::new(), &taken).1
+}
+
+/// Adds the families that a node lacks to its pod CIDRs. Also returns a message if one of them is exhausted.
+fn plan(clusters: &[ClusterCidr], mut subnets: Vec<IpNet>, taken: &[IpNet]) -> (Vec<IpNet>, Option<String>) {
+    // Someone else has given the node an IPv6 CIDR first, and nothing can be put before it.
+    if matches!(subnets.first(), Some(IpNet::V6(_))) {
+        return (subnets, None);
+    }
+    for &ClusterCidr { cidr, node_mask_size } in clusters.iter().skip(subnets.len()) {
+        // A pod has the same offset in both CIDRs, and the node's first one may be larger than those of new nodes.
+        let host_bits = subnets.first().map_or(0, |first| first.max_prefix_len() - first.prefix_len());
+        let size = node_mask_size.min(cidr.max_prefix_len() - host_bits);
+        match first_free(cidr, size, taken) {
+            Some(subnet) => subnets.push(subnet),
+            None => return (subnets, Some(exhausted(cidr, size))),
         }
     }
-    Some(first)
+    (subnets, None)
 }
 
-/// Returns the pod CIDR for one more node, or a message that says what to do without one.
-pub(crate) fn next_cidr(cluster: Ipv4Net, size: u8, nodes: &[Arc<Node>]) -> Result<Ipv4Net, String> {
-    allocate(cluster, size, nodes.iter().filter_map(|node| subnet(node)).collect())
+/// Returns the first free subnet with this prefix length. `taken` is sorted. Its subnets may have other lengths,
+/// because the mask size can change during a cluster's lifetime.
+fn first_free(cluster: IpNet, size: u8, taken: &[IpNet]) -> Option<IpNet> {
+    let mut free = IpNet::new(cluster.network(), size).ok()?;
+    for other in taken {
+        if free.contains(other) || other.contains(&free) {
+            let next: IpAddr = match free.broadcast().max(other.broadcast()) {
+                IpAddr::V4(last) => last.saturating_add(1).into(),
+                IpAddr::V6(last) => last.saturating_add(1).into(),
+            };
+            free = IpNet::new(next, size).ok()?;
+        }
+    }
+    cluster.contains(&free).then_some(free)
 }
 
-fn subnet(node: &Node) -> Option<Ipv4Net> {
-    pod_cidr(node)?.parse().ok()
-}
-
-fn allocate(cluster: Ipv4Net, size: u8, taken: Vec<Ipv4Net>) -> Result<Ipv4Net, String> {
-    plan(cluster, size, taken).ok_or_else(|| {
-        format!(
-            "no pod CIDR available: {cluster} holds {} subnets of /{size}; delete a node, use smaller subnets for new \
-             nodes (corten up --node-cidr-mask-size) or create a cluster with a larger --cluster-cidr",
-            cluster.subnets(size).map_or(0, Iterator::count)
-        )
-    })
+fn exhausted(cluster: IpNet, size: u8) -> String {
+    let option = if cluster.addr().is_ipv4() { "--node-cidr-mask-size" } else { "--node-cidr-mask-size-ipv6" };
+    format!(
+        "no pod CIDR available: {cluster} holds {} subnets of /{size}; delete a node, use smaller subnets for new \
+         nodes (corten up {option}) or create a cluster with a larger --cluster-cidr",
+        size.checked_sub(cluster.prefix_len()).map_or(0, |bits| 2_u128.saturating_pow(bits.into()))
+    )
 }
 
 async fn sync(cx: Context, nodes: Informer<Node>, taken: Taken, key: Key) -> Result<Next, Error> {
-    let Some(node) = nodes.by_key(&key).filter(|node| pod_cidr(node).is_none()) else { return Ok(Next::Wait) };
-    let taken = taken.lock().clone();
-    let range = match allocate(cx.config.cluster_cidr, cx.config.node_cidr_mask_size, taken) {
-        Ok(range) => range,
-        Err(message) => {
-            tracing::error!(node = key.name, "{message}");
-            cx.recorder.warning(&cx.config.clock, reference(&*node), "CIDRNotAvailable", message);
-            return Ok(Next::Wait);
-        }
-    };
-    let patch = Patch::Merge(json!({"metadata": {"uid": node.uid()}, "spec": {"podCIDR": range, "podCIDRs": [range]}}));
+    let Some(node) = nodes.by_key(&key) else { return Ok(Next::Wait) };
+    let before = subnets(&node);
+    let (ranges, shortage) = plan(&cx.config.cluster_cidrs, before.clone(), &taken.lock());
+    if let Some(message) = shortage {
+        tracing::error!(node = key.name, "{message}");
+        cx.recorder.warning(&cx.config.clock, reference(&*node), "CIDRNotAvailable", message);
+    }
+    if ranges == before {
+        return Ok(Next::Wait);
+    }
+    let spec = json!({"podCIDR": ranges.first(), "podCIDRs": ranges});
+    let patch = Patch::Merge(json!({"metadata": {"uid": node.uid()}, "spec": spec}));
     let mut writes = Writes::default();
     let patched = Api::<Node>::all(cx.client.clone()).patch(&key.name, &PatchParams::default(), &patch).await;
     ignore_not_found(patched)?.iter().for_each(|node| writes.record(&nodes, node));
@@ -112,7 +139,7 @@ async fn sync(cx: Context, nodes: Informer<Node>, taken: Taken, key: Key) -> Res
 mod tests {
     use super::*;
 
-    fn net(text: &str) -> Ipv4Net {
+    fn net(text: &str) -> IpNet {
         text.parse().expect("a range")
     }
 
@@ -120,11 +147,11 @@ mod tests {
     fn no_two_nodes_share_a_range() {
         let mut taken = Vec::new();
         for expected in ["10.42.0.0/24", "10.42.1.0/24", "10.42.2.0/24", "10.42.3.0/24"] {
-            let range = plan(net("10.42.0.0/22"), 24, taken.clone()).expect("one is left");
+            let range = first_free(net("10.42.0.0/22"), 24, &taken).expect("one is left");
             assert_eq!(range, net(expected));
-            taken.insert(0, range);
+            taken.push(range);
         }
-        assert_eq!(plan(net("10.42.0.0/22"), 24, taken), None);
+        assert_eq!(first_free(net("10.42.0.0/22"), 24, &taken), None);
     }
 
     #[test]
@@ -136,8 +163,26 @@ mod tests {
             (24, vec!["10.42.0.0/23", "10.42.2.0/26", "10.42.3.128/25"], None),
             (16, vec![], None),
         ] {
-            let taken = taken.into_iter().map(net).collect();
-            assert_eq!(plan(net("10.42.0.0/22"), size, taken), expected.map(net));
+            let taken: Vec<IpNet> = taken.into_iter().map(net).collect();
+            assert_eq!(first_free(net("10.42.0.0/22"), size, &taken), expected.map(net));
+        }
+    }
+
+    #[test]
+    fn a_node_gets_the_families_that_it_lacks() {
+        let nets = |text: &str| text.split_whitespace().map(net).collect::<Vec<_>>();
+        for (case, size, has, taken, expected, is_short) in [
+            ("new", 64, "", "10.42.0.0/24 fd00::/64", "10.42.1.0/24 fd00:0:0:1::/64", false),
+            ("existing", 64, "10.42.7.0/24", "10.42.7.0/24", "10.42.7.0/24 fd00::/64", false),
+            ("a larger IPv4 CIDR", 120, "10.42.0.0/22", "fd00::/120", "10.42.0.0/22 fd00::400/118", false),
+            ("after a much larger subnet", 120, "", "fd00::/64", "10.42.0.0/24 fd00:0:0:1::/120", false),
+            ("IPv6 is exhausted", 64, "", "fd00::/64 fd00:0:0:1::/64", "10.42.0.0/24", true),
+            ("IPv6 came first", 64, "fd01::/64", "", "fd01::/64", false),
+        ] {
+            let clusters = [("10.42.0.0/16", 24), ("fd00::/63", size)]
+                .map(|(cidr, node_mask_size)| ClusterCidr { cidr: net(cidr), node_mask_size });
+            let (subnets, shortage) = plan(&clusters, nets(has), &nets(taken));
+            assert_eq!((subnets, shortage.is_some()), (nets(expected), is_short), "{case}");
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use corten_api::IntOrString;
 use corten_api::api::core::v1::{ObjectReference, Pod, Service, ServicePort, ServiceSpec};
+use corten_api::ip_family::IpFamily;
 use corten_api::meta::ObjectMeta;
 use corten_api::well_known::{LISTENING_CONDITION, NOT_READY_FALLBACK_ANNOTATION};
 use corten_base::Timestamp;
@@ -50,11 +51,10 @@ pub(crate) fn enqueue_services_on_change(queue: &Queue, services: &Informer<Serv
 
 /// Returns the pod fields that endpoints depend on.
 fn endpoint_fields(pod: &Pod) -> impl PartialEq + use<> {
-    let status = pod.status.as_ref();
     (
         pod.metadata.labels.clone(),
         pod.metadata.deletion_timestamp.clone(),
-        status.and_then(|status| status.pod_ip.clone()),
+        IpFamily::ALL.map(|family| family.pod_ip(pod).map(str::to_owned)),
         is_ready(pod),
         is_terminal(pod),
         is_silent(pod),
@@ -67,9 +67,13 @@ pub(crate) fn selected_pods(service: &Service, pods: &Informer<Pod>) -> Vec<Arc<
     service.selector().map(|selector| pods.labelled(&namespace, &selector)).unwrap_or_default()
 }
 
-/// Returns the backends grouped by ports and sorted by address. `None` if the Service has no selector or is an
-/// ExternalName.
-pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<Vec<Port>, Vec<Backend>>> {
+/// Returns the backends of one family, grouped by ports and sorted by address. `None` if the Service has no selector or
+/// is an ExternalName.
+pub(crate) fn backends(
+    service: &Service,
+    family: IpFamily,
+    pods: &[Arc<Pod>],
+) -> Option<BTreeMap<Vec<Port>, Vec<Backend>>> {
     let spec = service.spec.as_ref()?;
     let selector = service.selector()?;
     if spec.type_.as_deref() == Some("ExternalName") {
@@ -77,14 +81,14 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<
     }
     let mut groups: BTreeMap<Vec<Port>, Vec<Backend>> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| selector.matches_optional(pod.metadata.labels.as_ref()) && !is_terminal(pod)) {
-        if let Some(backend) = backend(spec, service, pod) {
+        if let Some(backend) = backend(spec, service, family, pod) {
             groups.entry(ports(spec, pod)).or_default().push(backend);
         }
     }
     let has_fallback = service.annotations().get(NOT_READY_FALLBACK_ANNOTATION).is_some_and(|value| value == "true");
     if has_fallback && !groups.values().flatten().any(|backend| backend.serving) {
         let silent = pods.iter().filter(|pod| is_silent(pod) && !is_terminal(pod));
-        let silent: HashSet<&str> = silent.filter_map(|pod| pod.status.as_ref()?.pod_ip.as_deref()).collect();
+        let silent: HashSet<&str> = silent.filter_map(|pod| family.pod_ip(pod)).collect();
         groups
             .values_mut()
             .flatten()
@@ -104,13 +108,13 @@ fn is_silent(pod: &Pod) -> bool {
 /// readiness are not yet in `published`. If nothing has been published, returns the Service's creation time.
 pub(crate) fn trigger_time(
     service: &Service,
+    family: IpFamily,
     pods: &[Arc<Pod>],
     published: Option<&HashSet<(&str, bool)>>,
 ) -> Option<Timestamp> {
     let Some(published) = published else { return service.metadata.creation_timestamp.as_ref().map(|time| time.0) };
     let is_new = |pod: &&Arc<Pod>| {
-        let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()).unwrap_or_default();
-        !address.is_empty() && is_active(pod) && !published.contains(&(address, is_ready(pod)))
+        family.pod_ip(pod).is_some_and(|address| is_active(pod) && !published.contains(&(address, is_ready(pod))))
     };
     pods.iter().filter(is_new).filter_map(|pod| ready_transition_time(pod)).min()
 }
@@ -125,8 +129,8 @@ pub(crate) fn set_trigger_time(endpoints: &mut ObjectMeta, time: Option<Timestam
     endpoints.annotations.take_if(|annotations| annotations.is_empty());
 }
 
-fn backend(spec: &ServiceSpec, service: &Service, pod: &Pod) -> Option<Backend> {
-    let ip = pod.status.as_ref()?.pod_ip.clone().filter(|ip| !ip.is_empty())?;
+fn backend(spec: &ServiceSpec, service: &Service, family: IpFamily, pod: &Pod) -> Option<Backend> {
+    let ip = family.pod_ip(pod)?.to_owned();
     let pod_spec = pod.spec.as_ref()?;
     let serving = is_ready(pod);
     let terminating = pod.metadata.deletion_timestamp.is_some();

@@ -122,8 +122,7 @@ async fn conflict(cx: &Context, claim: Option<claims::Claim>) -> Option<(&'stati
     let cluster = claims::Cluster {
         nodes: &nodes.list(),
         apiserver_addresses: &cx.config.apiserver_addresses,
-        cidr: cx.config.cluster_cidr,
-        node_cidr_mask_size: cx.config.node_cidr_mask_size,
+        cidrs: &cx.config.cluster_cidrs,
     };
     claims::conflict(&claim, &cluster)
 }

@@ -100,7 +100,7 @@ fn approve(request: &CertificateSigningRequest) -> Option<Step> {
         NODE_SERVER if is_self => {
             validate_node_server(&names, usages).ok()?;
             let message = "Auto approving self kubelet serving certificate after SubjectAccessReview.";
-            let claim = Claim::Address { node, address: names.only_address()? };
+            let claim = Claim::Addresses { node, addresses: names.only_addresses()? };
             Some(Step::Approve { subresource: "selfnodeserver", message, claim: Some(claim) })
         }
         _ => None,

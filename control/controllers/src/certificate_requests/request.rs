@@ -28,10 +28,12 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// Returns the subject alternative name if there is exactly one and it is an address.
-    pub(super) fn only_address(&self) -> Option<IpAddr> {
+    /// Returns the subject alternative names if they are one address, or one of each family.
+    pub(super) fn only_addresses(&self) -> Option<Vec<IpAddr>> {
         match self.addresses[..] {
-            [address] if self.hosts == 0 => address,
+            _ if self.hosts > 0 => None,
+            [Some(address)] => Some(vec![address]),
+            [Some(first), Some(second)] if first.is_ipv4() != second.is_ipv4() => Some(vec![first, second]),
             _ => None,
         }
     }

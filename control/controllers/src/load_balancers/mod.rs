@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Pod, Service, ServiceStatus};
 use corten_api::api::discovery::v1::{EndpointConditions, EndpointSlice};
+use corten_api::ip_family::IpFamily;
 use corten_api::meta::{Condition, Time};
 use corten_api::selector::Labels;
 use corten_api::well_known::{POOL_ADDRESS_CONDITION as POOL_ADDRESS, ingress_ports};
@@ -24,7 +25,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::{
-    Outcome, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_target, plan, pod_ports,
+    Outcome, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_targets, plan,
+    pod_ports,
 };
 pub use self::pool::parse_address_range;
 use crate::context::{Context, Error, ignore_not_found};
@@ -74,8 +76,9 @@ impl Caches {
         let queue = cx.queue.clone();
         self.nodes.on_change(move |old, new| {
             let [before, after] = [old, new].map(|node| node.into_iter().flat_map(pool::node_addresses));
+            let [old_targets, new_targets] = [old, new].map(|node| node.into_iter().flat_map(node_targets));
             let [old_ports, new_ports] = [old, new].map(|node| node.into_iter().flat_map(ingress_ports));
-            if old.and_then(node_target) != new.and_then(node_target) || before.ne(after) || old_ports.ne(new_ports) {
+            if old_targets.ne(new_targets) || before.ne(after) || old_ports.ne(new_ports) {
                 queue.add(Key::default());
             }
         });
@@ -194,18 +197,21 @@ fn step(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Times
 }
 
 fn status(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Timestamp) -> ServiceStatus {
+    let is_pooled = |ip: &str| has_pool && IpFamily::of_text(ip) == IpFamily::V4;
     let to_ingress = |ip: &String| LoadBalancerIngress {
         ip: Some(ip.clone()),
         ip_mode: Some("VIP".to_owned()),
-        ports: Some(plan::port_statuses(service)).filter(|ports| !has_pool && !ports.is_empty()),
+        ports: Some(plan::port_statuses(service)).filter(|ports| !is_pooled(ip) && !ports.is_empty()),
         ..LoadBalancerIngress::default()
     };
     let addresses = outcome.and_then(|outcome| outcome.as_ref().ok());
     let ingress = addresses.map(|addresses| addresses.iter().map(to_ingress).collect());
     let desired = match outcome {
         Some(Err(refusal)) => Some((PENDING, refusal.reason, refusal.message.clone())),
-        Some(Ok(addresses)) if has_pool => Some((POOL_ADDRESS, "Assigned", addresses.concat())),
-        _ => None,
+        Some(Ok(addresses)) => {
+            addresses.iter().find(|ip| is_pooled(ip)).map(|ip| (POOL_ADDRESS, "Assigned", ip.clone()))
+        }
+        None => None,
     };
     let before = service.status.clone().and_then(|status| status.conditions).unwrap_or_default();
     let (ours, mut conditions): (Vec<_>, Vec<_>) =
@@ -233,7 +239,8 @@ async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
     let view = caches.view(&cx.config);
     report_conflicts(&cx, &view, &mut caches.conflicts.lock());
     let ranges = &cx.config.load_balancer_pool;
-    let outcomes = if ranges.is_empty() { plan(&view) } else { pool::plan(&view, ranges) };
+    let pooled = if ranges.is_empty() { BTreeMap::new() } else { pool::plan(&view, ranges) };
+    let outcomes = plan(&view, &pooled);
     let (mut writes, mut failed) = (Writes::default(), None);
     for service in &view.services {
         let outcome = outcomes.get(&Key::from_object(&**service));
@@ -250,7 +257,9 @@ async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
 /// Records an event for each conflict of an external IP that is not among those `reported` last time.
 fn report_conflicts(cx: &Context, view: &View, reported: &mut BTreeMap<Key, String>) {
     let known = std::mem::take(reported);
-    for (service, why) in plan::external_ip_conflicts(view, &[cx.config.cluster_cidr, cx.config.service_cidr]) {
+    let pods = cx.config.cluster_cidrs.iter().map(|cluster| cluster.cidr);
+    let ranges: Vec<_> = pods.chain(cx.config.service_cidrs.iter().copied()).collect();
+    for (service, why) in plan::external_ip_conflicts(view, &ranges) {
         let key = Key::from_object(service);
         if known.get(&key) != Some(&why) {
             cx.recorder.warning(&cx.config.clock, reference(service), "ExternalIPConflict", &*why);

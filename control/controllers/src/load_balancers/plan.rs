@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, Pod, PortStatus, Service, ServicePort, ServiceSpec};
+use corten_api::ip_family::IpFamily;
 use corten_api::node_network;
 use corten_api::well_known::TO_BE_DELETED_TAINT;
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, ingress_ports};
 use corten_client::Key;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use kube::ResourceExt;
 
 use crate::nodes::is_ready;
@@ -79,10 +80,16 @@ pub(super) fn is_local(service: &Service) -> bool {
 }
 
 /// Plans the addresses of every Service that needs a load balancer: those that have one first, then the oldest.
-pub(super) fn plan(view: &View) -> BTreeMap<Key, Outcome> {
-    let targets: Vec<NodeTarget<'_>> = view.nodes.iter().filter_map(|node| node_target(node)).collect();
+///
+/// `pooled` has the IPv4 addresses, if those are from a pool.
+pub(super) fn plan(view: &View, pooled: &BTreeMap<Key, Outcome>) -> BTreeMap<Key, Outcome> {
+    let targets: Vec<NodeTarget<'_>> = view.nodes.iter().flat_map(|node| node_targets(node)).collect();
     let mut taken = UsedPorts::initial(view, &targets);
-    let assign_one = |service| (Key::from_object(service), assign(service, view, &targets, &mut taken));
+    let assign_one = |service| {
+        let key = Key::from_object(service);
+        let outcome = assign_families(service, view, &targets, pooled.get(&key), &mut taken);
+        (key, outcome)
+    };
     let mut services = oldest_first(view);
     services.sort_by_key(|service| held_ports(service).next().is_none());
     services.into_iter().map(assign_one).collect()
@@ -106,14 +113,14 @@ fn held_ports(service: &Service) -> impl Iterator<Item = (&str, Port<'_>)> {
 }
 
 /// Returns the Services with an external IP that is in one of the cluster's ranges or has a port in use, and why.
-pub(super) fn external_ip_conflicts<'a>(view: &'a View, ranges: &[Ipv4Net]) -> Vec<(&'a Service, String)> {
+pub(super) fn external_ip_conflicts<'a>(view: &'a View, ranges: &[IpNet]) -> Vec<(&'a Service, String)> {
     if view.services.iter().all(|service| external_ips(service).next().is_none()) {
         return Vec::new();
     }
-    let targets: Vec<NodeTarget<'_>> = view.nodes.iter().filter_map(|node| node_target(node)).collect();
+    let targets: Vec<NodeTarget<'_>> = view.nodes.iter().flat_map(|node| node_targets(node)).collect();
     let taken = UsedPorts::initial(view, &targets);
     let conflict = |service: &'a Service, address: &'a str| {
-        let parsed: Ipv4Addr = address.parse().ok()?;
+        let parsed: IpAddr = address.parse().ok()?;
         if let Some(range) = ranges.iter().find(|range| range.contains(&parsed)) {
             return Some(format!("external IP {address} is in the cluster's range {range}; choose another address"));
         }
@@ -141,14 +148,50 @@ pub(super) fn oldest_first(view: &View) -> Vec<&Service> {
     services
 }
 
-/// Returns `spec.loadBalancerIP`.
-pub(super) fn requested_ip(service: &Service) -> Option<&str> {
-    service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|ip| !ip.is_empty())
+/// Returns `spec.loadBalancerIP`, unless it is for the Service's other family.
+pub(super) fn requested_ip(service: &Service, family: IpFamily) -> Option<&str> {
+    let requested = service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|ip| !ip.is_empty());
+    requested.filter(|ip| IpFamily::of_text(ip) == family || IpFamily::of_service(service).len() == 1)
+}
+
+/// Assigns the addresses of each of the Service's families. The first family in which a node has an address decides
+/// whether the Service is pending, so that one which gains a family never loses its addresses.
+fn assign_families<'a>(
+    service: &'a Service,
+    view: &'a View,
+    targets: &[NodeTarget<'a>],
+    pooled: Option<&Outcome>,
+    taken: &mut UsedPorts<'a>,
+) -> Outcome {
+    let families = IpFamily::of_service(service);
+    let mut addresses = Vec::new();
+    for &family in families {
+        let is_absent = || targets.iter().all(|target| target.family != family);
+        let outcome = match pooled {
+            Some(pooled) if family == IpFamily::V4 => pooled.clone(),
+            _ if !targets.is_empty() && is_absent() => continue,
+            _ => assign(service, family, view, targets, taken),
+        };
+        match outcome {
+            Err(reason) if addresses.is_empty() => return Err(reason),
+            outcome => addresses.extend(outcome.unwrap_or_default()),
+        }
+    }
+    if addresses.is_empty() {
+        return Err(PendingReason::no_nodes(&format!("no eligible node has an {} address", families[0].name())));
+    }
+    Ok(addresses)
 }
 
 /// Assigns the addresses of the eligible nodes on which all of the Service's ports are free.
-fn assign<'a>(service: &'a Service, view: &'a View, targets: &[NodeTarget<'a>], taken: &mut UsedPorts<'a>) -> Outcome {
-    let (key, eligible) = (Key::from_object(service), eligible_targets(service, view, targets)?);
+fn assign<'a>(
+    service: &'a Service,
+    family: IpFamily,
+    view: &'a View,
+    targets: &[NodeTarget<'a>],
+    taken: &mut UsedPorts<'a>,
+) -> Outcome {
+    let (key, eligible) = (Key::from_object(service), eligible_targets(service, family, view, targets)?);
     let ports: Vec<Port<'a>> = ports(service).map(service_port).collect();
     let (mut free, mut conflict) = (Vec::new(), String::new());
     for NodeTarget { address, .. } in eligible {
@@ -175,14 +218,16 @@ fn assign<'a>(service: &'a Service, view: &'a View, targets: &[NodeTarget<'a>], 
 /// Returns the nodes that can serve a Service; never an empty list.
 fn eligible_targets<'a>(
     service: &Service,
+    family: IpFamily,
     view: &View,
     targets: &[NodeTarget<'a>],
 ) -> Result<Vec<NodeTarget<'a>>, PendingReason> {
-    let mut eligible: Vec<NodeTarget<'a>> = targets.iter().copied().filter(|target| target.is_ready).collect();
+    let targets = targets.iter().copied().filter(|target| target.family == family);
+    let mut eligible: Vec<NodeTarget<'a>> = targets.clone().filter(|target| target.is_ready).collect();
     if eligible.is_empty() {
         // No node is ready, for example after a power outage. Keep the current addresses, which will probably work
         // again soon.
-        eligible = targets.iter().copied().filter(|target| ingress_ips(service).any(|ip| target.has(ip))).collect();
+        eligible = targets.filter(|target| ingress_ips(service).any(|ip| target.has(ip))).collect();
     }
     if eligible.is_empty() {
         return Err(PendingReason::no_nodes("no eligible node is Ready"));
@@ -199,7 +244,7 @@ fn eligible_targets<'a>(
             return Err(PendingReason::no_nodes("externalTrafficPolicy is Local, and none has a ready endpoint"));
         }
     }
-    if let Some(requested) = requested_ip(service) {
+    if let Some(requested) = requested_ip(service, family) {
         eligible.retain(|target| target.has(requested));
         if eligible.is_empty() {
             let message = format!("spec.loadBalancerIP {requested} is not the address of a node that can serve it");
@@ -234,10 +279,11 @@ fn service_port(port: &ServicePort) -> Port<'_> {
     (protocol(port), port.port)
 }
 
-/// A node as a load balancer target.
+/// A node as a load balancer target for one family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeTarget<'a> {
     name: &'a str,
+    family: IpFamily,
     /// The address in a Service's status: the external one, if the node has one.
     address: &'a str,
     internal_address: &'a str,
@@ -254,23 +300,29 @@ impl NodeTarget<'_> {
     }
 }
 
-/// Returns a node as a target; `None` if it is excluded. As upstream, a cordoned node stays a target.
-pub(super) fn node_target(node: &Node) -> Option<NodeTarget<'_>> {
+/// Returns a node as a target for each of its families, unless it is excluded. As upstream, a cordoned node stays one.
+pub(super) fn node_targets(node: &Node) -> impl Iterator<Item = NodeTarget<'_>> {
+    IpFamily::ALL.into_iter().filter_map(|family| node_target(node, family))
+}
+
+fn node_target(node: &Node, family: IpFamily) -> Option<NodeTarget<'_>> {
     let is_excluded =
         node.labels().contains_key(EXCLUDE_FROM_BALANCERS_LABEL) || node.metadata.deletion_timestamp.is_some();
     let to_be_deleted =
         node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == TO_BE_DELETED_TAINT);
     let status = node.status.as_ref().filter(|_| !is_excluded && !to_be_deleted)?;
-    let is_ipv4 = |address: &&str| address.parse::<Ipv4Addr>().is_ok();
+    let is_of_family = |address: &&str| address.parse().is_ok_and(|address| family.has(address));
     let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
-    let internal_address = internal.map(|address| address.address.as_str()).find(is_ipv4)?;
-    let external_address = node_network::annotation(node, node_network::EXTERNAL_IP_ANNOTATION).filter(is_ipv4);
+    let internal_address = internal.map(|address| address.address.as_str()).find(is_of_family)?;
+    let external_address = node_network::annotation(node, node_network::EXTERNAL_IP_ANNOTATION).filter(is_of_family);
     let kubelet = status.daemon_endpoints.as_ref().and_then(|endpoints| endpoints.kubelet_endpoint.as_ref());
+    let is_public = external_address.is_some() || internal_address.parse::<IpAddr>().is_ok_and(node_network::is_public);
     Some(NodeTarget {
         name: node.metadata.name.as_deref()?,
+        family,
         address: external_address.unwrap_or(internal_address),
         internal_address,
-        is_behind_nat: !node_network::site(node).is_empty() && node_network::public_ip(node).is_none(),
+        is_behind_nat: !node_network::site(node).is_empty() && !is_public,
         kubelet_port: kubelet.map(|endpoint| endpoint.port),
         is_ready: is_ready(node),
     })
@@ -282,7 +334,7 @@ pub(super) fn pod_ports(pod: &Pod) -> Vec<(String, String, i32)> {
     let Some(node) = spec.node_name.as_ref().filter(|node| !node.is_empty()) else { return Vec::new() };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let open = containers.flat_map(|container| container.ports.iter().flatten()).filter(|port| {
-        let address = port.host_ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok());
+        let address = port.host_ip.as_deref().and_then(|ip| ip.parse::<IpAddr>().ok());
         address.is_none_or(|address| !address.is_loopback())
     });
     open.filter_map(|port| {
@@ -326,19 +378,20 @@ impl<'a> UsedPorts<'a> {
             let kubelet = target.kubelet_port.into_iter();
             kubelet.for_each(|port| taken.reserve(Some(target.address), ("TCP", port), PortOwner::Node("kubelet")));
         }
-        for (node, target) in view.nodes.iter().filter_map(|node| Some((node, node_target(node)?))) {
+        for (node, target) in view.nodes.iter().flat_map(|node| node_targets(node).map(move |target| (node, target))) {
             for port in ingress_ports(node).map(|number| ("TCP", number.into())) {
                 taken.reserve(Some(target.address), port, PortOwner::Node("ingress proxy"));
             }
         }
-        let addresses: HashMap<&str, &str> = targets.iter().map(|target| (target.name, target.address)).collect();
+        let addresses: BTreeMap<_, _> = targets.iter().map(|it| ((it.name, it.family), it.address)).collect();
         for (pod, ports) in &view.pod_ports {
             for (node, protocol, number) in ports {
-                let Some(address) = addresses.get(&**node) else { continue };
-                taken.reserve(Some(address), (protocol, *number), PortOwner::Pod(pod.clone()));
+                for address in IpFamily::ALL.iter().filter_map(|family| addresses.get(&(&**node, *family))) {
+                    taken.reserve(Some(address), (protocol, *number), PortOwner::Pod(pod.clone()));
+                }
             }
         }
-        // Both addresses of a node lead to the same ports.
+        // The internal and the external address of a node lead to the same ports.
         let published: HashMap<&str, &str> = targets.iter().map(|it| (it.internal_address, it.address)).collect();
         let published = |address: &'a str| published.get(address).copied().unwrap_or(address);
         let mut assigned = HashSet::new();

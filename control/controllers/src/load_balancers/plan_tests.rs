@@ -41,12 +41,13 @@ fn merge(value: &mut Value, change: Value) {
 }
 
 fn check(objects: &[Value], expected: Expect) {
-    expected.assert_eq(&describe(plan(&view(objects))));
+    expected.assert_eq(&describe(plan(&view(objects), &BTreeMap::new())));
 }
 
 fn check_pool(ranges: &str, objects: &[Value], expected: Expect) {
     let ranges: Vec<_> = ranges.split(',').map(|range| parse_address_range(range).expect("a range")).collect();
-    expected.assert_eq(&describe(pool::plan(&view(objects), &ranges)));
+    let view = view(objects);
+    expected.assert_eq(&describe(plan(&view, &pool::plan(&view, &ranges))));
 }
 
 fn view(objects: &[Value]) -> View {
@@ -408,6 +409,53 @@ fn external_addresses_are_published_and_share_their_ports_with_the_internal_ones
             a/holder 203.0.113.1
             a/local 10.0.0.2
             a/older 10.0.0.4
+        "#]],
+    );
+}
+
+#[test]
+fn each_family_of_a_service_gets_addresses() {
+    let with = |addresses: &[&str]| {
+        let addresses: Value = addresses.iter().map(|it| json!({"type": "InternalIP", "address": it})).collect();
+        json!({"status": {"addresses": addresses}})
+    };
+    let families = |families: &[&str]| json!({"spec": {"ipFamilies": families}});
+    let objects = [
+        node(1, with(&["10.0.0.1", "2001:db8::1"])),
+        node(2, with(&["2001:db8::2"])),
+        node(3, json!({})),
+        pod("node-1", json!({"containerPort": 80, "hostPort": 82})),
+        service("four", 1, 80, families(&["IPv4"])),
+        service("six", 2, 80, families(&["IPv6"])),
+        service("dual", 3, 81, families(&["IPv6", "IPv4"])),
+        service("host-port", 4, 82, families(&["IPv4", "IPv6"])),
+    ];
+    check(
+        &objects,
+        expect![[r#"
+            a/dual 2001:db8::1,2001:db8::2,10.0.0.1,10.0.0.3
+            a/four 10.0.0.1,10.0.0.3
+            a/host-port 10.0.0.3,2001:db8::2
+            a/six 2001:db8::1,2001:db8::2
+        "#]],
+    );
+    check_pool(
+        "192.0.2.1-192.0.2.9",
+        &objects,
+        expect![[r#"
+            a/dual 2001:db8::1,2001:db8::2,192.0.2.2
+            a/four 192.0.2.1
+            a/host-port 192.0.2.3,2001:db8::2
+            a/six 2001:db8::1,2001:db8::2
+        "#]],
+    );
+    check(
+        &objects[2..],
+        expect![[r#"
+            a/dual 10.0.0.3
+            a/four 10.0.0.3
+            a/host-port 10.0.0.3
+            a/six UnAvailableLoadBalancer: There are no available nodes for LoadBalancer: no eligible node has an IPv6 address
         "#]],
     );
 }

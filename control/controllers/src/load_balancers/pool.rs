@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use corten_api::api::core::v1::{Node, Service};
+use corten_api::ip_family::IpFamily;
 use corten_client::Key;
 use ipnet::Ipv4Net;
 use kube::ResourceExt;
@@ -51,7 +52,7 @@ pub fn parse_address_range(text: &str) -> Result<RangeInclusive<Ipv4Addr>, Strin
     }
 }
 
-/// Plans the address of every Service that needs a load balancer. Services keep their addresses; then those that
+/// Plans the IPv4 address of every Service that needs a load balancer. Services keep their addresses; then those that
 /// request one are served, and then the others, each oldest first.
 pub(super) fn plan(view: &View, ranges: &[RangeInclusive<Ipv4Addr>]) -> BTreeMap<Key, Outcome> {
     let mut pool = Pool { ranges, users: HashMap::new() };
@@ -59,8 +60,8 @@ pub(super) fn plan(view: &View, ranges: &[RangeInclusive<Ipv4Addr>]) -> BTreeMap
         node_addresses(node).for_each(|address| pool.reserve(address, || format!("node {}", node.name_any())));
     }
     let (mut outcomes, mut waiting) = (BTreeMap::new(), Vec::new());
-    for service in oldest_first(view) {
-        let is_acceptable = |ip: &&str| requested_ip(service).is_none_or(|requested| requested == *ip);
+    for service in oldest_first(view).into_iter().filter(|it| IpFamily::of_service(it).contains(&IpFamily::V4)) {
+        let is_acceptable = |ip: &&str| requested_ip(service, IpFamily::V4).is_none_or(|requested| requested == *ip);
         match ingress_ips(service).filter(is_acceptable).find_map(|ip| pool.take(ip, service).ok()) {
             Some(address) => _ = outcomes.insert(Key::from_object(service), Ok(vec![address.to_string()])),
             None => waiting.push(service),
@@ -68,16 +69,16 @@ pub(super) fn plan(view: &View, ranges: &[RangeInclusive<Ipv4Addr>]) -> BTreeMap
     }
     // Nodes route these addresses: to a Service that is being deleted or moved, or that another controller manages.
     for service in &view.services {
-        let is_own_request = |ip: &&str| requested_ip(service) == Some(ip);
+        let is_own_request = |ip: &&str| requested_ip(service, IpFamily::V4) == Some(ip);
         let external = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten()).map(String::as_str);
         let used = ingress_ips(service).chain(external.filter(|ip| !is_own_request(ip)));
         used.filter_map(|ip| ip.parse().ok()).for_each(|address| pool.reserve(address, || describe(service)));
     }
-    waiting.sort_by_key(|service| requested_ip(service).is_none());
+    waiting.sort_by_key(|service| requested_ip(service, IpFamily::V4).is_none());
     // On most networks these two are the network and broadcast addresses.
     let mut unused = ranges.iter().cloned().flatten().filter(|address| !matches!(address.octets()[3], 0 | 255));
     for service in waiting {
-        let address = match requested_ip(service) {
+        let address = match requested_ip(service, IpFamily::V4) {
             Some(ip) => pool.take(ip, service).map_err(|why| PendingReason {
                 reason: "LoadBalancerIPUnavailable",
                 message: format!("spec.loadBalancerIP {ip} {why}; choose another address or remove the field"),
