@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1 as core;
 use corten_api::api::discovery::v1::EndpointSlice;
+use corten_api::ip_family::IpFamily;
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, INGRESS_ERROR_ANNOTATION, ingress_ports};
 use corten_client::Key;
 use kube::ResourceExt;
@@ -80,7 +81,8 @@ pub(crate) struct Slice {
 
 #[derive(PartialEq)]
 pub(crate) struct Node {
-    pub(crate) address: Option<IpAddr>,
+    /// Its internal addresses.
+    pub(crate) addresses: Vec<IpAddr>,
     pub(crate) external_address: Option<IpAddr>,
     pub(crate) is_ready: bool,
     pub(crate) is_labelled: bool,
@@ -122,6 +124,13 @@ impl Service {
     /// Whether it can compete with the proxy for a port.
     pub(crate) fn is_exposed(&self) -> bool {
         self.is_balanced || !self.addresses.is_empty()
+    }
+}
+
+impl Node {
+    /// Returns its internal address of a family.
+    pub(crate) fn address(&self, family: IpFamily) -> Option<IpAddr> {
+        self.addresses.iter().copied().find(|address| family.has(*address))
     }
 }
 
@@ -215,10 +224,9 @@ fn slice(slice: &EndpointSlice) -> Option<(Key, Slice)> {
 }
 
 fn node(node: &core::Node) -> Node {
-    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     Node {
-        address: addresses.find(|it| it.type_ == "InternalIP").and_then(|it| it.address.parse().ok()),
+        addresses: corten_api::node_network::internal_ips(node).collect(),
         external_address: corten_api::node_network::external_ip(node).map(IpAddr::V4),
         is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
         is_labelled: node.labels().get(NODE_LABEL).is_some_and(|value| value != "false"),

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
+use corten_api::ip_family::IpFamily;
 use corten_client::Key;
 
 use super::{NodePlan, Plan, Problem, problem};
@@ -36,8 +37,9 @@ fn api_service() -> Key {
 impl<'a> Exposure<'a> {
     pub(super) fn new(cluster: &'a Cluster, has_pool: bool) -> Self {
         let slices = cluster.slices.get(&api_service()).into_iter().flat_map(|slices| slices.values());
-        let servers: Vec<_> = slices.flat_map(|slice| &slice.endpoints).map(|(address, _)| Some(*address)).collect();
-        let runs_proxy = |node: &Node| !node.is_excluded && (node.is_labelled || servers.contains(&node.address));
+        let servers: Vec<_> = slices.flat_map(|slice| &slice.endpoints).map(|(address, _)| *address).collect();
+        let is_server = |node: &Node| node.addresses.first().is_some_and(|address| servers.contains(address));
+        let runs_proxy = |node: &Node| !node.is_excluded && (node.is_labelled || is_server(node));
         let nodes = cluster.nodes.iter().filter(|(_, node)| runs_proxy(node)).collect();
         let own = Key::new(NAMESPACE, POOL_SERVICE);
         let mut services: Vec<_> =
@@ -57,7 +59,7 @@ impl<'a> Exposure<'a> {
             return None;
         }
         let competes = |service: &Service| {
-            node.address.iter().chain(&node.external_address).any(|address| service.addresses.contains(address))
+            node.addresses.iter().chain(&node.external_address).any(|address| service.addresses.contains(address))
                 || (service.is_balanced && !self.has_pool)
         };
         self.user(port, competes, |pods_node| pods_node == name)
@@ -79,16 +81,18 @@ impl<'a> Exposure<'a> {
     /// Returns where all of these ports are served.
     pub(super) fn of(&mut self, ports: &[u16]) -> &Served {
         if !self.known.contains_key(ports) {
+            let listening = self.listening(ports);
             let mut addresses = Vec::new();
-            for (name, internal) in self.listening(ports) {
-                let address = self.cluster.nodes[&name].external_address.unwrap_or(internal);
+            for (_, node) in &listening {
+                let address = node.external_address.or_else(|| node.address(IpFamily::V4));
                 // Nodes behind one NAT share their external address.
-                addresses.extend((!addresses.contains(&address)).then_some(address));
+                addresses.extend(address.filter(|address| !addresses.contains(address)));
             }
             let pooled = self.cluster.services.get(&Key::new(NAMESPACE, POOL_SERVICE)).map(|it| &it.addresses);
             if let Some(pooled) = pooled.filter(|it| self.has_pool && !it.is_empty() && !addresses.is_empty()) {
                 addresses.clone_from(pooled);
             }
+            addresses.extend(listening.iter().filter_map(|(_, node)| node.address(IpFamily::V6)));
             let problem = self.obstacle(ports).map(|message| problem("PortUnavailable", message));
             self.known.insert(ports.to_vec(), Served { addresses, problem });
         }
@@ -96,13 +100,13 @@ impl<'a> Exposure<'a> {
     }
 
     /// Nodes that are not Ready count only if no other does: their proxies may well be serving.
-    fn listening(&self, ports: &[u16]) -> Vec<(String, IpAddr)> {
+    fn listening(&self, ports: &[u16]) -> Vec<(&'a String, &'a Node)> {
         let listens =
             |node: &Node| !node.listening.is_empty() && ports.iter().all(|port| node.listening.contains(port));
         let all = self.nodes.iter().filter(|(_, node)| listens(node));
         let needs_ready = all.clone().any(|(_, node)| node.is_ready);
         let usable = all.filter(|(_, node)| node.is_ready || !needs_ready);
-        usable.filter_map(|(name, node)| Some(((*name).clone(), node.address?))).collect()
+        usable.copied().collect()
     }
 
     fn obstacle(&self, ports: &[u16]) -> Option<String> {
@@ -124,7 +128,8 @@ impl<'a> Exposure<'a> {
             let withheld = ports.keys().copied().filter(|port| self.holder(name, node, *port).is_some()).collect();
             plan.nodes.insert(name.clone(), NodePlan { is_labelled: node.is_labelled, withheld });
         }
-        plan.pool_endpoints = self.has_pool.then(|| self.listening(&[]));
+        let endpoint = |(name, node): (&String, &Node)| Some((name.clone(), node.address(IpFamily::V4)?));
+        plan.pool_endpoints = self.has_pool.then(|| self.listening(&[]).into_iter().filter_map(endpoint).collect());
         plan.lacks_pool_service = !self.cluster.services.contains_key(&Key::new(NAMESPACE, POOL_SERVICE));
         plan.used_services.insert(api_service());
     }

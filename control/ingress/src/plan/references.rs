@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use corten_api::ip_family::keep_one_family;
 use corten_client::Key;
 use corten_oidc::Remote;
 use corten_routes::{Backend, Protocol, Route};
@@ -109,7 +110,9 @@ impl<'a> Planner<'a> {
             slices.flat_map(|(all, port)| all.iter().map(move |(ip, ready)| (SocketAddr::new(*ip, port), *ready)));
         let has_ready = all.clone().any(|(_, is_ready)| is_ready);
         let usable = all.filter(|(_, is_ready)| *is_ready || !has_ready).map(|(address, _)| address);
-        BTreeSet::from_iter(usable).into_iter().collect()
+        let mut endpoints = BTreeSet::from_iter(usable).into_iter().collect();
+        keep_one_family(&mut endpoints, SocketAddr::ip);
+        endpoints
     }
 
     /// Resolves a reference of Gateway API to a core kind. Another namespace must have granted it.

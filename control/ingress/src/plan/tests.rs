@@ -138,6 +138,25 @@ fn ingresses() {
 }
 
 #[test]
+fn a_dual_stack_ingress_has_both_addresses_and_each_pod_once() {
+    let yaml = r#"
+- kind: Node
+  metadata: {name: server, annotations: {corten.dev/ingress-ports: "80,443"}}
+  status: {addresses: [{type: InternalIP, address: 192.0.2.1}, {type: InternalIP, address: "2001:db8::1"}]}
+- kind: EndpointSlice
+  metadata: {namespace: a, name: web-6, labels: {kubernetes.io/service-name: web}}
+  ports: [{name: http, port: 8080}]
+  endpoints: [{addresses: ["fd00:42::2"]}]
+- kind: Ingress
+  metadata: {namespace: a, name: web}
+  spec: {ingressClassName: corten, rules: [{host: web}], defaultBackend: {service: {name: web, port: {number: 80}}}}
+"#;
+    let summary = summarize(yaml);
+    assert!(summary.contains("[10.42.0.2:8080]") && !summary.contains("fd00:42::2"), "{summary}");
+    assert!(summary.contains("{ingress:[{ip:192.0.2.1},{ip:2001:db8::1}]}"), "{summary}");
+}
+
+#[test]
 fn invalid_ingresses() {
     expect_file!["testdata/invalid.txt"].assert_eq(&summarize(include_str!("testdata/invalid.yaml")));
 }

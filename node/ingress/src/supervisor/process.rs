@@ -33,10 +33,15 @@ pub async fn stop_proxy(run_dir: &Path) {
     }
 }
 
+/// Returns what a process cannot change after its start. The internal ranges grow when the cluster gains a family.
+fn identity(config: &Config) -> io::Result<String> {
+    Ok(format!("{} {:?}", build(&config.program)?, config.internal_ranges))
+}
+
 /// A connection to a proxy process.
 pub(super) struct ProxyProcess {
     process: Process,
-    /// Whether it runs this build. Otherwise it can only be retired.
+    /// Whether it runs this build, with these internal ranges. Otherwise it can only be retired.
     pub(super) is_current: bool,
     /// The table that it was last sent.
     table: Option<Table>,
@@ -55,7 +60,7 @@ impl ProxyProcess {
     pub(super) async fn adopt(config: &Config) -> Option<(Self, Vec<TcpListener>)> {
         let mut process = Self::new(Process::adopt(&config.run_dir.join(SOCKET)).await?);
         let (its_build, sockets) = process.call(&Request::Hello, &[]).await.ok()?;
-        process.is_current = build(&config.program).is_ok_and(|build| build == its_build);
+        process.is_current = identity(config).is_ok_and(|build| build == its_build);
         (config.publish_logs)(&config.data_dir.join(LOGS));
         Some((process, sockets.into_iter().map(Into::into).collect()))
     }
@@ -91,7 +96,7 @@ impl ProxyProcess {
             move_to_cgroup: &config.move_to_cgroup,
         };
         let mut process = Self::new(Process::spawn(launch, stream).await?);
-        let start = Request::Start { build: build(&config.program)?, internal_ranges: config.internal_ranges.clone() };
+        let start = Request::Start { build: identity(config)?, internal_ranges: config.internal_ranges.clone() };
         process.call(&start, &Vec::from_iter(logs.iter().map(AsFd::as_fd))).await?;
         (config.publish_logs)(&config.data_dir.join(LOGS));
         Ok(process)
