@@ -50,6 +50,8 @@ pub struct Config {
     pub builder: Option<Arc<dyn Builder>>,
     /// Address of the node, published as its InternalIP.
     pub node_ip: IpAddr,
+    /// Its address of the other family, published as a second InternalIP.
+    pub second_ip: Option<IpAddr>,
     /// Published as its ExternalIP.
     pub external_ip: Option<IpAddr>,
     /// Name servers for pods with `dnsPolicy: ClusterFirst`; empty if the cluster has no DNS.
@@ -122,6 +124,11 @@ impl Default for Versions {
 }
 
 impl Config {
+    /// Returns the node IP, and the second address if there is one.
+    pub(crate) fn node_ips(&self) -> Vec<IpAddr> {
+        [self.node_ip].into_iter().chain(self.second_ip).collect()
+    }
+
     /// Returns the applicable settings as a `KubeletConfiguration`, for `/configz`.
     pub(crate) fn to_configz(&self) -> Value {
         let amounts = |reserved: &Reserved| -> BTreeMap<String, String> {

@@ -100,7 +100,7 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         let files = blocking(move || volumes.files(&container)).await;
         files.map_err(|error| config_error(format!("volume setup task failed: {error}")))??
     };
-    let (ips, node) = (volumes.ips(), volumes.node());
+    let (ips, node) = (&volumes.ips(), volumes.node());
     let inputs = EnvInputs { pod, ips, node, objects: &objects, services: &services, files: &files };
     let variables = environment(container, &inputs)?;
     let args = arguments(container, image, &variables)?;

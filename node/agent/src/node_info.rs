@@ -42,7 +42,7 @@ impl NodeInfo {
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         Self {
             hostname,
-            ips: vec![config.node_ip],
+            ips: config.node_ips(),
             allocatable,
             memory_capacity,
             memory_qos: config.node.memory_qos.supported_by(&config.machine),

@@ -3,7 +3,7 @@
 //! The agent declares these traits; `bin/roles` implements them with the runtime, image and network crates, and tests
 //! implement them with fakes. They follow the semantics of CRI, but not its API shape.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
@@ -230,11 +230,14 @@ pub struct Sockets {
     pub udp: Option<Vec<SocketAddr>>,
 }
 
+/// A pod CIDR: its network address and its prefix length.
+pub type PodRange = (IpAddr, u8);
+
 /// Connects pods to the network.
 #[async_trait]
 pub trait Network: Send + Sync + 'static {
-    /// Gives a pod's network namespace an address and a link. Idempotent by UID: after a restart it returns what is
-    /// there.
+    /// Gives a pod's network namespace a link and its addresses, IPv4 first. Idempotent by UID: it returns what is
+    /// there, and adds the address of a family that the node has gained.
     async fn attach(&self, pod_uid: &str, netns: &std::path::Path) -> Result<Vec<IpAddr>, PortError>;
     /// Sets the host ports of an attached pod, replacing earlier ones. Detaching the pod closes them.
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError>;
@@ -254,10 +257,10 @@ pub trait Network: Send + Sync + 'static {
     async fn detach(&self, pod_uid: &str) -> Result<(), PortError>;
     /// Removes the network state of all pods except these.
     async fn retain(&self, pod_uids: &[String]) -> Result<(), PortError>;
-    /// Sets the node's pod CIDR, once it is known.
-    async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError>;
-    /// Subscribes to the pod CIDR from which new addresses are taken.
-    fn pod_range(&self) -> watch::Receiver<Option<(Ipv4Addr, u8)>>;
+    /// Sets the node's pod CIDRs, IPv4 first, once they are known.
+    async fn set_pod_ranges(&self, ranges: Vec<PodRange>) -> Result<(), PortError>;
+    /// Subscribes to the pod CIDRs from which new addresses are taken. Empty until they are set.
+    fn pod_ranges(&self) -> watch::Receiver<Vec<PodRange>>;
 }
 
 /// The node's builder, for the pods of remote builds.

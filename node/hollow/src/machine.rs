@@ -1,7 +1,7 @@
 //! A simulated machine that runs the real node agent.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,6 +40,8 @@ pub struct Options {
     pub dir: PathBuf,
     /// InternalIP of the node.
     pub address: Ipv4Addr,
+    /// Its IPv6 address.
+    pub second_address: Option<Ipv6Addr>,
     /// Number of CPUs.
     pub cpus: i64,
     /// Memory in bytes.
@@ -65,6 +67,7 @@ impl Options {
             random,
             dir,
             address: Ipv4Addr::new(172, 30, 0, 1),
+            second_address: None,
             cpus: 4,
             memory: 8 << 30,
             pods: MAX_PODS,
@@ -155,6 +158,7 @@ impl Machine {
             docker_socket: None,
             builder: None,
             node_ip: IpAddr::V4(options.address),
+            second_ip: options.second_address.map(IpAddr::V6),
             external_ip: None,
             initial_labels: BTreeMap::new(),
             cluster_dns: Vec::new(),

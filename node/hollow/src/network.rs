@@ -1,12 +1,12 @@
-//! Fake pod network that assigns each pod an address from the node's pod CIDR.
+//! Fake pod network that assigns each pod an address from each of the node's pod CIDRs.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use corten_agent::ports::{HostPort, Network, PortError};
+use corten_agent::ports::{HostPort, Network, PodRange, PortError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -16,13 +16,14 @@ const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(30);
 /// In-memory pod network.
 #[derive(Default)]
 pub struct FakeNetwork {
-    range: watch::Sender<Option<(Ipv4Addr, u8)>>,
+    ranges: watch::Sender<Vec<PodRange>>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    links: BTreeMap<String, Ipv4Addr>,
+    /// The offset of each pod in the pod CIDRs, and its addresses.
+    links: BTreeMap<String, (u8, Vec<IpAddr>)>,
     host_ports: BTreeMap<String, Vec<HostPort>>,
     attach_error: Option<String>,
 }
@@ -50,7 +51,7 @@ impl FakeNetwork {
     /// Simulates a power loss.
     pub(crate) fn lose_power(&self) {
         self.state.lock().links.clear();
-        self.range.send_replace(None);
+        self.ranges.send_replace(Vec::new());
     }
 }
 
@@ -64,21 +65,22 @@ impl Network for FakeNetwork {
         if let Some(why) = self.state.lock().attach_error.clone() {
             return Err(failed(&why));
         }
-        if let Some(address) = self.state.lock().links.get(pod_uid) {
-            return Ok(vec![IpAddr::V4(*address)]);
+        if !self.state.lock().links.contains_key(pod_uid) {
+            let mut ranges = self.ranges.subscribe();
+            let known = tokio::time::timeout(POD_CIDR_TIMEOUT, ranges.wait_for(|ranges| !ranges.is_empty())).await;
+            known.map_err(|_| failed("the node has no pod range yet")).map(drop)?;
         }
-        let mut range = self.range.subscribe();
-        let base = match tokio::time::timeout(POD_CIDR_TIMEOUT, range.wait_for(Option::is_some)).await {
-            Ok(Ok(range)) => range.map(|(base, _)| base),
-            _ => None,
-        };
-        let base = u32::from(base.ok_or_else(|| failed("the node has no pod range yet"))?);
-        let mut state = self.state.lock();
-        let free = (2..255).map(|number| Ipv4Addr::from(base + number));
-        let address = free.into_iter().find(|address| !state.links.values().any(|assigned| assigned == address));
-        let address = address.ok_or_else(|| failed("the node's pod range is used up"))?;
-        state.links.insert(pod_uid.to_owned(), address);
-        Ok(vec![IpAddr::V4(address)])
+        let links = &mut self.state.lock().links;
+        let free = || (2..255).find(|offset| links.values().all(|(assigned, _)| assigned != offset));
+        let offset = links.get(pod_uid).map(|(offset, _)| *offset).or_else(free);
+        let offset = offset.ok_or_else(|| failed("the node's pod range is used up"))?;
+        let (_, addresses) = links.entry(pod_uid.to_owned()).or_insert((offset, Vec::new()));
+        let ranges = self.ranges.borrow();
+        addresses.extend(ranges.iter().skip(addresses.len()).map(|(network, _)| match network {
+            IpAddr::V4(network) => IpAddr::V4(Ipv4Addr::from_bits(network.to_bits() + u32::from(offset))),
+            IpAddr::V6(network) => IpAddr::V6(Ipv6Addr::from_bits(network.to_bits() + u128::from(offset))),
+        }));
+        Ok(addresses.clone())
     }
 
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError> {
@@ -97,12 +99,12 @@ impl Network for FakeNetwork {
         Ok(())
     }
 
-    async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError> {
-        self.range.send_replace(Some(range));
+    async fn set_pod_ranges(&self, ranges: Vec<PodRange>) -> Result<(), PortError> {
+        self.ranges.send_replace(ranges);
         Ok(())
     }
 
-    fn pod_range(&self) -> watch::Receiver<Option<(Ipv4Addr, u8)>> {
-        self.range.subscribe()
+    fn pod_ranges(&self) -> watch::Receiver<Vec<PodRange>> {
+        self.ranges.subscribe()
     }
 }

@@ -40,9 +40,22 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster with `nodes` Ready hollow nodes, named from `node-1`.
     pub async fn in_process(nodes: u8) -> Result<Self> {
-        let clock = Clock::virtual_from(EPOCH.parse::<Timestamp>()?);
-        let (plane, cancel) =
-            (Arc::new(ControlPlane::start(clock, Random::seeded(1)).await?), CancellationToken::new());
+        Self::around(Self::control_plane().await?, nodes).await
+    }
+
+    /// Starts a dual-stack cluster without nodes.
+    pub async fn dual_stack() -> Result<Self> {
+        let mut plane = Self::control_plane().await?;
+        plane.add_ipv6().await?;
+        Self::around(plane, 0).await
+    }
+
+    async fn control_plane() -> Result<ControlPlane> {
+        ControlPlane::start(Clock::virtual_from(EPOCH.parse::<Timestamp>()?), Random::seeded(1)).await
+    }
+
+    async fn around(plane: ControlPlane, nodes: u8) -> Result<Self> {
+        let (plane, cancel) = (Arc::new(plane), CancellationToken::new());
         let cluster = Self { plane, cancel: cancel.clone(), nodes: Mutex::default(), _stop: cancel.drop_guard() };
         let (client, informers) = (cluster.client_as(Identity::controller_manager()), cluster.informers());
         cluster.plane.start_controllers(client, informers.clone(), cluster.cancel.clone());

@@ -1,7 +1,7 @@
 //! An in-process control plane whose components can be started and restarted individually.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +11,16 @@ use corten_api::api::core::v1::Node;
 use corten_apiserver::{Config, Identity, NodeDialer, NodeStream, Server, Service};
 use corten_base::{Clock, Random};
 use corten_client::{Client, Informers};
-use corten_controllers::{CertificateOrder, Signer, SilentNodes};
+use corten_controllers::{CertificateOrder, ClusterCidr, Signer, SilentNodes};
 use corten_pki::{Pki, PkiOptions, SigningParams};
 use corten_store::{Location, Options, Store};
+use ipnet::IpNet;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+
+const IPV6_SERVICES: (Ipv6Addr, u8) = (Ipv6Addr::new(0xfd00, 0x43, 0, 0, 0, 0, 0, 0), 112);
 
 struct NoKubelets;
 
@@ -36,6 +39,7 @@ pub struct ControlPlane {
     random: Random,
     server: RwLock<Arc<Server>>,
     silent_nodes: watch::Sender<SilentNodes>,
+    is_dual_stack: bool,
 }
 
 impl ControlPlane {
@@ -54,7 +58,7 @@ impl ControlPlane {
         let pki = Arc::new(Pki::ephemeral(&names, clock.now())?);
         let store = Store::open(options).await?;
         let server = RwLock::new(Server::new(config(&store, &pki, &clock, &random)).await?);
-        Ok(Self { store, pki, clock, random, server, silent_nodes: watch::Sender::default() })
+        Ok(Self { store, pki, clock, random, server, silent_nodes: watch::Sender::default(), is_dual_stack: false })
     }
 
     /// Returns the API server's store.
@@ -78,9 +82,21 @@ impl ControlPlane {
     /// Stops the API server and starts a new one on the same store.
     pub async fn restart_server(&self) -> Result<()> {
         self.server().stop();
-        let server = Server::new(config(&self.store, &self.pki, &self.clock, &self.random)).await?;
+        let second_service_range = self.is_dual_stack.then_some(IPV6_SERVICES);
+        let config = Config { second_service_range, ..config(&self.store, &self.pki, &self.clock, &self.random) };
+        let server = Server::new(config).await?;
         *self.server.write() = server;
         Ok(())
+    }
+
+    /// Restarts the API server with IPv6 ranges, which the controllers that start later have too.
+    pub async fn add_ipv6(&mut self) -> Result<()> {
+        self.is_dual_stack = true;
+        self.restart_server().await
+    }
+
+    pub(crate) fn is_dual_stack(&self) -> bool {
+        self.is_dual_stack
     }
 
     /// Returns the API service, authenticated as `user`.
@@ -104,7 +120,7 @@ impl ControlPlane {
     /// Runs all controllers until `cancel` fires.
     pub fn start_controllers(&self, client: Client, informers: Informers, cancel: CancellationToken) -> JoinHandle<()> {
         let pki = Arc::clone(&self.pki);
-        let config = corten_controllers::Config {
+        let mut config = corten_controllers::Config {
             clock: self.clock.clone(),
             random: self.random.clone(),
             root_ca_pem: pki.ca_pem().to_owned(),
@@ -112,17 +128,21 @@ impl ControlPlane {
             signer: Signer::new(move |CertificateOrder { request, usages, lifetime, serial, now }| {
                 pki.sign(&SigningParams { request: &request, usages: &usages, lifetime, serial, now })
             }),
-            cluster_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16),
-            node_cidr_mask_size: 24,
+            cluster_cidrs: vec![ClusterCidr { cidr: IpNet::new_assert([10, 42, 0, 0].into(), 16), node_mask_size: 24 }],
             load_balancer_pool: Vec::new(),
             api_address: None,
-            service_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 43, 0, 0), 16),
+            service_cidrs: vec![IpNet::new_assert([10, 43, 0, 0].into(), 16)],
             overlay_port: 4789,
             peer_port: 6444,
             silent_nodes: self.silent_nodes.subscribe(),
             replace_pods_after: None,
             disabled: Vec::new(),
         };
+        if self.is_dual_stack {
+            let cidr = IpNet::new_assert([0xfd00, 0x42, 0, 0, 0, 0, 0, 0].into(), 56);
+            config.cluster_cidrs.push(ClusterCidr { cidr, node_mask_size: 64 });
+            config.service_cidrs.push(IpNet::new_assert(IPV6_SERVICES.0.into(), IPV6_SERVICES.1));
+        }
         tokio::spawn(corten_controllers::run(client, informers, config, cancel))
     }
 

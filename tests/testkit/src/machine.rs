@@ -27,6 +27,7 @@ impl Machine {
     pub(crate) fn new(name: &str, client: Client, link: Link, plane: Arc<ControlPlane>) -> Result<Self> {
         let disk = tempfile::tempdir().context("cannot create a directory for a machine")?;
         let mut options = Options::new(name, client, plane.clock().clone(), Random::seeded(2), disk.path().to_owned());
+        options.second_address = plane.is_dual_stack().then_some([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into());
         let read = Arc::new(move |text: &[u8]| corten_apiserver::decode_static_pod(text, plane.clock().now()));
         options.manifests = Some(Manifests { dir: disk.path().join(MANIFESTS), read });
         Ok(Self { hollow: corten_hollow::Machine::new(options), link, disk })

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::coordination::v1::{Lease, LeaseSpec};
-use corten_api::api::core::v1::{Node, NodeStatus, ObjectReference};
+use corten_api::api::core::v1::{Node, NodeAddress, NodeStatus, ObjectReference};
+use corten_api::ip_family::IpFamily;
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use corten_api::meta::{MicroTime, ObjectMeta, OwnerReference};
-use corten_api::node_network::{EXTERNAL_IP_ANNOTATION, annotation};
+use corten_api::node_network::{EXTERNAL_IP_ANNOTATION, annotation, internal_ips};
 use corten_base::{Backoff, chain};
 use corten_client::{Api, Informer, Recorder, reference};
 use kube::ResourceExt;
@@ -24,6 +25,7 @@ use crate::devices::DeviceCounts;
 use crate::disk_monitor::DiskFilling;
 use crate::eviction::Pressure;
 use crate::machine::Machine;
+use crate::ports::PodRange;
 use crate::settings;
 use crate::shutdown::NodeShutdown;
 
@@ -41,12 +43,14 @@ const RUNTIME_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// not correct each other in a busy loop.
 const OVERWRITE_DELAY: Duration = Duration::from_secs(1);
 const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// The checkpoints of the IPv4 and the IPv6 pod CIDR. Earlier releases read the first.
+const POD_CIDR_FILES: [&str; 2] = ["pod-cidr.json", "pod-cidr-ipv6.json"];
 
 /// The parts of the Node object that the agent reacts to.
 #[derive(Clone, Debug, PartialEq)]
 struct NodeView {
-    /// The pod CIDR; `Err` if it is invalid.
-    pod_cidr: Result<Option<(std::net::Ipv4Addr, u8)>, String>,
+    /// The pod CIDRs; `Err` if one is invalid.
+    pod_cidrs: Result<Vec<PodRange>, String>,
     /// The Node was deleted.
     missing: bool,
     /// The control plane missed the node's heartbeats and set its conditions to Unknown.
@@ -64,7 +68,7 @@ impl NodeView {
         let marked_unknown = conditions.into_iter().flatten().any(|condition| condition.status == "Unknown");
         let extended = object::extended_resource_changes(node.status.as_ref(), devices);
         let overwritten = object::is_overwritten(node.status.as_ref(), fixed);
-        Self { pod_cidr: pod_cidr(node), missing: false, marked_unknown, extended, overwritten }
+        Self { pod_cidrs: pod_cidrs(node), missing: false, marked_unknown, extended, overwritten }
     }
 }
 
@@ -108,28 +112,36 @@ impl NodeStatusManager {
             self.register().await;
             tokio::join!(self.lease_loop(), self.status_loop(ready));
         };
-        tokio::join!(report, self.restore_pod_range());
+        tokio::join!(report, self.restore_pod_ranges());
     }
 
-    /// The last known pod CIDR. Only static pods can start before the API server tells the current one.
-    fn saved_pod_range(&self) -> Option<Checkpoint> {
-        self.config.manifests.as_ref().map(|_| Checkpoint::new(&self.config.data_dir, "pod-cidr.json"))
+    /// The last known pod CIDRs. Only static pods can start before the API server tells the current ones.
+    fn saved_pod_ranges(&self) -> impl Iterator<Item = Checkpoint> {
+        let names = POD_CIDR_FILES.into_iter().filter(|_| self.config.manifests.is_some());
+        names.map(|name| Checkpoint::new(&self.config.data_dir, name))
     }
 
-    async fn restore_pod_range(&self) {
-        if tokio::time::timeout(OFFLINE_AFTER, self.nodes.synced()).await.is_err()
-            && let Some(range) = self.saved_pod_range().and_then(|file| file.load())
-            && let Err(error) = self.config.network.set_pod_range(range).await
+    async fn restore_pod_ranges(&self) {
+        if tokio::time::timeout(OFFLINE_AFTER, self.nodes.synced()).await.is_ok() {
+            return;
+        }
+        let ranges: Vec<PodRange> = self.saved_pod_ranges().map_while(|file| file.load()).collect();
+        if !ranges.is_empty()
+            && let Err(error) = self.config.network.set_pod_ranges(ranges).await
         {
             tracing::warn!(%error, "cannot use the saved pod CIDR");
         }
     }
 
-    async fn set_pod_range(&self, range: (std::net::Ipv4Addr, u8)) -> Option<String> {
-        if let Some(file) = self.saved_pod_range().filter(|file| file.load::<Option<_>>() != Some(range)) {
-            file.save(&range);
+    async fn set_pod_ranges(&self, ranges: Vec<PodRange>) -> Option<String> {
+        for (index, file) in self.saved_pod_ranges().enumerate() {
+            match ranges.get(index) {
+                Some(range) if file.load::<Option<_>>() != Some(*range) => file.save(range),
+                None if file.exists() => file.remove(),
+                _ => {}
+            }
         }
-        self.config.network.set_pod_range(range).await.err().map(|error| error.message)
+        self.config.network.set_pod_ranges(ranges).await.err().map(|error| error.message)
     }
 
     fn api(&self) -> Api<Node> {
@@ -216,9 +228,9 @@ impl NodeStatusManager {
             disk_filling.mark_unchanged();
             devices.mark_unchanged();
             shutdown.mark_unchanged();
-            let problem = match view.pod_cidr.clone() {
-                Ok(Some(range)) => self.set_pod_range(range).await,
-                Ok(None) => Some("container runtime network not ready: the node has no pod CIDR yet".to_owned()),
+            let problem = match view.pod_cidrs.clone() {
+                Ok(ranges) if !ranges.is_empty() => self.set_pod_ranges(ranges).await,
+                Ok(_) => Some("container runtime network not ready: the node has no pod CIDR yet".to_owned()),
                 Err(why) => Some(why),
             };
             let runtime_error = self.config.runtime.check().await.err().map(|error| error.message);
@@ -243,7 +255,11 @@ impl NodeStatusManager {
                     let next = views.borrow_and_update().clone();
                     // Ignore changes caused by the report itself.
                     let extended = !next.extended.is_empty() && next.extended != view.extended;
-                    if next.pod_cidr != view.pod_cidr || next.missing || view.missing || next.marked_unknown || extended
+                    if next.pod_cidrs != view.pod_cidrs
+                        || next.missing
+                        || view.missing
+                        || next.marked_unknown
+                        || extended
                     {
                         return;
                     }
@@ -322,7 +338,20 @@ impl NodeStatusManager {
         let mut change = json!({"status": object::status(&self.config, &self.machine, &before, &state)});
         if had_external_ip || self.config.external_ip.is_some() {
             change["metadata"] = json!({"annotations": {EXTERNAL_IP_ANNOTATION: self.config.external_ip}});
-            if let (None, Some(list)) = (self.config.external_ip, change["status"]["addresses"].as_array_mut()) {
+        }
+        if let Some(list) = change["status"]["addresses"].as_array_mut() {
+            let drops_external_ip = had_external_ip && self.config.external_ip.is_none();
+            // Addresses are merged by type, so a list with two of one type must be replaced.
+            if self.config.second_ip.is_some() || node.as_deref().is_some_and(|node| internal_ips(node).count() > 1) {
+                let is_foreign = |address: &&NodeAddress| {
+                    list.iter().all(|own| own["type"] != address.type_)
+                        && !(drops_external_ip && address.type_ == "ExternalIP")
+                };
+                let known = node.iter().filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
+                let foreign: Vec<_> = known.filter(is_foreign).map(|address| json!(address)).collect();
+                list.extend(foreign);
+                list.push(json!({"$patch": "replace"}));
+            } else if drops_external_ip {
                 list.push(json!({"type": "ExternalIP", "$patch": "delete"}));
             }
         }
@@ -344,7 +373,7 @@ impl NodeStatusManager {
     /// Watches the Node object.
     fn views(&self) -> watch::Receiver<NodeView> {
         let unknown = NodeView {
-            pod_cidr: Ok(None),
+            pod_cidrs: Ok(Vec::new()),
             missing: false,
             marked_unknown: false,
             extended: BTreeMap::new(),
@@ -375,17 +404,22 @@ pub(crate) fn reference_to(name: &str) -> ObjectReference {
 
 /// Returns the number of pods that the node's pod CIDR has addresses for, once it has one.
 pub(crate) fn pod_addresses(node: &Node) -> Option<u32> {
-    pod_cidr(node).ok()?.map(|(_, prefix_length)| settings::pod_addresses(prefix_length))
+    pod_cidrs(node).ok()?.first().map(|(_, prefix_length)| settings::pod_addresses(*prefix_length))
 }
 
-fn pod_cidr(node: &Node) -> Result<Option<(std::net::Ipv4Addr, u8)>, String> {
-    let text = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_deref());
-    text.filter(|text| !text.is_empty()).map(parse_range).transpose()
+/// Returns the IPv4 pod CIDR, and then the IPv6 one if the node has it.
+fn pod_cidrs(node: &Node) -> Result<Vec<PodRange>, String> {
+    let Some(spec) = &node.spec else { return Ok(Vec::new()) };
+    let Some(text) = spec.pod_cidr.as_deref().filter(|text| !text.is_empty()) else { return Ok(Vec::new()) };
+    let first = parse_range(text, IpFamily::V4)
+        .ok_or_else(|| format!("the node's podCIDR {text:?} is not an IPv4 CIDR such as 10.42.0.0/24"))?;
+    let second = spec.pod_cidrs.iter().flatten().find_map(|text| parse_range(text, IpFamily::V6));
+    Ok([first].into_iter().chain(second).collect())
 }
 
-fn parse_range(text: &str) -> Result<(std::net::Ipv4Addr, u8), String> {
-    let parts = text.split_once('/').and_then(|(address, length)| Some((address.parse().ok()?, length.parse().ok()?)));
-    parts.ok_or_else(|| format!("the node's podCIDR {text:?} is not an IPv4 CIDR such as 10.42.0.0/24"))
+fn parse_range(text: &str, family: IpFamily) -> Option<PodRange> {
+    let (address, length) = text.split_once('/')?;
+    Some((address.parse().ok().filter(|address| family.has(*address))?, length.parse().ok()?))
 }
 
 fn owner(node: &Node) -> OwnerReference {

@@ -86,7 +86,7 @@ pub(crate) fn fixed_status(config: &Config, machine: &Machine) -> NodeStatus {
     };
     let Allocatable { cpu_millis, memory_bytes, ephemeral_bytes, .. } = config.node.allocatable(machine);
     let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
-    let mut addresses = vec![address("InternalIP", config.node_ip.to_string())];
+    let mut addresses = Vec::from_iter(config.node_ips().iter().map(|ip| address("InternalIP", ip.to_string())));
     addresses.extend(config.external_ip.map(|ip| address("ExternalIP", ip.to_string())));
     addresses.push(address("Hostname", config.node_name.clone()));
     NodeStatus {

@@ -432,7 +432,7 @@ fn replanning_does_not_extend_the_grace_period() {
 
 /// The status as one line per subject.
 fn describe(pod: &Pod, observed: &Observed) -> String {
-    let status = status(pod, observed, None, [192, 0, 2, 1].into(), RUNTIME, at(120));
+    let status = status(pod, observed, None, &[[192, 0, 2, 1].into()], RUNTIME, at(120));
     let mut text = format!("{}\n", status.phase.unwrap_or_default());
     for container in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
         let show = |state: &Option<corten_api::api::core::v1::ContainerState>| {
@@ -467,7 +467,7 @@ fn scheduled_condition_follows_the_generation() {
     pod.metadata.generation = Some(7);
     let scheduled = serde_json::json!({"conditions": [{"type": "PodScheduled", "status": "True"}]});
     pod.status = serde_json::from_value(scheduled).ok();
-    let status = status(&pod, &Observed::default(), None, [192, 0, 2, 1].into(), RUNTIME, at(120));
+    let status = status(&pod, &Observed::default(), None, &[[192, 0, 2, 1].into()], RUNTIME, at(120));
     let scheduled = status.conditions.into_iter().flatten().find(|condition| condition.type_ == "PodScheduled");
     assert_eq!(scheduled.and_then(|condition| condition.observed_generation), Some(7));
 }
@@ -579,7 +579,7 @@ fn status_reports_container_user_and_volume_mounts() {
     let mut slot = running(0);
     let user = Identity { uid: 7, gid: 8, groups: vec![8, 9] };
     slot.newest = slot.newest.map(|newest| ContainerState { user: Some(user), ..newest });
-    let status = status(&pod, &with([("c", slot)]), None, [192, 0, 2, 1].into(), RUNTIME, at(120));
+    let status = status(&pod, &with([("c", slot)]), None, &[[192, 0, 2, 1].into()], RUNTIME, at(120));
     let reported = json!(status.container_statuses.and_then(|all| all.into_iter().next()));
     assert_eq!(reported["user"], json!({"linux": {"uid": 7, "gid": 8, "supplementalGroups": [8, 9]}}));
     assert_eq!(reported["containerID"], "containerd://id0");

@@ -100,7 +100,7 @@ pub(crate) struct Volumes {
 /// Volumes of one pod. They are kept up to date until this is closed or dropped.
 pub(crate) struct PodVolumes {
     dir: PathBuf,
-    ips: Vec<IpAddr>,
+    ips: parking_lot::Mutex<Vec<IpAddr>>,
     node: Arc<NodeInfo>,
     sources: Arc<Sources>,
     /// Keyed by volume name.
@@ -224,7 +224,7 @@ impl Volumes {
         let updater = (!updater.volumes.is_empty()).then(|| AbortOnDropHandle::new(tokio::spawn(updater.run())));
         Ok(PodVolumes {
             dir,
-            ips: ips.to_vec(),
+            ips: ips.to_vec().into(),
             node: Arc::clone(&self.node),
             sources: Arc::clone(&self.sources),
             plans,
@@ -389,8 +389,16 @@ impl PodVolumes {
     }
 
     /// Returns the pod IPs.
-    pub(crate) fn ips(&self) -> &[IpAddr] {
-        &self.ips
+    pub(crate) fn ips(&self) -> Vec<IpAddr> {
+        self.ips.lock().clone()
+    }
+
+    /// Changes the pod IPs in `/etc/hosts`, and in the environment of the containers that start from now on. Blocks.
+    pub(crate) fn set_ips(&self, ips: Vec<IpAddr>) -> Result<(), PortError> {
+        let pod = Arc::clone(&self.pod.borrow());
+        PodFiles::write(&self.dir, &pod, &ips, &self.node).map_err(config_error)?;
+        *self.ips.lock() = ips;
+        Ok(())
     }
 
     /// Returns the pod's node.

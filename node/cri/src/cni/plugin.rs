@@ -18,8 +18,9 @@ use super::{PLUGIN, Reply, Request, VERSION};
 
 /// Longer than the node may take to assign its first pod IP.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Default gateway of every pod.
+/// Default gateways of every pod.
 const GATEWAY: &str = "169.254.1.1";
+const IPV6_GATEWAY: &str = "fe80::1";
 /// CNI error codes: invalid network configuration, and try again later.
 const INVALID: u32 = 7;
 const TRY_AGAIN: u32 = 11;
@@ -130,18 +131,18 @@ fn pod_id(env: &CniEnv) -> Result<String, Failure> {
 }
 
 fn result(version: &str, netns: &Path, addresses: &[IpAddr]) -> Value {
-    let ips: Vec<Value> = addresses
-        .iter()
-        .map(|ip| {
-            let (family, bits) = if ip.is_ipv4() { ("4", 32) } else { ("6", 128) };
-            json!({"version": family, "address": format!("{ip}/{bits}"), "gateway": GATEWAY, "interface": 0})
-        })
-        .collect();
+    let describe = |ip: &IpAddr| {
+        let (family, bits, all, gateway) =
+            if ip.is_ipv4() { ("4", 32, "0.0.0.0/0", GATEWAY) } else { ("6", 128, "::/0", IPV6_GATEWAY) };
+        let address = json!({"version": family, "address": format!("{ip}/{bits}"), "gateway": gateway, "interface": 0});
+        (address, json!({"dst": all, "gw": gateway}))
+    };
+    let (ips, routes): (Vec<Value>, Vec<Value>) = addresses.iter().map(describe).unzip();
     json!({
         "cniVersion": if version.is_empty() { VERSION } else { version },
         "interfaces": [{"name": "eth0", "sandbox": netns}],
         "ips": ips,
-        "routes": [{"dst": "0.0.0.0/0", "gw": GATEWAY}],
+        "routes": routes,
         "dns": {},
     })
 }

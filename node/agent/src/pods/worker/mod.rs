@@ -18,7 +18,6 @@ mod steps;
 mod updates;
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,7 +43,7 @@ use super::writer::StatusWriter;
 use crate::api_pod::is_static_pod;
 use crate::container::ContainerImages;
 use crate::pod_logs::PodLogs;
-use crate::ports::{ContainerSpec, Exit, PodState};
+use crate::ports::{ContainerSpec, Exit, PodRange, PodState};
 use crate::probes::{ProbeContext, ProbeUpdate, Probes};
 use crate::sources::{Changes, PodSources};
 use crate::volumes::PodVolumes;
@@ -113,9 +112,9 @@ pub(crate) struct Worker {
     /// The sandbox was recreated or its address is outdated, so the network must be detached first.
     reattach_network: bool,
     shared_network: SharedNetwork,
-    pod_range: watch::Receiver<Option<(Ipv4Addr, u8)>>,
-    /// The pod CIDR against which the pod's address was last checked.
-    checked_range: Option<(Ipv4Addr, u8)>,
+    pod_ranges: watch::Receiver<Vec<PodRange>>,
+    /// The pod CIDRs against which the pod's addresses were last checked.
+    checked_ranges: Vec<PodRange>,
     /// Backoff after the last failure to create or remove the sandbox.
     sandbox_delay: Option<Duration>,
     removal_delay: Option<Duration>,
@@ -172,8 +171,8 @@ impl Worker {
         }
         let resources_freed = shared.resources_freed.subscribe();
         let mut worker = Self {
-            pod_range: shared.config.network.pod_range(),
-            checked_range: None,
+            pod_ranges: shared.config.network.pod_ranges(),
+            checked_ranges: Vec::new(),
             shared,
             pod,
             desired,
@@ -262,7 +261,7 @@ impl Worker {
                 () = changed(&mut self.sources) => self.retry_now(),
                 Ok(()) = self.resources_freed.changed(), if self.observed.resize.pending.is_some() => self.admit_resize(),
                 Ok(()) = suspension.changed() => {}
-                Ok(()) = self.pod_range.changed() => {}
+                Ok(()) = self.pod_ranges.changed() => {}
                 () = self.shared_network.lost(&mut views) => {}
                 () = sleep => {}
             }
@@ -310,7 +309,7 @@ impl Worker {
                 let message = "Pod was active on the node longer than the specified deadline";
                 self.events.normal(None, "DeadlineExceeded", message);
             }
-            self.check_address();
+            self.check_addresses().await;
             self.check_network_owner();
             self.forget_if_ending();
             self.delete_after_build();
@@ -372,7 +371,7 @@ impl Worker {
         let frozen = self.observed.suspend.is_some() && policy.is_some_and(|policy| policy != "Always");
         if !self.observed.removed && !frozen {
             let (last_status, runtime) = (self.last_status.as_ref(), &config.versions.runtime);
-            let status = status(&self.pod, &self.observed, last_status, config.node_ip, runtime, self.now());
+            let status = status(&self.pod, &self.observed, last_status, &self.shared.node.ips, runtime, self.now());
             self.last_status = Some(status.clone());
             if let Some(writer) = &self.writer {
                 writer.set_status(status);
@@ -388,7 +387,7 @@ impl Worker {
         let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
         if !self.observed.removed {
             let (last_status, runtime) = (self.last_status.as_ref(), &config.versions.runtime);
-            let last = status(&self.pod, &self.observed, last_status, config.node_ip, runtime, self.now());
+            let last = status(&self.pod, &self.observed, last_status, &self.shared.node.ips, runtime, self.now());
             if let Some(writer) = self.writer {
                 writer.finish(last).await;
             }

@@ -119,7 +119,7 @@ impl Worker {
                 }
                 ips
             }
-            (None, _) => vec![config.node_ip],
+            (None, _) => config.node_ips(),
         };
         tracing::debug!(ips = ?self.observed.ips, "network is ready");
         let volumes =

@@ -21,7 +21,7 @@ impl Fixture {
         let clock = Clock::virtual_from("2026-01-01T00:00:00Z".parse().expect("a time"));
         let (runtime, images) = (FakeRuntime::new(clock.clone()), Arc::new(FakeImages::new(clock.clone())));
         let network = Arc::new(FakeNetwork::default());
-        network.set_pod_range((Ipv4Addr::new(10, 42, 0, 0), 24)).await.expect("a range");
+        network.set_pod_ranges(vec![(Ipv4Addr::new(10, 42, 0, 0).into(), 24)]).await.expect("a range");
         let resolv_conf = dir.path().join("resolv.conf");
         fs::write(&resolv_conf, "nameserver 192.0.2.1\n").expect("written");
         let deps = CriSandboxDeps {

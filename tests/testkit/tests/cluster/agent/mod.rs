@@ -3,6 +3,7 @@
 mod claims;
 mod cpu_manager;
 mod deletion;
+mod dual_stack;
 mod ephemeral;
 mod helpers;
 mod hooks;
