@@ -20,6 +20,7 @@ const HTTPS_PORT: u16 = 443;
 /// Client for the registry of a node's API server. The registry in an image's name is never contacted.
 #[derive(Clone)]
 pub struct ClusterRegistry {
+    /// An IPv6 address is in brackets.
     host: String,
     port: u16,
     tls: Arc<rustls::ClientConfig>,
@@ -30,6 +31,7 @@ impl ClusterRegistry {
     /// Creates a client. `tls` must present this node's certificate, and trust only the cluster's CA, `ca_pem`.
     pub fn new(host: String, port: u16, tls: Arc<rustls::ClientConfig>, ca_pem: &str) -> Result<Self> {
         let authority = CertificateDer::from_pem_slice(ca_pem.as_bytes());
+        let host = if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host };
         Ok(Self { host, port, tls, authority: authority.map_err(|error| Error::invalid("the cluster's CA", error))? })
     }
 
@@ -77,7 +79,7 @@ impl ClusterRegistry {
 
     /// Returns a client for an image's repository.
     pub async fn client(&self, reference: &ImageRef) -> Result<Client, String> {
-        let addresses = tokio::net::lookup_host((self.host.as_str(), self.port)).await;
+        let addresses = tokio::net::lookup_host((self.host.trim_matches(['[', ']']), self.port)).await;
         let addresses = addresses.map_err(|error| format!("cannot resolve {}: {error}", self.host))?;
         let addresses: Vec<_> = addresses.collect();
         let transport = Transport::pinned(&self.tls, SERVER_NAME, &addresses, STALL_TIMEOUT);

@@ -25,15 +25,15 @@ const TRUST_FILE: &str = "trusted.crt";
 pub enum NodeUsage {
     /// Authenticates the node to the API server and to other nodes.
     Client,
-    /// Serves the kubelet API at this address.
-    Server(IpAddr),
+    /// Serves the kubelet API at the node IP, and at the node's second address.
+    Server(IpAddr, Option<IpAddr>),
 }
 
 impl NodeUsage {
     fn file(self) -> &'static str {
         match self {
             Self::Client => CLIENT_FILE,
-            Self::Server(_) => SERVER_FILE,
+            Self::Server(..) => SERVER_FILE,
         }
     }
 
@@ -44,8 +44,8 @@ impl NodeUsage {
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         params.distinguished_name.push(DnType::CommonName, subject.as_str());
-        if let Self::Server(address) = self {
-            params.subject_alt_names.push(SanType::IpAddress(address));
+        if let Self::Server(address, second) = self {
+            params.subject_alt_names.extend([address].into_iter().chain(second).map(SanType::IpAddress));
         }
         let generate = || {
             let key = KeyPair::generate()?;
@@ -129,15 +129,17 @@ impl NodePki {
         self.live(usage).replace(credentials)
     }
 
-    /// Returns the first and last moment at which a certificate is valid; `None` if it does not cover the address.
+    /// Returns the first and last moment at which a certificate is valid; `None` if it does not cover the addresses.
     #[must_use]
     pub fn validity(&self, usage: NodeUsage) -> Option<(Timestamp, Timestamp)> {
         let der = CertificateDer::from_pem_slice(self.live(usage).credentials().certificate.as_bytes()).ok()?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
-        if let NodeUsage::Server(address) = usage {
+        if let NodeUsage::Server(first, second) = usage {
             let names = &parsed.subject_alternative_name().ok()??.value.general_names;
-            let covers = |name: &&GeneralName<'_>| matches!(name, GeneralName::IPAddress(bytes) if leaf::address(bytes) == Some(address));
-            names.iter().find(covers)?;
+            for address in [first].into_iter().chain(second) {
+                let covers = |name: &&GeneralName<'_>| matches!(name, GeneralName::IPAddress(bytes) if leaf::address(bytes) == Some(address));
+                names.iter().find(covers)?;
+            }
         }
         let time = |time: x509_parser::time::ASN1Time| Timestamp::from_second(time.timestamp()).ok();
         time(parsed.validity().not_before).zip(time(parsed.validity().not_after))
@@ -146,7 +148,7 @@ impl NodePki {
     fn live(&self, usage: NodeUsage) -> &ReloadableCert {
         match usage {
             NodeUsage::Client => &self.client,
-            NodeUsage::Server(_) => &self.serving,
+            NodeUsage::Server(..) => &self.serving,
         }
     }
 

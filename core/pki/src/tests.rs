@@ -111,12 +111,14 @@ fn a_worker_saves_loads_and_replaces_its_certificates() {
         Credentials { certificate: pki.sign(&params).expect("signed"), key }
     };
     let hours = |node: &NodePki, usage| node.validity(usage).map(|(from, to)| to.duration_since(from).as_hours());
-    let [old, new] = [1, 2].map(|last| NodeUsage::Server([192, 0, 2, last].into()));
+    let old = NodeUsage::Server([192, 0, 2, 1].into(), None);
+    let new = NodeUsage::Server([192, 0, 2, 2].into(), "2001:db8::2".parse().ok());
     let ca = ClusterCa::parse(pki.ca_pem().to_owned()).expect("a certificate");
     NodePki::new(ca, issue(NodeUsage::Client, 1), issue(old, 2)).expect("valid").save(dir.path()).expect("saved");
 
     let node = NodePki::load(dir.path()).expect("loaded");
     assert_eq!([NodeUsage::Client, old, new].map(|usage| hours(&node, usage)), [Some(1), Some(2), None]);
+    assert_eq!(hours(&node, NodeUsage::Server([192, 0, 2, 1].into(), "2001:db8::1".parse().ok())), None);
     node.replace(dir.path(), new, issue(new, 3)).expect("replaced");
     let invalid = Credentials { certificate: String::new(), ..issue(new, 4) };
     assert!(node.replace(dir.path(), new, invalid).is_err());

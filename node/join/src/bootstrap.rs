@@ -23,6 +23,11 @@ pub struct Bootstrap {
     clock: Clock,
 }
 
+#[derive(serde::Deserialize)]
+struct Document {
+    addresses: Option<Addresses>,
+}
+
 impl Bootstrap {
     /// Downloads the cluster's CA certificate, and checks its fingerprint and the server's version and clock.
     pub async fn connect(url: &ServerUrl, token: &JoinToken, clock: &Clock) -> Result<Self, Error> {
@@ -58,14 +63,22 @@ impl Bootstrap {
         self.document(CLUSTER_CONFIG).await
     }
 
-    /// Tests the path to the server's node IP. `is_local` recognizes this machine's addresses.
-    pub async fn placement(&self, token: &JoinToken, is_local: fn(IpAddr) -> bool) -> Result<Placement, Error> {
-        #[derive(serde::Deserialize)]
-        struct Document {
-            addresses: Option<Addresses>,
-        }
-        // A server of an earlier release reports none, and knows no sites.
-        let Some(at_url) = self.cluster_config::<Document>().await?.addresses else { return Ok(Placement::Inside) };
+    /// Returns the addresses that the server reports. One of an earlier release reports none.
+    pub async fn addresses(&self) -> Result<Option<Addresses>, Error> {
+        Ok(self.cluster_config::<Document>().await?.addresses)
+    }
+
+    /// Tests the path to the server's own address in the family of `node_ip`. `is_local` recognizes this machine's
+    /// addresses.
+    pub async fn placement(
+        &self,
+        token: &JoinToken,
+        node_ip: IpAddr,
+        is_local: fn(IpAddr) -> bool,
+    ) -> Result<Placement, Error> {
+        // An earlier release knows no sites.
+        let Some(at_url) = self.addresses().await? else { return Ok(Placement::Inside) };
+        let at_url = at_url.for_family_of(node_ip);
         let url = ServerUrl::from(at_url.server);
         let direct = if url == self.connection.url {
             Some(at_url)
@@ -115,10 +128,16 @@ impl Bootstrap {
     }
 
     /// Obtains the certificates of a new node. Fails if its name or address is taken, or no pod CIDR is left.
-    pub async fn request_certificates(&self, node_name: &str, address: IpAddr) -> Result<NodePki, Error> {
+    pub async fn request_certificates(
+        &self,
+        node_name: &str,
+        address: IpAddr,
+        second: Option<IpAddr>,
+    ) -> Result<NodePki, Error> {
         let client = csr::request(&self.connection.client(str::to_owned), node_name, NodeUsage::Client).await?;
         let as_node = Connection::new(&self.connection.url, self.ca.api_tls(Some(client.clone()))?, None, &self.clock);
-        let serving = csr::request(&as_node.client(str::to_owned), node_name, NodeUsage::Server(address)).await?;
+        let serving =
+            csr::request(&as_node.client(str::to_owned), node_name, NodeUsage::Server(address, second)).await?;
         Ok(NodePki::new(self.ca.clone(), client, serving)?)
     }
 }

@@ -22,7 +22,7 @@ pub(crate) async fn request(client: &Client, node_name: &str, usage: NodeUsage) 
     let SigningRequest { pem, key } = usage.request(node_name)?;
     let (signer, purpose) = match usage {
         NodeUsage::Client => ("kubernetes.io/kube-apiserver-client-kubelet", "client auth"),
-        NodeUsage::Server(_) => ("kubernetes.io/kubelet-serving", "server auth"),
+        NodeUsage::Server(..) => ("kubernetes.io/kubelet-serving", "server auth"),
     };
     let request = CertificateSigningRequest {
         metadata: ObjectMeta { generate_name: Some("csr-".to_owned()), ..ObjectMeta::default() },

@@ -14,6 +14,19 @@ pub struct Addresses {
     pub server: SocketAddr,
     /// The server's external address.
     pub external: Option<IpAddr>,
+    /// The server's address of the other family, if the API is served there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second: Option<IpAddr>,
+}
+
+impl Addresses {
+    /// Puts the second address in the place of the server's node IP, if it is of the family of `node_ip`.
+    pub(crate) fn for_family_of(mut self, node_ip: IpAddr) -> Self {
+        if let Some(second) = self.second.filter(|second| second.is_ipv4() == node_ip.is_ipv4()) {
+            self.server.set_ip(second);
+        }
+        self
+    }
 }
 
 /// Where a machine is, relative to the servers.
@@ -46,11 +59,20 @@ mod tests {
     fn a_load_balancer_is_not_mistaken_for_nat() {
         let [own, other] = [2, 9].map(|last| IpAddr::from([10, 0, 0, last]));
         let server = SocketAddr::from(([10, 0, 0, 1], 6443));
-        let seen = |client| Addresses { client: Some(client), server, external: None };
+        let seen = |client| Addresses { client: Some(client), server, external: None, second: None };
         let place = |at_url, direct| Placement::of(at_url, direct, |address| address == own);
         assert_eq!(place(seen(other), Some(seen(own))), Placement::Inside);
         assert_eq!(place(seen(other), Some(seen(other))), Placement::Outside);
         assert_eq!(place(Addresses { external: Some(other), ..seen(own) }, None), Placement::Outside);
         assert_eq!(place(seen(own), None), Placement::Unreachable(server));
+    }
+
+    #[test]
+    fn the_server_is_tested_in_the_family_of_the_node() {
+        let [second, node] = ["2001:db8::1", "2001:db8::2"].map(|address| address.parse().unwrap());
+        let server = SocketAddr::from(([10, 0, 0, 1], 6443));
+        let addresses = Addresses { client: None, server, external: None, second: Some(second) };
+        assert_eq!(addresses.for_family_of(node).server, SocketAddr::new(second, 6443));
+        assert_eq!(addresses.for_family_of([10, 0, 0, 2].into()).server, server);
     }
 }

@@ -1,7 +1,7 @@
 //! The address of an API server.
 
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -19,11 +19,11 @@ pub struct ServerUrl {
 impl ServerUrl {
     /// Returns the host if it is an address.
     #[must_use]
-    pub fn address(&self) -> Option<Ipv4Addr> {
+    pub fn address(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
 
-    /// Returns the host's name or address.
+    /// Returns the host's name or address, without brackets.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
@@ -48,20 +48,29 @@ impl FromStr for ServerUrl {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
         let authority = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
-        let (host, port) = match authority.split_once(':') {
+        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
             Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
             None => (authority, Some(DEFAULT_PORT)),
         };
-        let is_host =
+        let is_name =
             !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-        let url = port.filter(|_| is_host).map(|port| Self { host: host.to_ascii_lowercase(), port });
-        url.ok_or("expected the server's host name or IPv4 address, such as https://192.0.2.1:6443")
+        let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+            Some(address) => address.parse::<Ipv6Addr>().ok().map(|address| address.to_canonical().to_string()),
+            None => is_name.then(|| host.to_ascii_lowercase()),
+        };
+        let url = host.zip(port).map(|(host, port)| Self { host, port });
+        url.ok_or(
+            "expected the server's host name or address, such as https://192.0.2.1:6443 or https://[2001:db8::1]:6443",
+        )
     }
 }
 
 impl fmt::Display for ServerUrl {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "https://{}:{}", self.host, self.port)
+        match self.address() {
+            Some(address) => write!(formatter, "https://{}", SocketAddr::new(address, self.port)),
+            None => write!(formatter, "https://{}:{}", self.host, self.port),
+        }
     }
 }
 
@@ -87,12 +96,16 @@ mod tests {
     fn urls_are_completed_and_validated() {
         for (text, url) in [
             ("https://192.0.2.1:7443/", "https://192.0.2.1:7443"),
+            ("https://[2001:DB8:0::1]:7443", "https://[2001:db8::1]:7443"),
+            ("[2001:db8::1]", "https://[2001:db8::1]:6443"),
             ("K8s.test", "https://k8s.test:6443"),
             ("https://k8s.test", "https://k8s.test:6443"),
         ] {
             assert_eq!(text.parse::<ServerUrl>().unwrap().to_string(), url);
         }
-        for wrong in ["", "http://a:6443", "a:0", "a:70000", "a:6443/api", "user@a", "[::1]:6443", "https://"] {
+        for wrong in
+            ["", "http://a:6443", "a:0", "a:70000", "a:6443/api", "user@a", "fd00::1:6443", "[a]:1", "https://"]
+        {
             assert!(wrong.parse::<ServerUrl>().is_err(), "{wrong}");
         }
     }

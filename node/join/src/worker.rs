@@ -122,8 +122,8 @@ impl Worker {
 
     /// Renews each certificate after two thirds of its lifetime, and the serving certificate at once if it is for
     /// another address. One that was issued while the clock was ahead is due at once too.
-    pub async fn renew_certificates(&self, dir: &Path, address: IpAddr) -> Infallible {
-        let usages = [NodeUsage::Client, NodeUsage::Server(address)];
+    pub async fn renew_certificates(&self, dir: &Path, address: IpAddr, second: Option<IpAddr>) -> Infallible {
+        let usages = [NodeUsage::Client, NodeUsage::Server(address, second)];
         let mut backoff = Backoff::new(Duration::from_secs(1), 2, Duration::from_secs(60));
         loop {
             let due = |usage: &NodeUsage| until_renewal(self.pki.validity(*usage), self.clock.now());
@@ -143,9 +143,15 @@ impl Worker {
     }
 
     /// Renews the certificates that `ca` has not signed. Returns whether there were any.
-    pub async fn renew_under(&self, ca: &ClusterCa, dir: &Path, address: IpAddr) -> Result<bool, Error> {
+    pub async fn renew_under(
+        &self,
+        ca: &ClusterCa,
+        dir: &Path,
+        address: IpAddr,
+        second: Option<IpAddr>,
+    ) -> Result<bool, Error> {
         let mut is_renewed = false;
-        for usage in [NodeUsage::Client, NodeUsage::Server(address)] {
+        for usage in [NodeUsage::Client, NodeUsage::Server(address, second)] {
             if self.pki.is_signed_by(usage, ca) {
                 continue;
             }

@@ -19,7 +19,7 @@ fn reissue(lan: &Lan, from: Timestamp, lifetime: Duration) -> Result<()> {
     let address: IpAddr = worker.address().parse()?;
     let options = PkiOptions { node_name: "copy".into(), addresses: vec![], service_address: address, names: vec![] };
     let (ca, dir) = (Pki::open(&copy, &options, Clock::system().now())?, worker.data_dir().join("pki"));
-    for (usage, purpose) in [(NodeUsage::Client, "client auth"), (NodeUsage::Server(address), "server auth")] {
+    for (usage, purpose) in [(NodeUsage::Client, "client auth"), (NodeUsage::Server(address, None), "server auth")] {
         let SigningRequest { pem, key } = usage.request(worker.node_name())?;
         let usages = ["digital signature".to_owned(), purpose.to_owned()];
         let params = SigningParams { request: pem.as_bytes(), usages: &usages, lifetime, serial: [7; 16], now: from };
@@ -44,7 +44,7 @@ fn certificates_are_renewed_without_a_restart() {
             Ok(())
         })?;
         let pki = NodePki::load(&worker.data_dir().join("pki"))?;
-        for usage in [NodeUsage::Client, NodeUsage::Server(worker.address().parse()?)] {
+        for usage in [NodeUsage::Client, NodeUsage::Server(worker.address().parse()?, None)] {
             let (_, end) = pki.validity(usage).context("no certificate")?;
             assert!(end > now + Duration::from_secs(300 * 86_400), "{usage:?} ends at {end}");
         }
