@@ -1,26 +1,34 @@
 //! The host's addresses, and notifications of changes that can affect the choice among them.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use crate::netlink::{Events, Socket};
-use crate::{Error, routing};
+use crate::{Error, Family, routing};
 
-/// Returns the IPv4 addresses of the current network namespace, each with the name of its interface.
+/// Returns the addresses of the current network namespace, each with the name of its interface. Of IPv6, these are
+/// the global ones that are neither temporary nor deprecated.
 #[must_use]
-pub fn host_addresses() -> BTreeMap<Ipv4Addr, String> {
+pub fn host_addresses() -> BTreeMap<IpAddr, String> {
     let Ok(socket) = Socket::route() else { return BTreeMap::new() };
     let with_name = |(index, address)| Some((address, routing::link_by_index(&socket, index).ok()??.name));
-    routing::addresses(&socket).unwrap_or_default().into_iter().filter_map(with_name).collect()
+    let addresses = routing::addresses_without(&socket, Family::BOTH, libc::IFA_F_TEMPORARY | libc::IFA_F_DEPRECATED);
+    addresses.unwrap_or_default().into_iter().filter_map(with_name).collect()
 }
 
-/// Watches the IPv4 addresses and default routes of the current network namespace.
+/// Watches the addresses and default routes of the current network namespace.
 pub struct AddressWatch(Events);
 
 impl AddressWatch {
     /// Subscribes; no later change is missed. Needs a Tokio runtime.
     pub fn open() -> Result<Self, Error> {
-        let events = Events::route(&[libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV4_ROUTE, libc::RTNLGRP_LINK]);
+        let events = Events::route(&[
+            libc::RTNLGRP_IPV4_IFADDR,
+            libc::RTNLGRP_IPV4_ROUTE,
+            libc::RTNLGRP_IPV6_IFADDR,
+            libc::RTNLGRP_IPV6_ROUTE,
+            libc::RTNLGRP_LINK,
+        ]);
         events.map(Self).map_err(|error| Error::cannot("watch the node's addresses", error))
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::ready;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +17,14 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::service_cache::ServiceCache;
+use crate::{Config, Family};
 
 /// Time limit for one request and its response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,8 +43,11 @@ pub(crate) struct ServiceHealth {
 
 /// Returns the health-check port of a Service and its state; `None` if it has none.
 fn plan(cache: &ServiceCache, key: &Key, node: &str) -> Option<(u16, ServiceHealth)> {
-    let port = cache.get(key).filter(|service| !service.foreign)?.health_port?;
-    let endpoints = cache.slices(key).flat_map(|slice| &slice.endpoints);
+    let service = cache.get(key).filter(|service| !service.foreign)?;
+    let port = service.health_port?;
+    // A pod is an endpoint in each family.
+    let family = service.cluster_ips.first().map_or(Family::V4, |address| Family::of(*address));
+    let endpoints = cache.endpoints(key, family).into_iter().map(|(endpoint, _)| endpoint);
     let local = endpoints.filter(|endpoint| endpoint.ready && endpoint.node.as_deref() == Some(node));
     // An endpoint is in more than one slice if its ports have different names.
     let local = local.map(|endpoint| endpoint.address).collect::<BTreeSet<_>>().len();
@@ -61,6 +65,8 @@ pub(crate) struct NodeHealth {
 
 /// The running health-check listeners. Dropping this closes them.
 pub(crate) struct HealthCheckListeners {
+    /// The address that stands for all of the node's.
+    any_address: IpAddr,
     node: watch::Sender<NodeHealth>,
     _node_listener: Option<AbortOnDropHandle<()>>,
     ports: BTreeMap<Key, u16>,
@@ -69,12 +75,14 @@ pub(crate) struct HealthCheckListeners {
 
 impl HealthCheckListeners {
     /// Opens the node's listener, which reports a failure until [`Self::set_node`] is called.
-    pub(crate) fn new(address: Ipv4Addr, node_port: Option<u16>) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
+        let any_address = config.wildcard_address();
+        let address = if config.bind_address.is_unspecified() { any_address } else { config.bind_address.into() };
         let (node, health) = watch::channel(NodeHealth::default());
         let respond = move |path: &str| node_response(path, *health.borrow());
         let listener =
-            node_port.map(|port| listen((address, port), "--proxy-health-port".to_owned(), Arc::new(respond)));
-        Self { node, _node_listener: listener, ports: BTreeMap::new(), listeners: BTreeMap::new() }
+            config.health_port.map(|port| listen((address, port), "--proxy-health-port".to_owned(), Arc::new(respond)));
+        Self { any_address, node, _node_listener: listener, ports: BTreeMap::new(), listeners: BTreeMap::new() }
     }
 
     pub(crate) fn set_node(&self, health: NodeHealth) {
@@ -93,7 +101,7 @@ impl HealthCheckListeners {
                 let (sender, health) = watch::channel(health);
                 let node = self.node.subscribe();
                 let respond = move |_: &str| service_response(&health.borrow(), *node.borrow());
-                self.listeners.insert(port, (sender, listen((Ipv4Addr::UNSPECIFIED, port), owner, Arc::new(respond))));
+                self.listeners.insert(port, (sender, listen((self.any_address, port), owner, Arc::new(respond))));
             }
         }
         // A port that passed to another Service keeps its listener.
@@ -110,15 +118,15 @@ impl HealthCheckListeners {
 /// Computes the response for a path.
 type Respond = Arc<dyn Fn(&str) -> Response<String> + Send + Sync>;
 
-fn listen(address: (Ipv4Addr, u16), owner: String, respond: Respond) -> AbortOnDropHandle<()> {
+fn listen(address: (IpAddr, u16), owner: String, respond: Respond) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(serve(address, owner, respond)))
 }
 
 /// Serves health checks on `port` until the future is dropped.
-async fn serve((address, port): (Ipv4Addr, u16), owner: String, respond: Respond) {
+async fn serve((address, port): (IpAddr, u16), owner: String, respond: Respond) {
     let mut has_warned = false;
     let listener = loop {
-        match TcpListener::bind((address, port)).await {
+        match bind((address, port).into()) {
             Ok(listener) => break listener,
             Err(error) if !std::mem::replace(&mut has_warned, true) => {
                 tracing::warn!(owner, port, %error, "cannot bind a health-check port; retrying");
@@ -136,6 +144,16 @@ async fn serve((address, port): (Ipv4Addr, u16), owner: String, respond: Respond
         }
     })
     .await;
+}
+
+fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if address.is_ipv6() {
+        rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(1024)
 }
 
 async fn serve_connection(stream: TcpStream, respond: Respond) {

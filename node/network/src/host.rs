@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use rustix::io::Errno;
 
+use crate::family::{in_any, single};
+use crate::ipam::{self, PodAddresses};
 use crate::netlink::{Batch, Events, Message, Socket, first_error};
 use crate::routing::{self, Link, ROUTE_PROTOCOL, Route, Setting, Via};
-use crate::{Config, Problem, Range, in_range, links};
+use crate::{Config, Family, Overlay, Problem, Range, ipv6, links};
 
-/// Dummy link that holds the cluster DNS address and the route for the service CIDR.
+/// Dummy link that holds the cluster DNS address, the routes for the service CIDRs and the node's [`gateways`].
 pub(crate) const SERVICE_LINK: &str = "corten-dns";
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 /// Assumed while the link to other machines is unknown.
@@ -21,51 +23,72 @@ const MIN_MTU: u32 = 68;
 /// The properties of pod links and routes that depend on the link with the node's address.
 #[derive(Clone, Copy)]
 pub(crate) struct Uplink {
-    /// The node's address; `None` if no link has it.
-    pub(crate) source: Option<Ipv4Addr>,
+    /// The index of the link with the node IP, if one has it.
+    pub(crate) index: Option<u32>,
+    /// By family.
+    sources: [Option<IpAddr>; 2],
     /// The link's MTU minus the encapsulation. A single node subtracts it too, so that a join changes no pod.
     pub(crate) pod_mtu: u32,
 }
 
 impl Uplink {
     pub(crate) fn find(socket: &Socket, config: &Config) -> io::Result<Self> {
-        let (index, source) = routing::addresses(socket)?.into_iter().find(|(_, it)| *it == config.node_ip).unzip();
+        Self::among(socket, config, &routing::addresses(socket, config.families())?)
+    }
+
+    fn among(socket: &Socket, config: &Config, addresses: &[(u32, IpAddr)]) -> io::Result<Self> {
+        let index = addresses.iter().find(|(_, address)| *address == config.node_ip).map(|(index, _)| *index);
         let link = index.map(|index| routing::link_by_index(socket, index)).transpose()?.flatten();
         let mtu = link.filter(|link| !link.is_loopback).map_or(ETHERNET_MTU, |link| link.mtu.min(u16::MAX.into()));
-        Ok(Self { source, pod_mtu: mtu.saturating_sub(config.overlay.overhead()).max(MIN_MTU) })
+        // Below the minimum, the tunnel's packets are fragmented.
+        let min_mtu = if config.is_dual_stack() { ipv6::MIN_MTU } else { MIN_MTU };
+        let pod_mtu = mtu.saturating_sub(config.overlay.overhead(Family::of(config.node_ip))).max(min_mtu);
+        let source = |family: Family| {
+            let mut held = addresses.iter().map(|(_, address)| *address).filter(|address| family.contains(*address));
+            match config.address(family) {
+                Some(wanted) => held.find(|address| *address == wanted),
+                None => held.find(|address| in_any(&config.cluster_ranges, *address)),
+            }
+        };
+        Ok(Self { index, sources: [Family::V4, Family::V6].map(source), pod_mtu })
+    }
+
+    /// The source of the node's connections to its pods: its address, or its gateway address if it has none of this
+    /// family. `None` while no link has that.
+    pub(crate) fn source(self, family: Family) -> Option<IpAddr> {
+        self.sources[family.select(0, 1)]
     }
 }
 
 /// The part of the desired state that changes at run time.
 #[derive(Default)]
 pub(crate) struct Desired {
-    pub(crate) pod_range: Option<Range>,
+    /// Empty until they are known.
+    pub(crate) pod_ranges: Vec<Range>,
     /// Pods that serve a port on localhost; `None` until the service rules are written.
-    pub(crate) loopback_targets: Option<BTreeSet<Ipv4Addr>>,
+    pub(crate) loopback_targets: Option<BTreeSet<IpAddr>>,
 }
 
 /// Subscribes to the changes that [`reconcile`] may have to undo.
-pub(crate) fn events() -> io::Result<Events> {
-    Events::route(&[
-        libc::RTNLGRP_LINK,
-        libc::RTNLGRP_NEIGH,
-        libc::RTNLGRP_IPV4_IFADDR,
-        libc::RTNLGRP_IPV4_ROUTE,
-        libc::RTNLGRP_IPV4_RULE,
-        libc::RTNLGRP_IPV4_NETCONF,
-    ])
+pub(crate) fn events(config: &Config) -> io::Result<Events> {
+    let mut groups = vec![libc::RTNLGRP_LINK, libc::RTNLGRP_NEIGH];
+    groups.extend(config.families().iter().flat_map(|family| {
+        family.select(
+            [libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV4_ROUTE, libc::RTNLGRP_IPV4_RULE, libc::RTNLGRP_IPV4_NETCONF],
+            [libc::RTNLGRP_IPV6_IFADDR, libc::RTNLGRP_IPV6_ROUTE, libc::RTNLGRP_IPV6_RULE, libc::RTNLGRP_IPV6_NETCONF],
+        )
+    }));
+    Events::route(&groups)
 }
 
 /// Filters out the routes and neighbours of other networks, which change all the time.
 pub(crate) fn is_relevant(config: &Config, message: &Message) -> bool {
-    let is_cluster_address =
-        |address| in_range(config.cluster_range, address) || in_range(config.service_range, address);
     match message.kind {
         libc::RTM_NEWROUTE | libc::RTM_DELROUTE => {
-            routing::read_route(message).is_some_and(|route| is_cluster_address(route.to.0))
+            routing::read_route(message).is_some_and(|route| config.is_internal(route.to.0))
         }
         libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH => {
-            routing::read_neighbour(message).is_some_and(|(_, address)| is_cluster_address(address))
+            routing::read_neighbour(message).is_some_and(|(_, address)| config.is_internal(address))
         }
         _ => true,
     }
@@ -76,36 +99,47 @@ pub(crate) fn is_relevant(config: &Config, message: &Message) -> bool {
 pub(crate) fn reconcile(
     config: &Config,
     desired: &Desired,
-    address_of: impl Fn(&str) -> Option<Ipv4Addr>,
+    addresses_of: impl Fn(&str) -> Option<PodAddresses>,
 ) -> io::Result<usize> {
     let socket = Socket::route()?;
-    let (all_links, addresses) = (routing::links(&socket)?, routing::addresses(&socket)?);
-    let (routes, neighbours) = (routing::routes(&socket)?, routing::permanent_neighbours(&socket)?);
-    let (uplink, source) = addresses.iter().copied().find(|(_, address)| *address == config.node_ip).unzip();
-    let is_routed = |to: Range, link: &Link| {
-        link.is_up && routes.iter().any(|route| (route.to, route.link, route.source) == (to, link.index, source))
+    let families = config.families();
+    let (all_links, addresses) = (routing::links(&socket)?, routing::addresses(&socket, families)?);
+    let (routes, neighbours) = (routing::routes(&socket, families)?, routing::permanent_neighbours(&socket, families)?);
+    let mut uplink = Uplink::among(&socket, config, &addresses)?;
+    let is_routed = |to: Range, link: &Link, uplink: Uplink| {
+        let wanted = (to, link.index, uplink.source(Family::of(to.0)));
+        link.is_up && routes.iter().any(|route| (route.to, route.link, route.source) == wanted)
     };
     let mut repairs = Vec::new();
-    let is_intact =
-        |link: &Link| is_routed(config.service_range, link) && addresses.contains(&(link.index, config.dns_address));
-    if !all_links.iter().any(|link| link.name == SERVICE_LINK && is_intact(link)) {
-        repairs.push(ensure_service_link(&socket, config, source));
+    let gateways = gateways(config, desired);
+    let is_stale = |link: &Link, &(index, address): &(u32, IpAddr)| {
+        let is_gateway = index == link.index && in_any(&config.cluster_ranges, address);
+        is_gateway && !desired.pod_ranges.is_empty() && !gateways.contains(&address)
+    };
+    let service_link = all_links.iter().find(|link| link.name == SERVICE_LINK);
+    let stale =
+        Vec::from_iter(addresses.iter().copied().filter(|it| service_link.is_some_and(|link| is_stale(link, it))));
+    let is_intact = |link: &Link| {
+        config.service_ranges.iter().all(|range| is_routed(*range, link, uplink))
+            && gateways.iter().chain([&config.dns_address.into()]).all(|it| addresses.contains(&(link.index, *it)))
+    };
+    if !service_link.is_some_and(is_intact) || !stale.is_empty() {
+        repairs.push(ensure_service_link(&socket, config, &gateways, &stale));
+        uplink = Uplink::find(&socket, config)?;
     }
-    if let Some(range) = desired.pod_range
-        && !routes.iter().any(|route| is_unreachable(route) && route.to == range)
-    {
-        repairs.push(add_unreachable_route(range));
+    if !desired.pod_ranges.iter().all(|range| routes.iter().any(|route| is_unreachable(route) && route.to == *range)) {
+        repairs.push(set_unreachable_routes(&socket, &routes, &desired.pod_ranges));
     }
     for link in &all_links {
-        let address = address_of(&link.alias).filter(|_| links::is_pod_link(link));
-        if (address.is_some() || uplink == Some(link.index)) && link.setting(Setting::Forwarding) == Some(false) {
+        let pod = addresses_of(&link.alias).filter(|_| links::is_pod_link(link));
+        if (pod.is_some() || uplink.index == Some(link.index)) && link.setting(Setting::Forwarding) == Some(false) {
             repairs.push(configure(&socket, link, Setting::Forwarding, true));
         }
-        let Some(address) = address else { continue };
-        if !is_routed((address, 32), link) || !neighbours.contains(&(link.index, address)) {
-            repairs.push(links::configure_host_end(&socket, &link.alias, link.index, address, source));
+        let Some(pod) = pod else { continue };
+        if !pod.all().all(|it| is_routed(single(it), link, uplink) && neighbours.contains(&(link.index, it))) {
+            repairs.push(links::configure_host_end(&socket, &link.alias, link, pod, uplink));
         }
-        let serves_loopback = desired.loopback_targets.as_ref().map(|targets| targets.contains(&address));
+        let serves_loopback = desired.loopback_targets.as_ref().map(|targets| targets.contains(&pod.ipv4.into()));
         if let Some(enabled) = serves_loopback.filter(|enabled| link.setting(Setting::RouteLocalnet) != Some(*enabled))
         {
             configure(&socket, link, Setting::RouteLocalnet, enabled)?;
@@ -114,6 +148,13 @@ pub(crate) fn reconcile(
     // A pod may be removed at any time.
     repairs.retain(|result| !result.as_ref().is_err_and(|error| error.raw_os_error() == Some(libc::ENODEV)));
     repairs.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))
+}
+
+/// The gateway addresses that a node needs also without peers. It may have no other address of their family, and pods
+/// reach a server whose node IP is IPv6 at its IPv4 gateway address.
+fn gateways(config: &Config, desired: &Desired) -> Vec<IpAddr> {
+    let all = desired.pod_ranges.iter().copied().filter_map(ipam::gateway);
+    all.filter(|gateway| gateway.is_ipv6() || config.node_ip.is_ipv6()).collect()
 }
 
 /// Describes a failure of [`reconcile`].
@@ -131,9 +172,14 @@ fn configure(socket: &Socket, link: &Link, setting: Setting, value: bool) -> io:
     first_error(socket.call(&batch)?, &[Errno::NODEV])
 }
 
-/// Sets up the link and route for the service CIDR. Local processes need the route to reach Services, because DNAT
+/// Sets up the link and routes for the service CIDRs. Local processes need the route to reach Services, because DNAT
 /// happens after the route lookup. Packets that no rule redirects are rejected by the rules or dropped on this link.
-fn ensure_service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr>) -> io::Result<()> {
+fn ensure_service_link(
+    socket: &Socket,
+    config: &Config,
+    gateways: &[IpAddr],
+    stale: &[(u32, IpAddr)],
+) -> io::Result<()> {
     let link = match routing::find_link(socket, SERVICE_LINK)? {
         Some(link) => link,
         None => {
@@ -145,11 +191,26 @@ fn ensure_service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr
     routing::bring_up(&mut batch, 1); // loopback: services reach the node itself through it
     routing::disable_ipv6_autoconf(&mut batch, link.index);
     first_error(socket.call(&batch)?, &[Errno::AFNOSUPPORT, Errno::OPNOTSUPP])?;
+    if config.is_dual_stack() {
+        ipv6::enable_loopback()?;
+        ipv6::enable(SERVICE_LINK)?;
+    }
     let mut batch = Batch::default();
-    // Host scope keeps the kernel from choosing this address as the source of outgoing packets.
     routing::add_address(&mut batch, link.index, config.dns_address, libc::RT_SCOPE_HOST);
     routing::bring_up(&mut batch, link.index);
-    routing::add_route(&mut batch, config.service_range, &Via::Link(link.index, source));
+    stale.iter().for_each(|(index, address)| routing::delete_address(&mut batch, *index, *address));
+    for gateway in gateways {
+        // Masquerading needs an IPv4 address without host scope.
+        let is_only = gateway.is_ipv4() && config.address(Family::V4).is_none();
+        let scope = if is_only { libc::RT_SCOPE_UNIVERSE } else { libc::RT_SCOPE_HOST };
+        routing::add_address(&mut batch, link.index, *gateway, scope);
+    }
+    first_error(socket.call(&batch)?, &[])?;
+    let uplink = Uplink::find(socket, config)?;
+    let mut batch = Batch::default();
+    for range in &config.service_ranges {
+        routing::add_route(&mut batch, *range, &Via::Link(link.index, uplink.source(Family::of(range.0))));
+    }
     first_error(socket.call(&batch)?, &[])
 }
 
@@ -163,11 +224,14 @@ pub(crate) fn add_dummy_link(socket: &Socket, name: &str) -> io::Result<()> {
     add("dummy").or_else(|_| add("bridge"))
 }
 
-/// Turns IPv4 forwarding on if it is off.
-pub(crate) fn enable_forwarding() -> Result<(), Problem> {
+/// Turns forwarding on if it is off.
+pub(crate) fn enable_forwarding(config: &Config) -> Result<(), Problem> {
     if !is_forwarding() {
-        std::fs::write(IP_FORWARD, "1").map_err(|error| forwarding_problem(&error))?;
+        std::fs::write(IP_FORWARD, "1").map_err(|error| forwarding_problem(Family::V4, &error))?;
         tracing::info!("set net.ipv4.ip_forward=1");
+    }
+    if config.is_dual_stack() {
+        ipv6::enable_forwarding().map_err(|error| forwarding_problem(Family::V6, &error))?;
     }
     Ok(())
 }
@@ -175,18 +239,19 @@ pub(crate) fn enable_forwarding() -> Result<(), Problem> {
 /// Reports forwarding that is off and cannot be turned on.
 pub(crate) fn diagnose() -> Option<Problem> {
     let error = std::fs::OpenOptions::new().write(true).open(IP_FORWARD).err()?;
-    (!is_forwarding()).then(|| forwarding_problem(&error))
+    (!is_forwarding()).then(|| forwarding_problem(Family::V4, &error))
 }
 
 fn is_forwarding() -> bool {
     std::fs::read_to_string(IP_FORWARD).is_ok_and(|text| text.trim() != "0")
 }
 
-fn forwarding_problem(error: &io::Error) -> Problem {
+fn forwarding_problem(family: Family, error: &io::Error) -> Problem {
+    let setting = family.select("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding");
     Problem {
         reason: "ForwardingDisabled",
-        message: format!("IPv4 forwarding is off and cannot be turned on: {error}"),
-        remedy: "run `sysctl -w net.ipv4.ip_forward=1`, or start the container with that sysctl".to_owned(),
+        message: format!("{family} forwarding is off and cannot be turned on: {error}"),
+        remedy: format!("run `sysctl -w {setting}=1`, or start the container with that sysctl"),
     }
 }
 
@@ -194,14 +259,28 @@ fn is_unreachable(route: &Route) -> bool {
     route.protocol == ROUTE_PROTOCOL && route.kind == libc::RTN_UNREACHABLE
 }
 
-/// Adds an unreachable route for the node's pod CIDR, so that packets for unallocated pod IPs do not leave the host.
-pub(crate) fn add_unreachable_route(range: Range) -> io::Result<()> {
-    let socket = Socket::route()?;
-    let outdated = |route: &Route| is_unreachable(route) && route.to != range;
+/// Sets unreachable routes for the node's pod CIDRs, so that packets for unallocated pod IPs do not leave the host.
+fn set_unreachable_routes(socket: &Socket, present: &[Route], ranges: &[Range]) -> io::Result<()> {
+    let outdated = present.iter().filter(|route| is_unreachable(route) && !ranges.contains(&route.to));
     let mut batch = Batch::default();
-    routing::routes(&socket)?.into_iter().filter(outdated).for_each(|r| routing::delete_route(&mut batch, r.to));
-    routing::add_route(&mut batch, range, &Via::Unreachable);
+    outdated.for_each(|route| routing::delete_route(&mut batch, route));
+    ranges.iter().for_each(|range| routing::add_route(&mut batch, *range, &Via::Unreachable));
     first_error(socket.call(&batch)?, &[Errno::SRCH])
+}
+
+/// Removes corten's IPv6 addresses and routes, after a restore has taken the cluster back to IPv4.
+pub(crate) fn remove_ipv6() -> io::Result<()> {
+    let socket = Socket::route()?;
+    let is_ours = |link: &Link| {
+        links::is_pod_link(link) || link.name == SERVICE_LINK || Overlay::ALL.iter().any(|it| it.link() == link.name)
+    };
+    routing::links(&socket)?.into_iter().filter(is_ours).for_each(|link| ipv6::disable(&link.name));
+    for route in routing::all_routes(&socket, &[Family::V6])?.iter().filter(|it| it.protocol == ROUTE_PROTOCOL) {
+        let mut batch = Batch::default();
+        routing::delete_route(&mut batch, route);
+        first_error(socket.call(&batch)?, &[Errno::SRCH])?;
+    }
+    Ok(())
 }
 
 /// Removes all links, addresses and routes that corten created.
@@ -210,7 +289,5 @@ pub(crate) fn purge() -> io::Result<()> {
     let mut managed = links::pod_links(&socket)?;
     managed.extend(routing::find_link(&socket, SERVICE_LINK)?);
     links::remove(&socket, &managed)?;
-    let mut batch = Batch::default();
-    routing::routes(&socket)?.into_iter().filter(is_unreachable).for_each(|r| routing::delete_route(&mut batch, r.to));
-    first_error(socket.call(&batch)?, &[Errno::SRCH])
+    set_unreachable_routes(&socket, &routing::routes(&socket, Family::BOTH)?, &[])
 }

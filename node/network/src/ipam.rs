@@ -1,35 +1,58 @@
 //! Pod IP allocation (IPAM). In memory only: the state is recovered from the kernel's links.
 
 use std::collections::{HashMap, HashSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use crate::Range;
+use crate::family::{first_address, in_range, ipv4, last_address, nth_address, to_number};
+use crate::{Family, Range};
 
-/// Allocator of this node's pod IPs.
+/// The addresses of a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PodAddresses {
+    pub(crate) ipv4: Ipv4Addr,
+    pub(crate) ipv6: Option<IpAddr>,
+}
+
+impl PodAddresses {
+    pub(crate) fn all(self) -> impl Iterator<Item = IpAddr> {
+        [self.ipv4.into()].into_iter().chain(self.ipv6)
+    }
+
+    pub(crate) fn get(self, family: Family) -> Option<IpAddr> {
+        family.find(self.all())
+    }
+}
+
+/// Allocator of this node's pod IPs. A pod's two addresses have the same offset in their ranges, so the MAC address,
+/// which holds the first, is enough to recover both.
 #[derive(Debug, Default)]
 pub(crate) struct IpAllocator {
-    range: Option<Range>,
-    by_pod: HashMap<String, Ipv4Addr>,
-    used: HashSet<Ipv4Addr>,
+    ranges: Vec<Range>,
+    by_pod: HashMap<String, PodAddresses>,
+    used: HashSet<IpAddr>,
     /// The most recent allocation. The search continues after it, so that a released address is not reused immediately.
     last: Option<Ipv4Addr>,
 }
 
 impl IpAllocator {
-    /// Sets the range for new allocations. Existing ones are unaffected.
-    pub(crate) fn set_range(&mut self, range: Range) {
-        self.range = Some(range);
+    /// Sets the ranges for new allocations. Existing ones are unaffected.
+    pub(crate) fn set_ranges(&mut self, ranges: Vec<Range>) {
+        self.ranges = ranges;
     }
 
-    /// Records an address that a pod already has.
-    pub(crate) fn reserve(&mut self, pod: &str, address: Ipv4Addr) {
-        self.used.insert(address);
-        self.by_pod.insert(pod.to_owned(), address);
-        self.last = self.last.max(Some(address));
+    /// Records the addresses that a pod already has.
+    pub(crate) fn reserve(&mut self, pod: &str, addresses: PodAddresses) {
+        self.insert(pod, addresses);
+        self.last = self.last.max(Some(addresses.ipv4));
     }
 
-    /// The address of a pod, if it has one.
-    pub(crate) fn get(&self, pod: &str) -> Option<Ipv4Addr> {
+    fn insert(&mut self, pod: &str, addresses: PodAddresses) {
+        self.used.extend(addresses.all());
+        self.by_pod.insert(pod.to_owned(), addresses);
+    }
+
+    /// The addresses of a pod, if it has any.
+    pub(crate) fn get(&self, pod: &str) -> Option<PodAddresses> {
         self.by_pod.get(pod).copied()
     }
 
@@ -38,51 +61,53 @@ impl IpAllocator {
         self.by_pod.keys().map(String::as_str)
     }
 
-    /// Returns the pod's address, allocating one if needed. `None` if the range is exhausted or not set.
-    pub(crate) fn allocate(&mut self, pod: &str) -> Option<Ipv4Addr> {
-        if let Some(address) = self.get(pod) {
-            return Some(address);
+    /// Returns the pod's addresses, allocating those that it lacks. `None` if the range is exhausted or not set.
+    pub(crate) fn allocate(&mut self, pod: &str) -> Option<PodAddresses> {
+        if let Some(mut addresses) = self.get(pod) {
+            let is_free = |address: &IpAddr| !self.used.contains(address);
+            addresses.ipv6 = addresses.ipv6.or_else(|| self.counterpart(addresses.ipv4).filter(is_free));
+            self.insert(pod, addresses);
+            return Some(addresses);
         }
-        let (first, last) = bounds(self.range?)?;
+        let (first, last) = bounds(Family::V4.find_range(self.ranges.iter().copied())?)?;
         let count = last - first + 1;
         let start = match self.last.map(u32::from) {
             Some(previous) if (first..last).contains(&previous) => previous + 1,
             _ => first,
         };
-        let address = (0..count)
+        let addresses = (0..count)
             .map(|step| Ipv4Addr::from(first + (start - first + step) % count))
-            .find(|address| !self.used.contains(address))?;
-        self.used.insert(address);
-        self.by_pod.insert(pod.to_owned(), address);
-        self.last = Some(address);
-        Some(address)
+            .map(|ipv4| PodAddresses { ipv4, ipv6: self.counterpart(ipv4) })
+            .find(|addresses| addresses.all().all(|address| !self.used.contains(&address)))?;
+        self.insert(pod, addresses);
+        self.last = Some(addresses.ipv4);
+        Some(addresses)
     }
 
-    /// Frees a pod's address.
-    pub(crate) fn release(&mut self, pod: &str) -> Option<Ipv4Addr> {
-        let address = self.by_pod.remove(pod)?;
-        self.used.remove(&address);
-        Some(address)
+    /// The IPv6 address that goes with an IPv4 one.
+    fn counterpart(&self, address: Ipv4Addr) -> Option<IpAddr> {
+        let [first, second] = self.ranges[..] else { return None };
+        let offset = in_range(first, address).then(|| to_number(address.into()) - to_number(first_address(first)))?;
+        nth_address(second, offset)
+    }
+
+    /// Frees a pod's addresses.
+    pub(crate) fn release(&mut self, pod: &str) {
+        for address in self.by_pod.remove(pod).into_iter().flat_map(PodAddresses::all) {
+            self.used.remove(&address);
+        }
     }
 }
 
 /// The gateway address of a node's pod CIDR, which the node uses to talk to remote pods. `None` if the range is too
 /// small to hold a pod.
-pub(crate) fn gateway(range: Range) -> Option<Ipv4Addr> {
-    bounds(range).map(|(first, _)| Ipv4Addr::from(first - 1))
+pub(crate) fn gateway(range: Range) -> Option<IpAddr> {
+    nth_address(range, 3).and(nth_address(range, 1))
 }
 
-/// The last address of a range.
-pub(crate) fn last_address((network, prefix): Range) -> Ipv4Addr {
-    Ipv4Addr::from(u32::from(network) | u32::MAX.checked_shr(prefix.into()).unwrap_or(0))
-}
-
-/// Returns the first and last pod address, excluding the network, gateway and broadcast addresses.
-fn bounds((network, prefix): Range) -> Option<(u32, u32)> {
-    let size = 1u64.checked_shl(32 - u32::from(prefix.min(32)))?;
-    let network = u64::from(u32::from(network)) & !(size - 1);
-    let (first, last) = (network + 2, network + size - 2);
-    (size >= 4 && first <= last).then_some((first as u32, last as u32))
+/// Returns the first and last pod address of an IPv4 range, excluding the network, gateway and broadcast addresses.
+fn bounds(range: Range) -> Option<(u32, u32)> {
+    Some((ipv4(gateway(range)?)?.to_bits() + 1, ipv4(last_address(range))?.to_bits() - 1))
 }
 
 #[cfg(test)]
@@ -93,17 +118,17 @@ mod tests {
 
     fn addresses(prefix: u8) -> IpAllocator {
         let mut addresses = IpAllocator::default();
-        addresses.set_range((Ipv4Addr::new(10, 42, 0, 0), prefix));
+        addresses.set_ranges(vec![(Ipv4Addr::new(10, 42, 0, 0).into(), prefix)]);
         addresses
     }
 
     #[test]
     fn allocation_is_round_robin() {
         let mut addresses = addresses(29); // .2 to .6
-        let mut take = |pod: &str| addresses.allocate(pod).map(|address| address.octets()[3]);
+        let mut take = |pod: &str| addresses.allocate(pod).map(|address| address.ipv4.octets()[3]);
         assert_eq!((take("a"), take("b"), take("a")), (Some(2), Some(3), Some(2)));
-        assert_eq!(addresses.release("a"), Some(Ipv4Addr::new(10, 42, 0, 2)));
-        let mut take = |pod: &str| addresses.allocate(pod).map(|address| address.octets()[3]);
+        addresses.release("a");
+        let mut take = |pod: &str| addresses.allocate(pod).map(|address| address.ipv4.octets()[3]);
         assert_eq!((take("c"), take("d"), take("e"), take("f"), take("g")), (Some(4), Some(5), Some(6), Some(2), None));
     }
 
@@ -111,6 +136,19 @@ mod tests {
     fn without_a_range_there_is_no_address() {
         assert_eq!(IpAllocator::default().allocate("a"), None);
         assert_eq!(addresses(31).allocate("a"), None);
+    }
+
+    #[test]
+    fn a_pod_gains_the_second_family_and_shares_no_address_with_one_of_an_earlier_range() {
+        let ranges = |first| [first, "fd00:42:0:7::/64"].map(|it| crate::family::parse_range(it).unwrap()).into();
+        let take =
+            |addresses: &mut IpAllocator, pod| format!("{:?}", Vec::from_iter(addresses.allocate(pod).unwrap().all()));
+        let mut addresses = addresses(24);
+        assert_eq!(take(&mut addresses, "a"), "[10.42.0.2]");
+        addresses.set_ranges(ranges("10.42.0.0/24"));
+        assert_eq!(take(&mut addresses, "a"), "[10.42.0.2, fd00:42:0:7::2]");
+        addresses.set_ranges(ranges("10.42.9.0/24"));
+        assert_eq!(take(&mut addresses, "b"), "[10.42.9.3, fd00:42:0:7::3]");
     }
 
     proptest! {
@@ -121,14 +159,14 @@ mod tests {
                 let pod = pod.to_string();
                 if take {
                     if let Some(address) = addresses.allocate(&pod) {
-                        prop_assert!((2..=14).contains(&address.octets()[3]));
+                        prop_assert!((2..=14).contains(&address.ipv4.octets()[3]));
                     } else {
                         prop_assert_eq!(addresses.by_pod.len(), 13);
                     }
                 } else {
                     addresses.release(&pod);
                 }
-                let given: HashSet<_> = addresses.by_pod.values().copied().collect();
+                let given: HashSet<_> = addresses.by_pod.values().flat_map(|it| it.all()).collect();
                 prop_assert_eq!(given.len(), addresses.by_pod.len());
                 prop_assert_eq!(&given, &addresses.used);
             }

@@ -15,10 +15,12 @@ mod address_watch;
 mod bridge;
 mod dns;
 mod error;
+mod family;
 mod firewall;
 mod health;
 mod host;
 mod ipam;
+mod ipv6;
 mod links;
 mod netlink;
 mod network;
@@ -42,6 +44,7 @@ pub use address_watch::{AddressWatch, host_addresses};
 pub use bridge::{Bridge, Bridges, DEFAULT_BRIDGE, Endpoint, PortRequest, PublishedPort, bridge_name};
 pub use dns::{DNS_PROGRAM, EMBEDDED_DNS, EmbeddedDns, Names, dns_main};
 pub use error::Error;
+pub use family::Range;
 pub use network::{Network, purge};
 pub use overlay::wireguard::{WIREGUARD_KEY_FILE, WIREGUARD_PROGRAM, wireguard_main};
 pub use overlay::{Overlay, UnreachableNode, VXLAN_PORT};
@@ -51,8 +54,7 @@ pub use service_cache::Protocol;
 pub use services::host_ports::HostPort;
 pub use services::reserved::Server;
 
-/// An address range: network address and prefix length.
-pub type Range = (Ipv4Addr, u8);
+use self::family::{Family, in_range};
 
 /// Configuration of a node's network.
 #[derive(Clone)]
@@ -61,16 +63,18 @@ pub struct Config {
     pub node_name: String,
     /// Address of this node.
     pub node_ip: IpAddr,
+    /// Its address of the other family.
+    pub second_ip: Option<IpAddr>,
     /// Its address for clients outside of its network, which no interface need have.
     pub external_ip: Option<Ipv4Addr>,
     /// The address on which [`Self::health_port`] listens.
     pub bind_address: Ipv4Addr,
     /// The directory of the node's WireGuard keys.
     pub data_dir: std::path::PathBuf,
-    /// Pod CIDR of the whole cluster.
-    pub cluster_range: Range,
-    /// Service CIDR.
-    pub service_range: Range,
+    /// Pod CIDRs of the whole cluster: that of IPv4, and with dual stack that of IPv6.
+    pub cluster_ranges: Vec<Range>,
+    /// Service CIDRs, of the same families.
+    pub service_ranges: Vec<Range>,
     /// Address of the cluster DNS server, within the service CIDR.
     pub dns_address: Ipv4Addr,
     /// Cluster DNS domain, such as `cluster.local`.
@@ -95,7 +99,41 @@ pub struct Config {
     pub manage_firewall: bool,
 }
 
-/// Whether a range contains an address.
-fn in_range((network, length): Range, address: Ipv4Addr) -> bool {
-    (u32::from(network) ^ u32::from(address)).checked_shr(32 - u32::from(length)).unwrap_or(0) == 0
+impl Config {
+    fn is_dual_stack(&self) -> bool {
+        self.cluster_ranges.len() > 1
+    }
+
+    fn families(&self) -> &'static [Family] {
+        if self.is_dual_stack() { Family::BOTH } else { Family::ONLY_V4 }
+    }
+
+    /// The pod CIDR of one of [`Self::families`].
+    fn cluster_range(&self, family: Family) -> Range {
+        self.cluster_ranges[family.select(0, 1)]
+    }
+
+    /// The service CIDR of one of [`Self::families`].
+    fn service_range(&self, family: Family) -> Range {
+        self.service_ranges[family.select(0, 1)]
+    }
+
+    /// Whether an address is in a pod or service CIDR.
+    fn is_internal(&self, address: IpAddr) -> bool {
+        family::in_any(&self.cluster_ranges, address) || family::in_any(&self.service_ranges, address)
+    }
+
+    /// The address on which a socket serves all of [`Self::families`].
+    fn wildcard_address(&self) -> IpAddr {
+        if self.is_dual_stack() { Family::V6 } else { Family::V4 }.unspecified()
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        [self.node_ip].into_iter().chain(self.second_ip)
+    }
+
+    /// This node's address of a family.
+    fn address(&self, family: Family) -> Option<IpAddr> {
+        family.find(self.addresses())
+    }
 }

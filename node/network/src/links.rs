@@ -2,27 +2,31 @@
 //! no bridge.
 //!
 //! The pod's gateway is 169.254.1.1, which is not assigned to any interface: a permanent neighbour entry maps it to the
-//! MAC address of the host end. The host has a /32 route to the pod.
+//! MAC address of the host end. That of IPv6 is `fe80::1`. The host has a route to each address of the pod.
 //!
-//! The kernel holds the only state: a link's name is derived from the pod UID, its alias is the UID, and its route
-//! gives the pod IP. If the route is lost, the IP is recovered from the MAC address of the pod end.
+//! The kernel holds the only state: a link's name is derived from the pod UID, its alias is the UID, and its routes
+//! give the pod IPs. If they are lost, the IPv4 address is recovered from the MAC address of the pod end.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::family::{ipv4, single};
 use crate::host::Uplink;
+use crate::ipam::PodAddresses;
 use crate::netlink::{Batch, Socket, first_error};
 use crate::routing::{self, Link, Mac, Setting, Via};
+use crate::{Family, ipv6};
 
-/// Default gateway of every pod.
-const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
+/// Default gateways of every pod.
+const IPV4_GATEWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 1, 1));
+const IPV6_GATEWAY: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1));
 /// MAC address of the host end of every veth pair. It can be shared because each pair is a separate L2 segment.
 const GATEWAY_MAC: Mac = [0xee; 6];
 /// Interface name inside the pod.
@@ -53,15 +57,21 @@ impl Namespace {
 
     /// Recreates the pod's veth pair if it was deleted, or corrects its MTU, provided that the namespace still exists.
     /// Returns whether it did.
-    pub(crate) fn repair(&self, socket: &Socket, pod: &str, address: Ipv4Addr, uplink: Uplink) -> io::Result<bool> {
+    pub(crate) fn repair(
+        &self,
+        socket: &Socket,
+        pod: &str,
+        addresses: PodAddresses,
+        uplink: Uplink,
+    ) -> io::Result<bool> {
         let link = routing::find_link(socket, &link_name(pod))?;
-        let is_intact = link.as_ref().is_some_and(|link| link.mtu == uplink.pod_mtu || uplink.source.is_none());
+        let is_intact = link.as_ref().is_some_and(|link| link.mtu == uplink.pod_mtu || uplink.index.is_none());
         if is_intact || Self::at(&self.path).as_ref() != Some(self) {
             return Ok(false);
         }
         match link {
             Some(link) => resize(socket, &link, &File::open(&self.path)?, uplink.pod_mtu),
-            None => attach(pod, address, &self.path, uplink),
+            None => attach(pod, addresses, &self.path, uplink),
         }
         .map(|()| true)
     }
@@ -80,32 +90,33 @@ fn set_pod_end_mtu(mtu: u32) -> io::Result<()> {
     routing::find_link(&socket, POD_LINK)?.map_or(Ok(()), |link| set_mtu(&socket, &link, mtu))
 }
 
-fn set_mtu(socket: &Socket, link: &Link, mtu: u32) -> io::Result<()> {
+pub(crate) fn set_mtu(socket: &Socket, link: &Link, mtu: u32) -> io::Result<()> {
     let mut batch = Batch::default();
     routing::set_mtu(&mut batch, link.index, mtu);
     first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])
 }
 
 /// Connects a pod's namespace to the host. Idempotent; completes an interrupted earlier call.
-pub(crate) fn attach(pod: &str, address: Ipv4Addr, netns: &Path, uplink: Uplink) -> io::Result<()> {
+pub(crate) fn attach(pod: &str, addresses: PodAddresses, netns: &Path, uplink: Uplink) -> io::Result<()> {
     let netns = &File::open(netns).map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", netns.display())))?;
     let (socket, name) = (Socket::route()?, link_name(pod));
     if let Some(link) = routing::find_link(&socket, &name)? {
         if !link.alias.is_empty() && link.alias != pod {
             return Err(io::Error::other(format!("link {name} belongs to pod {}", link.alias)));
         }
-        if in_namespace(netns, || configure_pod_end(address))? {
-            if link.mtu != uplink.pod_mtu && uplink.source.is_some() {
-                resize(&socket, &link, netns, uplink.pod_mtu)?;
-            }
-            return configure_host_end(&socket, pod, link.index, address, uplink.source);
+        // First, because IPv6 needs a minimum.
+        if link.mtu != uplink.pod_mtu && uplink.index.is_some() {
+            resize(&socket, &link, netns, uplink.pod_mtu)?;
+        }
+        if in_namespace(netns, || configure_pod_end(addresses))? {
+            return configure_host_end(&socket, pod, &link, addresses, uplink);
         }
         // The peer is in a namespace that the pod no longer uses, or that was only partly set up.
         let mut batch = Batch::default();
         routing::delete_link(&mut batch, link.index);
         first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])?;
     }
-    create(&socket, &name, pod, address, netns, uplink)
+    create(&socket, &name, pod, addresses, netns, uplink)
 }
 
 /// Creates and configures a veth pair. `name` and `alias` apply to the host end.
@@ -113,16 +124,16 @@ pub(crate) fn create(
     socket: &Socket,
     name: &str,
     alias: &str,
-    address: Ipv4Addr,
+    addresses: PodAddresses,
     netns: &File,
     uplink: Uplink,
 ) -> io::Result<()> {
     let mut batch = Batch::default();
-    routing::add_veth(&mut batch, (name, GATEWAY_MAC), (POD_LINK, pod_mac(address)), netns.as_fd());
+    routing::add_veth(&mut batch, (name, GATEWAY_MAC), (POD_LINK, pod_mac(addresses.ipv4)), netns.as_fd());
     first_error(socket.call(&batch)?, &[])?;
     let link = routing::find_link(socket, name)?.ok_or(io::ErrorKind::NotFound)?;
-    configure_host_end(socket, alias, link.index, address, uplink.source)?;
-    if !in_namespace(netns, || set_pod_end_mtu(uplink.pod_mtu).and_then(|()| configure_pod_end(address)))? {
+    configure_host_end(socket, alias, &link, addresses, uplink)?;
+    if !in_namespace(netns, || set_pod_end_mtu(uplink.pod_mtu).and_then(|()| configure_pod_end(addresses)))? {
         return Err(io::Error::other("eth0 disappeared from the pod's namespace"));
     }
     set_mtu(socket, &link, uplink.pod_mtu)?;
@@ -135,38 +146,47 @@ pub(crate) fn create(
 pub(crate) fn configure_host_end(
     socket: &Socket,
     pod: &str,
-    link: u32,
-    address: Ipv4Addr,
-    source: Option<Ipv4Addr>,
+    link: &Link,
+    addresses: PodAddresses,
+    uplink: Uplink,
 ) -> io::Result<()> {
-    disable_ipv6_autoconf(socket, link)?;
+    disable_ipv6_autoconf(socket, link.index)?;
+    match addresses.ipv6 {
+        Some(_) => ipv6::enable(&link.name)?,
+        None => ipv6::disable(&link.name),
+    }
     let mut batch = Batch::default();
-    routing::set_alias(&mut batch, link, pod);
+    routing::set_alias(&mut batch, link.index, pod);
     // A new link inherits net.ipv4.conf.default.forwarding, which may be off.
-    routing::configure(&mut batch, link, Setting::Forwarding, true);
-    routing::bring_up(&mut batch, link);
-    routing::add_neighbour(&mut batch, link, address, pod_mac(address));
-    routing::add_route(&mut batch, (address, 32), &Via::Link(link, source));
+    routing::configure(&mut batch, link.index, Setting::Forwarding, true);
+    routing::bring_up(&mut batch, link.index);
+    for address in addresses.all() {
+        routing::add_neighbour(&mut batch, link.index, address, pod_mac(addresses.ipv4));
+        routing::add_route(&mut batch, single(address), &Via::Link(link.index, uplink.source(Family::of(address))));
+    }
     first_error(socket.call(&batch)?, &[])
 }
 
 /// Configures the pod end. Must run in the pod's namespace. Returns false if the pod has no such link.
-fn configure_pod_end(address: Ipv4Addr) -> io::Result<bool> {
+fn configure_pod_end(addresses: PodAddresses) -> io::Result<bool> {
     let socket = Socket::route()?;
     let Some(link) = routing::find_link(&socket, POD_LINK)? else { return Ok(false) };
     disable_ipv6_autoconf(&socket, link.index)?;
     let mut batch = Batch::default();
     routing::bring_up(&mut batch, 1); // the first link of every namespace is its loopback
-    routing::add_address(&mut batch, link.index, address, libc::RT_SCOPE_UNIVERSE);
     routing::bring_up(&mut batch, link.index);
-    routing::add_neighbour(&mut batch, link.index, GATEWAY, GATEWAY_MAC);
-    routing::add_route(&mut batch, (GATEWAY, 32), &Via::Link(link.index, None));
-    routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(link.index, GATEWAY));
-    first_error(socket.call(&batch)?, &[])?;
+    routing::add_route(&mut batch, single(IPV4_GATEWAY), &Via::Link(link.index, None));
+    for (address, gateway) in addresses.all().zip([IPV4_GATEWAY, IPV6_GATEWAY]) {
+        routing::add_address(&mut batch, link.index, address, libc::RT_SCOPE_UNIVERSE);
+        routing::add_neighbour(&mut batch, link.index, gateway, GATEWAY_MAC);
+        routing::add_default_route(&mut batch, link.index, gateway);
+    }
+    // This error means that the pod has turned IPv6 off with a sysctl.
+    first_error(socket.call(&batch)?, &[rustix::io::Errno::ACCESS])?;
     Ok(true)
 }
 
-/// Keeps a link from getting an IPv6 address.
+/// Keeps a link from generating an IPv6 address.
 pub(crate) fn disable_ipv6_autoconf(socket: &Socket, link: u32) -> io::Result<()> {
     let mut batch = Batch::default();
     routing::disable_ipv6_autoconf(&mut batch, link);
@@ -224,19 +244,20 @@ pub(crate) fn fill_missing_aliases<'a>(links: &mut [Link], pods: impl Iterator<I
 }
 
 /// Lists the connected pods and their IPs.
-pub(crate) fn pods(socket: &Socket) -> io::Result<Vec<(String, Ipv4Addr)>> {
-    let routes: HashMap<u32, Ipv4Addr> = routing::routes(socket)?
+pub(crate) fn pods(socket: &Socket, families: &[Family]) -> io::Result<Vec<(String, PodAddresses)>> {
+    let routes: BTreeMap<(u32, Family), IpAddr> = routing::routes(socket, families)?
         .into_iter()
-        .filter(|route| route.to.1 == 32 && route.protocol == routing::ROUTE_PROTOCOL)
-        .map(|route| (route.link, route.to.0))
+        .filter(|route| route.to == single(route.to.0) && route.protocol == routing::ROUTE_PROTOCOL)
+        .map(|route| ((route.link, Family::of(route.to.0)), route.to.0))
         .collect();
     let from_mac = |link: &Link| {
         let mac = routing::peer_mac(socket, link)?;
         Some(Ipv4Addr::from(*mac.last_chunk::<4>()?)).filter(|address| pod_mac(*address) == mac)
     };
     let pods = pod_links(socket)?.into_iter().filter(|link| !link.alias.is_empty()).filter_map(|link| {
-        let address = routes.get(&link.index).copied().or_else(|| from_mac(&link))?;
-        Some((link.alias, address))
+        let routed = |family| routes.get(&(link.index, family)).copied();
+        let ipv4 = routed(Family::V4).and_then(ipv4).or_else(|| from_mac(&link))?;
+        Some((link.alias, PodAddresses { ipv4, ipv6: routed(Family::V6) }))
     });
     Ok(pods.collect())
 }

@@ -1,6 +1,6 @@
 //! [`Network`], the crate's public interface.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
+use crate::family::cidr;
+use crate::ipam::PodAddresses;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
 use crate::{
-    Bridges, Config, Error, Problem, Range, UnreachableNode, bridge, firewall, host, links, overlay, policy,
+    Bridges, Config, Error, Family, Problem, Range, UnreachableNode, bridge, firewall, host, links, overlay, policy,
     policy_routing, probe, resolvers, services,
 };
 
@@ -26,7 +28,7 @@ const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node's network.
 pub struct Network {
     state: Arc<State>,
-    range: watch::Sender<Option<Range>>,
+    ranges: watch::Sender<Vec<Range>>,
     bridges: Bridges,
 }
 
@@ -36,11 +38,15 @@ impl Network {
         let state = Arc::new(State::new(config));
         let shared = Arc::clone(&state);
         try_blocking(move || {
-            for (pod, address) in links::pods(&Socket::route()?)? {
-                shared.addresses.lock().reserve(&pod, address);
+            // An error recurs below, with its remedy.
+            if !shared.config.is_dual_stack() && services::has_table(Family::V6).unwrap_or(false) {
+                remove_ipv6()?;
+            }
+            for (pod, addresses) in links::pods(&Socket::route()?, shared.config.families())? {
+                shared.addresses.lock().reserve(&pod, addresses);
             }
             overlay::block_plain_text(&shared.config)?;
-            let _ = host::enable_forwarding(); // `run` reports a failure
+            let _ = host::enable_forwarding(&shared.config); // `run` reports a failure
             shared.reconcile_host()
         })
         .await
@@ -50,7 +56,7 @@ impl Network {
             let Problem { message, remedy, .. } = services::problem(&error);
             Error { message: format!("{message}; {remedy}") }
         })?;
-        Ok(Arc::new(Self { bridges: Bridges::new(Arc::clone(&state)), state, range: watch::Sender::new(None) }))
+        Ok(Arc::new(Self { bridges: Bridges::new(Arc::clone(&state)), state, ranges: watch::Sender::default() }))
     }
 
     /// The networks of Docker containers.
@@ -59,13 +65,15 @@ impl Network {
         self.bridges.clone()
     }
 
-    /// Allocates an IP and creates a veth pair for a pod's network namespace. Idempotent by UID, also across processes.
+    /// Allocates IPs and creates a veth pair for a pod's network namespace. Idempotent by UID, also across processes,
+    /// except that a pod gains an IPv6 address once the node has such a range.
     pub async fn attach(&self, pod_uid: &str, netns: &Path) -> Result<Vec<IpAddr>, Error> {
         self.connect(pod_uid, netns).instrument(tracing::debug_span!("attach", uid = %pod_uid)).await
     }
 
     async fn connect(&self, pod_uid: &str, netns: &Path) -> Result<Vec<IpAddr>, Error> {
-        let address = self.address_for(pod_uid).await?;
+        let addresses = self.addresses_for(pod_uid).await?;
+        let address = addresses.ipv4;
         tracing::debug!(%address, "allocated pod IP");
         policy::admit(&self.state, pod_uid, address)
             .await
@@ -74,11 +82,11 @@ impl Network {
         let (pod, netns, state) = (pod_uid.to_owned(), netns.to_owned(), Arc::clone(&self.state));
         // On failure the IP stays allocated, since a partly configured link may use it. `detach` or `retain` releases
         // it.
-        try_blocking(move || state.attach(pod, address, &netns))
+        try_blocking(move || state.attach(pod, addresses, &netns))
             .await
             .map_err(|error| Error::cannot(format_args!("connect pod {pod_uid}"), error))?;
         tracing::debug!("created pod link");
-        Ok(vec![IpAddr::V4(address)])
+        Ok(addresses.all().collect())
     }
 
     /// Gives an attached pod of this namespace its view of DNS at 127.0.0.11, until it is detached. Idempotent.
@@ -93,19 +101,17 @@ impl Network {
     /// Replaces the host ports of an attached pod. They are closed when the pod is detached.
     pub fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), Error> {
         for HostPort { address, port, .. } in ports {
-            // Otherwise a pod could intercept traffic for other hosts.
-            if let Some(address) = address.filter(|address| !self.is_node_address(*address)) {
-                let what = format_args!("open port {port} to pod {pod_uid}");
-                return Err(Error::cannot(what, format_args!("{address} is not an address of this node")));
+            if let Some(why) = address.and_then(|address| self.check_host_ip(address).err()) {
+                return Err(Error::cannot(format_args!("open port {port} to pod {pod_uid}"), why));
             }
         }
         let mut all = self.state.host_ports.lock();
         let before = all.remove(pod_uid);
         if !ports.is_empty() {
-            let address = self.state.addresses.lock().get(pod_uid);
-            let address =
-                address.ok_or_else(|| Error::cannot(format_args!("open ports to pod {pod_uid}"), "it has no link"))?;
-            all.insert(pod_uid.to_owned(), (address, ports.to_vec()));
+            let addresses = self.state.addresses.lock().get(pod_uid);
+            let addresses = addresses
+                .ok_or_else(|| Error::cannot(format_args!("open ports to pod {pod_uid}"), "it has no link"))?;
+            all.insert(pod_uid.to_owned(), (addresses, ports.to_vec()));
         }
         if before.as_ref() != all.get(pod_uid) {
             tracing::debug!(uid = pod_uid, ports = ports.len(), "host ports changed");
@@ -126,18 +132,27 @@ impl Network {
         corten_base::blocking(move || state.sockets(pod_uid.as_deref())).await.ok()?
     }
 
-    /// Whether the address is one of this node's, excluding the cluster DNS address.
-    fn is_node_address(&self, address: Ipv4Addr) -> bool {
-        address != self.state.config.dns_address && std::net::UdpSocket::bind((address, 0)).is_ok()
+    fn check_host_ip(&self, address: IpAddr) -> Result<(), String> {
+        let config = &self.state.config;
+        if !config.families().contains(&Family::of(address)) {
+            Err(format!("{address} needs a dual-stack cluster"))
+        } else if address == Family::V6.localhost() {
+            Err(format!("the kernel cannot forward {address} to a pod; use 127.0.0.1"))
+        } else if address == config.dns_address || std::net::UdpSocket::bind((address, 0)).is_err() {
+            // Otherwise a pod could intercept traffic for other hosts.
+            Err(format!("{address} is not an address of this node"))
+        } else {
+            Ok(())
+        }
     }
 
-    async fn address_for(&self, pod: &str) -> Result<Ipv4Addr, Error> {
+    async fn addresses_for(&self, pod: &str) -> Result<PodAddresses, Error> {
         let failed = |why: &str| Error::cannot(format_args!("allocate an IP for pod {pod}"), why);
-        if let Some(address) = self.state.addresses.lock().get(pod) {
-            return Ok(address);
+        if let Some(addresses) = self.state.addresses.lock().allocate(pod) {
+            return Ok(addresses);
         }
-        let mut range = self.range.subscribe();
-        match tokio::time::timeout(RANGE_TIMEOUT, range.wait_for(Option::is_some)).await {
+        let mut ranges = self.ranges.subscribe();
+        match tokio::time::timeout(RANGE_TIMEOUT, ranges.wait_for(|ranges| !ranges.is_empty())).await {
             Ok(_) => {
                 self.state.addresses.lock().allocate(pod).ok_or_else(|| failed("the node's pod CIDR is exhausted"))
             }
@@ -183,28 +198,32 @@ impl Network {
         Ok(())
     }
 
-    /// Sets the node's pod CIDR, from which pod IPs are allocated.
-    pub async fn set_pod_range(&self, range: Range) -> Result<(), Error> {
-        if *self.range.borrow() == Some(range) {
+    /// Sets the node's pod CIDRs, from which pod IPs are allocated. Those of a family that is not in use are ignored.
+    pub async fn set_pod_ranges(&self, ranges: Vec<Range>) -> Result<(), Error> {
+        let in_use = self.state.config.families().iter().filter_map(|family| family.find_range(ranges.iter().copied()));
+        let ranges: Vec<Range> = in_use.collect();
+        if *self.ranges.borrow() == ranges {
             return Ok(());
         }
-        self.state.addresses.lock().set_range(range);
-        self.range.send_replace(Some(range));
-        tracing::debug!(cidr = %format_args!("{}/{}", range.0, range.1), "pod CIDR changed");
-        let state = Arc::clone(&self.state);
-        try_blocking(move || {
-            let mut desired = state.host.write();
-            desired.pod_range = Some(range);
-            host::add_unreachable_route(range)
+        tracing::debug!(cidrs = ?Vec::from_iter(ranges.iter().copied().map(cidr)), "pod CIDRs changed");
+        let (state, desired) = (Arc::clone(&self.state), ranges.clone());
+        // First, because the routes of new pods may need a gateway address.
+        let result = try_blocking(move || {
+            state.update_host(|host| {
+                host.pod_ranges = desired;
+                true
+            })
         })
-        .await
-        .map_err(|error| Error::cannot("add the route for the pod CIDR", error))
+        .await;
+        self.state.addresses.lock().set_ranges(ranges.clone());
+        self.ranges.send_replace(ranges);
+        result.map(drop).map_err(|error| Error::cannot("add the routes for the pod CIDRs", error))
     }
 
-    /// Subscribes to the pod CIDR.
+    /// Subscribes to the pod CIDRs that are in use; none until they are set.
     #[must_use]
-    pub fn pod_range(&self) -> watch::Receiver<Option<Range>> {
-        self.range.subscribe()
+    pub fn pod_ranges(&self) -> watch::Receiver<Vec<Range>> {
+        self.ranges.subscribe()
     }
 
     /// Makes [`Self::attach`] wait until [`Self::run`] has applied the network policies. Call it before the first attach.
@@ -257,6 +276,15 @@ impl Network {
     }
 }
 
+/// Removes what an earlier process has set up for IPv6. The table that shows that there is any goes last. Blocks.
+fn remove_ipv6() -> std::io::Result<()> {
+    host::remove_ipv6()?;
+    policy_routing::purge(&[Family::V6])?;
+    overlay::remove_tables(&[Family::V6])?;
+    policy::remove_tables(&[Family::V6])?;
+    services::remove_tables(&[Family::V6])
+}
+
 /// Removes every link, route and rule that this crate created in this network namespace. Idempotent.
 pub async fn purge() -> Result<(), Error> {
     try_blocking(|| probe::remove_links().and_then(|()| host::purge()))
@@ -264,8 +292,12 @@ pub async fn purge() -> Result<(), Error> {
         .map_err(|error| Error::cannot("remove the pods' links", error))?;
     try_blocking(bridge::purge).await.map_err(|error| Error::cannot("remove the networks of containers", error))?;
     try_blocking(overlay::purge).await.map_err(|error| Error::cannot("remove the overlay", error))?;
-    try_blocking(policy_routing::purge).await.map_err(|error| Error::cannot("remove the routing rules", error))?;
+    try_blocking(|| policy_routing::purge(Family::BOTH))
+        .await
+        .map_err(|error| Error::cannot("remove the routing rules", error))?;
     try_blocking(services::purge).await.map_err(|error| Error::cannot("remove the service rules", error))?;
-    try_blocking(policy::purge).await.map_err(|error| Error::cannot("remove the network policy rules", error))?;
+    try_blocking(|| policy::remove_tables(Family::BOTH))
+        .await
+        .map_err(|error| Error::cannot("remove the network policy rules", error))?;
     try_blocking(firewall::purge).await.map_err(|error| Error::cannot("remove the firewall rules", error))
 }

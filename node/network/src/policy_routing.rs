@@ -7,14 +7,14 @@
 //! With WireGuard, one more rule sends pods' packets for other nodes' own addresses to the overlay's table.
 
 use std::io;
-use std::net::Ipv4Addr;
 
 use rustix::io::Errno;
 
+use crate::family::{from_octets, octets};
 use crate::netlink::{Batch, Message, Socket, attribute, first_error, u32_at};
 use crate::overlay::{NODE_MARK, NODE_TABLE};
-use crate::routing::{ACK, CREATE, ROUTE_PROTOCOL, address};
-use crate::{Config, Overlay, Problem, Range, in_range};
+use crate::routing::{self, ACK, CREATE, ROUTE_PROTOCOL};
+use crate::{Config, Family, Overlay, Problem, Range, in_range};
 
 // From linux/fib_rules.h.
 const ATTRIBUTE_DESTINATION: u16 = 1;
@@ -26,14 +26,14 @@ const ACTION_LOOKUP: u8 = 1;
 const FLAG_INVERT: u32 = 2;
 /// Priority of the kernel's own rule for the main table.
 const MAIN_PRIORITY: u32 = 32_766;
-/// Matches [`NODE_MARK`], before the rules of VPN clients.
-const NODE_RULE: Rule =
-    Rule { priority: 67, to: (Ipv4Addr::UNSPECIFIED, 0), table: Some(NODE_TABLE), is_inverted: false, is_ours: true };
 
 /// Adds, moves or removes our rules. Writes only differences. Blocks.
 pub(crate) fn reconcile(config: &Config) -> Result<(), Problem> {
-    let node_rule = (config.overlay == Overlay::Wireguard).then_some(NODE_RULE);
-    update(&[config.cluster_range, config.service_range], node_rule).map_err(|error| Problem {
+    let reconcile = |family: &Family| {
+        let node_rule = (config.overlay == Overlay::Wireguard).then(|| Rule::for_nodes(*family));
+        update(*family, &[config.cluster_range(*family), config.service_range(*family)], node_rule)
+    };
+    config.families().iter().try_for_each(reconcile).map_err(|error| Problem {
         reason: "RoutingRulesConflict",
         message: format!("the host's routing rules may divert traffic for pods and Services: {error}"),
         remedy: "list them with `ip rule`, and leave a free priority after the rule for the local table".to_owned(),
@@ -41,13 +41,13 @@ pub(crate) fn reconcile(config: &Config) -> Result<(), Problem> {
 }
 
 /// Removes our rules.
-pub(crate) fn purge() -> io::Result<()> {
-    update(&[], None)
+pub(crate) fn purge(families: &[Family]) -> io::Result<()> {
+    families.iter().try_for_each(|family| update(*family, &[], None))
 }
 
-fn update(ranges: &[Range], node_rule: Option<Rule>) -> io::Result<()> {
+fn update(family: Family, ranges: &[Range], node_rule: Option<Rule>) -> io::Result<()> {
     let socket = Socket::route()?;
-    let rules = read(&socket)?;
+    let rules = read(&socket, family)?;
     let mut desired: Vec<Rule> =
         ranges.iter().filter_map(|range| plan(&rules, *range).transpose()).collect::<Result<_, _>>()?;
     let mut batch = Batch::default();
@@ -93,6 +93,11 @@ struct Rule {
 }
 
 impl Rule {
+    /// Matches [`NODE_MARK`], before the rules of VPN clients.
+    fn for_nodes(family: Family) -> Self {
+        Self { priority: 67, to: (family.unspecified(), 0), table: Some(NODE_TABLE), is_inverted: false, is_ours: true }
+    }
+
     /// A rule for the range itself, or for a part of it, is the administrator's decision and does not count.
     fn may_divert(&self, range: Range) -> bool {
         let covers_range = self.is_inverted || (self.to.1 < range.1 && in_range(self.to, range.0));
@@ -102,7 +107,8 @@ impl Rule {
 
     fn decode(message: &Message) -> Option<Self> {
         let (header, body) = message.body.split_at_checked(12)?;
-        let network = attribute(body, ATTRIBUTE_DESTINATION).and_then(address).unwrap_or(Ipv4Addr::UNSPECIFIED);
+        let any = Family::from_number(header[0])?.unspecified();
+        let network = attribute(body, ATTRIBUTE_DESTINATION).and_then(from_octets).unwrap_or(any);
         Some(Self {
             priority: attribute(body, ATTRIBUTE_PRIORITY).map_or(0, |value| u32_at(value, 0)),
             to: (network, header[1]),
@@ -115,13 +121,14 @@ impl Rule {
     /// Encodes one of our rules.
     fn write(&self, batch: &mut Batch, kind: u16, flags: i32) {
         let table = self.table.unwrap_or(libc::RT_TABLE_MAIN);
-        let header = [libc::AF_INET as u8, self.to.1, 0, 0, table, 0, 0, ACTION_LOOKUP, 0, 0, 0, 0];
+        let family = Family::of(self.to.0);
+        let header = [family as u8, self.to.1, 0, 0, table, 0, 0, ACTION_LOOKUP, 0, 0, 0, 0];
         batch.push(kind, flags, &header, |a| {
-            if *self == NODE_RULE {
+            if *self == Self::for_nodes(family) {
                 a.number(ATTRIBUTE_MARK, NODE_MARK);
                 a.number(ATTRIBUTE_MARK_MASK, NODE_MARK);
             } else {
-                a.put(ATTRIBUTE_DESTINATION, &self.to.0.octets());
+                a.put(ATTRIBUTE_DESTINATION, &octets(self.to.0));
             }
             a.number(ATTRIBUTE_PRIORITY, self.priority);
             a.put(ATTRIBUTE_PROTOCOL, &[ROUTE_PROTOCOL]);
@@ -129,8 +136,8 @@ impl Rule {
     }
 }
 
-fn read(socket: &Socket) -> io::Result<Vec<Rule>> {
-    match socket.list(libc::RTM_GETRULE, &[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]) {
+fn read(socket: &Socket, family: Family) -> io::Result<Vec<Rule>> {
+    match routing::list(socket, libc::RTM_GETRULE, 12, &[family]) {
         // A kernel without policy routing.
         Err(error) if matches!(error.raw_os_error(), Some(libc::EAFNOSUPPORT | libc::EOPNOTSUPP)) => Ok(Vec::new()),
         messages => Ok(messages?.iter().filter_map(Rule::decode).collect()),

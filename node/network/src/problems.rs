@@ -2,7 +2,7 @@
 
 use tokio::sync::watch;
 
-use crate::{Range, firewall, host, services};
+use crate::{Range, firewall, host, ipv6, services};
 
 /// A fault that keeps pods from resolving names or reaching Services.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,18 +19,20 @@ impl Problem {
     /// Whether pods reach each other in spite of it.
     #[must_use]
     pub fn is_warning(&self) -> bool {
-        crate::overlay::WARNINGS.contains(&self.reason)
+        crate::overlay::WARNINGS.contains(&self.reason) || self.reason == ipv6::UNAVAILABLE
     }
 }
 
-/// Lists the problems that a cluster with this pod range would have in the current network namespace. Changes nothing
+/// Lists the problems that a cluster with these pod CIDRs would have in the current network namespace. Changes nothing
 /// and needs no running cluster. Blocks.
 #[must_use]
-pub fn diagnose(cluster_range: Range, manage_firewall: bool) -> Vec<Problem> {
-    if let Err(error) = services::check_support(cluster_range) {
+pub fn diagnose(cluster_ranges: &[Range], manage_firewall: bool) -> Vec<Problem> {
+    let missing_ipv6 = cluster_ranges.iter().any(|range| range.0.is_ipv6()).then(ipv6::check_support).flatten();
+    let ranges = Vec::from_iter(cluster_ranges.iter().copied().filter(|it| it.0.is_ipv4() || missing_ipv6.is_none()));
+    if let Err(error) = ranges.iter().try_for_each(|range| services::check_support(*range)) {
         return vec![services::problem(&error)];
     }
-    host::diagnose().into_iter().chain(firewall::diagnose(cluster_range, manage_firewall)).collect()
+    host::diagnose().into_iter().chain(firewall::diagnose(ranges, manage_firewall)).chain(missing_ipv6).collect()
 }
 
 /// A reconcile loop that reports problems.

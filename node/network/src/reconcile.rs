@@ -13,13 +13,16 @@ use corten_client::{Informers, NodeAnnotations};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use crate::ipam::IpAllocator;
+use crate::ipam::{IpAllocator, PodAddresses};
 use crate::netlink::Socket;
 use crate::problems::{Problems, Source};
 use crate::service_cache::{Protocol, ServiceCache};
 use crate::services::host_ports::HostPorts;
 use crate::services::{self, ServiceProxy};
-use crate::{Config, UnreachableNode, dns, firewall, host, links, overlay, policy, policy_routing, probe, resolvers};
+use crate::{
+    Config, Problem, UnreachableNode, dns, firewall, host, ipv6, links, overlay, policy, policy_routing, probe,
+    resolvers,
+};
 
 /// Delay after a failure.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -27,9 +30,11 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// State shared by [`crate::Network`] and the loops.
 pub(crate) struct State {
     pub(crate) config: Config,
+    /// Why `config` lacks the IPv6 ranges of the cluster.
+    pub(crate) missing_ipv6: Option<Problem>,
     pub(crate) addresses: Mutex<IpAllocator>,
     /// The pods that this process has attached, by UID.
-    attached: Mutex<HashMap<String, (Ipv4Addr, links::Namespace)>>,
+    attached: Mutex<HashMap<String, (PodAddresses, links::Namespace)>>,
     /// The Services of the current [`run`].
     pub(crate) services: Arc<RwLock<ServiceCache>>,
     /// Held during a write of the service rules, which continues on its thread when [`run`] is cancelled.
@@ -58,10 +63,16 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(config: Config) -> Self {
+    pub(crate) fn new(mut config: Config) -> Self {
+        let missing_ipv6 = config.is_dual_stack().then(ipv6::check_support).flatten();
+        if missing_ipv6.is_some() {
+            config.cluster_ranges.truncate(1);
+            config.service_ranges.truncate(1);
+        }
         let (addresses, attached, host_ports, host, changed, names_changed, dns_port, problems) = Default::default();
         Self {
             config,
+            missing_ipv6,
             addresses,
             attached,
             services: Arc::default(),
@@ -98,17 +109,17 @@ impl State {
     }
 
     /// Connects a pod and keeps it connected. Blocks.
-    pub(crate) fn attach(&self, pod: String, address: Ipv4Addr, netns: &Path) -> io::Result<()> {
+    pub(crate) fn attach(&self, pod: String, addresses: PodAddresses, netns: &Path) -> io::Result<()> {
         let _no_repair = self.host.read();
-        resolvers::release(self, address, Some(&pod))?;
-        links::attach(&pod, address, netns, host::Uplink::find(&Socket::route()?, &self.config)?)?;
-        self.attached.lock().extend(links::Namespace::at(netns).map(|namespace| (pod, (address, namespace))));
+        resolvers::release(self, addresses.ipv4, Some(&pod))?;
+        links::attach(&pod, addresses, netns, host::Uplink::find(&Socket::route()?, &self.config)?)?;
+        self.attached.lock().extend(links::Namespace::at(netns).map(|namespace| (pod, (addresses, namespace))));
         Ok(())
     }
 
-    /// Returns the address and the network namespace of a connected pod.
+    /// Returns the IPv4 address and the network namespace of a connected pod.
     pub(crate) fn attachment(&self, pod: &str) -> Option<(Ipv4Addr, links::Namespace)> {
-        self.attached.lock().get(pod).cloned()
+        self.attached.lock().get(pod).map(|(addresses, namespace)| (addresses.ipv4, namespace.clone()))
     }
 
     /// Whether a program in a pod listens on one of these TCP ports; `None` if that cannot be determined. Blocks.
@@ -133,7 +144,7 @@ impl State {
     /// Stops restoring the link of a pod, before it is removed. Blocks.
     pub(crate) fn forget(&self, pod: &str) {
         self.attached.lock().remove(pod);
-        let address = self.addresses.lock().get(pod);
+        let address = self.addresses.lock().get(pod).map(|addresses| addresses.ipv4);
         // The next pod with this address tries again.
         let _ = address.map(|address| resolvers::release(self, address, None));
     }
@@ -143,9 +154,9 @@ impl State {
         let (socket, attached) = (Socket::route()?, self.attached.lock());
         let uplink = host::Uplink::find(&socket, &self.config)?;
         let mut count = 0;
-        for (pod, (address, namespace)) in attached.iter() {
-            if namespace.repair(&socket, pod, *address, uplink)? {
-                resolvers::repair(self, pod, *address)?;
+        for (pod, (addresses, namespace)) in attached.iter() {
+            if namespace.repair(&socket, pod, *addresses, uplink)? {
+                resolvers::repair(self, pod, addresses.ipv4)?;
                 count += 1;
             }
         }
@@ -193,11 +204,15 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result
 }
 
 async fn reconcile_links_and_routes(state: &Arc<State>) -> io::Result<()> {
-    let mut events = host::events()?;
+    let mut events = host::events(&state.config)?;
     loop {
         let shared = Arc::clone(state);
-        let pass =
-            move || ([host::enable_forwarding(), policy_routing::reconcile(&shared.config)], shared.reconcile_host());
+        let pass = move || {
+            (
+                [host::enable_forwarding(&shared.config), policy_routing::reconcile(&shared.config)],
+                shared.reconcile_host(),
+            )
+        };
         let (settings, repaired) = blocking(pass).await?;
         tracing::debug!(succeeded = repaired.is_ok(), "checked pod links and routes");
         if let Ok(count @ 1..) = repaired {

@@ -17,12 +17,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::dns::{Client, Clients, EMBEDDED_DNS};
+use crate::family::{ipv4, single};
 use crate::links::{self, Namespace};
 use crate::netlink::{Batch, Socket, first_error};
 use crate::nftables::expressions::REGISTER;
 use crate::nftables::{IP, NEW_TABLE, Transaction};
 use crate::reconcile::{RETRY_DELAY, State};
-use crate::routing;
+use crate::{Family, routing};
 
 const DNS_TABLE: &str = "corten-resolver";
 const ADDRESS_TABLE: &str = "corten-addresses";
@@ -128,7 +129,9 @@ fn update(state: &State, pod: &mut Pod) -> io::Result<()> {
     let cache = state.services.read();
     for (key, _, member) in cache.members(&pod.client.namespace, &pod.client.networks) {
         let address = member.address.filter(|address| !pod.own_addresses.contains(address));
-        if let Some((address, cluster_ip)) = address.zip(cache.get(key).and_then(|service| service.cluster_ip)) {
+        if let Some((address, cluster_ip)) =
+            address.zip(cache.get(key).and_then(|service| ipv4(service.cluster_ip(Family::V4)?)))
+        {
             wanted.entry(address).or_insert(cluster_ip);
         }
     }
@@ -163,11 +166,8 @@ fn write_table(netns: &Namespace, name: &'static str, redirects: &Redirects) -> 
     }
     for (from, to) in redirects {
         table.rule("output", |rule| {
-            rule.destination_in((*from, 32), true);
-            rule.expression("immediate", |a| {
-                a.number_be(1, REGISTER);
-                a.nest(2, |a| a.put(1, &to.octets()));
-            });
+            rule.destination_in(single(*from), true);
+            rule.load_address((*to).into());
             rule.dnat_address(REGISTER);
         });
     }

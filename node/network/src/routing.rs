@@ -1,11 +1,12 @@
 //! rtnetlink messages for links, addresses, routes and neighbours.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use crate::Range;
-use crate::netlink::{Batch, Message, Socket, attribute, text, u16_at, u32_at};
+use crate::family::{from_octets, octets};
+use crate::netlink::{Attributes, Batch, Message, Socket, attribute, text, u16_at, u32_at};
+use crate::{Family, Range};
 
 /// Route protocol number that identifies corten's routes. No routing daemon uses it.
 pub(crate) const ROUTE_PROTOCOL: u8 = 67;
@@ -50,6 +51,10 @@ pub(crate) enum Setting {
 
 /// `RTM_F_FIB_MATCH`: asks for the matching route instead of the result of the lookup.
 const FIB_MATCH: u32 = 0x2000;
+/// `RTM_F_CLONED`: an entry that the kernel has derived from a route, as for a path MTU.
+const CLONED: u32 = 0x200;
+/// `RTA_VIA`: a gateway of the other family.
+const VIA: u16 = 18;
 const IPV4_SETTINGS: u16 = 1; // IFLA_INET_CONF
 /// The route metric for the path MTU (`RTAX_MTU`).
 pub(crate) const METRIC_MTU: u16 = 2;
@@ -71,19 +76,18 @@ impl Link {
     }
 }
 
-/// An IPv4 route.
+/// A route.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub(crate) to: Range,
     /// Index of the output link; 0 for unreachable routes.
     pub(crate) link: u32,
-    /// The preferred source address. The kernel deletes the route with it.
-    pub(crate) source: Option<Ipv4Addr>,
-    pub(crate) gateway: Option<Ipv4Addr>,
+    /// The preferred source address. The kernel deletes an IPv4 route with it.
+    pub(crate) source: Option<IpAddr>,
+    pub(crate) gateway: Option<IpAddr>,
     /// The path MTU, if the route overrides the MTU of its link.
     pub(crate) mtu: Option<u32>,
     pub(crate) table: u8,
-    pub(crate) scope: u8,
     pub(crate) kind: u8,
     pub(crate) protocol: u8,
 }
@@ -144,7 +148,7 @@ pub(crate) fn set_alias(batch: &mut Batch, index: u32, alias: &str) {
     batch.push(libc::RTM_SETLINK, ACK, &link_header(index, 0), |a| a.put(libc::IFLA_IFALIAS, alias.as_bytes()));
 }
 
-/// Disables IPv6 address generation on an IPv4-only link, so that it has no address and sends no solicitations.
+/// Disables IPv6 address generation on a link, so that it has no link-local address and sends no solicitations.
 pub(crate) fn disable_ipv6_autoconf(batch: &mut Batch, index: u32) {
     const ADDRESS_GENERATION: u16 = 8; // IFLA_INET6_ADDR_GEN_MODE
     const NONE: u8 = 1;
@@ -167,26 +171,44 @@ pub(crate) fn delete_link(batch: &mut Batch, index: u32) {
     batch.push(libc::RTM_DELLINK, ACK, &link_header(index, 0), |_| {});
 }
 
-/// Adds a /32 address to a link.
-pub(crate) fn add_address(batch: &mut Batch, index: u32, address: Ipv4Addr, scope: u8) {
-    let mut header = [libc::AF_INET as u8, 32, 0, scope, 0, 0, 0, 0];
-    header[4..8].copy_from_slice(&index.to_ne_bytes());
-    batch.push(libc::RTM_NEWADDR, REPLACE, &header, |a| {
-        a.put(libc::IFA_LOCAL, &address.octets());
-        a.put(libc::IFA_ADDRESS, &address.octets());
+/// Adds an address to a link, without a subnet.
+///
+/// Host scope keeps the kernel from choosing it as a source. An IPv6 address has no scope of choice, and is marked as
+/// deprecated instead. It is usable at once: addresses are allocated, so duplicates need no detection.
+pub(crate) fn add_address(batch: &mut Batch, index: u32, address: impl Into<IpAddr>, scope: u8) {
+    let address = address.into();
+    batch.push(libc::RTM_NEWADDR, REPLACE, &address_header(index, address, scope), |a| {
+        a.put(libc::IFA_LOCAL, &octets(address));
+        a.put(libc::IFA_ADDRESS, &octets(address));
+        if address.is_ipv6() && scope == libc::RT_SCOPE_HOST {
+            // The preferred and the valid lifetime, and two timestamps.
+            a.put(libc::IFA_CACHEINFO, &[0, u32::MAX, 0, 0].map(u32::to_ne_bytes).concat());
+        }
     });
 }
 
-/// Adds a permanent neighbour entry, so that no ARP request is needed.
-pub(crate) fn add_neighbour(batch: &mut Batch, index: u32, address: Ipv4Addr, mac: Mac) {
+/// Removes an address that [`add_address`] has added.
+pub(crate) fn delete_address(batch: &mut Batch, index: u32, address: IpAddr) {
+    batch
+        .push(libc::RTM_DELADDR, ACK, &address_header(index, address, 0), |a| a.put(libc::IFA_LOCAL, &octets(address)));
+}
+
+fn address_header(index: u32, address: IpAddr, scope: u8) -> [u8; 8] {
+    let family = Family::of(address);
+    let [a, b, c, d] = index.to_ne_bytes();
+    [family as u8, family.bits(), family.select(0, libc::IFA_F_NODAD as u8), scope, a, b, c, d]
+}
+
+/// Adds a permanent neighbour entry, so that no ARP request or solicitation is needed.
+pub(crate) fn add_neighbour(batch: &mut Batch, index: u32, address: IpAddr, mac: Mac) {
     const DESTINATION: u16 = 1; // NDA_DST
     const HARDWARE_ADDRESS: u16 = 2; // NDA_LLADDR
     let mut header = [0; 12];
-    header[0] = libc::AF_INET as u8;
+    header[0] = Family::of(address) as u8;
     header[4..8].copy_from_slice(&index.to_ne_bytes());
     header[8..10].copy_from_slice(&0x80u16.to_ne_bytes()); // NUD_PERMANENT
     batch.push(libc::RTM_NEWNEIGH, REPLACE, &header, |a| {
-        a.put(DESTINATION, &address.octets());
+        a.put(DESTINATION, &octets(address));
         a.put(HARDWARE_ADDRESS, &mac);
     });
 }
@@ -194,48 +216,60 @@ pub(crate) fn add_neighbour(batch: &mut Batch, index: u32, address: Ipv4Addr, ma
 /// Next hop of a route.
 pub(crate) enum Via {
     /// Directly on a link, with an optional preferred source address.
-    Link(u32, Option<Ipv4Addr>),
+    Link(u32, Option<IpAddr>),
     /// Through a gateway on a link.
-    Gateway(u32, Ipv4Addr),
+    Gateway(u32, IpAddr),
     /// Unreachable: senders get an ICMP error.
     Unreachable,
 }
 
-pub(crate) fn route_header(prefix: u8, scope: u8, kind: u8) -> [u8; 12] {
-    let family = libc::AF_INET as u8;
-    [family, prefix, 0, 0, libc::RT_TABLE_MAIN, ROUTE_PROTOCOL, scope, kind, 0, 0, 0, 0]
+pub(crate) fn route_header((to, prefix): Range, scope: u8, kind: u8) -> [u8; 12] {
+    [Family::of(to) as u8, prefix, 0, 0, libc::RT_TABLE_MAIN, ROUTE_PROTOCOL, scope, kind, 0, 0, 0, 0]
 }
 
 /// Adds or replaces a route.
-pub(crate) fn add_route(batch: &mut Batch, (to, prefix): Range, via: &Via) {
+pub(crate) fn add_route(batch: &mut Batch, to: Range, via: &Via) {
     let (scope, kind) = match via {
         Via::Link(..) => (libc::RT_SCOPE_LINK, libc::RTN_UNICAST),
         Via::Gateway(..) => (libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST),
         Via::Unreachable => (libc::RT_SCOPE_UNIVERSE, libc::RTN_UNREACHABLE),
     };
-    batch.push(libc::RTM_NEWROUTE, REPLACE, &route_header(prefix, scope, kind), |a| {
-        if prefix > 0 {
-            a.put(libc::RTA_DST, &to.octets());
+    batch.push(libc::RTM_NEWROUTE, REPLACE, &route_header(to, scope, kind), |a| {
+        if to.1 > 0 {
+            a.put(libc::RTA_DST, &octets(to.0));
         }
         match via {
             Via::Link(link, source) => {
                 a.number(libc::RTA_OIF, *link);
                 if let Some(source) = source {
-                    a.put(libc::RTA_PREFSRC, &source.octets());
+                    a.put(libc::RTA_PREFSRC, &octets(*source));
                 }
             }
             Via::Gateway(link, router) => {
                 a.number(libc::RTA_OIF, *link);
-                a.put(libc::RTA_GATEWAY, &router.octets());
+                put_gateway(a, to, *router);
             }
             Via::Unreachable => {}
         }
     });
 }
 
+/// Adds or replaces the default route of a gateway's family.
+pub(crate) fn add_default_route(batch: &mut Batch, link: u32, gateway: IpAddr) {
+    add_route(batch, (Family::of(gateway).unspecified(), 0), &Via::Gateway(link, gateway));
+}
+
+/// Writes the gateway of a route. That of an IPv4 route can have an IPv6 address.
+pub(crate) fn put_gateway(a: &mut Attributes<'_>, to: Range, gateway: IpAddr) {
+    match Family::of(gateway) {
+        family if family.contains(to.0) => a.put(libc::RTA_GATEWAY, &octets(gateway)),
+        family => a.put(VIA, &[&(family as u16).to_ne_bytes(), &octets(gateway)[..]].concat()),
+    }
+}
+
 /// Adds or replaces the route to a local address, with the source address of its connections.
 pub(crate) fn add_local_route(batch: &mut Batch, link: u32, to: Ipv4Addr, source: Ipv4Addr) {
-    let mut header = route_header(32, libc::RT_SCOPE_HOST, libc::RTN_LOCAL);
+    let mut header = route_header((to.into(), 32), libc::RT_SCOPE_HOST, libc::RTN_LOCAL);
     header[4] = libc::RT_TABLE_LOCAL;
     batch.push(libc::RTM_NEWROUTE, REPLACE, &header, |a| {
         a.put(libc::RTA_DST, &to.octets());
@@ -244,10 +278,11 @@ pub(crate) fn add_local_route(batch: &mut Batch, link: u32, to: Ipv4Addr, source
     });
 }
 
-/// Removes one of corten's unreachable routes.
-pub(crate) fn delete_route(batch: &mut Batch, (to, prefix): Range) {
-    let header = route_header(prefix, libc::RT_SCOPE_NOWHERE, libc::RTN_UNREACHABLE);
-    batch.push(libc::RTM_DELROUTE, ACK, &header, |a| a.put(libc::RTA_DST, &to.octets()));
+/// Removes one of corten's routes.
+pub(crate) fn delete_route(batch: &mut Batch, route: &Route) {
+    let mut header = route_header(route.to, libc::RT_SCOPE_NOWHERE, route.kind);
+    header[4] = route.table;
+    batch.push(libc::RTM_DELROUTE, ACK, &header, |a| a.put(libc::RTA_DST, &octets(route.to.0)));
 }
 
 /// Looks up a link by name.
@@ -307,10 +342,21 @@ pub(crate) fn peer_mac(socket: &Socket, link: &Link) -> Option<Mac> {
     attribute(socket.get(&batch).ok()?.body.get(16..)?, libc::IFLA_ADDRESS)?.try_into().ok()
 }
 
-/// All permanent IPv4 neighbours: index of the link and address.
-pub(crate) fn permanent_neighbours(socket: &Socket) -> io::Result<Vec<(u32, Ipv4Addr)>> {
-    let messages = socket.list(libc::RTM_GETNEIGH, &[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])?;
-    Ok(messages
+/// Lists objects of some families. The header of each kind starts with the family.
+pub(crate) fn list(socket: &Socket, kind: u16, header_len: usize, families: &[Family]) -> io::Result<Vec<Message>> {
+    let mut all = Vec::new();
+    for family in families {
+        let mut header = vec![0; header_len];
+        header[0] = *family as u8;
+        // A kernel that lacks the family lists those of all others.
+        socket.for_each(kind, &header, |it| all.extend((it.body.first() == Some(&header[0])).then_some(it)))?;
+    }
+    Ok(all)
+}
+
+/// All permanent neighbours: index of the link and address.
+pub(crate) fn permanent_neighbours(socket: &Socket, families: &[Family]) -> io::Result<Vec<(u32, IpAddr)>> {
+    Ok(list(socket, libc::RTM_GETNEIGH, 12, families)?
         .iter()
         .filter(|message| u16_at(&message.body, 8) == libc::NUD_PERMANENT)
         .filter_map(read_neighbour)
@@ -318,29 +364,30 @@ pub(crate) fn permanent_neighbours(socket: &Socket) -> io::Result<Vec<(u32, Ipv4
 }
 
 /// Decodes a neighbour message.
-pub(crate) fn read_neighbour(message: &Message) -> Option<(u32, Ipv4Addr)> {
-    Some((u32_at(&message.body, 4), address(attribute(message.body.get(12..)?, libc::NDA_DST)?)?))
+pub(crate) fn read_neighbour(message: &Message) -> Option<(u32, IpAddr)> {
+    Some((u32_at(&message.body, 4), from_octets(attribute(message.body.get(12..)?, libc::NDA_DST)?)?))
 }
 
 /// The routes of the main table.
-pub(crate) fn routes(socket: &Socket) -> io::Result<Vec<Route>> {
-    Ok(all_routes(socket)?.into_iter().filter(|route| route.table == libc::RT_TABLE_MAIN).collect())
+pub(crate) fn routes(socket: &Socket, families: &[Family]) -> io::Result<Vec<Route>> {
+    Ok(all_routes(socket, families)?.into_iter().filter(|route| route.table == libc::RT_TABLE_MAIN).collect())
 }
 
 /// The routes of all tables.
-pub(crate) fn all_routes(socket: &Socket) -> io::Result<Vec<Route>> {
-    let messages = socket.list(libc::RTM_GETROUTE, &[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])?;
-    Ok(messages.iter().filter_map(read_any_route).collect())
+pub(crate) fn all_routes(socket: &Socket, families: &[Family]) -> io::Result<Vec<Route>> {
+    let messages = list(socket, libc::RTM_GETROUTE, 12, families)?;
+    Ok(messages.iter().filter(|it| u32_at(&it.body, 8) & CLONED == 0).filter_map(read_any_route).collect())
 }
 
 /// Returns the route that a packet would take, if there is one. That of several next hops has no link.
-pub(crate) fn find_route(socket: &Socket, from: Option<Ipv4Addr>, to: Ipv4Addr) -> Option<Route> {
-    let mut header = [libc::AF_INET as u8, 32, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+pub(crate) fn find_route(socket: &Socket, from: Option<IpAddr>, to: IpAddr) -> Option<Route> {
+    let family = Family::of(to);
+    let mut header = [family as u8, family.bits(), family.bits(), 0, 0, 0, 0, 0, 0, 0, 0, 0];
     header[8..].copy_from_slice(&FIB_MATCH.to_ne_bytes());
     let mut batch = Batch::default();
     batch.push(libc::RTM_GETROUTE, libc::NLM_F_REQUEST, &header, |a| {
-        a.put(libc::RTA_DST, &to.octets());
-        a.put(libc::RTA_SRC, &from.unwrap_or(Ipv4Addr::UNSPECIFIED).octets());
+        a.put(libc::RTA_DST, &octets(to));
+        a.put(libc::RTA_SRC, &octets(from.unwrap_or(family.unspecified())));
     });
     read_any_route(&socket.get(&batch).ok()?)
 }
@@ -353,26 +400,35 @@ pub(crate) fn read_route(message: &Message) -> Option<Route> {
 /// Decodes a route message of any table.
 pub(crate) fn read_any_route(message: &Message) -> Option<Route> {
     let (header, body) = message.body.split_at_checked(12)?;
+    let family = Family::from_number(header[0])?;
     let link = attribute(body, libc::RTA_OIF).map_or(0, |value| u32_at(value, 0));
-    let to = attribute(body, libc::RTA_DST).and_then(address).unwrap_or(Ipv4Addr::UNSPECIFIED);
-    let source = attribute(body, libc::RTA_PREFSRC).and_then(address);
-    let gateway = attribute(body, libc::RTA_GATEWAY).and_then(address);
+    let to = attribute(body, libc::RTA_DST).and_then(from_octets).unwrap_or(family.unspecified());
+    let source = attribute(body, libc::RTA_PREFSRC).and_then(from_octets);
+    let gateway = attribute(body, libc::RTA_GATEWAY).or_else(|| attribute(body, VIA)?.get(2..)).and_then(from_octets);
     let mtu = [libc::RTA_METRICS, METRIC_MTU].into_iter().try_fold(body, attribute).map(|value| u32_at(value, 0));
-    let (protocol, scope, kind) = (header[5], header[6], header[7]);
-    Some(Route { to: (to, header[1]), table: header[4], link, source, gateway, mtu, scope, kind, protocol })
+    let (protocol, kind) = (header[5], header[7]);
+    Some(Route { to: (to, header[1]), table: header[4], link, source, gateway, mtu, kind, protocol })
 }
 
-/// All IPv4 addresses: index of the link and address.
-pub(crate) fn addresses(socket: &Socket) -> io::Result<Vec<(u32, Ipv4Addr)>> {
-    let messages = socket.list(libc::RTM_GETADDR, &[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0])?;
+/// The addresses that can be the source of a route, each with the index of its link.
+pub(crate) fn addresses(socket: &Socket, families: &[Family]) -> io::Result<Vec<(u32, IpAddr)>> {
+    addresses_without(socket, families, 0)
+}
+
+/// Like [`addresses`], without the IPv6 addresses that have one of these `IFA_F_*` flags.
+pub(crate) fn addresses_without(socket: &Socket, families: &[Family], flags: u32) -> io::Result<Vec<(u32, IpAddr)>> {
     let read = |message: &Message| {
-        let local = attribute(message.body.get(8..)?, libc::IFA_LOCAL)?;
-        Some((u32_at(&message.body, 4), address(local)?))
+        let (header, body) = message.body.split_at_checked(8)?;
+        // IPv6 has the former only on point-to-point links.
+        let address = from_octets(attribute(body, libc::IFA_LOCAL).or_else(|| attribute(body, libc::IFA_ADDRESS))?)?;
+        let is_usable =
+            header[3] == libc::RT_SCOPE_UNIVERSE && u32::from(header[2]) & (flags | libc::IFA_F_TENTATIVE) == 0;
+        (address.is_ipv4() || is_usable).then_some((u32_at(header, 4), address))
     };
-    Ok(messages.iter().filter_map(read).collect())
+    Ok(list(socket, libc::RTM_GETADDR, 8, families)?.iter().filter_map(read).collect())
 }
 
-/// Decodes an address attribute.
+/// Decodes an IPv4 address.
 pub(crate) fn address(bytes: &[u8]) -> Option<Ipv4Addr> {
     <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
 }

@@ -22,13 +22,11 @@ pub(crate) fn attach_filter(socket: BorrowedFd<'_>, filter: &mut [libc::sock_fil
     check(unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, len) })
 }
 
-/// Reads an IP-level socket option whose buffer holds the request on entry.
-pub(crate) fn get_ip_option(socket: BorrowedFd<'_>, option: i32, buffer: &mut [u8]) -> io::Result<()> {
+/// Reads a socket option whose buffer holds the request on entry.
+pub(crate) fn get_option(socket: BorrowedFd<'_>, level: i32, option: i32, buffer: &mut [u8]) -> io::Result<()> {
     let mut len = buffer.len() as libc::socklen_t;
     // SAFETY: the kernel writes at most `len` bytes, the size of `buffer`.
-    check(unsafe {
-        libc::getsockopt(socket.as_raw_fd(), libc::SOL_IP, option, buffer.as_mut_ptr().cast(), &raw mut len)
-    })
+    check(unsafe { libc::getsockopt(socket.as_raw_fd(), level, option, buffer.as_mut_ptr().cast(), &raw mut len) })
 }
 
 /// Moves the calling thread to a new network namespace.

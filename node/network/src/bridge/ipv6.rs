@@ -1,6 +1,6 @@
 //! IPv6 on bridge networks: addresses, default routes, and the nftables table `ip6 corten-docker`.
 //!
-//! Forwarding is left as the host has it, because turning it on makes the host discard its autoconfigured routes.
+//! Forwarding is left as the host has it, unless the cluster has dual stack.
 
 use std::fs::File;
 use std::io;
@@ -13,21 +13,20 @@ use super::{Bridge, Endpoint};
 use crate::links::{disable_ipv6_autoconf, in_namespace};
 use crate::netlink::{Batch, Socket, first_error};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
-use crate::nftables::{NEW_TABLE, Transaction};
-use crate::routing::{self, CREATE, Mac, REPLACE};
+use crate::nftables::{IP6, NEW_TABLE, Transaction};
+use crate::routing::{self, CREATE, Mac};
 use crate::services::interface_name;
+use crate::{Range, ipv6};
 
-pub(super) const TABLE: (u8, &str) = (libc::NFPROTO_IPV6 as u8, NAME);
+pub(super) const TABLE: (u8, &str) = (IP6, NAME);
 const BRIDGE_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 const LINK_LOCAL_PREFIX: u8 = 64;
 
 /// Gives a bridge that is up its IPv6 addresses, if it has any. Changes nothing if they are present.
 pub(super) fn configure_bridge(socket: &Socket, bridge: &Bridge, index: u32) -> io::Result<()> {
     let Some((gateway, prefix)) = bridge.ipv6_gateway else { return Ok(()) };
-    // Containers must not configure the host by router advertisements.
-    set(&bridge.name, "accept_ra", "0")?;
     disable_ipv6_autoconf(socket, index)?;
-    set(&bridge.name, "disable_ipv6", "0")?;
+    ipv6::enable(&bridge.name)?;
     let mut batch = Batch::default();
     add_address(&mut batch, index, gateway, prefix);
     // Neighbour solicitations for forwarded packets need it.
@@ -51,15 +50,9 @@ pub(super) fn configure_endpoint(socket: &Socket, netns: &File, endpoint: &Endpo
     }
     // With `ndisc_notify`, neighbours that know an address from an earlier container learn its new MAC address.
     let settings = [("accept_ra", "0"), ("disable_ipv6", "0"), ("ndisc_notify", "1")];
-    in_namespace(netns, || settings.iter().try_for_each(|(name, value)| set(&endpoint.interface, name, value)))?;
+    in_namespace(netns, || settings.iter().try_for_each(|(name, value)| ipv6::set(&endpoint.interface, name, value)))?;
     addresses.into_iter().for_each(|(address, prefix)| add_address(&mut batch, index, address, prefix));
     first_error(socket.call(&batch)?, &[Errno::EXIST])
-}
-
-pub(super) fn add_default_route(batch: &mut Batch, gateway: Ipv6Addr) {
-    let mut header = routing::route_header(0, libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST);
-    header[0] = libc::AF_INET6 as u8;
-    batch.push(libc::RTM_NEWROUTE, REPLACE, &header, |a| a.put(libc::RTA_GATEWAY, &gateway.octets()));
 }
 
 pub(super) fn remove_gateway(batch: &mut Batch, bridge: &Bridge, index: u32) {
@@ -70,18 +63,18 @@ pub(super) fn remove_gateway(batch: &mut Batch, bridge: &Bridge, index: u32) {
 }
 
 /// Replaces the table with the rules for these bridges, or deletes it if there are none.
-pub(super) fn write_table(socket: &Socket, bridges: &[Bridge]) -> io::Result<()> {
+pub(super) fn write_table(socket: &Socket, bridges: &[Bridge], pods: Option<Range>) -> io::Result<()> {
     let mut table = Transaction::new(TABLE);
     table.delete();
     if !bridges.is_empty() {
         table.push(NEW_TABLE, libc::NLM_F_CREATE, |_| {});
-        isolation(&mut table, bridges);
+        isolation(&mut table, bridges, pods);
         source_nat(&mut table, bridges);
     }
     table.commit(socket)
 }
 
-fn isolation(table: &mut Transaction, bridges: &[Bridge]) {
+fn isolation(table: &mut Transaction, bridges: &[Bridge], pods: Option<Range>) {
     table.chain("forward", "filter", libc::NF_INET_FORWARD, 0);
     for bridge in bridges {
         let mut forward = |sides: &[Meta], verdict| {
@@ -111,6 +104,19 @@ fn isolation(table: &mut Transaction, bridges: &[Bridge]) {
             rule.verdict(Verdict::Drop);
         });
     }
+    // As with IPv4, containers reach pods only through Services.
+    let Some(pods) = pods else { return };
+    table.rule("forward", |rule| {
+        rule.has_dnat_status();
+        rule.verdict(Verdict::Accept);
+    });
+    for bridge in bridges {
+        table.rule("forward", |rule| {
+            is_bridge(rule, Meta::InputName, bridge, true);
+            rule.destination_in(pods, true);
+            rule.verdict(Verdict::Drop);
+        });
+    }
 }
 
 /// Ends the rule unless the input or output interface is (or is not) a bridge.
@@ -122,26 +128,13 @@ fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, bridge: &Bridge, is: bool) {
 fn source_nat(table: &mut Transaction, bridges: &[Bridge]) {
     table.chain("postrouting", "nat", libc::NF_INET_POST_ROUTING, 102);
     for bridge in bridges.iter().filter(|it| it.masquerade && !it.internal) {
-        let Some(subnet) = bridge.ipv6_gateway else { continue };
+        let Some((gateway, prefix)) = bridge.ipv6_gateway else { continue };
         table.rule("postrouting", |rule| {
             is_bridge(rule, Meta::OutputName, bridge, false);
-            source_in(rule, subnet);
+            rule.source_in((gateway.into(), prefix), true);
             rule.masquerade();
         });
     }
-}
-
-/// Ends the rule unless the source is in the subnet of an address.
-fn source_in(rule: &mut Rule<'_, '_>, (address, prefix): (Ipv6Addr, u8)) {
-    const SOURCE_OFFSET: u32 = 8;
-    let host_bits = u128::MAX.checked_shr(prefix.into()).unwrap_or(0);
-    rule.payload(libc::NFT_PAYLOAD_NETWORK_HEADER as u32, SOURCE_OFFSET, 16, REGISTER);
-    rule.expression("range", |a| {
-        a.number_be(1, REGISTER);
-        a.number_be(2, 0); // NFT_RANGE_EQ
-        a.nest(3, |a| a.put(1, &(address.to_bits() & !host_bits).to_be_bytes()));
-        a.nest(4, |a| a.put(1, &(address.to_bits() | host_bits).to_be_bytes()));
-    });
 }
 
 /// Adds an address that is usable at once: addresses are allocated, so duplicates need no detection.
@@ -158,10 +151,4 @@ fn address_header(index: u32, prefix: u8) -> [u8; 8] {
 /// The link-local address with the modified EUI-64 of a MAC address.
 fn link_local(mac: Mac) -> Ipv6Addr {
     Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, mac[0] ^ 2, mac[1], mac[2], 0xff, 0xfe, mac[3], mac[4], mac[5]])
-}
-
-/// Changes a setting of an interface in this thread's network namespace.
-fn set(interface: &str, name: &str, value: &str) -> io::Result<()> {
-    let path = format!("/proc/sys/net/ipv6/conf/{interface}/{name}");
-    std::fs::write(&path, value).map_err(|error| io::Error::new(error.kind(), format!("cannot write {path}: {error}")))
 }

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 
 use super::{Bridge, Desired, Endpoint, ipv6};
-use crate::Config;
 use crate::host::Uplink;
 use crate::links::{disable_ipv6_autoconf, hashed_name, in_namespace};
 use crate::netlink::{Attributes, Batch, Socket, first_error};
-use crate::routing::{self, ACK, CREATE, Link, Mac, REPLACE, Setting, Via, link_header};
+use crate::routing::{self, ACK, CREATE, Link, Mac, REPLACE, Setting, link_header};
+use crate::{Config, Family};
 
 pub(super) const BRIDGE_PREFIX: &str = "corten-b";
 pub(super) const ENDPOINT_PREFIX: &str = "corten-e";
@@ -78,16 +78,15 @@ pub(super) struct BridgeLink {
 impl BridgeLink {
     /// Creates the bridge, or completes its configuration. Writes nothing if it is intact.
     pub(super) fn ensure(socket: &Socket, bridge: &Bridge, config: &Config) -> io::Result<Self> {
-        let uplink_mtu = Uplink::find(socket, config)?.pod_mtu + config.overlay.overhead();
+        let uplink_mtu = Uplink::find(socket, config)?.pod_mtu + config.overlay.overhead(Family::of(config.node_ip));
         let mtu = bridge.mtu.unwrap_or(uplink_mtu.min(MAX_DEFAULT_MTU));
         let link = match find_bridge(socket, &bridge.name)? {
             Some(link) => link,
             None => create_bridge(socket, bridge, mtu)?,
         };
-        let has_address = routing::addresses(socket)?.contains(&(link.index, bridge.gateway));
+        let has_address = routing::addresses(socket, Family::ONLY_V4)?.contains(&(link.index, bridge.gateway.into()));
         if !link.is_up || !has_address || link.setting(Setting::Forwarding) != Some(true) {
-            // Containers must not configure the host by router advertisements. The file is missing without IPv6.
-            let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{}/disable_ipv6", bridge.name), "1");
+            crate::ipv6::disable(&bridge.name);
             let mut batch = Batch::default();
             routing::configure(&mut batch, link.index, Setting::Forwarding, true);
             address(&mut batch, libc::RTM_NEWADDR, link.index, bridge.gateway, bridge.subnet.1);
@@ -211,7 +210,7 @@ fn configure_container_end(socket: &Socket, endpoint: &Endpoint, default_route: 
     }
     routing::bring_up(&mut batch, index);
     if default_route {
-        routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(index, endpoint.bridge.gateway));
+        routing::add_default_route(&mut batch, index, endpoint.bridge.gateway.into());
     }
     first_error(socket.call(&batch)?, &[]).map(|()| index)
 }
@@ -234,10 +233,7 @@ fn wait_for_carrier(links: &[(&Socket, u32)]) -> io::Result<()> {
 
 pub(super) fn set_default_route(netns: &File, gateway: IpAddr) -> io::Result<()> {
     let mut batch = Batch::default();
-    match gateway {
-        IpAddr::V4(gateway) => routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(0, gateway)),
-        IpAddr::V6(gateway) => ipv6::add_default_route(&mut batch, gateway),
-    }
+    routing::add_default_route(&mut batch, 0, gateway);
     first_error(in_namespace(netns, Socket::route)?.call(&batch)?, &[])
 }
 

@@ -30,7 +30,10 @@ pub use self::ports::{PortRequest, PublishedPort};
 use self::table::{Contents, Table};
 use crate::netlink::Socket;
 use crate::reconcile::State;
-use crate::{EmbeddedDns, Error, Names, Range, dns, routing};
+use crate::{EmbeddedDns, Error, Family, Names, dns, routing};
+
+/// An IPv4 range: network address and prefix length.
+type Subnet = (Ipv4Addr, u8);
 
 /// The bridge of a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +41,7 @@ pub struct Bridge {
     /// Link name: from [`bridge_name`], [`DEFAULT_BRIDGE`], or one that [`Bridges::check_name`] accepts.
     pub name: String,
     /// The network's addresses.
-    pub subnet: Range,
+    pub subnet: Subnet,
     /// The host's address on the network.
     pub gateway: Ipv4Addr,
     /// The host's IPv6 address on the network and the prefix length, if the network has IPv6.
@@ -112,16 +115,16 @@ impl Bridges {
     }
 
     /// Chooses a subnet that overlaps neither `taken`, the cluster's ranges nor the host's routes.
-    pub fn free_subnet(&self, taken: &[Range]) -> Result<Option<Range>, Error> {
+    pub fn free_subnet(&self, taken: &[Subnet]) -> Result<Option<Subnet>, Error> {
         let routes = subnets::host_routes().map_err(|error| Error::cannot("read the host's routes", error))?;
         let config = &self.0.node.config;
-        let routes = routes.iter().map(|route| route.to);
-        let used = routes.chain([config.cluster_range, config.service_range]).chain(taken.iter().copied());
+        let cluster = [config.cluster_range(Family::V4), config.service_range(Family::V4)];
+        let used = routes.iter().map(|route| route.to).chain(cluster).chain(taken.iter().copied().map(subnets::range));
         Ok(subnets::first_free(&used.collect::<Vec<_>>()))
     }
 
     /// Describes the range of the cluster or the host with which a subnet conflicts, if any.
-    pub fn conflict(&self, subnet: Range) -> Result<Option<String>, Error> {
+    pub fn conflict(&self, subnet: Subnet) -> Result<Option<String>, Error> {
         let routes = subnets::host_routes().map_err(|error| Error::cannot("read the host's routes", error))?;
         Ok(subnets::conflict(subnet, &self.0.node.config, &routes))
     }
@@ -325,7 +328,7 @@ impl Bridges {
         let (table, _) = match &mut desired.active {
             Some(active) => active,
             none => {
-                let table = Table::new(self.0.node.config.cluster_range)?;
+                let table = Table::new(self.0.node.config.cluster_ranges.clone())?;
                 let task = repair::Task::start(Arc::downgrade(&self.0), table.port_id()?)?;
                 none.insert((table, task))
             }

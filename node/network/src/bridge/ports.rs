@@ -139,8 +139,8 @@ pub(super) fn reserve(
 
 /// The ports that Services and pods have on this node, each with the end of an error message that names its user.
 fn cluster_ports(node: &State) -> Vec<(PublishedPort, String)> {
-    let port = |address: Option<Ipv4Addr>, protocol, port| PublishedPort {
-        address: Some(address.unwrap_or(Ipv4Addr::UNSPECIFIED).into()),
+    let port = |address: Option<IpAddr>, protocol, port| PublishedPort {
+        address: Some(address.unwrap_or(Ipv4Addr::UNSPECIFIED.into())),
         protocol,
         port,
         target: 0,
@@ -151,7 +151,11 @@ fn cluster_ports(node: &State) -> Vec<(PublishedPort, String)> {
     }
     for (key, service) in node.services.read().services().filter(|(_, service)| !service.foreign) {
         // A load balancer on the node's address extends to all of its addresses.
-        let is_local = service.balancer_ips.iter().chain(&service.external_ips).any(|it| *it == node.config.node_ip);
+        let is_local = service
+            .balancer_ips
+            .iter()
+            .chain(&service.external_ips)
+            .any(|it| node.config.addresses().any(|address| address == *it));
         for it in &service.ports {
             let numbers = it.node_port.into_iter().chain(is_local.then_some(it.port));
             all.extend(numbers.map(|number| (port(None, it.protocol, number), format!(" to Service {key}"))));

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::SocketAddrV4;
 
 use super::links::BRIDGE_PREFIX;
-use super::{Bridge, Desired, conntrack, ipv6};
+use super::{Bridge, Desired, Subnet, conntrack, ipv6};
 use crate::netlink::{Attributes, Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, GET_TABLE, IP, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
 use crate::services::interface_name;
-use crate::{Protocol, Range};
+use crate::{Family, Protocol, Range};
 
 pub(super) const NAME: &str = "corten-docker";
 const TABLE: (u8, &str) = (IP, NAME);
-const LOOPBACK: Range = (Ipv4Addr::LOCALHOST, 8);
 pub(super) const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
 /// After the service rules, so that a published port 53 does not capture the cluster's DNS.
 const DNAT_PRIORITY: i32 = -98;
@@ -53,7 +52,7 @@ impl Set {
 enum Element {
     Interface(String),
     SameInterface(String),
-    Subnet(Range),
+    Subnet(Subnet),
     Port(Forward),
 }
 
@@ -97,15 +96,15 @@ impl Contents {
         })
     }
 
-    pub(super) fn subnets(&self) -> impl Iterator<Item = Range> {
+    pub(super) fn subnets(&self) -> impl Iterator<Item = Subnet> {
         self.ranges(Set::Subnets)
     }
 
-    pub(super) fn masqueraded(&self) -> impl Iterator<Item = Range> {
+    pub(super) fn masqueraded(&self) -> impl Iterator<Item = Subnet> {
         self.ranges(Set::Masqueraded)
     }
 
-    fn ranges(&self, wanted: Set) -> impl Iterator<Item = Range> {
+    fn ranges(&self, wanted: Set) -> impl Iterator<Item = Subnet> {
         self.0.iter().filter_map(move |(set, element)| match element {
             Element::Subnet(range) if *set == wanted => Some(*range),
             _ => None,
@@ -117,7 +116,8 @@ impl Contents {
 pub(super) struct Table {
     /// Kept open, because closing it waits for the kernel to free what a transaction removed.
     socket: Socket,
-    pods: Range,
+    /// The cluster's pod CIDRs.
+    pods: Vec<Range>,
     /// `None` while the kernel's state is unknown.
     written: Option<Contents>,
     /// The bridges in the IPv6 table; `None` while the kernel's state is unknown.
@@ -125,7 +125,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn new(pods: Range) -> io::Result<Self> {
+    pub(super) fn new(pods: Vec<Range>) -> io::Result<Self> {
         Ok(Self { socket: Socket::netfilter()?, pods, written: None, written_ipv6: None })
     }
 
@@ -145,7 +145,7 @@ impl Table {
             None => bridges.is_empty() && !existing(&self.socket)?.contains(&ipv6::TABLE),
         };
         if !is_current {
-            ipv6::write_table(&self.socket, &bridges)?;
+            ipv6::write_table(&self.socket, &bridges, self.pods.get(1).copied())?;
         }
         self.written_ipv6 = Some(bridges);
         Ok(())
@@ -188,7 +188,7 @@ impl Table {
         elements(&mut table, NEW_ELEMENT, contents.0.iter());
         destination_nat(&mut table);
         source_nat(&mut table);
-        isolation(&mut table, self.pods);
+        isolation(&mut table, self.pods[0]);
         table.commit(&self.socket)
     }
 }
@@ -198,19 +198,19 @@ fn destination_nat(table: &mut Transaction) {
     table.chain("loopback-guard", "filter", libc::NF_INET_PRE_ROUTING, -300);
     table.rule("loopback-guard", |rule| {
         is_bridge(rule, Meta::InputName, true);
-        rule.destination_in(LOOPBACK, true);
+        rule.destination_in(Family::V4.loopback(), true);
         rule.verdict(Verdict::Drop);
     });
     table.rule("loopback-guard", |rule| {
         is_bridge(rule, Meta::InputName, true);
-        rule.source_in(LOOPBACK, true);
+        rule.source_in(Family::V4.loopback(), true);
         rule.verdict(Verdict::Drop);
     });
     table.chain("prerouting", "nat", libc::NF_INET_PRE_ROUTING, DNAT_PRIORITY);
     table.chain("output", "nat", libc::NF_INET_LOCAL_OUT, DNAT_PRIORITY);
     // DNAT comes before routing, which would discard such a packet from another machine.
     table.rule("prerouting", |rule| {
-        rule.destination_in(LOOPBACK, true);
+        rule.destination_in(Family::V4.loopback(), true);
         rule.verdict(Verdict::Return);
     });
     for (chain, any_address) in [("prerouting", false), ("prerouting", true), ("output", false), ("output", true)] {
@@ -246,7 +246,7 @@ fn source_nat(table: &mut Transaction) {
     });
     table.rule("postrouting", |rule| {
         is_bridge(rule, Meta::OutputName, true);
-        rule.source_in(LOOPBACK, true);
+        rule.source_in(Family::V4.loopback(), true);
         rule.masquerade();
     });
 }

@@ -20,6 +20,7 @@ use super::encode::fit;
 use super::forward::{Forwarder, Upstreams};
 use super::handler::{absolute, empty_response, fit_forwarded, normalize, parse, shuffle, size_limit};
 use super::server::{self, Respond};
+use crate::family::single;
 use crate::links::in_namespace;
 use crate::netlink::Socket;
 use crate::nftables::expressions::{Meta, REGISTER, Rule};
@@ -110,11 +111,11 @@ fn redirect(socket: &Socket, udp_port: u16, tcp_port: u16) -> io::Result<()> {
             });
         };
         table.rule("queries", |rule| {
-            rule.destination_in((EMBEDDED_DNS, 32), true);
+            rule.destination_in(single(EMBEDDED_DNS), true);
             rewrite(rule, DESTINATION_PORT, PORT, port);
         });
         table.rule("responses", |rule| {
-            rule.source_in((EMBEDDED_DNS, 32), true);
+            rule.source_in(single(EMBEDDED_DNS), true);
             rewrite(rule, SOURCE_PORT, port, PORT);
         });
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, CNAME, NS, PTR, SOA, SRV, TXT};
+use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::BinDecodable;
 use parking_lot::Mutex;
@@ -147,6 +147,7 @@ impl Handler {
     fn record(&self, name: Name, data: &Data) -> Option<Record> {
         let data = match data {
             Data::A(address) => RData::A(A(*address)),
+            Data::Aaaa(address) => RData::AAAA(AAAA(*address)),
             Data::Srv { weight, port, target } => RData::SRV(SRV::new(0, *weight, *port, absolute(target)?)),
             Data::Ptr(to) => RData::PTR(PTR(absolute(to)?)),
             Data::Cname(to) => RData::CNAME(CNAME(absolute(to)?)),
@@ -191,9 +192,9 @@ pub(super) fn empty_response(request: &Message) -> Message {
     response
 }
 
-/// Rotates A records to spread the load, since clients use the first address. The query ID is random enough.
+/// Rotates address records to spread the load, since clients use the first address. The query ID is random enough.
 pub(super) fn shuffle(answers: &mut [Record], random: u16) {
-    if !answers.is_empty() && answers.iter().all(|record| record.record_type() == RecordType::A) {
+    if !answers.is_empty() && answers.iter().all(|record| record.record_type().is_ip_addr()) {
         answers.rotate_left(usize::from(random) % answers.len());
     }
 }
@@ -201,6 +202,7 @@ pub(super) fn shuffle(answers: &mut [Record], random: u16) {
 fn type_of(kind: RecordType) -> Type {
     match kind {
         RecordType::A | RecordType::ANY => Type::A,
+        RecordType::AAAA => Type::Aaaa,
         RecordType::SRV => Type::Srv,
         RecordType::PTR => Type::Ptr,
         RecordType::CNAME => Type::Cname,

@@ -1,6 +1,7 @@
 //! The names that a pod finds on its [networks](corten_api::networks). Pure.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use corten_api::networks::Member;
 use corten_client::Key;
@@ -41,10 +42,11 @@ pub(super) fn resolve(zone: &Zone, cache: &ServiceCache, client: &Client, name: 
     Some(Meaning::Records(Answer::filtered(kind, matches.into_iter().flat_map(|(_, records)| records).collect())))
 }
 
-/// Returns the A records of a member, if it has this name.
+/// Returns the address records of a member, if it has this name.
 fn addresses(zone: &Zone, cache: &ServiceCache, key: &Key, member: &Member, name: &str) -> Option<Vec<Data>> {
-    let one = |address| vec![Data::A(address)];
-    let service = || member.address.map_or_else(|| zone.answer(cache, &zone.service_name(key), Type::A).records, one);
+    let one = |address| vec![Data::address(address)];
+    let records = |kind| zone.answer(cache, &zone.service_name(key), kind).records;
+    let service = || member.address.map_or_else(|| [Type::A, Type::Aaaa].map(records).concat(), |it| one(it.into()));
     if member.names.iter().any(|known| known == name) {
         return Some(service());
     }
@@ -54,23 +56,25 @@ fn addresses(zone: &Zone, cache: &ServiceCache, key: &Key, member: &Member, name
         Some((number, endpoints)) => Some(one(endpoints.get(number.checked_sub(1)?)?.address)),
         // A pod's name is its host name.
         None => {
-            let mut all = cache.slices(key).flat_map(|slice| &slice.endpoints);
-            all.find(|endpoint| endpoint.pod.as_deref() == Some(name)).map(|endpoint| one(endpoint.address))
+            let all = cache.slices(key).flat_map(|slice| &slice.endpoints).filter(|it| it.pod.as_deref() == Some(name));
+            let addresses = BTreeSet::from_iter(all.map(|endpoint| Data::address(endpoint.address)));
+            (!addresses.is_empty()).then(|| addresses.into_iter().collect())
         }
     }
 }
 
-fn name_of(cache: &ServiceCache, key: &Key, network: &str, member: &Member, address: Ipv4Addr) -> Option<String> {
-    let is_service = member.address == Some(address) || cache.by_address(address) == Some(key);
+fn name_of(cache: &ServiceCache, key: &Key, network: &str, member: &Member, address: IpAddr) -> Option<String> {
+    let is_service = member.address.map(IpAddr::V4) == Some(address) || cache.by_address(address) == Some(key);
     let index = endpoints(cache, key).iter().position(|endpoint| endpoint.address == address);
     let index = index.or(is_service.then_some(0))?;
     let name = member.replicas.as_ref().map(|prefix| format!("{prefix}-{}", index + 1));
     Some(format!("{}.{network}", name.or_else(|| member.names.first().cloned())?))
 }
 
-/// Returns the endpoints that are not terminating, in the order of their pods' names.
+/// Returns the IPv4 endpoints that are not terminating, in the order of their pods' names.
 fn endpoints<'a>(cache: &'a ServiceCache, key: &Key) -> Vec<&'a Endpoint> {
-    let mut all: Vec<_> = cache.slices(key).flat_map(|slice| &slice.endpoints).filter(|it| !it.last_resort).collect();
+    let mut all: Vec<_> = cache.slices(key).flat_map(|slice| &slice.endpoints).collect();
+    all.retain(|endpoint| !endpoint.last_resort && endpoint.address.is_ipv4());
     all.sort_by_key(|endpoint| &endpoint.pod);
     all
 }
@@ -81,8 +85,9 @@ fn search(zone: &Zone, cache: &ServiceCache, namespace: &str, name: &str) -> Opt
     let domain = &zone.domain;
     let candidates =
         [format!("{name}.{namespace}.svc.{domain}"), format!("{name}.svc.{domain}"), format!("{name}.{domain}")];
-    let has_records =
-        |name: &String| [Type::A, Type::Srv].iter().any(|kind| !zone.answer(cache, name, *kind).records.is_empty());
+    let has_records = |name: &String| {
+        [Type::A, Type::Aaaa, Type::Srv].iter().any(|kind| !zone.answer(cache, name, *kind).records.is_empty())
+    };
     candidates.into_iter().filter(|_| !is_hidden && !name.is_empty()).find(has_records)
 }
 
@@ -125,8 +130,8 @@ mod tests {
 
     #[test]
     fn a_pod_finds_the_members_of_its_networks() {
-        let ranges = [42, 43].map(|second| (Ipv4Addr::new(10, second, 0, 0), 16));
-        let zone = Zone { domain: "c.l".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10), ranges };
+        let ranges = [42, 43].map(|second| ([10, second, 0, 0].into(), 16)).into();
+        let zone = Zone { domain: "c.l".to_owned(), dns_address: [10, 43, 0, 10].into(), ranges };
         let client = Client {
             pod: String::new(),
             namespace: "shop".to_owned(),

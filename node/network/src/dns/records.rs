@@ -2,17 +2,20 @@
 //!
 //! A name without records of the requested type gets an empty answer (NODATA); only a nonexistent name gets NXDOMAIN.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use corten_client::Key;
 
 use crate::Range;
+use crate::family::in_any;
 use crate::service_cache::{Endpoint, Port, Protocol, Service, ServiceCache, Slice};
 
 /// Query type. Types that the cluster never serves map to `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Type {
     A,
+    Aaaa,
     Srv,
     Ptr,
     Cname,
@@ -26,6 +29,7 @@ pub(crate) enum Type {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Data {
     A(Ipv4Addr),
+    Aaaa(Ipv6Addr),
     Srv { weight: u16, port: u16, target: String },
     Ptr(String),
     Cname(String),
@@ -58,9 +62,17 @@ impl Answer {
 }
 
 impl Data {
+    pub(super) fn address(address: IpAddr) -> Self {
+        match address {
+            IpAddr::V4(address) => Self::A(address),
+            IpAddr::V6(address) => Self::Aaaa(address),
+        }
+    }
+
     fn matches_type(&self, kind: Type) -> bool {
         match self {
             Self::A(_) => kind == Type::A,
+            Self::Aaaa(_) => kind == Type::Aaaa,
             Self::Srv { .. } => kind == Type::Srv,
             Self::Ptr(_) => kind == Type::Ptr,
             // A CNAME matches every query type.
@@ -79,7 +91,7 @@ pub(crate) struct Zone {
     pub(crate) domain: String,
     pub(crate) dns_address: Ipv4Addr,
     /// Service and pod CIDRs, for which reverse lookups are answered locally.
-    pub(crate) ranges: [Range; 2],
+    pub(crate) ranges: Vec<Range>,
 }
 
 impl Zone {
@@ -89,7 +101,7 @@ impl Zone {
             return Some(&self.domain);
         }
         let address = reverse_address(name)?;
-        self.ranges.iter().any(|range| crate::in_range(*range, address)).then_some("in-addr.arpa")
+        in_any(&self.ranges, address).then_some(if address.is_ipv4() { "in-addr.arpa" } else { "ip6.arpa" })
     }
 
     /// Answers a question about a name in the zone. `name` is in lower case, without the trailing dot.
@@ -106,10 +118,12 @@ impl Zone {
             ["ns", "dns"] => Answer::filtered(kind, vec![Data::A(self.dns_address)]),
             [ref rest @ .., namespace, "svc"] => self.service(cache, rest, namespace, kind),
             [_namespace, "pod"] => Answer::filtered(kind, Vec::new()),
-            [pod, _namespace, "pod"] => match pod.replace('-', ".").parse() {
-                Ok(address) => Answer::filtered(kind, vec![Data::A(address)]),
-                Err(_) => Answer::nxdomain(),
-            },
+            [pod, _namespace, "pod"] => {
+                match pod.replace('-', ".").parse().or_else(|_| pod.replace('-', ":").parse()) {
+                    Ok(address) => Answer::filtered(kind, vec![Data::address(address)]),
+                    Err(_) => Answer::nxdomain(),
+                }
+            }
             _ => Answer::nxdomain(),
         }
     }
@@ -143,7 +157,7 @@ impl Zone {
         let records = ServiceRecords { zone: self, cache, key, service };
         match *rest {
             [] if service.is_headless() => records.endpoints(|_| true, kind),
-            [] => Answer::filtered(kind, service.cluster_ip.map(Data::A).into_iter().collect()),
+            [] => Answer::filtered(kind, service.cluster_ips.iter().copied().map(Data::address).collect()),
             [protocol] if protocol.starts_with('_') => records.protocol(protocol, kind),
             [port, protocol] if protocol.starts_with('_') => records.port(port, protocol, kind),
             [host] => records.endpoints(|endpoint| host_name(endpoint) == host, kind),
@@ -151,7 +165,7 @@ impl Zone {
         }
     }
 
-    fn reverse(&self, cache: &ServiceCache, address: Ipv4Addr, kind: Type) -> Answer {
+    fn reverse(&self, cache: &ServiceCache, address: IpAddr, kind: Type) -> Answer {
         let service = |key: &Key| self.service_name(key);
         if let Some(key) = cache.by_address(address) {
             return Answer::filtered(kind, vec![Data::Ptr(service(key))]);
@@ -195,10 +209,10 @@ impl ServiceRecords<'_> {
         published
     }
 
-    /// Returns the A records of the published endpoints that pass `filter`; NXDOMAIN if there are none.
+    /// Returns the address records of the published endpoints that pass `filter`; NXDOMAIN if there are none.
     fn endpoints(&self, filter: impl Fn(&Endpoint) -> bool, kind: Type) -> Answer {
         let chosen = self.published(filter).into_iter();
-        let mut addresses: Vec<Data> = chosen.map(|(endpoint, _)| Data::A(endpoint.address)).collect();
+        let mut addresses: Vec<Data> = chosen.map(|(endpoint, _)| Data::address(endpoint.address)).collect();
         addresses.sort();
         addresses.dedup();
         if addresses.is_empty() { Answer::nxdomain() } else { Answer::filtered(kind, addresses) }
@@ -218,18 +232,20 @@ impl ServiceRecords<'_> {
         if found.is_empty() {
             return Answer::nxdomain();
         }
-        let weight = (100 / found.len() as u16).max(1);
-        let mut answer = Answer { exists: true, ..Answer::default() };
+        let mut targets = BTreeSet::new();
+        let mut additional = BTreeSet::new();
         for (host, port) in found.into_iter().filter(|_| kind == Type::Srv) {
-            let (target, address) = match host {
-                Some(endpoint) => (format!("{}.{}", host_name(endpoint), self.name()), Some(endpoint.address)),
-                None => (self.name(), self.service.cluster_ip),
+            let (target, addresses) = match host {
+                Some(endpoint) => (format!("{}.{}", host_name(endpoint), self.name()), vec![endpoint.address]),
+                None => (self.name(), self.service.cluster_ips.clone()),
             };
-            answer.records.push(Data::Srv { weight, port: port.port, target: target.clone() });
-            answer.additional.extend(address.map(|address| (target, Data::A(address))));
+            additional.extend(addresses.into_iter().map(|address| (target.clone(), Data::address(address))));
+            // A pod with a host name is one target for both families.
+            targets.insert((target, port.port));
         }
-        answer.additional.dedup();
-        answer
+        let weight = (100 / targets.len().max(1)).max(1) as u16;
+        let records = targets.into_iter().map(|(target, port)| Data::Srv { weight, port, target }).collect();
+        Answer { exists: true, records, additional: additional.into_iter().collect() }
     }
 
     /// Returns the Service's ports or, if it is headless, those of its published endpoints.
@@ -248,14 +264,18 @@ fn is_protocol(label: &str, protocol: Protocol) -> bool {
 
 /// Returns an endpoint's DNS label: its hostname, or its IP with dashes.
 fn host_name(endpoint: &Endpoint) -> String {
-    endpoint.hostname.clone().unwrap_or_else(|| endpoint.address.to_string().replace('.', "-"))
+    endpoint.hostname.clone().unwrap_or_else(|| endpoint.address.to_string().replace(['.', ':'], "-"))
 }
 
-/// Parses the address from a reverse name such as `10.0.43.10.in-addr.arpa`.
-pub(super) fn reverse_address(name: &str) -> Option<Ipv4Addr> {
+/// Parses the address from a reverse name such as `10.0.43.10.in-addr.arpa`, or one in `ip6.arpa`.
+pub(super) fn reverse_address(name: &str) -> Option<IpAddr> {
+    if let Some(labels) = name.strip_suffix(".ip6.arpa") {
+        let digits: String = labels.rsplit('.').collect();
+        let is_complete = digits.len() == 32 && labels.split('.').all(|label| label.len() == 1 && label != "+");
+        return u128::from_str_radix(&digits, 16).ok().filter(|_| is_complete).map(|it| Ipv6Addr::from_bits(it).into());
+    }
     let address: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
-    let [a, b, c, d] = address.octets();
-    Some(Ipv4Addr::new(d, c, b, a))
+    Some(Ipv4Addr::from_bits(address.to_bits().swap_bytes()).into())
 }
 
 #[cfg(test)]

@@ -26,6 +26,12 @@ fn fixture() -> ServiceCache {
         ),
         service("early", json!({ "clusterIP": "None", "publishNotReadyAddresses": true })),
         slice("early", json!([{ "addresses": ["10.42.0.8"], "conditions": { "ready": false } }])),
+        service("dual", json!({ "clusterIPs": ["10.43.0.21", "fd00:43::21"], "ports": ports })),
+        service("peers", json!({ "clusterIP": "None", "clusterIPs": ["None"] })),
+        slice("peers", json!([{ "addresses": ["10.42.0.4"], "hostname": "p" }])),
+        json!({ "kind": "EndpointSlice", "addressType": "IPv6", "ports": [{ "name": "http", "port": 8080 }],
+            "metadata": { "name": "peers-2", "namespace": "demo", "labels": { "kubernetes.io/service-name": "peers" } },
+            "endpoints": [{ "addresses": ["fd00:42::4"], "hostname": "p" }, { "addresses": ["fd00:42::5"] }] }),
         service("idle", json!({ "clusterIP": "None" })),
         service("away", json!({ "type": "ExternalName", "externalName": "Example.com." })),
         json!({ "kind": "Service", "metadata": { "name": "kubernetes", "namespace": "default" },
@@ -36,13 +42,13 @@ fn fixture() -> ServiceCache {
 #[test]
 fn an_endpoint_of_an_unreachable_node_keeps_only_its_own_name() {
     let dns_address = Ipv4Addr::new(10, 43, 0, 10);
-    let zone = Zone { domain: "cluster.local".to_owned(), dns_address, ranges: [(dns_address, 16); 2] };
+    let zone = Zone { domain: "cluster.local".to_owned(), dns_address, ranges: Vec::new() };
     let addresses = |unreachable: Range, name: &str| {
         let mut cache = fixture();
         cache.set_unreachable(vec![unreachable]);
         format!("{:?}", zone.answer(&cache, &format!("{name}.demo.svc.cluster.local"), Type::A).records)
     };
-    let (one, all) = ((Ipv4Addr::new(10, 42, 0, 5), 32), (Ipv4Addr::new(10, 42, 0, 0), 24));
+    let (one, all) = (([10, 42, 0, 5].into(), 32), ([10, 42, 0, 0].into(), 24));
     assert_eq!(addresses(one, "db"), "[A(10.42.0.6)]");
     assert_eq!(addresses(one, "db-0.db"), "[A(10.42.0.5)]");
     assert_eq!(addresses(all, "db"), "[A(10.42.0.5), A(10.42.0.6)]");
@@ -52,7 +58,9 @@ fn check(questions: &[(&str, Type)], want: Expect) {
     let zone = Zone {
         domain: "cluster.local".to_owned(),
         dns_address: Ipv4Addr::new(10, 43, 0, 10),
-        ranges: [(Ipv4Addr::new(10, 43, 0, 0), 16), (Ipv4Addr::new(10, 42, 0, 0), 16)],
+        ranges: ["10.43.0.0/16", "10.42.0.0/16", "fd00:42::/31"]
+            .map(|it| crate::family::parse_range(it).unwrap())
+            .into(),
     };
     let fixture = fixture();
     let mut text = String::new();
@@ -215,5 +223,29 @@ fn reverse_lookups() {
             1.1.168.192.in-addr.arpa Ptr: forward
             43.10.in-addr.arpa Ptr: forward
         "#]],
+    );
+}
+
+#[test]
+fn both_families_have_records() {
+    let reverse = |address: &str| {
+        let digits = format!("{:032x}", address.parse::<Ipv6Addr>().unwrap().to_bits());
+        String::from_iter(digits.chars().rev().flat_map(|digit| [digit, '.'])) + "ip6.arpa"
+    };
+    check(
+        &[
+            ("dual.demo.svc.cluster.local", Type::A),
+            ("dual.demo.svc.cluster.local", Type::Aaaa),
+            ("web.demo.svc.cluster.local", Type::Aaaa),
+            ("peers.demo.svc.cluster.local", Type::Aaaa),
+            ("p.peers.demo.svc.cluster.local", Type::Aaaa),
+            ("fd00-42--5.peers.demo.svc.cluster.local", Type::Aaaa),
+            ("_http._tcp.peers.demo.svc.cluster.local", Type::Srv),
+            ("fd00-42--9.demo.pod.cluster.local", Type::Aaaa),
+            (&reverse("fd00:43::21"), Type::Ptr),
+            (&reverse("fd00:42::4"), Type::Ptr),
+            (&reverse("2001:db8::1"), Type::Ptr),
+        ],
+        expect![[""]],
     );
 }

@@ -112,7 +112,7 @@ impl<'a> Supervisor<'a> {
         let zone = Zone {
             domain: config.cluster_domain.trim_end_matches('.').to_ascii_lowercase(),
             dns_address: config.dns_address,
-            ranges: [config.service_range, config.cluster_range],
+            ranges: [&config.service_ranges[..], &config.cluster_ranges].concat(),
         };
         let setup =
             Setup { zone, resolv_conf: config.resolv_conf.clone(), control_socket: config.processes.dns_socket() };

@@ -1,12 +1,13 @@
 //! The accept rules that pods and other nodes need. Pure.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::model::{self, Chain, Chains, Hook, Rule, Side, Traffic};
+use crate::family::{parse_range, single};
 use crate::links::PREFIX;
-use crate::{Protocol, Range};
+use crate::{Family, Protocol, Range};
 
 /// The traffic with other nodes that the firewall must accept.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -23,14 +24,15 @@ pub(crate) struct PeerAccess {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodePort {
     /// Unspecified for nodes behind NAT, which can have any address.
-    pub(crate) address: Ipv4Addr,
+    pub(crate) address: IpAddr,
     pub(crate) protocol: Protocol,
     pub(crate) port: u16,
 }
 
 /// The desired state of the firewall.
 pub(super) struct Needs {
-    pub(super) pods: Range,
+    /// The pod CIDR of each family.
+    pub(super) pods: Vec<Range>,
     /// `None` while the nodes are unknown.
     pub(super) peers: Option<Arc<PeerAccess>>,
 }
@@ -90,15 +92,41 @@ const NODE_RULES: &[Template] =
     &[(Hook::Input, FROM, Connections::All, "from node"), (Hook::Output, TO, Connections::All, "to node")];
 
 impl Needs {
+    pub(super) fn families(&self) -> Vec<Family> {
+        self.pods.iter().map(|range| Family::of(range.0)).collect()
+    }
+
+    /// The pod CIDRs whose packets travel on the uplink as they are.
+    pub(super) fn routed(&self) -> &[Range] {
+        if self.peers.as_ref().is_some_and(|peers| peers.is_routed) { &self.pods } else { &[] }
+    }
+
+    /// The part that concerns a table of this nftables family.
+    pub(super) fn of_table(&self, family: u8) -> Self {
+        let is_seen = |range: &&Range| Family::from_number(family).is_none_or(|family| family.contains(range.0));
+        Self { pods: self.pods.iter().filter(is_seen).copied().collect(), peers: self.peers.clone() }
+    }
+
+    /// The first place at which a chain blocks a class of traffic in any family.
+    pub(super) fn blocked_at(&self, chains: &Chains, chain: &Chain, traffic: Traffic) -> Option<usize> {
+        self.pods.iter().filter_map(|pods| model::blocked_at(chains, chain, *pods, traffic)).min()
+    }
+
     /// The rules for one class of traffic in a chain that blocks it; `None` if they are not known yet.
     pub(super) fn rules(&self, chain: &Chain, traffic: Traffic) -> Option<Vec<Accept>> {
         let selectors = match (traffic, &self.peers) {
             (Traffic::Links, _) => vec![Selector::Links],
             (_, None) => return None,
-            (Traffic::Routed, Some(peers)) => Vec::from_iter(peers.is_routed.then_some(Selector::Pods(self.pods))),
+            (Traffic::Routed, Some(_)) => self.routed().iter().copied().map(Selector::Pods).collect(),
             (Traffic::Nodes, Some(peers)) => {
                 let ports = if chain.hook == Some(Hook::Input) { &peers.inbound } else { &peers.outbound };
-                ports.iter().copied().map(Selector::Node).collect()
+                let families = self.families();
+                ports
+                    .iter()
+                    .filter(|it| families.contains(&Family::of(it.address)))
+                    .copied()
+                    .map(Selector::Node)
+                    .collect()
             }
         };
         Some(selectors.into_iter().flat_map(Selector::rules).filter(|rule| Some(rule.hook) == chain.hook).collect())
@@ -115,7 +143,7 @@ impl Needs {
             let (comments, count): (BTreeSet<String>, _) = (wanted.iter().map(Accept::comment).collect(), rules.len());
             rules.retain(|(_, accept)| is_other(accept) || comments.contains(&accept.comment()));
             changed |= rules.len() < count;
-            let Some(deny) = model::blocked_at(chains, chain, self.pods, traffic) else { continue };
+            let Some(deny) = self.blocked_at(chains, chain, traffic) else { continue };
             // The model does not evaluate ports, so the rules for nodes are checked by their position.
             let effective = rules.iter().filter(|(index, accept)| !is_other(accept) && *index < deny);
             if wanted.is_empty() || (traffic == Traffic::Nodes && effective.count() == wanted.len()) {
@@ -136,7 +164,8 @@ impl Selector {
         match self {
             Self::Links => None,
             Self::Pods(range) => Some(range),
-            Self::Node(node) => Some((node.address, if node.address.is_unspecified() { 0 } else { 32 })),
+            Self::Node(node) if node.address.is_unspecified() => Some((node.address, 0)),
+            Self::Node(node) => Some(single(node.address)),
         }
     }
 
@@ -166,11 +195,9 @@ impl Selector {
     /// Parses the last word of a comment.
     fn parse(word: &str) -> Option<Self> {
         let (address, suffix) = word.split_once('/')?;
-        let Some((address, port)) = address.split_once(':') else {
-            return Some(Self::Pods((address.parse().ok()?, suffix.parse().ok()?)));
-        };
+        let Ok(address) = address.parse::<SocketAddr>() else { return parse_range(word).map(Self::Pods) };
         let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| protocol_name(*it) == suffix)?;
-        Some(Self::Node(NodePort { address: address.parse().ok()?, protocol, port: port.parse().ok()? }))
+        Some(Self::Node(NodePort { address: address.ip(), protocol, port: address.port() }))
     }
 }
 
@@ -202,7 +229,7 @@ impl Accept {
             Selector::Links => format!("corten: {label}"),
             Selector::Pods((network, length)) => format!("corten: {label} {network}/{length}"),
             Selector::Node(NodePort { address, protocol, port }) => {
-                format!("corten: {label} {address}:{port}/{}", protocol_name(protocol))
+                format!("corten: {label} {}/{}", SocketAddr::new(address, port), protocol_name(protocol))
             }
         }
     }
@@ -234,8 +261,12 @@ impl Accept {
         let ends = self.sides.iter().map(|side| match (self.selector.range(), side) {
             (None, Side::Source) => format!("iifname \"{PREFIX}*\""),
             (None, Side::Destination) => format!("oifname \"{PREFIX}*\""),
-            (Some((network, length)), Side::Source) => format!("ip saddr {network}/{length}"),
-            (Some((network, length)), Side::Destination) => format!("ip daddr {network}/{length}"),
+            (Some((network, length)), Side::Source) => {
+                format!("{} saddr {network}/{length}", Family::of(network).select("ip", "ip6"))
+            }
+            (Some((network, length)), Side::Destination) => {
+                format!("{} daddr {network}/{length}", Family::of(network).select("ip", "ip6"))
+            }
         });
         let details = match (self.selector, self.connections) {
             (Selector::Node(node), _) => format!(" {} dport {}", protocol_name(node.protocol), node.port),

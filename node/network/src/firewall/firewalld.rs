@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use super::accept::{NodePort, PeerAccess, protocol_name};
 use super::model::Chains;
 use super::program;
-use crate::Range;
+use crate::family::{cidr, parse_range};
 use crate::links::PREFIX;
+use crate::{Family, Range};
 
 pub(super) const TABLE: &str = "firewalld";
 const ZONE: &str = "--zone=trusted";
 /// Start of corten's rich rules. The priority identifies them, and puts them after the administrator's rules.
-const RICH_RULE: &str = r#"rule priority="32067" family="ipv4" source address=""#;
+const RICH_RULE: &str = r#"rule priority="32067" family="ipv"#;
 
 /// Adds pod links to the trusted zone, in the runtime configuration only.
 pub(super) fn trust() -> io::Result<()> {
@@ -45,13 +46,13 @@ pub(super) fn source_command((network, length): Range) -> String {
     format!("firewall-cmd --permanent {ZONE} --add-source={network}/{length}")
 }
 
-/// Opens ports to other nodes in every active zone, and trusts the pod range if it is `routed` over the uplink. Removes
+/// Opens ports to other nodes in every active zone, and trusts the pod ranges that are `routed` over the uplink. Removes
 /// what an earlier call added beyond that. Changes the runtime configuration only.
-pub(super) fn sync_peers(chains: &Chains, peers: &PeerAccess, routed: Option<Range>) -> io::Result<()> {
+pub(super) fn sync_peers(chains: &Chains, peers: &PeerAccess, routed: &[Range]) -> io::Result<()> {
     // Rich rules with a positive priority are in these chains. A single node never has to run the client.
     let has_rich_rules = chains.iter().any(|(name, chain)| name.ends_with("_post") && !chain.rules.is_empty());
     let client = match client() {
-        Ok(client) if has_rich_rules || !peers.inbound.is_empty() || routed.is_some() => client,
+        Ok(client) if has_rich_rules || !peers.inbound.is_empty() || !routed.is_empty() => client,
         Err(error) if !peers.inbound.is_empty() => return Err(error),
         _ => return Ok(()),
     };
@@ -94,25 +95,26 @@ fn zones(listing: &str) -> Vec<Zone> {
 
 impl Zone {
     /// The options of the firewall-cmd calls that bring the zone up to date, in order.
-    fn changes(&self, peers: &PeerAccess, routed: Option<Range>) -> Vec<Vec<String>> {
-        const SOURCE_RULE_END: &str = "\" accept";
+    fn changes(&self, peers: &PeerAccess, routed: &[Range]) -> Vec<Vec<String>> {
+        let start = |address| format!(r#"{RICH_RULE}{}" source address="{address}"#, Family::of(address).select(4, 6));
         let (mut rules, mut sources) = (BTreeSet::new(), (Vec::new(), Vec::new()));
         if self.name == "trusted" {
             // A rich rule records each source that corten added, so that the administrator's sources stay.
-            let recorded =
-                |rule: &String| Some(rule.strip_prefix(RICH_RULE)?.strip_suffix(SOURCE_RULE_END)?.to_owned());
-            let ours: Vec<String> = self.rich_rules.iter().filter_map(recorded).collect();
-            let wanted = routed.map(|(network, length)| format!("{network}/{length}"));
-            let missing = wanted.iter().filter(|source| !self.sources.contains(*source));
-            let kept = ours.iter().filter(|source| wanted.as_ref() == Some(source));
-            rules.extend(missing.clone().chain(kept).map(|source| format!("{RICH_RULE}{source}{SOURCE_RULE_END}")));
-            let stale = ours.iter().filter(|source| wanted.as_ref() != Some(source) && self.sources.contains(*source));
-            sources = (missing.cloned().collect(), stale.cloned().collect());
+            let record = |(network, length): Range| format!(r#"{}/{length}" accept"#, start(network));
+            let recorded = |rule: &String| rule.split('"').find_map(parse_range).filter(|it| record(*it) == *rule);
+            let ours: Vec<Range> = self.rich_rules.iter().filter_map(recorded).collect();
+            let is_source = |range: &Range| self.sources.contains(&cidr(*range));
+            let missing = routed.iter().copied().filter(|range| !is_source(range));
+            let kept = ours.iter().copied().filter(|range| routed.contains(range));
+            rules.extend(missing.clone().chain(kept).map(record));
+            let stale = ours.iter().copied().filter(|range| !routed.contains(range) && is_source(range));
+            sources = (missing.map(cidr).collect(), stale.map(cidr).collect());
         } else if self.is_active {
             rules.extend(peers.inbound.iter().map(|NodePort { address, protocol, port }| {
                 let prefix = if address.is_unspecified() { "/0" } else { "" };
                 format!(
-                    r#"{RICH_RULE}{address}{prefix}" port port="{port}" protocol="{}" accept"#,
+                    r#"{}{prefix}" port port="{port}" protocol="{}" accept"#,
+                    start(*address),
                     protocol_name(*protocol)
                 )
             }));

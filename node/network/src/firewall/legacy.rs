@@ -1,7 +1,7 @@
-//! The filter table of iptables-legacy. It is read from the kernel and changed through `iptables-legacy-restore`, which
-//! holds the xtables lock.
+//! The filter tables of iptables-legacy and ip6tables-legacy. They are read from the kernel and changed through
+//! the restore programs, which hold the xtables lock.
 //!
-//! Layouts are those of linux/netfilter_ipv4/ip_tables.h.
+//! Layouts are those of linux/netfilter_ipv4/ip_tables.h and linux/netfilter_ipv6/ip6_tables.h.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -10,49 +10,57 @@ use std::path::PathBuf;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
 
 use super::accept::Accept;
-use super::model::{Action, Chain, Chains, Condition, Hook, Rule, Side};
+use super::model::{Action, Chains, Condition, Hook, Rule, Side};
 use super::{Backend, Table, program, xtables};
+use crate::Family;
 use crate::netlink::{text, u16_at, u32_at};
 
 const TABLE: &str = "filter";
 const GET_INFO: i32 = 64;
 const GET_ENTRIES: i32 = 65;
-/// Size of struct ipt_entry.
-const ENTRY_SIZE: usize = 112;
 /// Size of the header of a match or target.
 const EXTENSION_HEADER_SIZE: usize = 32;
 
+/// The size of an entry without its extensions, and the offsets of its flags and of the offset of its target.
+fn layout(family: Family) -> (usize, usize, usize) {
+    family.select((112, 82, 88), (168, 131, 140))
+}
+
 /// Whether the table exists. Reading one that does not would create it.
-pub(super) fn is_in_use() -> bool {
-    std::fs::read_to_string("/proc/thread-self/net/ip_tables_names")
+pub(super) fn is_in_use(family: Family) -> bool {
+    std::fs::read_to_string(format!("/proc/thread-self/net/{}_tables_names", family.select("ip", "ip6")))
         .is_ok_and(|names| names.lines().any(|name| name == TABLE))
 }
 
-/// Reads the table, if it exists.
-pub(super) fn read() -> io::Result<Option<Table>> {
-    if !is_in_use() {
-        return Ok(None);
-    }
-    let socket = socket_with(AddressFamily::INET, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::RAW))?;
+/// Reads the tables that exist.
+pub(super) fn read(families: &[Family]) -> io::Result<Vec<Table>> {
+    families.iter().copied().filter(|family| is_in_use(*family)).map(read_table).collect()
+}
+
+fn read_table(family: Family) -> io::Result<Table> {
+    let (domain, level) = family.select((AddressFamily::INET, libc::SOL_IP), (AddressFamily::INET6, libc::SOL_IPV6));
+    let socket = socket_with(domain, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::RAW))?;
     let mut info = [0; 84];
     info[..TABLE.len()].copy_from_slice(TABLE.as_bytes());
-    crate::sys::get_ip_option(socket.as_fd(), GET_INFO, &mut info)?;
+    crate::sys::get_option(socket.as_fd(), level, GET_INFO, &mut info)?;
     let (header, size) = (36_usize.next_multiple_of(align_of::<u64>()), u32_at(&info, 80));
     let mut entries = vec![0; header + size as usize];
     entries[..TABLE.len()].copy_from_slice(TABLE.as_bytes());
     entries[32..36].copy_from_slice(&size.to_ne_bytes());
-    crate::sys::get_ip_option(socket.as_fd(), GET_ENTRIES, &mut entries)?;
-    let chains = read_chains(&info, &entries[header..]).ok_or(io::ErrorKind::InvalidData)?;
-    Ok(Some(Table { backend: Backend::Legacy, family: crate::nftables::IP, name: TABLE.to_owned(), chains }))
+    crate::sys::get_option(socket.as_fd(), level, GET_ENTRIES, &mut entries)?;
+    let chains = read_chains(family, &info, &entries[header..]).ok_or(io::ErrorKind::InvalidData)?;
+    Ok(Table { backend: Backend::Legacy, family: family as u8, name: TABLE.to_owned(), chains })
 }
 
 /// User-defined chains are named by their offset, which is how jumps refer to them.
-fn read_chains(info: &[u8], entries: &[u8]) -> Option<Chains> {
+fn read_chains(family: Family, info: &[u8], entries: &[u8]) -> Option<Chains> {
+    let (size, _, target_offset) = layout(family);
     let built_in = [(Hook::Input, "INPUT"), (Hook::Forward, "FORWARD"), (Hook::Output, "OUTPUT")];
     let (mut chains, mut current, mut offset) = (Chains::new(), String::new(), 0);
     while offset < entries.len() {
-        let next = offset + usize::from(u16_at(entries, offset + 90)).max(ENTRY_SIZE);
-        let (entry, target) = entries.get(offset..next)?.split_at_checked(u16_at(entries, offset + 88).into())?;
+        let next = offset + usize::from(u16_at(entries, offset + target_offset + 2)).max(size);
+        let (entry, target) =
+            entries.get(offset..next)?.split_at_checked(u16_at(entries, offset + target_offset).into())?;
         if let Some((hook, name)) =
             built_in.iter().find(|(hook, _)| u32_at(info, 36 + 4 * *hook as usize) as usize == offset)
         {
@@ -62,7 +70,7 @@ fn read_chains(info: &[u8], entries: &[u8]) -> Option<Chains> {
         if extension_name(target)? == "ERROR" {
             current = next.to_string();
         } else {
-            chains.entry(current.clone()).or_default().rules.push(read_rule(entry, target)?);
+            chains.entry(current.clone()).or_default().rules.push(read_rule(family, entry, target)?);
         }
         offset = next;
     }
@@ -73,22 +81,29 @@ fn read_chains(info: &[u8], entries: &[u8]) -> Option<Chains> {
     Some(chains)
 }
 
-fn read_rule(entry: &[u8], target: &[u8]) -> Option<Rule> {
-    const FRAGMENT: u8 = 1;
-    const GOTO: u8 = 2;
-    let (ip, mut matches) = entry.split_at_checked(ENTRY_SIZE)?;
-    let (protocol, flags, is_negated) = (u16_at(ip, 80) as u8, ip[82], |bit: usize| ip[83] >> bit & 1 != 0);
+fn read_rule(family: Family, entry: &[u8], target: &[u8]) -> Option<Rule> {
+    // The flags for fragments, which only IPv4 has, and for a goto.
+    let (fragment, goto) = family.select((1, 2), (0, 4));
+    let (size, flags_offset, _) = layout(family);
+    let (ip, mut matches) = entry.split_at_checked(size)?;
+    // Two addresses and their masks, then two interface names and theirs.
+    let length = family.bytes() as usize;
+    let (addresses, interfaces) = ip.split_at(4 * length);
+    let protocol = u16_at(interfaces, 64) as u8;
+    let flags = ip[flags_offset];
+    let is_negated = |bit: usize| ip[flags_offset + 1] >> bit & 1 != 0;
     let mut rule = Rule::default();
     for (index, side) in [Side::Source, Side::Destination].into_iter().enumerate() {
-        let address = Condition::address(side, &ip[4 * index..][..4], &ip[8 + 4 * index..][..4]);
-        rule.conditions.push((address, is_negated(3 + index)));
-        let compared = ip[48 + 16 * index..][..16].iter().take_while(|mask| **mask != 0).count();
+        let [network, mask] = [index, index + 2].map(|field| &addresses[length * field..][..length]);
+        rule.conditions.push((Condition::address(side, family, network, mask), is_negated(3 + index)));
+        let compared = interfaces[32 + 16 * index..][..16].iter().take_while(|mask| **mask != 0).count();
         if compared > 0 {
-            rule.conditions.push((Condition::interface(side, &ip[16 + 16 * index..][..compared]), is_negated(index)));
+            let name = &interfaces[16 * index..][..compared];
+            rule.conditions.push((Condition::interface(side, name), is_negated(index)));
         }
     }
     rule.conditions.extend((protocol != 0).then_some((Condition::Protocol(protocol), is_negated(6))));
-    rule.conditions.extend((flags & FRAGMENT != 0).then_some((Condition::Unrelated, is_negated(5))));
+    rule.conditions.extend((flags & fragment != 0).then_some((Condition::Unrelated, is_negated(5))));
     while !matches.is_empty() {
         let (extension, rest) = matches.split_at_checked(u16_at(matches, 0).into())?;
         xtables::read_match(&mut rule, &extension_name(extension)?, extension.get(EXTENSION_HEADER_SIZE..)?);
@@ -98,7 +113,7 @@ fn read_rule(entry: &[u8], target: &[u8]) -> Option<Rule> {
         ("", -1) => Action::Deny,
         ("", -2) => Action::Accept,
         ("", -5) => Action::Return,
-        ("", offset) if flags & GOTO != 0 => Action::Goto(offset.to_string()),
+        ("", offset) if flags & goto != 0 => Action::Goto(offset.to_string()),
         ("", offset) => Action::Jump(offset.to_string()),
         (name, _) => xtables::read_target(name),
     };
@@ -110,7 +125,8 @@ fn extension_name(extension: &[u8]) -> Option<String> {
 }
 
 /// Replaces our rules in a chain, in one transaction.
-pub(super) fn write(name: &str, chain: &Chain, rules: &[(usize, Accept)]) -> io::Result<()> {
+pub(super) fn write(table: &Table, name: &str, rules: &[(usize, Accept)]) -> io::Result<()> {
+    let chain = &table.chains[name];
     let spec = |accept: &Accept| format!("{} -m comment --comment \"{}\"", accept.iptables(), accept.comment());
     let mut script = format!("*{TABLE}\n");
     for accept in chain.rules.iter().filter_map(Accept::from_rule) {
@@ -120,10 +136,10 @@ pub(super) fn write(name: &str, chain: &Chain, rules: &[(usize, Accept)]) -> io:
         let number = 1 + chain.rules[..*before].iter().filter(|rule| Accept::from_rule(rule).is_none()).count();
         script += &format!("-I {name} {number} {}\n", spec(accept));
     }
-    program::run(&restore_program()?, &["--noflush", "--wait"], &(script + "COMMIT\n")).map(drop)
+    program::run(&restore_program(table)?, &["--noflush", "--wait"], &(script + "COMMIT\n")).map(drop)
 }
 
 /// Finds the program that changes the table.
-pub(super) fn restore_program() -> io::Result<PathBuf> {
-    program::find("iptables-legacy-restore")
+pub(super) fn restore_program(table: &Table) -> io::Result<PathBuf> {
+    program::find(&format!("{}-legacy-restore", table.program()))
 }

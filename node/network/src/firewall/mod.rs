@@ -23,9 +23,9 @@ use self::accept::{Accept, Needs};
 pub(crate) use self::accept::{NodePort, PeerAccess};
 use self::model::{Chains, Condition, Traffic};
 use crate::netlink::{Events, Socket};
-use crate::nftables::{DELETE_RULE, IP};
+use crate::nftables::{DELETE_RULE, IP, IP6};
 use crate::problems::{Problems, Source};
-use crate::{Config, Problem, Range};
+use crate::{Config, Family, Problem, Range};
 
 /// iptables-legacy has no change notifications.
 const LEGACY_POLL: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub(crate) struct Signals {
 
 /// Reconciles now and after every change of the firewall. Returns only if it cannot subscribe to changes.
 pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, problems: &Problems) -> io::Result<()> {
-    let (pods, manage) = (config.cluster_range, config.manage_firewall);
+    let (families, manage) = (config.families(), config.manage_firewall);
     let (socket, mut events) = (Arc::new(Socket::netfilter()?), Events::nftables(services_port)?);
     if !manage && let Err(error) = try_blocking(purge).await {
         tracing::warn!(%error, "cannot remove the firewall rules of an earlier run");
@@ -54,7 +54,7 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
     let (mut retry, mut services_blocked) = (MIN_RETRY, signals.services_blocked.subscribe());
     let mut peers = signals.peers.subscribe();
     loop {
-        let needs = Needs { pods, peers: peers.borrow_and_update().clone() };
+        let needs = Needs { pods: config.cluster_ranges.clone(), peers: peers.borrow_and_update().clone() };
         if manage && *services_blocked.borrow_and_update() {
             let socket = Arc::clone(&socket);
             // The probe reports the consequence.
@@ -62,7 +62,7 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
                 tracing::warn!(%error, "cannot add the firewall rule for DNS and the API server");
             }
         }
-        let (socket, legacy_before) = (Arc::clone(&socket), try_blocking(legacy::read).await.ok().flatten());
+        let (socket, legacy_before) = (Arc::clone(&socket), read_legacy(families).await);
         let result =
             try_blocking(move || if manage { repair(&socket, &needs) } else { inspect(&socket, &needs, false) }).await;
         let failed = result.as_ref().map_or(true, |found| manage && !found.is_empty());
@@ -82,22 +82,26 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
             _ = peers.changed() => {}
             // Tables, chains and rules; not the set elements that tools such as fail2ban keep changing.
             () = events.changed(|message| message.kind <= DELETE_RULE) => {}
-            () = legacy_changed(legacy_before) => {}
+            () = legacy_changed(families, legacy_before) => {}
         }
     }
 }
 
-async fn legacy_changed(before: Option<Table>) {
+async fn read_legacy(families: &'static [Family]) -> Vec<Table> {
+    try_blocking(|| legacy::read(families)).await.unwrap_or_default()
+}
+
+async fn legacy_changed(families: &'static [Family], before: Vec<Table>) {
     loop {
         tokio::time::sleep(LEGACY_POLL).await;
-        if legacy::is_in_use() && try_blocking(legacy::read).await.ok().flatten() != before {
+        if families.iter().any(|family| legacy::is_in_use(*family)) && read_legacy(families).await != before {
             return;
         }
     }
 }
 
 /// Reports the tables that block pods and would not be repaired. Changes nothing.
-pub(crate) fn diagnose(pods: Range, manage: bool) -> Vec<Problem> {
+pub(crate) fn diagnose(pods: Vec<Range>, manage: bool) -> Vec<Problem> {
     Socket::netfilter()
         .and_then(|socket| inspect(&socket, &Needs { pods, peers: None }, manage))
         .unwrap_or_else(|error| vec![unreadable(&error)])
@@ -106,14 +110,14 @@ pub(crate) fn diagnose(pods: Range, manage: bool) -> Vec<Problem> {
 /// Removes every rule that was added. Idempotent.
 pub(crate) fn purge() -> io::Result<()> {
     let socket = Socket::netfilter()?;
-    for table in read(&socket)? {
+    for table in read(&socket, Family::BOTH)? {
         if table.backend == Backend::Locked {
             let mut conditions = table.chains.values().flat_map(|chain| &chain.rules).flat_map(|rule| &rule.conditions);
             if table.is_firewalld() && conditions.any(|(condition, _)| matches!(condition, Condition::PodLink(_))) {
                 firewalld::untrust()?;
             }
             if table.is_firewalld() {
-                firewalld::sync_peers(&table.chains, &PeerAccess::default(), None)?;
+                firewalld::sync_peers(&table.chains, &PeerAccess::default(), &[])?;
             }
             continue;
         }
@@ -127,7 +131,7 @@ pub(crate) fn purge() -> io::Result<()> {
 }
 
 fn inspect(socket: &Socket, needs: &Needs, manage: bool) -> io::Result<Vec<Problem>> {
-    let tables = read(socket)?;
+    let tables = read(socket, &needs.families())?;
     let problems = tables.iter().filter(|table| table.blocks(needs)).filter_map(|table| {
         let why = if manage {
             table.check_writable().err()?.to_string()
@@ -141,7 +145,7 @@ fn inspect(socket: &Socket, needs: &Needs, manage: bool) -> io::Result<Vec<Probl
 
 fn repair(socket: &Socket, needs: &Needs) -> io::Result<Vec<Problem>> {
     let (mut problems, mut changed) = (Vec::new(), false);
-    for table in read(socket)? {
+    for table in read(socket, &needs.families())? {
         match table.allow(socket, needs) {
             Ok(wrote) => changed |= wrote,
             Err(error) if table.blocks(needs) => {
@@ -156,7 +160,7 @@ fn repair(socket: &Socket, needs: &Needs) -> io::Result<Vec<Problem>> {
         }
     }
     if changed && problems.is_empty() {
-        let blocking = read(socket)?.into_iter().filter(|table| table.blocks(needs));
+        let blocking = read(socket, &needs.families())?.into_iter().filter(|table| table.blocks(needs));
         problems.extend(blocking.map(|table| table.problem(needs, "the added rules had no effect")));
     }
     Ok(problems)
@@ -164,7 +168,7 @@ fn repair(socket: &Socket, needs: &Needs) -> io::Result<Vec<Problem>> {
 
 /// Puts the rule for DNS and the API server first in every input chain that can deny a packet.
 fn allow_services(socket: &Socket) -> io::Result<()> {
-    for table in read(socket)?.iter().filter(|table| table.backend != Backend::Locked) {
+    for table in read(socket, Family::ONLY_V4)?.iter().filter(|table| table.backend != Backend::Locked) {
         for (name, chain) in table.chains.iter().filter(|(_, chain)| model::can_deny(&table.chains, chain)) {
             if let Some(rules) = Accept::plan_services(chain) {
                 table.write(socket, name, &rules)?;
@@ -180,14 +184,14 @@ fn log_added(command: &str) {
 }
 
 /// The names of other programs' tables that have any rules or drop policies.
-pub(crate) fn foreign_tables() -> io::Result<Vec<String>> {
+pub(crate) fn foreign_tables(families: &[Family]) -> io::Result<Vec<String>> {
     let is_active = |chain: &model::Chain| chain.drops_by_default || !chain.rules.is_empty();
-    let tables = read(&Socket::netfilter()?)?;
+    let tables = read(&Socket::netfilter()?, families)?;
     Ok(tables.iter().filter(|table| table.chains.values().any(is_active)).map(Table::label).collect())
 }
 
-fn read(socket: &Socket) -> io::Result<Vec<Table>> {
-    Ok(nft::read(socket)?.into_iter().chain(legacy::read()?).collect())
+fn read(socket: &Socket, families: &[Family]) -> io::Result<Vec<Table>> {
+    Ok(nft::read(socket, families)?.into_iter().chain(legacy::read(families)?).collect())
 }
 
 fn unreadable(error: &io::Error) -> Problem {
@@ -220,10 +224,11 @@ impl Table {
     /// The chains that block pods, each with the rules that would unblock them. The ports of nodes are left out: the
     /// model cannot tell whether the administrator has opened them.
     fn missing(&self, needs: &Needs) -> impl Iterator<Item = (&str, Vec<Accept>)> {
+        let needs = needs.of_table(self.family);
         self.chains.iter().filter_map(move |(name, chain)| {
             let rules = [Traffic::Links, Traffic::Routed]
                 .into_iter()
-                .filter(|traffic| model::blocked_at(&self.chains, chain, needs.pods, *traffic).is_some())
+                .filter(|traffic| needs.blocked_at(&self.chains, chain, *traffic).is_some())
                 .flat_map(|traffic| needs.rules(chain, traffic).unwrap_or_default());
             Some((name.as_str(), rules.collect::<Vec<_>>())).filter(|(_, rules)| !rules.is_empty())
         })
@@ -240,7 +245,7 @@ impl Table {
     fn check_writable(&self) -> io::Result<()> {
         match self.backend {
             Backend::Nftables | Backend::IptablesNft => Ok(()),
-            Backend::Legacy => legacy::restore_program().map(drop),
+            Backend::Legacy => legacy::restore_program(self).map(drop),
             Backend::Locked if self.is_firewalld() => firewalld::client().map(drop),
             Backend::Locked => Err(io::Error::other("the table is locked by the program that created it")),
         }
@@ -251,6 +256,7 @@ impl Table {
         if self.backend == Backend::Locked {
             return self.allow_locked(needs);
         }
+        let needs = needs.of_table(self.family);
         let mut changed = false;
         for (name, chain) in &self.chains {
             let Some(rules) = needs.plan(&self.chains, chain) else { continue };
@@ -270,20 +276,20 @@ impl Table {
         if !self.is_firewalld() {
             return Ok(false);
         }
-        let blocks_links = self.blocks(&Needs { pods: needs.pods, peers: None });
+        let blocks_links = self.blocks(&Needs { pods: needs.pods.clone(), peers: None });
         if blocks_links {
             firewalld::trust()?;
             log_added(&firewalld::command(false));
         }
         if let Some(peers) = &needs.peers {
-            firewalld::sync_peers(&self.chains, peers, peers.is_routed.then_some(needs.pods))?;
+            firewalld::sync_peers(&self.chains, peers, needs.routed())?;
         }
         Ok(self.blocks(needs))
     }
 
     fn write(&self, socket: &Socket, chain: &str, rules: &[(usize, Accept)]) -> io::Result<()> {
         match self.backend {
-            Backend::Legacy => legacy::write(chain, &self.chains[chain], rules),
+            Backend::Legacy => legacy::write(self, chain, rules),
             _ => nft::write(socket, self, chain, rules),
         }
     }
@@ -292,8 +298,8 @@ impl Table {
     fn command(&self, chain: &str, accept: &Accept) -> String {
         let table = if self.name == "filter" { String::new() } else { format!(" -t {}", self.name) };
         match self.backend {
-            Backend::Legacy => format!("iptables-legacy -I {chain} {}", accept.iptables()),
-            Backend::IptablesNft => format!("iptables{table} -I {chain} {}", accept.iptables()),
+            Backend::Legacy => format!("{}-legacy -I {chain} {}", self.program(), accept.iptables()),
+            Backend::IptablesNft => format!("{}{table} -I {chain} {}", self.program(), accept.iptables()),
             Backend::Nftables | Backend::Locked => {
                 let script = format!("insert rule {} {chain} {}", self.label(), accept.nft());
                 format!("nft '{}'", script.replace('\'', r"'\''"))
@@ -301,10 +307,15 @@ impl Table {
         }
     }
 
+    fn program(&self) -> &'static str {
+        if self.family == IP6 { "ip6tables" } else { "iptables" }
+    }
+
     fn label(&self) -> String {
         match (self.backend, self.family) {
-            (Backend::Legacy, _) => format!("{} of iptables-legacy", self.name),
+            (Backend::Legacy, _) => format!("{} of {}-legacy", self.name, self.program()),
             (_, IP) => format!("ip {}", self.name),
+            (_, IP6) => format!("ip6 {}", self.name),
             _ => format!("inet {}", self.name),
         }
     }
@@ -313,8 +324,7 @@ impl Table {
         let chains: Vec<&str> = self.missing(needs).map(|(chain, _)| chain).collect();
         let commands =
             self.missing(needs).flat_map(|(chain, rules)| rules.into_iter().map(|accept| self.command(chain, &accept)));
-        let is_routed = needs.peers.as_ref().is_some_and(|peers| peers.is_routed);
-        let source = if is_routed { firewalld::source_command(needs.pods) + "; " } else { String::new() };
+        let source: String = needs.routed().iter().map(|range| firewalld::source_command(*range) + "; ").collect();
         let commands = commands.collect::<Vec<_>>().join("; ");
         Problem {
             reason: "FirewallBlocksPods",

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Range, in_range};
+use crate::family::from_octets;
+use crate::{Family, Range, in_range};
 
 // Connection states, as bits of iptables' conntrack match. nftables has the same, except for DNAT.
 pub(super) const ESTABLISHED: u16 = 2;
@@ -56,11 +57,12 @@ pub(super) enum Condition {
     /// An interface pattern that covers all pod links.
     PodLink(Side),
     Address(Side, Range),
+    Family(u8),
     State(u16),
     Protocol(u8),
     ToHost,
     RateLimit,
-    /// False for pod traffic, and so true when negated: another interface or address family.
+    /// False for pod traffic, and so true when negated: another interface.
     Unrelated,
     /// False even when negated.
     Unknown,
@@ -73,10 +75,11 @@ impl Condition {
     }
 
     /// Matches an address under a mask. Either may be cut off after the significant bytes.
-    pub(super) fn address(side: Side, network: &[u8], mask: &[u8]) -> Self {
-        let octets: [u8; 4] = std::array::from_fn(|index| network.get(index).copied().unwrap_or(0));
-        let prefix: u32 = mask.iter().take(network.len().min(4)).map(|byte| byte.count_ones()).sum();
-        Self::Address(side, (octets.into(), prefix as u8))
+    pub(super) fn address(side: Side, family: Family, network: &[u8], mask: &[u8]) -> Self {
+        let mut octets = network.to_vec();
+        octets.resize(network.len().max(family.bytes() as usize), 0);
+        let prefix: u32 = mask.iter().take(network.len()).map(|byte| byte.count_ones()).sum();
+        from_octets(&octets).map_or(Self::Unknown, |network| Self::Address(side, (network, prefix as u8)))
     }
 }
 
@@ -214,6 +217,7 @@ impl Packet {
                 Condition::Address(side, range) => {
                     range.1 == 0 || (has_pod_address(side) && range.1 <= self.pods.1 && in_range(range, self.pods.0))
                 }
+                Condition::Family(family) => Family::of(self.pods.0) as u8 == family,
                 Condition::State(states) => self.state & states != 0,
                 Condition::Protocol(protocol) => self.protocol == protocol,
                 Condition::ToHost => matches!(self.to, Peer::Host | Peer::HostGateway),

@@ -5,13 +5,14 @@ use std::io;
 use super::accept::{Accept, Connections, NodePort, Selector, protocol_name};
 use super::model::{Action, Chain, Chains, Condition, DNAT, ESTABLISHED, Hook, RELATED, Rule, Side};
 use super::{Backend, Table, xtables};
+use crate::Family;
 use crate::links::PREFIX;
 use crate::netlink::{Message, Socket, attribute, attributes, text, u32_at};
 use crate::nftables::expressions::{self, Meta, REGISTER, STATUS_DNAT, Verdict};
-use crate::nftables::{self, DELETE_RULE, GET_CHAIN, GET_RULE, GET_TABLE, INET, IP, NEW_RULE};
+use crate::nftables::{self, DELETE_RULE, GET_CHAIN, GET_RULE, GET_TABLE, INET, IP, IP6, NEW_RULE};
 
-/// Reads the foreign tables that see IPv4 packets.
-pub(super) fn read(socket: &Socket) -> io::Result<Vec<Table>> {
+/// Reads the foreign tables that see packets of these families.
+pub(super) fn read(socket: &Socket, families: &[Family]) -> io::Result<Vec<Table>> {
     const DORMANT: u32 = 1;
     const OWNED: u32 = 2;
     let mut tables = Vec::new();
@@ -19,11 +20,12 @@ pub(super) fn read(socket: &Socket) -> io::Result<Vec<Table>> {
         let ((family, name), flags) = (nftables::table_of(&message), number(nftables::body(&message), 2));
         let backend = match (family, name.as_str()) {
             _ if flags & OWNED != 0 => Backend::Locked,
-            (IP, "filter" | "mangle" | "raw" | "security") => Backend::IptablesNft,
+            (IP | IP6, "filter" | "mangle" | "raw" | "security") => Backend::IptablesNft,
             _ => Backend::Nftables,
         };
         let is_ours = name == PREFIX || name.strip_prefix(PREFIX).is_some_and(|rest| rest.starts_with('-'));
-        if [IP, INET].contains(&family) && flags & DORMANT == 0 && !is_ours {
+        let is_seen = family == INET || families.iter().any(|it| *it as u8 == family);
+        if is_seen && flags & DORMANT == 0 && !is_ours {
             tables.push(Table { backend, family, name, chains: Chains::new() });
         }
     }
@@ -48,8 +50,9 @@ pub(super) fn read(socket: &Socket) -> io::Result<Vec<Table>> {
         if table.backend == Backend::IptablesNft && expressions_of(body).any(|(name, _)| name == "ct") {
             table.backend = Backend::Nftables;
         }
+        let family = Family::from_number(table.family).unwrap_or_default();
         if let Some(chain) = table.chains.get_mut(&text(bytes(body, 2))) {
-            chain.rules.push(read_rule(body));
+            chain.rules.push(read_rule(body, family));
         }
     }
     Ok(tables)
@@ -59,11 +62,12 @@ pub(super) fn read(socket: &Socket) -> io::Result<Vec<Table>> {
 pub(super) fn write(socket: &Socket, table: &Table, name: &str, rules: &[(usize, Accept)]) -> io::Result<()> {
     let (mut batch, id, existing) = (nftables::begin(), (table.family, &*table.name), &table.chains[name].rules);
     for (before, accept) in rules {
+        let family = accept.selector.range().map_or(Family::V4, |range| Family::of(range.0));
         let next = existing.get(*before);
         let flags = libc::NLM_F_CREATE | if next.is_none() { libc::NLM_F_APPEND } else { 0 };
         nftables::push(&mut batch, id, NEW_RULE, flags, |a| {
             a.text(2, name);
-            a.nest(4, |a| write_rule(&mut expressions::Rule(a), accept, table));
+            a.nest(4, |a| write_rule(&mut expressions::Rule(a, family), accept, table));
             if let (Selector::Node(node), Backend::IptablesNft) = (accept.selector, table.backend) {
                 // The port match of iptables checks the rule's protocol (NFTA_RULE_COMPAT).
                 a.nest(5, |a| {
@@ -94,7 +98,7 @@ fn write_rule(rule: &mut expressions::Rule<'_, '_>, accept: &Accept, table: &Tab
             a.number_be(1, REGISTER);
             a.number_be(2, libc::NFT_META_NFPROTO as u32);
         });
-        rule.compare(REGISTER, true, &[IP]);
+        rule.compare(REGISTER, true, &[rule.1 as u8]);
     }
     for side in accept.sides {
         match (accept.selector.range(), side) {
@@ -134,7 +138,7 @@ fn write_rule(rule: &mut expressions::Rule<'_, '_>, accept: &Accept, table: &Tab
 enum Loaded {
     InterfaceName(Side),
     InterfaceIndex,
-    Address(Side),
+    Address(Side, Family),
     Family,
     Protocol,
     State,
@@ -142,7 +146,8 @@ enum Loaded {
     Unknown,
 }
 
-fn read_rule(body: &[u8]) -> Rule {
+/// In an `inet` table, a rule tests the family before it reads a network header.
+fn read_rule(body: &[u8], mut family: Family) -> Rule {
     let handle = bytes(body, 3).try_into().map_or(0, u64::from_be_bytes);
     let mut rule = Rule { handle, ..Rule::default() };
     if let [0, _length, comment @ ..] = bytes(body, 7) {
@@ -151,10 +156,14 @@ fn read_rule(body: &[u8]) -> Rule {
     let (mut loaded, mut mask) = (Loaded::Unknown, None);
     for (name, data) in expressions_of(body) {
         match name.as_str() {
-            "meta" | "payload" | "ct" => (loaded, mask) = (read_load(&name, data), None),
+            "meta" | "payload" | "ct" => (loaded, mask) = (read_load(&name, data, family), None),
             "bitwise" => mask = Some(bytes(bytes(data, 4), 1)),
             "cmp" if number(data, 2) <= 1 => {
-                rule.conditions.push(read_comparison(loaded, mask, bytes(bytes(data, 3), 1), number(data, 2) == 1));
+                let condition = read_comparison(loaded, mask, bytes(bytes(data, 3), 1), number(data, 2) == 1);
+                if let (Condition::Family(number), false) = condition {
+                    family = Family::from_number(number).unwrap_or(family);
+                }
+                rule.conditions.push(condition);
             }
             "lookup" => read_lookup(&mut rule, loaded, data),
             "immediate" if number(data, 1) == 0 => rule.action = read_verdict(bytes(bytes(data, 2), 2)),
@@ -170,16 +179,20 @@ fn read_rule(body: &[u8]) -> Rule {
     rule
 }
 
-fn read_load(name: &str, data: &[u8]) -> Loaded {
+fn read_load(name: &str, data: &[u8], family: Family) -> Loaded {
     // The key of meta and ct; header and offset of payload.
     match (name, number(data, 2) as i32, number(data, 3)) {
         ("meta", libc::NFT_META_IIFNAME, _) => Loaded::InterfaceName(Side::Source),
         ("meta", libc::NFT_META_OIFNAME, _) => Loaded::InterfaceName(Side::Destination),
         ("meta", libc::NFT_META_IIF | libc::NFT_META_OIF, _) => Loaded::InterfaceIndex,
         ("meta", libc::NFT_META_NFPROTO, _) => Loaded::Family,
-        ("meta", libc::NFT_META_L4PROTO, _) | ("payload", libc::NFT_PAYLOAD_NETWORK_HEADER, 9) => Loaded::Protocol,
-        ("payload", libc::NFT_PAYLOAD_NETWORK_HEADER, 12) => Loaded::Address(Side::Source),
-        ("payload", libc::NFT_PAYLOAD_NETWORK_HEADER, 16) => Loaded::Address(Side::Destination),
+        ("meta", libc::NFT_META_L4PROTO, _) => Loaded::Protocol,
+        ("payload", libc::NFT_PAYLOAD_NETWORK_HEADER, offset) => match (family, offset) {
+            (Family::V4, 9) | (Family::V6, 6) => Loaded::Protocol,
+            (Family::V4, 12) | (Family::V6, 8) => Loaded::Address(Side::Source, family),
+            (Family::V4, 16) | (Family::V6, 24) => Loaded::Address(Side::Destination, family),
+            _ => Loaded::Unknown,
+        },
         ("ct", libc::NFT_CT_STATE, _) => Loaded::State,
         ("ct", libc::NFT_CT_STATUS, _) => Loaded::Status,
         _ => Loaded::Unknown,
@@ -194,10 +207,10 @@ fn read_comparison(loaded: Loaded, mask: Option<&[u8]>, value: &[u8], differs: b
     };
     match (loaded, value) {
         (Loaded::InterfaceName(side), _) => (Condition::interface(side, value), differs),
-        (Loaded::Address(side), _) if value.len() <= 4 => {
-            (Condition::address(side, value, mask.unwrap_or(&[0xff; 4])), differs)
+        (Loaded::Address(side, family), _) if value.len() <= family.bytes() as usize => {
+            (Condition::address(side, family, value, mask.unwrap_or(&[0xff; 16])), differs)
         }
-        (Loaded::Family, [IP]) => (Condition::Unrelated, !differs),
+        (Loaded::Family, [family]) => (Condition::Family(*family), differs),
         (Loaded::Family | Loaded::InterfaceIndex, _) => (Condition::Unrelated, differs),
         (Loaded::Protocol, [protocol]) => (Condition::Protocol(*protocol), differs),
         (Loaded::State, _) => (Condition::State(flags as u16), lacks_flags),
@@ -211,7 +224,7 @@ fn read_comparison(loaded: Loaded, mask: Option<&[u8]>, value: &[u8], differs: b
 fn read_lookup(rule: &mut Rule, loaded: Loaded, data: &[u8]) {
     let condition = match loaded {
         Loaded::State => Condition::State(ESTABLISHED | RELATED),
-        Loaded::InterfaceName(_) | Loaded::InterfaceIndex | Loaded::Address(_) => Condition::Unrelated,
+        Loaded::InterfaceName(_) | Loaded::InterfaceIndex | Loaded::Address(..) => Condition::Unrelated,
         _ => Condition::Unknown,
     };
     rule.conditions.push((condition, number(data, 5) & 1 != 0));

@@ -1,12 +1,14 @@
-//! nftables expressions, the steps of a rule. They operate on 32-bit registers.
+//! nftables expressions, the steps of a rule. They operate on sixteen 32-bit registers, of which an IPv6 address takes
+//! four.
 //!
 //! Numbers are those of linux/netfilter/nf_tables.h. A rule is a sequence of expressions. A failed lookup or comparison
 //! ends the rule, and evaluation continues with the next one.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use crate::Range;
+use crate::family::{first_address, octets};
 use crate::netlink::Attributes;
+use crate::{Family, Range};
 
 /// The first 32-bit register (`NFT_REG32_00`); the others are consecutive.
 pub(crate) const REGISTER: u32 = 8;
@@ -46,10 +48,29 @@ pub(crate) enum Meta {
     OutputKind = 27,
 }
 
-/// Writes the expressions of one rule.
-pub(crate) struct Rule<'a, 'b>(pub(crate) &'a mut Attributes<'b>);
+/// Writes the expressions of one rule, for packets of one family.
+pub(crate) struct Rule<'a, 'b>(pub(crate) &'a mut Attributes<'b>, pub(crate) Family);
 
 impl Rule<'_, '_> {
+    /// The register after these many addresses.
+    pub(crate) fn after_addresses(&self, count: u32) -> u32 {
+        REGISTER + count * self.1.bytes() / 4
+    }
+
+    /// Loads a constant address into the first register.
+    pub(crate) fn load_address(&mut self, address: IpAddr) {
+        self.expression("immediate", |a| {
+            a.number_be(1, REGISTER);
+            a.nest(2, |a| a.put(VALUE, &octets(address)));
+        });
+    }
+
+    /// Loads the source and the destination address, as one key.
+    pub(crate) fn both_addresses(&mut self) {
+        self.source_address(REGISTER);
+        self.destination_address(self.after_addresses(1));
+    }
+
     pub(crate) fn expression(&mut self, name: &str, fill: impl FnOnce(&mut Attributes<'_>)) {
         self.0.nest(LIST_ELEMENT, |a| {
             a.text(EXPRESSION_NAME, name);
@@ -68,12 +89,12 @@ impl Rule<'_, '_> {
 
     /// Loads the source address.
     pub(crate) fn source_address(&mut self, to: u32) {
-        self.payload(1, 12, 4, to);
+        self.payload(1, self.1.select(12, 8), self.1.bytes(), to);
     }
 
     /// Loads the destination address.
     pub(crate) fn destination_address(&mut self, to: u32) {
-        self.payload(1, 16, 4, to);
+        self.payload(1, self.1.select(16, 24), self.1.bytes(), to);
     }
 
     /// Loads the destination port.
@@ -144,20 +165,25 @@ impl Rule<'_, '_> {
     }
 
     /// Computes `register & mask ^ flip`.
-    pub(crate) fn bitwise(&mut self, register: u32, mask: [u8; 4], flip: [u8; 4]) {
+    pub(crate) fn bitwise(&mut self, register: u32, mask: &[u8], flip: &[u8]) {
         self.expression("bitwise", |a| {
             a.number_be(1, register);
             a.number_be(2, register);
-            a.number_be(3, 4);
-            a.nest(4, |a| a.put(VALUE, &mask));
-            a.nest(5, |a| a.put(VALUE, &flip));
+            a.number_be(3, mask.len() as u32);
+            a.nest(4, |a| a.put(VALUE, mask));
+            a.nest(5, |a| a.put(VALUE, flip));
             a.number_be(6, 0);
         });
     }
 
     /// Clears the bits of a register that are not in `bits`, which is in host byte order.
     pub(crate) fn mask(&mut self, register: u32, bits: u32) {
-        self.bitwise(register, bits.to_ne_bytes(), [0; 4]);
+        self.bitwise(register, &bits.to_ne_bytes(), &[0; 4]);
+    }
+
+    /// Clears the bits of a loaded address that are beyond a prefix.
+    pub(crate) fn mask_address(&mut self, register: u32, prefix: u8) {
+        self.bitwise(register, &octets(self.1.mask(prefix)), &octets(self.1.unspecified()));
     }
 
     /// Ends the rule unless the key that starts at register `from` is in a set.
@@ -220,9 +246,10 @@ impl Rule<'_, '_> {
 
     /// Applies DNAT to the address and port in two registers.
     pub(crate) fn dnat(&mut self, address: u32, port: u32) {
+        let family = self.1;
         self.expression("nat", |a| {
             a.number_be(1, 1);
-            a.number_be(2, libc::NFPROTO_IPV4 as u32);
+            a.number_be(2, family as u32);
             a.number_be(3, address);
             a.number_be(5, port);
         });
@@ -230,9 +257,10 @@ impl Rule<'_, '_> {
 
     /// Changes the connection's destination address, and keeps its port.
     pub(crate) fn dnat_address(&mut self, address: u32) {
+        let family = self.1;
         self.expression("nat", |a| {
             a.number_be(1, 1);
-            a.number_be(2, libc::NFPROTO_IPV4 as u32);
+            a.number_be(2, family as u32);
             a.number_be(3, address);
         });
     }
@@ -259,7 +287,7 @@ impl Rule<'_, '_> {
 
     /// Rejects the packet with ICMP port unreachable.
     pub(crate) fn reject_with_icmp(&mut self) {
-        self.reject(0, 3);
+        self.reject(0, self.1.select(3, 4));
     }
 
     /// Issues a verdict.
@@ -295,10 +323,9 @@ impl Rule<'_, '_> {
         self.compare_range(range, inside);
     }
 
-    pub(crate) fn compare_range(&mut self, (network, prefix): Range, inside: bool) {
-        let mask = u32::MAX.checked_shl(32 - u32::from(prefix.min(32))).unwrap_or(0);
-        self.bitwise(REGISTER, mask.to_be_bytes(), [0; 4]);
-        self.compare(REGISTER, inside, &Ipv4Addr::from(u32::from(network) & mask).octets());
+    fn compare_range(&mut self, range: Range, inside: bool) {
+        self.mask_address(REGISTER, range.1);
+        self.compare(REGISTER, inside, &octets(first_address(range)));
     }
 
     /// Ends the rule unless the destination is an address of this node.
@@ -336,9 +363,9 @@ impl Rule<'_, '_> {
     }
 
     /// Ends the rule unless the connection had this destination before DNAT.
-    pub(crate) fn original_destination_is(&mut self, address: Ipv4Addr, protocol: u8, port: u16) {
-        self.conntrack_original(libc::NFT_CT_DST_IP, REGISTER);
-        self.compare(REGISTER, true, &address.octets());
+    pub(crate) fn original_destination_is(&mut self, address: IpAddr, protocol: u8, port: u16) {
+        self.original_destination();
+        self.compare(REGISTER, true, &octets(address));
         self.meta(Meta::Protocol, REGISTER); // `nft` infers the type of the port from it
         self.compare(REGISTER, true, &[protocol]);
         self.conntrack_original(libc::NFT_CT_PROTO_DST, REGISTER);
@@ -347,8 +374,12 @@ impl Rule<'_, '_> {
 
     /// Ends the rule unless the destination address before DNAT was inside (or outside) of a range.
     pub(crate) fn original_destination_in(&mut self, range: Range, inside: bool) {
-        self.conntrack_original(libc::NFT_CT_DST_IP, REGISTER);
+        self.original_destination();
         self.compare_range(range, inside);
+    }
+
+    fn original_destination(&mut self) {
+        self.conntrack_original(self.1.select(libc::NFT_CT_DST_IP, libc::NFT_CT_DST_IP6), REGISTER);
     }
 
     /// Loads a field of the connection's original direction.
@@ -404,7 +435,7 @@ impl Rule<'_, '_> {
     /// Ends the rule unless the mark has a bit.
     pub(crate) fn has_mark(&mut self, bit: u32) {
         self.meta(Meta::Mark, REGISTER);
-        self.bitwise(REGISTER, bit.to_ne_bytes(), [0; 4]);
+        self.bitwise(REGISTER, &bit.to_ne_bytes(), &[0; 4]);
         self.compare(REGISTER, true, &bit.to_ne_bytes());
     }
 
@@ -412,7 +443,7 @@ impl Rule<'_, '_> {
     pub(crate) fn change_mark(&mut self, bit: u32, set: bool, register: u32) {
         self.meta(Meta::Mark, register);
         let flip = if set { bit } else { 0 };
-        self.bitwise(register, (!bit).to_ne_bytes(), flip.to_ne_bytes());
+        self.bitwise(register, &(!bit).to_ne_bytes(), &flip.to_ne_bytes());
         self.set_mark(register);
     }
 }

@@ -5,8 +5,11 @@
 pub(crate) mod expressions;
 mod transaction;
 
+use std::io;
+
 pub(crate) use self::transaction::Transaction;
-use crate::netlink::{Attributes, Batch, Message, attribute, text};
+use crate::Family;
+use crate::netlink::{Attributes, Batch, Message, Socket, attribute, text};
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_NFTABLES as u16) << 8;
 pub(crate) const NEW_TABLE: u16 = SUBSYSTEM;
@@ -25,6 +28,8 @@ pub(crate) const DELETE_ELEMENT: u16 = SUBSYSTEM | 14;
 
 /// The `ip` address family.
 pub(crate) const IP: u8 = libc::NFPROTO_IPV4 as u8;
+/// The `ip6` address family.
+pub(crate) const IP6: u8 = libc::NFPROTO_IPV6 as u8;
 /// The `inet` address family.
 pub(crate) const INET: u8 = libc::NFPROTO_INET as u8;
 
@@ -66,4 +71,59 @@ pub(crate) fn body(message: &Message) -> &[u8] {
 /// Family and name of the table that a received message is about.
 pub(crate) fn table_of(message: &Message) -> (u8, String) {
     (message.body.first().copied().unwrap_or(0), text(attribute(body(message), 1).unwrap_or_default()))
+}
+
+/// Whether a received message is about an `ip` or `ip6` table with one of these names.
+pub(crate) fn is_about(message: &Message, names: &[&str]) -> bool {
+    let (family, name) = table_of(message);
+    Family::from_number(family).is_some() && names.contains(&name.as_str())
+}
+
+/// Lists those of these tables that exist.
+pub(crate) fn find_tables(families: &[Family], names: &[&'static str]) -> io::Result<Vec<(u8, &'static str)>> {
+    let existing: Vec<_> = Socket::netfilter()?.list(GET_TABLE, &[0; 4])?.iter().map(table_of).collect();
+    let all = families.iter().flat_map(|family| names.iter().map(|name| (*family as u8, *name)));
+    Ok(all.filter(|(family, name)| existing.contains(&(*family, (*name).to_owned()))).collect())
+}
+
+/// Deletes tables. If none exists, there is no transaction, which would take milliseconds and notify other loops.
+pub(crate) fn delete_tables(families: &[Family], names: &[&'static str]) -> io::Result<()> {
+    find_tables(families, names)?.into_iter().try_for_each(|table| {
+        let mut transaction = Transaction::new(table);
+        transaction.delete();
+        transaction.commit(&Socket::netfilter()?)
+    })
+}
+
+/// The type of a field in a set's keys or values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Field {
+    Address,
+    Protocol,
+    Port,
+    Number,
+}
+
+impl Field {
+    /// Its length in bytes, before padding to four.
+    pub(crate) fn length(self, family: Family) -> u32 {
+        match self {
+            Self::Address => family.bytes(),
+            Self::Protocol => 1,
+            Self::Port => 2,
+            Self::Number => 4,
+        }
+    }
+
+    /// Returns the type of a concatenation, as numbered by `nft`, and its length.
+    pub(crate) fn concatenate(fields: &[Self], family: Family) -> (u32, u32) {
+        let number = |field: &Self| match field {
+            Self::Address => family.select(7, 8),
+            Self::Protocol => 12,
+            Self::Port => 13,
+            Self::Number => 19,
+        };
+        let length = fields.iter().map(|field| field.length(family).next_multiple_of(4)).sum();
+        (fields.iter().fold(0, |all, field| all << 6 | number(field)), length)
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,8 +32,9 @@ const TCP_PORT: u16 = 9;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Target {
     pub(super) name: String,
-    pub(super) address: Ipv4Addr,
+    pub(super) address: IpAddr,
     pub(super) gateway: Ipv4Addr,
+    pub(super) ipv6_gateway: Option<IpAddr>,
     /// This node's gateway address.
     pub(super) source: Ipv4Addr,
     pub(super) path: Path,
@@ -48,6 +49,8 @@ pub(super) struct Target {
 enum Outcome {
     /// With the path MTU.
     Reachable(u32),
+    /// With the path MTU of IPv4.
+    OnlyIpv4(u32),
     Unreachable,
 }
 
@@ -90,7 +93,7 @@ impl Checks {
     pub(super) fn path_mtus(&self) -> PathMtus {
         let outcomes = self.outcomes.borrow();
         let measured = outcomes.iter().filter_map(|(target, outcome)| match outcome {
-            Outcome::Reachable(mtu) => Some((target.clone(), *mtu)),
+            Outcome::Reachable(mtu) | Outcome::OnlyIpv4(mtu) => Some((target.clone(), *mtu)),
             Outcome::Unreachable => None,
         });
         measured.collect()
@@ -99,6 +102,12 @@ impl Checks {
     pub(super) fn unreachable(&self) -> Vec<&Target> {
         let outcomes = self.outcomes.borrow();
         self.tasks.keys().filter(|target| outcomes.get(target) == Some(&Outcome::Unreachable)).collect()
+    }
+
+    /// The peers that respond only over IPv4.
+    pub(super) fn without_ipv6(&self) -> Vec<&Target> {
+        let outcomes = self.outcomes.borrow();
+        self.tasks.keys().filter(|target| matches!(outcomes.get(target), Some(Outcome::OnlyIpv4(_)))).collect()
     }
 
     /// The names of the peers that have passed their check, or may still do so.
@@ -116,23 +125,37 @@ impl Checks {
 
 async fn check(target: Target, outcomes: watch::Sender<Outcomes>, permits: Arc<Semaphore>) {
     let publish = |outcome| outcomes.send_modify(|all| _ = all.insert(target.clone(), outcome));
-    let (mut backoff, mut failures) = (Backoff::new(MIN_RETRY, 2, MAX_RETRY), 0_u32);
-    let mtu = loop {
-        let permit = permits.acquire().await;
-        if let Some(mtu) = attempt(&target).await {
-            break mtu;
-        }
-        drop(permit);
-        failures = failures.saturating_add(1);
-        if failures == MAX_FAILURES {
-            publish(Outcome::Unreachable);
-        }
-        tokio::time::sleep(backoff.next_delay()).await;
-    };
+    let mtu = retry(&permits, || attempt(&target), || publish(Outcome::Unreachable)).await;
     if mtu < target.mtu {
         tracing::info!(node = target.name, mtu, "limiting the size of packets to a node with a smaller path MTU");
     }
     publish(Outcome::Reachable(mtu));
+    if let Some(gateway) = target.ipv6_gateway {
+        let attempt = || async move { responds_to_tcp(gateway).await.then_some(()) };
+        retry(&permits, attempt, || publish(Outcome::OnlyIpv4(mtu))).await;
+        publish(Outcome::Reachable(mtu));
+    }
+}
+
+/// Repeats an attempt until it succeeds. Calls `report` once it has failed for a while.
+async fn retry<T, F: Future<Output = Option<T>>>(permits: &Semaphore, attempt: impl Fn() -> F, report: impl Fn()) -> T {
+    let mut backoff = Backoff::new(MIN_RETRY, 2, MAX_RETRY);
+    let mut failures = 0_u32;
+    loop {
+        let permit = permits.acquire().await;
+        let start = tokio::time::Instant::now();
+        if let Some(result) = attempt().await {
+            return result;
+        }
+        drop(permit);
+        // Without a route, an attempt fails at once.
+        tokio::time::sleep_until(start + TIMEOUT).await;
+        failures = failures.saturating_add(1);
+        if failures == MAX_FAILURES {
+            report();
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
 }
 
 /// Returns the path MTU if the peer responds.
@@ -142,14 +165,14 @@ async fn attempt(target: &Target) -> Option<u32> {
         return Some(mtu);
     }
     // Some hosts ignore echo requests.
-    if !responds_to_tcp(target.gateway).await {
+    if !responds_to_tcp(target.gateway.into()).await {
         return None;
     }
     // Others have only just set up their side.
     Some(measure().await.unwrap_or(target.mtu))
 }
 
-pub(super) async fn responds_to_tcp(gateway: Ipv4Addr) -> bool {
+pub(super) async fn responds_to_tcp(gateway: IpAddr) -> bool {
     let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect((gateway, TCP_PORT))).await;
     connected.is_ok_and(|result| result.err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused))
 }

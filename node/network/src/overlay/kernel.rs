@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::check::Target;
 use super::entries::{self, Addresses, Host};
@@ -11,9 +11,10 @@ use super::table::{self, Contents};
 use super::underlay::Underlay;
 use super::wireguard::Backend;
 use super::{Overlay, link, problems, routes};
+use crate::family::in_any;
 use crate::host::Uplink;
 use crate::netlink::{Events, Message, Socket};
-use crate::{Config, Problem, Range, in_range, links, routing};
+use crate::{Config, Family, Problem, Range, in_range, links, routing};
 
 /// The measured path MTU to each checked peer.
 pub(super) type PathMtus = BTreeMap<Target, u32>;
@@ -23,13 +24,13 @@ pub(super) type PathMtus = BTreeMap<Target, u32>;
 pub(super) struct Kernel {
     /// Open only while there are peers. Its port ID identifies our own changes among the notifications.
     netfilter: Option<Socket>,
-    /// The contents of the table, if they are known.
-    table: Option<Contents>,
+    /// The contents of the table of each family; empty if they are not known.
+    tables: Vec<Contents>,
     /// Whether another program has changed the table, and may have added chains.
     is_table_damaged: bool,
     tunnel: Option<u32>,
-    local_range: Option<Range>,
-    peer_addresses: BTreeSet<Ipv4Addr>,
+    local_ranges: Vec<Range>,
+    peer_addresses: BTreeSet<IpAddr>,
     underlay: Underlay,
     /// Whether everything has been removed.
     is_clean: bool,
@@ -78,41 +79,36 @@ impl Kernel {
     }
 
     fn connect(&mut self, config: &Config, mesh: &Mesh, mtus: &PathMtus) -> Result<Applied, Problem> {
-        (self.is_clean, self.local_range) = (false, Some(mesh.range));
+        (self.is_clean, self.local_ranges) = (false, mesh.ranges().collect());
         let failed = |error| problems::routes_failed(&error);
         let socket = Socket::route().map_err(failed)?;
         let uplink = Uplink::find(&socket, config).map_err(failed)?;
         // An old port is closed before the table stops filtering it, and a new one opens after the table filters it.
         let existing = link::remove_outdated(&socket, config, mesh).map_err(failed)?;
-        self.peer_addresses = mesh.peers.iter().map(|peer| peer.address).collect();
+        self.peer_addresses = mesh.peers.iter().flat_map(|peer| &peer.location.addresses).copied().collect();
         let (confinement, diverted) = match config.overlay {
             Overlay::HostGw => Default::default(),
-            _ => self.underlay.observe(&socket, mesh).map_err(failed)?,
+            _ => self.underlay.observe(&socket, config, mesh).map_err(failed)?,
         };
-        let host_routes = routing::all_routes(&socket).map_err(failed)?;
+        let host_routes = routing::all_routes(&socket, config.families()).map_err(failed)?;
         let (addresses, overlapping) = Addresses::plan(config, mesh, &host_routes);
         let found = [problems::diverted(&confinement.link, &diverted), problems::address_overlap(&overlapping)];
         // Without a link there is no traffic to disturb, and the table may have the chains of another mode.
-        self.write_table(Contents::new(config, mesh, &addresses, confinement), existing.is_none())
+        let contents = |family: &Family| Contents::new(config, *family, mesh, &addresses, &confinement);
+        self.write_tables(config.families().iter().map(contents).collect(), existing.is_none())
             .map_err(|error| problems::table_failed(&error))?;
         let needs_new_checks =
             config.overlay.is_tunnel() && existing.as_ref().is_some_and(|link| link.mtu != uplink.pod_mtu);
-        let link = link::ensure(&socket, config, mesh, existing, uplink.source.map(|_| uplink.pod_mtu))
+        let link = link::ensure(&socket, config, mesh, existing, uplink.index.map(|_| uplink.pod_mtu))
             .map_err(|error| problems::link_failed(config.overlay, config.overlay_port, &error))?;
         self.tunnel = config.overlay.is_tunnel().then_some(link.index);
         let vxlan = self.tunnel.filter(|_| config.overlay == Overlay::Vxlan);
-        let present = routes::read(&socket, &host_routes, vxlan).map_err(failed)?;
-        let host = Host {
-            tunnel: self.tunnel,
-            address: uplink.source,
-            routes: &host_routes,
-            mtu: uplink.pod_mtu,
-            path_mtus: mtus,
-        };
+        let present = routes::read(&socket, &host_routes, vxlan, config.families()).map_err(failed)?;
+        let host = Host { tunnel: self.tunnel, uplink, routes: &host_routes, path_mtus: mtus };
         let (desired, mut applied) = entries::plan(config, mesh, addresses, &host);
         routes::write(&socket, &present, &desired).map_err(failed)?;
         applied.problems.extend(found.into_iter().flatten());
-        if uplink.source.is_none() {
+        if uplink.index.is_none() {
             // The host checks report the missing address, which is the cause.
             applied.problems.clear();
             applied.targets.clear();
@@ -120,13 +116,13 @@ impl Kernel {
         Ok(Applied { backend: Backend::of(&link), needs_new_checks, ..applied })
     }
 
-    fn write_table(&mut self, contents: Contents, replace: bool) -> io::Result<()> {
-        if self.table.take().as_ref() != Some(&contents) || self.is_table_damaged {
+    fn write_tables(&mut self, tables: Vec<Contents>, replace: bool) -> io::Result<()> {
+        if std::mem::take(&mut self.tables) != tables || self.is_table_damaged {
             let replace = replace || self.is_table_damaged;
             let socket = self.netfilter()?;
-            contents.write(socket, replace).or_else(|_| contents.write(socket, true))?;
+            tables.iter().try_for_each(|table| table.write(socket, replace).or_else(|_| table.write(socket, true)))?;
         }
-        (self.table, self.is_table_damaged) = (Some(contents), false);
+        (self.tables, self.is_table_damaged) = (tables, false);
         Ok(())
     }
 
@@ -139,8 +135,8 @@ impl Kernel {
     fn is_relevant(&self, config: &Config, message: &Message) -> bool {
         match message.kind {
             libc::RTM_NEWROUTE | libc::RTM_DELROUTE => routing::read_any_route(message).is_some_and(|route| {
-                if in_range(config.cluster_range, route.to.0) {
-                    !self.local_range.is_some_and(|local| route.to.1 >= local.1 && in_range(local, route.to.0))
+                if in_any(&config.cluster_ranges, route.to.0) {
+                    !self.local_ranges.iter().any(|local| route.to.1 >= local.1 && in_range(*local, route.to.0))
                 } else {
                     self.peer_addresses.range(route.to.0..).next().is_some_and(|peer| in_range(route.to, *peer))
                 }
@@ -165,9 +161,9 @@ pub(super) struct Notifications {
 }
 
 impl Notifications {
-    pub(super) fn open(services_port: u32, kernel: &mut Kernel) -> io::Result<Self> {
+    pub(super) fn open(config: &Config, services_port: u32, kernel: &mut Kernel) -> io::Result<Self> {
         let nftables = Events::nftables_except(&[services_port, kernel.netfilter()?.port_id()?])?;
-        Ok(Self { routing: crate::host::events()?, nftables })
+        Ok(Self { routing: crate::host::events(config)?, nftables })
     }
 
     /// Returns when a reconcile may have something to repair. After a failure, which can cause notifications itself,

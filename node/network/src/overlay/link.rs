@@ -1,17 +1,18 @@
-//! The link that holds the node's gateway address: a tunnel, or a dummy link with direct routes. Blocks.
+//! The link that holds the node's gateway addresses: a tunnel, or a dummy link with direct routes. Blocks.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use rustix::io::Errno;
 
 use super::Overlay;
 use super::nodes::Peer;
-use super::plan::{Mesh, gateway};
+use super::plan::{Mesh, gateway, ipv4_gateway};
 use super::wireguard::{self, Backend};
+use crate::family::octets;
 use crate::netlink::{Batch, Socket, attribute, first_error};
 use crate::routing::{self, CREATE, Link, Mac, Setting};
-use crate::{Config, host, links};
+use crate::{Config, Family, host, ipv6, links};
 
 /// The VXLAN network identifier. It differs from the defaults of other pod networks, which may share the port.
 pub(super) const VNI: u32 = 67;
@@ -26,21 +27,23 @@ pub(super) fn tunnel_mac(gateway: Ipv4Addr) -> Mac {
 
 /// Removes the links that do not match the configuration or the node's addresses, and returns the one that does.
 pub(super) fn remove_outdated(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<Option<Link>> {
-    let (addresses, gateway) = (routing::addresses(socket)?, gateway(mesh.range));
+    let addresses = routing::addresses(socket, config.families())?;
+    let gateways = Vec::from_iter(mesh.ranges().map(gateway));
     let is_current = |link: &Link| {
         let data = attribute(&link.info, libc::IFLA_INFO_DATA).unwrap_or_default();
         // The kernel omits an unspecified address.
         let has = |(kind, value): &(u16, Vec<u8>)| attribute(data, *kind).unwrap_or(&[0; 4]) == value;
         let is_usable = match config.overlay {
             Overlay::Vxlan => {
-                link.mac == Some(tunnel_mac(gateway)) && parameters(config, mesh, &addresses).iter().all(has)
+                link.mac == Some(tunnel_mac(ipv4_gateway(mesh.range)))
+                    && parameters(config, mesh, &addresses).iter().all(has)
             }
             Overlay::HostGw => true,
             Overlay::Wireguard => Backend::of(link).is_some(),
         };
         link.name == config.overlay.link()
             && is_usable
-            && addresses.iter().all(|(index, address)| *index != link.index || *address == gateway)
+            && addresses.iter().all(|(index, address)| *index != link.index || gateways.contains(address))
     };
     let (mut current, outdated): (Vec<_>, Vec<_>) = find(socket, &Overlay::ALL)?.into_iter().partition(is_current);
     links::remove(socket, &outdated)?;
@@ -56,9 +59,16 @@ pub(super) fn ensure(
     mtu: Option<u32>,
 ) -> io::Result<Link> {
     let link = existing.map_or_else(|| create(socket, config, mesh), Ok)?;
-    let (mut batch, address) = (Batch::default(), gateway(mesh.range));
+    let mut batch = Batch::default();
     if let Some(mtu) = mtu.filter(|mtu| config.overlay.is_tunnel() && *mtu != link.mtu) {
-        routing::set_mtu(&mut batch, link.index, mtu);
+        links::set_mtu(socket, &link, mtu)?;
+    }
+    if mesh.ipv6_range.is_some() {
+        // A link whose MTU was too small has lost its IPv6 settings.
+        if link.mtu < ipv6::MIN_MTU {
+            links::disable_ipv6_autoconf(socket, link.index)?;
+        }
+        ipv6::enable(&link.name)?;
     }
     if link.setting(Setting::Forwarding) == Some(false) {
         routing::configure(&mut batch, link.index, Setting::Forwarding, true);
@@ -67,7 +77,8 @@ pub(super) fn ensure(
     if config.overlay == Overlay::Wireguard && link.number(Setting::ReversePathFilter) != Some(LOOSE) {
         routing::configure(&mut batch, link.index, Setting::ReversePathFilter, LOOSE);
     }
-    if !routing::addresses(socket)?.contains(&(link.index, address)) {
+    let present = routing::addresses(socket, config.families())?;
+    for address in mesh.ranges().map(gateway).filter(|address| !present.contains(&(link.index, *address))) {
         // Host scope keeps the kernel from choosing this address as the source for other destinations.
         routing::add_address(&mut batch, link.index, address, libc::RT_SCOPE_HOST);
     }
@@ -93,11 +104,11 @@ fn create(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<Link> {
 }
 
 fn add_vxlan(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<()> {
-    let parameters = parameters(config, mesh, &routing::addresses(socket)?);
+    let parameters = parameters(config, mesh, &routing::addresses(socket, config.families())?);
     let mut batch = Batch::default();
     batch.push(libc::RTM_NEWLINK, CREATE, &routing::link_header(0, 0), |a| {
         a.text(libc::IFLA_IFNAME, Overlay::Vxlan.link());
-        a.put(libc::IFLA_ADDRESS, &tunnel_mac(gateway(mesh.range)));
+        a.put(libc::IFLA_ADDRESS, &tunnel_mac(ipv4_gateway(mesh.range)));
         a.nest(libc::IFLA_LINKINFO, |a| {
             a.put(libc::IFLA_INFO_KIND, b"vxlan");
             a.nest(libc::IFLA_INFO_DATA, |a| parameters.iter().for_each(|(kind, value)| a.put(*kind, value)));
@@ -107,19 +118,22 @@ fn add_vxlan(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<()> {
 }
 
 /// The tunnel's `IFLA_VXLAN_*` attributes. It is bound to no lower link, so each peer is reached by the host's routes.
-fn parameters(config: &Config, mesh: &Mesh, addresses: &[(u32, Ipv4Addr)]) -> [(u16, Vec<u8>); 5] {
+fn parameters(config: &Config, mesh: &Mesh, addresses: &[(u32, IpAddr)]) -> [(u16, Vec<u8>); 5] {
     const ID: u16 = 1;
     const LOCAL: u16 = 4;
     const LEARNING: u16 = 7;
     const PORT: u16 = 15;
+    const LOCAL_IPV6: u16 = 17;
     const UDP_CHECKSUM: u16 = 18;
     // With a public interface for other sites and a private one, the route to each peer must choose the source.
-    let has_two_sources = mesh.peers.iter().any(Peer::is_remote)
-        && addresses.iter().any(|(_, address)| Some(*address) == config.external_ip && *address != mesh.address);
-    let source = if has_two_sources { Ipv4Addr::UNSPECIFIED } else { mesh.address };
+    let has_two_sources = config.node_ip.is_ipv4()
+        && mesh.peers.iter().any(Peer::is_remote)
+        && config.external_ip.is_some_and(|ip| ip != config.node_ip && addresses.iter().any(|(_, it)| *it == ip));
+    let family = Family::of(config.node_ip);
+    let source = if has_two_sources { family.unspecified() } else { config.node_ip };
     [
         (ID, VNI.to_ne_bytes().into()),
-        (LOCAL, source.octets().into()),
+        (family.select(LOCAL, LOCAL_IPV6), octets(source)),
         (LEARNING, vec![0]),
         (PORT, config.overlay_port.to_be_bytes().into()),
         // From a verified outer checksum the receiver derives the inner one, which GRO needs.

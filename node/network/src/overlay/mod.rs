@@ -41,12 +41,12 @@ use self::nodes::Nodes;
 use self::plan::{Desired, Mesh, Plan};
 pub(crate) use self::problems::WARNINGS;
 pub(crate) use self::routes::NODE_TABLE;
-pub(crate) use self::table::NODE_MARK;
+pub(crate) use self::table::{NODE_MARK, remove_tables};
 use self::wireguard::Wireguard;
-use crate::Config;
 use crate::netlink::Socket;
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
+use crate::{Config, Family};
 
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 
@@ -97,7 +97,7 @@ async fn reconcile(
         if !matches!(desired, Desired::Connected(_)) {
             notifications = None;
         } else if notifications.is_none() {
-            notifications = Some(Notifications::open(services_port, &mut kernel)?);
+            notifications = Some(Notifications::open(config, services_port, &mut kernel)?);
         }
         let (shared_config, path_mtus) = (config.clone(), checks.path_mtus());
         let mut result;
@@ -122,6 +122,8 @@ async fn reconcile(
         checks.set_targets(&applied.targets);
         problems.extend(applied.problems.iter().cloned());
         problems.extend(problems::unreachable(config, &checks.unreachable()));
+        problems.extend(problems::without_ipv6(config.overlay, &checks.without_ipv6()));
+        problems.extend(state.missing_ipv6.clone());
         state.problems.report(Source::Overlay, problems);
         publish_reachability(state, &nodes.lock(), ready, &checks);
         let kernel_changed = async {
@@ -157,7 +159,11 @@ pub(crate) fn block_plain_text(config: &Config) -> io::Result<()> {
         return Ok(());
     }
     let socket = Socket::route()?;
-    routes::write(&socket, &[].into(), &[routes::Entry::Blackhole { to: config.cluster_range }].into())?;
+    if config.is_dual_stack() {
+        crate::ipv6::enable_loopback()?;
+    }
+    let blackholes = config.cluster_ranges.iter().map(|range| routes::Entry::Blackhole { to: *range });
+    routes::write(&socket, &[].into(), &blackholes.collect())?;
     link::remove(&socket, &[Overlay::Vxlan, Overlay::HostGw])
 }
 
@@ -166,6 +172,10 @@ pub(crate) fn purge() -> io::Result<()> {
     let socket = Socket::route()?;
     // The table goes last, after the port is closed.
     link::remove(&socket, &Overlay::ALL)?;
-    routes::write(&socket, &routes::read(&socket, &crate::routing::all_routes(&socket)?, None)?, &[].into())?;
-    table::remove()
+    routes::write(
+        &socket,
+        &routes::read(&socket, &crate::routing::all_routes(&socket, Family::BOTH)?, None, &[])?,
+        &[].into(),
+    )?;
+    remove_tables(Family::BOTH)
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Family;
+
 /// The IANA port of VXLAN. WireGuard uses it too, so that a change of the mode needs none of firewalls.
 pub const VXLAN_PORT: u16 = 4789;
 
@@ -38,17 +40,17 @@ impl Overlay {
         self == Self::Wireguard || self == Self::Vxlan && has_public_address
     }
 
-    /// The number of bytes that are added to a packet.
-    pub(crate) fn overhead(self) -> u32 {
+    /// The number of bytes that are added to a packet between node IPs of this family.
+    pub(crate) fn overhead(self, underlay: Family) -> u32 {
         match self {
-            Self::Vxlan => 20 + 8 + 8 + 14, // IP, UDP, VXLAN and the inner Ethernet header
+            Self::Vxlan => underlay.select(20, 40) + 8 + 8 + 14, // IP, UDP, VXLAN and the inner Ethernet header
             Self::HostGw => 0,
             Self::Wireguard => 40 + 8 + 32, // as wg-quick, which leaves room for an IPv6 header
         }
     }
 
     /// The name of its link. It has the prefix of pod links, so the firewall rules for those cover the tunnel.
-    pub(super) const fn link(self) -> &'static str {
+    pub(crate) const fn link(self) -> &'static str {
         match self {
             Self::Vxlan => "corten-vxlan",
             Self::HostGw => "corten-gw",

@@ -1,17 +1,18 @@
 //! Node objects, reduced to the fields that the overlay needs. Pure.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use corten_api::api::core::v1::Node;
-use corten_api::node_network::{self, annotation, is_unicast};
+use corten_api::node_network::{self, annotation, internal_ips, is_link_local, is_unicast};
 use corten_api::well_known::{HOLLOW_NODE_LABEL, SERVER_LABEL};
 use corten_base::Timestamp;
 
 use super::cut_off::MAX_REPORTED;
 use super::paths::{Location, Path};
 use super::wireguard::PublicKey;
-use crate::{Range, ipam};
+use crate::family::parse_range;
+use crate::{Family, Range, ipam};
 
 /// The nodes of the cluster.
 #[derive(Default)]
@@ -26,6 +27,7 @@ pub(super) struct Nodes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Local {
     pub(super) range: Range,
+    pub(super) ipv6_range: Option<Range>,
     pub(super) kubelet_port: Option<u16>,
     pub(super) created: Option<Timestamp>,
     pub(super) location: Location,
@@ -38,8 +40,10 @@ pub(super) struct Local {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
     pub(super) name: String,
-    pub(super) address: Ipv4Addr,
+    /// Its node IP.
+    pub(super) address: IpAddr,
     pub(super) range: Range,
+    pub(super) ipv6_range: Option<Range>,
     pub(super) kubelet_port: Option<u16>,
     pub(super) is_ready: bool,
     pub(super) created: Option<Timestamp>,
@@ -51,20 +55,26 @@ pub(super) struct Peer {
     pub(super) path: Path,
 }
 
-#[cfg(test)]
 impl Peer {
+    pub(super) fn ranges(&self) -> impl Iterator<Item = Range> + use<> {
+        [self.range].into_iter().chain(self.ipv6_range)
+    }
+
+    #[cfg(test)]
     pub(super) fn for_tests(index: u8) -> Self {
+        let address = [192, 0, 2, index].into();
         Self {
             name: index.to_string(),
-            address: Ipv4Addr::new(192, 0, 2, index),
-            range: (Ipv4Addr::new(10, 42, index, 0), 24),
+            address,
+            range: ([10, 42, index, 0].into(), 24),
+            ipv6_range: None,
             kubelet_port: None,
             is_ready: true,
             created: None,
-            location: Location::default(),
+            location: Location { addresses: vec![address], ..Location::default() },
             key: Some(PublicKey([index; 32])),
             unreachable_peers: Vec::new(),
-            path: Path::Internal,
+            path: Path::Internal(address),
         }
     }
 }
@@ -86,7 +96,8 @@ impl Nodes {
 
 fn local(node: &Node) -> Option<Local> {
     Some(Local {
-        range: range(node)?,
+        range: pod_range(node, Family::V4)?,
+        ipv6_range: pod_range(node, Family::V6),
         kubelet_port: kubelet_port(node),
         created: created(node),
         location: location(node),
@@ -100,20 +111,21 @@ fn peer(name: &str, node: &Node) -> Option<Peer> {
         return None;
     }
     let status = node.status.as_ref()?;
-    let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
-    let address = internal.filter_map(|address| address.address.parse().ok()).find(|address| is_unicast(*address))?;
+    let location = location(node);
+    let address = *location.addresses.first()?;
     let unreachable = annotation(node, node_network::UNREACHABLE_PEERS_ANNOTATION).unwrap_or_default();
     Some(Peer {
         name: name.to_owned(),
         address,
-        range: range(node)?,
+        range: pod_range(node, Family::V4)?,
+        ipv6_range: pod_range(node, Family::V6),
         kubelet_port: kubelet_port(node),
         is_ready: status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True"),
         created: created(node),
-        location: location(node),
+        location,
         key: annotation(node, node_network::PUBLIC_KEY_ANNOTATION).and_then(PublicKey::parse),
         unreachable_peers: unreachable.split_terminator(',').take(MAX_REPORTED).map(str::to_owned).collect(),
-        path: Path::Internal,
+        path: Path::Internal(address),
     })
 }
 
@@ -123,21 +135,26 @@ fn created(node: &Node) -> Option<Timestamp> {
 
 fn location(node: &Node) -> Location {
     let is_relay = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVER_LABEL));
+    let usable = || internal_ips(node).filter(|it| is_unicast(*it) && (it.is_ipv4() || !is_link_local(*it)));
+    let first = usable().next();
+    let addresses = Vec::from_iter(
+        first.into_iter().chain(usable().find(|it| Some(it.is_ipv4()) != first.map(|first| first.is_ipv4()))),
+    );
+    let mut endpoints = Vec::from_iter(node_network::public_ip(node).filter(|it| is_unicast(*it)));
     // Every worker reaches the servers, so one without a public address is reached at its private one.
-    let endpoint = node_network::public_ip(node).or(node_network::internal_ip(node).filter(|_| is_relay));
-    Location { site: node_network::site(node).to_owned(), endpoint: endpoint.filter(|it| is_unicast(*it)), is_relay }
+    for address in addresses.iter().filter(|_| is_relay) {
+        if Family::of(*address).find(endpoints.clone()).is_none() {
+            endpoints.push(*address);
+        }
+    }
+    Location { site: node_network::site(node).to_owned(), addresses, endpoints, is_relay }
 }
 
-/// The IPv4 pod CIDR, without host bits. `None` also if it is too small to hold a pod.
-pub(crate) fn range(node: &Node) -> Option<Range> {
+/// The pod CIDR of a family, without host bits. `None` also if it is too small to hold a pod.
+pub(crate) fn pod_range(node: &Node, family: Family) -> Option<Range> {
     let spec = node.spec.as_ref()?;
-    spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).find_map(|cidr| {
-        let (address, length) = cidr.split_once('/')?;
-        let length: u8 = length.parse().ok().filter(|length| *length <= 32)?;
-        let mask = u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0);
-        let range = (Ipv4Addr::from(u32::from(address.parse::<Ipv4Addr>().ok()?) & mask), length);
-        ipam::gateway(range).map(|_| range)
-    })
+    let ranges = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).filter_map(|cidr| parse_range(cidr));
+    family.find_range(ranges.filter(|range| ipam::gateway(*range).is_some()))
 }
 
 fn kubelet_port(node: &Node) -> Option<u16> {

@@ -6,9 +6,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use corten_api::node_network::is_unicast;
 
 use super::nodes::{Local, Nodes, Peer};
-use super::{Overlay, paths, problems};
+use super::paths::{self, Location};
+use super::{Overlay, problems};
+use crate::family::{ipv4, last_address};
 use crate::firewall::{NodePort, PeerAccess};
-use crate::{Config, Problem, Protocol, Range, in_range, ipam};
+use crate::{Config, Family, Problem, Protocol, Range, in_range, ipam};
 
 pub(super) struct Plan {
     pub(super) desired: Desired,
@@ -32,16 +34,27 @@ pub(super) enum Desired {
 /// This node and the nodes that get a route.
 #[derive(Clone, Debug)]
 pub(super) struct Mesh {
-    pub(super) address: Ipv4Addr,
     pub(super) range: Range,
+    pub(super) ipv6_range: Option<Range>,
     pub(super) site: String,
     /// In the order of their age.
     pub(super) peers: Vec<Peer>,
 }
 
+impl Mesh {
+    pub(super) fn ranges(&self) -> impl Iterator<Item = Range> + use<> {
+        [self.range].into_iter().chain(self.ipv6_range)
+    }
+}
+
 /// The gateway address of a pod CIDR from [`Nodes`], all of which have one.
-pub(super) fn gateway(range: Range) -> Ipv4Addr {
+pub(super) fn gateway(range: Range) -> IpAddr {
     ipam::gateway(range).unwrap_or(range.0)
+}
+
+/// The gateway address of a node's first pod CIDR, which identifies it in the tunnel and in probes.
+pub(super) fn ipv4_gateway(range: Range) -> Ipv4Addr {
+    ipv4(gateway(range)).unwrap_or(Ipv4Addr::UNSPECIFIED)
 }
 
 /// `silent` names the nodes that do not respond.
@@ -53,28 +66,32 @@ pub(super) fn plan(config: &Config, nodes: &Nodes, silent: &[String]) -> Plan {
     if others.is_empty() {
         return alone(Vec::new());
     }
-    let address = match config.node_ip {
-        IpAddr::V4(address) if is_unicast(address) => address,
-        address => return alone(vec![problems::local_address(address)]),
-    };
+    if !is_unicast(config.node_ip) || !config.families().contains(&Family::of(config.node_ip)) {
+        return alone(vec![problems::local_address(config.node_ip)]);
+    }
     let Some(local) = &nodes.local else {
         return Plan { desired: Desired::Unknown, access: None, ready: Vec::new(), problems: Vec::new() };
     };
-    let (mut peers, mut problems) = select(config.cluster_range, (&config.node_name, local.range), others.clone());
-    paths::assign(config.overlay, &local.location, local.key, &mut peers, silent);
+    let (mut peers, mut problems) = select(config.cluster_range(Family::V4), (&config.node_name, local.range), &others);
+    let ipv6_range = select_ipv6(config, local, &mut peers, &mut problems);
+    // The Node may not have this process's addresses yet.
+    let location = Location { addresses: config.addresses().collect(), ..local.location.clone() };
+    paths::assign(config.overlay, &location, local.key, &mut peers, silent);
     problems.extend(problems::unencrypted(config.overlay, &peers));
     let access = Some(access(config, local, &others, &peers));
     let range = local.range;
     let site = local.location.site.clone();
     let desired =
-        if peers.is_empty() { Desired::Alone } else { Desired::Connected(Mesh { address, range, site, peers }) };
+        if peers.is_empty() { Desired::Alone } else { Desired::Connected(Mesh { range, ipv6_range, site, peers }) };
     let ready = others.iter().filter(|peer| peer.is_ready).map(|peer| peer.name.clone()).collect();
     Plan { desired, access, ready, problems }
 }
 
-/// Returns the nodes that can be routed, and the problems of the others. Of two overlapping pod CIDRs, this node's
-/// wins, and otherwise that of the older node, so that a new node cannot take over the traffic of running pods.
-fn select(cluster: Range, local: (&str, Range), mut others: Vec<&Peer>) -> (Vec<Peer>, Vec<Problem>) {
+/// Returns the nodes that can be routed in the family of `cluster`, and the problems of the others. Of two overlapping
+/// pod CIDRs, this node's wins, and otherwise that of the older node, so that a new node cannot take over the traffic
+/// of running pods.
+fn select(cluster: Range, local: (&str, Range), others: &[&Peer]) -> (Vec<Peer>, Vec<Problem>) {
+    let mut others = others.to_vec();
     others.sort_by_key(|peer| (peer.created, &peer.name));
     let mut taken = BTreeMap::from([(local.1.0, local)]);
     let (mut peers, mut outside, mut overlapping, mut misplaced) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
@@ -83,17 +100,18 @@ fn select(cluster: Range, local: (&str, Range), mut others: Vec<&Peer>) -> (Vec<
         return (peers, Vec::from_iter(problems::outside_cluster(cluster, &[local])));
     }
     for peer in others {
-        let this = (peer.name.as_str(), peer.range);
+        let Some(range) = Family::of(cluster.0).find_range(peer.ranges()) else { continue };
+        let this = (peer.name.as_str(), range);
         // The taken ranges are disjoint, so only the last one that starts before the end of this one can overlap it.
-        let previous = taken.range(..=ipam::last_address(peer.range)).next_back().map(|(_, owner)| *owner);
-        if !is_inside(peer.range) {
+        let previous = taken.range(..=last_address(range)).next_back().map(|(_, owner)| *owner);
+        if !is_inside(range) {
             outside.push(this);
-        } else if let Some(owner) = previous.filter(|(_, range)| ipam::last_address(*range) >= peer.range.0) {
+        } else if let Some(owner) = previous.filter(|(_, other)| last_address(*other) >= range.0) {
             overlapping.push([this, owner]);
-        } else if in_range(cluster, peer.address) {
+        } else if peer.location.addresses.iter().any(|address| in_range(cluster, *address)) {
             misplaced.push(peer);
         } else {
-            taken.insert(peer.range.0, this);
+            taken.insert(range.0, this);
             peers.push(peer.clone());
         }
     }
@@ -105,15 +123,30 @@ fn select(cluster: Range, local: (&str, Range), mut others: Vec<&Peer>) -> (Vec<
     (peers, problems.into_iter().flatten().collect())
 }
 
+/// Takes the IPv6 ranges that cannot be routed from the peers, which keep IPv4. Returns this node's.
+fn select_ipv6(config: &Config, local: &Local, peers: &mut [Peer], problems: &mut Vec<Problem>) -> Option<Range> {
+    let range = local.ipv6_range.filter(|_| config.is_dual_stack());
+    let select = |range| select(config.cluster_range(Family::V6), (&config.node_name, range), &Vec::from_iter(&*peers));
+    let (routed, found) = range.map(select).unwrap_or_default();
+    let routed = BTreeSet::from_iter(routed.into_iter().map(|peer| peer.name));
+    peers.iter_mut().filter(|peer| !routed.contains(&peer.name)).for_each(|peer| peer.ipv6_range = None);
+    problems.extend(found);
+    range
+}
+
 /// The overlay port comes first, because each of its packets passes the firewall's rules.
 fn access(config: &Config, local: &Local, others: &[&Peer], routed: &[Peer]) -> PeerAccess {
     let site = &local.location.site;
     let tunnelled = routed.iter().filter(|_| config.overlay.is_tunnel());
-    let overlay = tunnelled.filter_map(|peer| Some((peer.address_from(site)?, config.overlay_port))).collect();
-    let anywhere =
-        accepts_any_source(config.overlay, routed).then(|| [(Ipv4Addr::UNSPECIFIED, config.overlay_port)].into());
+    let ports = |peer: &Peer, port: Option<u16>| {
+        let usable = peer.addresses_from(site).iter().filter(|it| config.families().contains(&Family::of(**it)));
+        Vec::from_iter(usable.filter_map(|address| Some((*address, port?))))
+    };
+    let overlay = tunnelled.flat_map(|peer| ports(peer, Some(config.overlay_port))).collect();
+    let any_address = config.addresses().map(|address| (Family::of(address).unspecified(), config.overlay_port));
+    let anywhere = accepts_any_source(config.overlay, routed).then(|| any_address.collect());
     let with_kubelet = |overlay: &BTreeSet<_>, port: &dyn Fn(&Peer) -> Option<u16>| {
-        let kubelet: BTreeSet<_> = others.iter().filter_map(|peer| peer.address_from(site).zip(port(peer))).collect();
+        let kubelet: BTreeSet<_> = others.iter().flat_map(|peer| ports(peer, port(peer))).collect();
         let all = overlay.iter().map(|it| (Protocol::Udp, it)).chain(kubelet.iter().map(|it| (Protocol::Tcp, it)));
         all.map(|(protocol, &(address, port))| NodePort { address, protocol, port }).collect()
     };
@@ -135,7 +168,7 @@ mod tests {
 
     use super::*;
 
-    const CLUSTER: Range = (Ipv4Addr::new(10, 42, 0, 0), 16);
+    const CLUSTER: Range = (IpAddr::V4(Ipv4Addr::new(10, 42, 0, 0)), 16);
 
     proptest! {
         #[test]
@@ -144,8 +177,8 @@ mod tests {
         ) {
             let peer = |(index, (third, length)): (usize, (u8, u8))| Peer {
                 name: format!("{index:02}"),
-                address: Ipv4Addr::new(192, 168, 0, index as u8),
-                range: ((u32::from_be_bytes([10, 42, third, 0]) & u32::MAX << (32 - length)).into(), length),
+                address: [192, 168, 0, index as u8].into(),
+                range: (crate::family::first_address(([10, 42, third, 0].into(), length)), length),
                 ..Peer::for_tests(0)
             };
             let all: Vec<Peer> = ranges.into_iter().enumerate().map(peer).collect();
@@ -155,7 +188,7 @@ mod tests {
                     expected.push(peer.clone());
                 }
             }
-            let (routed, problems) = select(CLUSTER, ("local", all[0].range), all[1..].iter().rev().collect());
+            let (routed, problems) = select(CLUSTER, ("local", all[0].range), &Vec::from_iter(all[1..].iter().rev()));
             prop_assert_eq!(&routed, &expected[1..]);
             prop_assert_eq!(problems.len(), usize::from(expected.len() < all.len()));
         }

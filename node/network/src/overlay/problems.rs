@@ -9,12 +9,14 @@ use super::Overlay;
 use super::check::Target;
 use super::nodes::Peer;
 use super::paths::Path;
-use crate::{Config, Problem, Range};
+use crate::family::cidr;
+use crate::{Config, Family, Problem, Range};
 
 const UNENCRYPTED: &str = "OverlayUnencrypted";
 const ADDRESS_OVERLAP: &str = "NodeAddressOverlap";
+const NO_IPV6: &str = "PeerUnreachableOverIPv6";
 /// The reasons in spite of which pods reach each other.
-pub(crate) const WARNINGS: [&str; 2] = [UNENCRYPTED, ADDRESS_OVERLAP];
+pub(crate) const WARNINGS: [&str; 3] = [UNENCRYPTED, ADDRESS_OVERLAP, NO_IPV6];
 const MAX_LISTED: usize = 5;
 const REJOIN: &str = "delete the node with `kubectl delete node` and join it again, so that it gets a free pod CIDR";
 
@@ -22,7 +24,8 @@ pub(super) fn local_address(address: IpAddr) -> Problem {
     Problem {
         reason: "NodeAddressUnusable",
         message: format!("other nodes cannot send pod traffic to this node's address {address}"),
-        remedy: "set --node-ip to an IPv4 address that the other nodes can reach".to_owned(),
+        remedy: "set --node-ip to an address that the other nodes can reach; IPv6 needs a dual-stack cluster"
+            .to_owned(),
     }
 }
 
@@ -54,8 +57,8 @@ pub(super) fn overlapping(pairs: &[[(&str, Range); 2]]) -> Option<Problem> {
     })
 }
 
-pub(super) fn local_network(peers: &[&Peer]) -> Option<Problem> {
-    let nodes = list(peers, |peer| with_range(&(&peer.name, peer.range)))?;
+pub(super) fn local_network(nodes: &[(&str, Range)]) -> Option<Problem> {
+    let nodes = list(nodes, with_range)?;
     Some(Problem {
         reason: "PodCIDROverlap",
         message: format!("no route to the pods of nodes whose pod CIDR is a local network of this machine: {nodes}"),
@@ -108,9 +111,8 @@ pub(super) fn diverted(link: &str, peers: &[&Peer]) -> Option<Problem> {
 }
 
 pub(super) fn unreachable(config: &Config, targets: &[&Target]) -> Option<Problem> {
-    let nodes = list(targets, |Target { name, address, path, .. }| match path {
-        Path::Internal => format!("{name} ({address})"),
-        Path::External(endpoint) => format!("{name} ({endpoint})"),
+    let nodes = list(targets, |Target { name, path, .. }| match path {
+        Path::Internal(endpoint) | Path::External(endpoint) => format!("{name} ({endpoint})"),
         Path::Inbound => format!("{name} (behind NAT)"),
         Path::Relayed(relay) => format!("{name} (through {relay})"),
         Path::Missing(why) => format!("{name} ({why})"),
@@ -124,12 +126,23 @@ pub(super) fn unreachable(config: &Config, targets: &[&Target]) -> Option<Proble
         Overlay::HostGw => format!(
             "allow packets from and to {} between the nodes, in host firewalls and in the network's source address \
              checks, or restart the server with --overlay vxlan",
-            cidr(config.cluster_range)
+            cidr(config.cluster_range(Family::V4))
         ),
     };
     let remedy = format!("if those machines are running, {remedy}");
     let message = format!("test packets to the pod network of these Ready nodes get no response: {nodes}");
     Some(Problem { reason: "PeerUnreachable", message, remedy })
+}
+
+pub(super) fn without_ipv6(mode: Overlay, targets: &[&Target]) -> Option<Problem> {
+    let nodes = list(targets, |target| format!("{} ({})", target.name, target.address))?;
+    let remedy = "run `corten doctor` on both nodes, and look for firewall rules that drop IPv6";
+    let routed = "; host-gw also needs an IPv6 address on each node, all in one subnet";
+    Some(Problem {
+        reason: NO_IPV6,
+        message: format!("the pod network of these nodes responds over IPv4, but not over IPv6: {nodes}"),
+        remedy: format!("{remedy}{}", if mode == Overlay::HostGw { routed } else { "" }),
+    })
 }
 
 /// Describes a failure to set up the overlay's link.
@@ -203,10 +216,6 @@ fn list<T>(items: &[T], describe: impl Fn(&T) -> String) -> Option<String> {
 
 fn with_range((name, range): &(&str, Range)) -> String {
     format!("{name} ({})", cidr(*range))
-}
-
-fn cidr((network, length): Range) -> String {
-    format!("{network}/{length}")
 }
 
 #[cfg(test)]

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use rustix::io::Errno;
 
+use crate::family::octets;
 use crate::netlink::{Batch, Message, Socket, attribute, first_error, u16_at, u32_at};
 use crate::routing::{self, ACK, METRIC_MTU, Mac, REPLACE, ROUTE_PROTOCOL, Route};
-use crate::{Range, in_range};
+use crate::{Family, Range, in_range};
 
 /// The routing table for packets with [`super::NODE_MARK`].
 pub(crate) const NODE_TABLE: u8 = 67;
@@ -30,25 +31,30 @@ pub(super) enum Entry {
     Forwarding {
         link: u32,
         mac: Mac,
-        node: Ipv4Addr,
+        node: IpAddr,
     },
     Neighbour {
         link: u32,
-        gateway: Ipv4Addr,
+        gateway: IpAddr,
         mac: Mac,
     },
     Route {
         table: u8,
         to: Range,
         link: u32,
-        gateway: Ipv4Addr,
-        source: Option<Ipv4Addr>,
+        gateway: IpAddr,
+        source: Option<IpAddr>,
         mtu: Option<u32>,
     },
 }
 
 /// Reads the entries. Of corten's routes, only the overlay's have a gateway or are blackholes.
-pub(super) fn read(socket: &Socket, routes: &[Route], tunnel: Option<u32>) -> io::Result<BTreeSet<Entry>> {
+pub(super) fn read(
+    socket: &Socket,
+    routes: &[Route],
+    tunnel: Option<u32>,
+    families: &[Family],
+) -> io::Result<BTreeSet<Entry>> {
     let ours = routes.iter().filter(|route| route.protocol == ROUTE_PROTOCOL);
     let mut entries: BTreeSet<Entry> = ours
         .filter_map(|&Route { to, link, gateway, source, mtu, table, kind, .. }| match kind {
@@ -57,7 +63,7 @@ pub(super) fn read(socket: &Socket, routes: &[Route], tunnel: Option<u32>) -> io
         })
         .collect();
     let Some(tunnel) = tunnel else { return Ok(entries) };
-    for family in [libc::AF_INET, libc::AF_BRIDGE] {
+    for family in families.iter().map(|family| *family as i32).chain([libc::AF_BRIDGE]) {
         socket.for_each(libc::RTM_GETNEIGH, &neighbour_header(family, 0), |message| {
             entries.extend(read_neighbour(&message, tunnel));
         })?;
@@ -85,8 +91,8 @@ pub(super) fn is_setting_of(message: &Message, link: Option<u32>) -> bool {
     link.is_some() && attribute(message.body.get(4..).unwrap_or_default(), INDEX).map(|it| u32_at(it, 0)) == link
 }
 
-/// The link on which an address is reachable without a gateway. `direct` has the routes with link scope.
-pub(super) fn on_link(direct: &[Route], address: Ipv4Addr) -> Option<u32> {
+/// The link on which an address is reachable without a gateway. `direct` has the routes without one.
+pub(super) fn on_link(direct: &[Route], address: IpAddr) -> Option<u32> {
     // The first of the longest prefixes has the lowest metric.
     let matching = direct.iter().filter(|route| in_range(route.to, address));
     matching.min_by_key(|route| std::cmp::Reverse(route.to.1)).map(|route| route.link)
@@ -113,7 +119,7 @@ pub(super) fn write(socket: &Socket, present: &BTreeSet<Entry>, desired: &BTreeS
 impl Entry {
     /// The entry without the fields that a replacement can change.
     fn key(self) -> Self {
-        const NONE: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
+        const NONE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
         match self {
             Self::Forwarding { link, mac, .. } => Self::Forwarding { link, mac, node: NONE },
             Self::Neighbour { link, gateway, .. } => Self::Neighbour { link, gateway, mac: [0; 6] },
@@ -124,35 +130,35 @@ impl Entry {
 
     fn encode(self, batch: &mut Batch, add: bool) {
         let flags = if add { REPLACE } else { ACK };
-        let mut neighbour = |family, link, address: Ipv4Addr, mac: Mac| {
+        let mut neighbour = |family, link, address: IpAddr, mac: Mac| {
             let mut header = neighbour_header(family, link);
             header[8..10].copy_from_slice(&libc::NUD_PERMANENT.to_ne_bytes());
             header[10] = if family == libc::AF_BRIDGE { libc::NTF_SELF } else { 0 };
             batch.push(if add { libc::RTM_NEWNEIGH } else { libc::RTM_DELNEIGH }, flags, &header, |a| {
-                a.put(libc::NDA_DST, &address.octets());
+                a.put(libc::NDA_DST, &octets(address));
                 a.put(libc::NDA_LLADDR, &mac);
             });
         };
         match self {
             Self::Forwarding { link, mac, node } => neighbour(libc::AF_BRIDGE, link, node, mac),
-            Self::Neighbour { link, gateway, mac } => neighbour(libc::AF_INET, link, gateway, mac),
+            Self::Neighbour { link, gateway, mac } => neighbour(Family::of(gateway) as i32, link, gateway, mac),
             Self::Blackhole { to } => {
-                let header = routing::route_header(to.1, libc::RT_SCOPE_UNIVERSE, libc::RTN_BLACKHOLE);
+                let header = routing::route_header(to, libc::RT_SCOPE_UNIVERSE, libc::RTN_BLACKHOLE);
                 batch.push(if add { libc::RTM_NEWROUTE } else { libc::RTM_DELROUTE }, flags, &header, |a| {
-                    a.put(libc::RTA_DST, &to.0.octets());
+                    a.put(libc::RTA_DST, &octets(to.0));
                     a.number(libc::RTA_PRIORITY, BLACKHOLE_METRIC);
                 });
             }
             Self::Route { table, to, link, gateway, source, mtu } => {
-                let mut header = routing::route_header(to.1, libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST);
+                let mut header = routing::route_header(to, libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST);
                 header[4] = table;
                 header[8..12].copy_from_slice(&ON_LINK.to_ne_bytes());
                 batch.push(if add { libc::RTM_NEWROUTE } else { libc::RTM_DELROUTE }, flags, &header, |a| {
-                    a.put(libc::RTA_DST, &to.0.octets());
+                    a.put(libc::RTA_DST, &octets(to.0));
                     a.number(libc::RTA_OIF, link);
-                    a.put(libc::RTA_GATEWAY, &gateway.octets());
+                    routing::put_gateway(a, to, gateway);
                     if let Some(source) = source {
-                        a.put(libc::RTA_PREFSRC, &source.octets());
+                        a.put(libc::RTA_PREFSRC, &octets(source));
                     }
                     if let Some(mtu) = mtu {
                         a.nest(libc::RTA_METRICS, |a| a.number(METRIC_MTU, mtu));

@@ -1,23 +1,23 @@
-//! The nftables table `ip corten-overlay`: source NAT to the node's gateway address, and the filters of the tunnel.
+//! The table `corten-overlay` of each family: source NAT to the node's gateway address, and the filters of the tunnel.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::Overlay;
 use super::entries::Addresses;
 use super::link::VNI;
 use super::nodes::Peer;
-use super::paths::Path;
 use super::plan::{Mesh, accepts_any_source, gateway};
 use super::underlay::Confinement;
+use crate::family::{octets, single};
 use crate::netlink::{Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
-use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, GET_TABLE, IP, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
+use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, Field, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
 use crate::services::{MASQUERADE_MARK, interface_name};
-use crate::{Config, Protocol, Range};
+use crate::{Config, Family, Protocol, Range};
 
-const TABLE: (u8, &str) = (IP, "corten-overlay");
+const TABLE: &str = "corten-overlay";
 /// The bit of the packet mark that selects [`super::NODE_TABLE`].
 pub(crate) const NODE_MARK: u32 = 0x1000;
 /// The set of the tunnel's other ends.
@@ -41,71 +41,88 @@ const NAT_PRIORITY: i32 = 90;
 /// The contents of the table.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Contents {
+    family: Family,
     cluster: Range,
-    local: Range,
+    /// `None` until the node has its IPv6 pod CIDR.
+    local: Option<Range>,
     mode: Overlay,
     port: u16,
-    address: Ipv4Addr,
+    address: Option<IpAddr>,
     /// Set if packets from other sites may arrive at it.
-    external_address: Option<Ipv4Addr>,
+    external_address: Option<IpAddr>,
     accepts_any_source: bool,
-    peers: BTreeSet<Ipv4Addr>,
-    site: BTreeSet<Ipv4Addr>,
-    nodes: BTreeSet<Ipv4Addr>,
+    peers: BTreeSet<IpAddr>,
+    site: BTreeSet<IpAddr>,
+    nodes: BTreeSet<IpAddr>,
     /// The kubelets at other sites that only marked packets reach through the tunnel.
-    kubelets: BTreeSet<(Ipv4Addr, u16)>,
+    kubelets: BTreeSet<(IpAddr, u16)>,
     confinement: Confinement,
 }
 
 impl Contents {
-    pub(super) fn new(config: &Config, mesh: &Mesh, nodes: &Addresses, confinement: Confinement) -> Self {
+    pub(super) fn new(
+        config: &Config,
+        family: Family,
+        mesh: &Mesh,
+        nodes: &Addresses,
+        confinement: &Confinement,
+    ) -> Self {
+        let in_family = |address: &IpAddr| family.contains(*address);
         let tunnelled = mesh.peers.iter().filter(|_| config.overlay.is_tunnel());
-        let public = mesh.peers.iter().filter(|peer| peer.is_remote() && nodes.table(peer) == Some(super::NODE_TABLE));
+        let kubelets = mesh.peers.iter().filter(|peer| peer.is_remote()).flat_map(|peer| {
+            let marked = nodes.of(peer).filter(|(address, table)| in_family(address) && *table == super::NODE_TABLE);
+            marked.filter_map(|(address, _)| Some((address, peer.kubelet_port?)))
+        });
+        let external = config.external_ip.filter(|_| mesh.peers.iter().any(Peer::is_remote));
         Self {
-            cluster: config.cluster_range,
-            local: mesh.range,
+            family,
+            cluster: config.cluster_range(family),
+            local: family.find_range(mesh.ranges()),
             mode: config.overlay,
             port: config.overlay_port,
-            address: mesh.address,
-            external_address: config.external_ip.filter(|_| mesh.peers.iter().any(Peer::is_remote)),
+            address: config.address(family),
+            external_address: family.find(external.map(IpAddr::V4)),
             accepts_any_source: accepts_any_source(config.overlay, &mesh.peers),
-            peers: tunnelled.clone().filter_map(Peer::endpoint).collect(),
-            site: tunnelled.filter(|peer| peer.path == Path::Internal).map(|peer| peer.address).collect(),
-            nodes: nodes.all(),
-            kubelets: public.filter_map(|peer| Some((peer.address, peer.kubelet_port?))).collect(),
-            confinement,
+            peers: tunnelled.clone().filter_map(Peer::endpoint).filter(in_family).collect(),
+            site: tunnelled.filter_map(Peer::internal_endpoint).filter(in_family).collect(),
+            nodes: nodes.all().filter(in_family).collect(),
+            kubelets: kubelets.collect(),
+            confinement: Confinement {
+                link: confinement.link.clone(),
+                peers: confinement.peers.iter().copied().filter(in_family).collect(),
+            },
         }
     }
 
     /// Writes the table in one transaction. Existing chains are reused, unless `replace` is set, because a packet in
     /// flight can miss both a deleted chain and its replacement.
     pub(super) fn write(&self, socket: &Socket, replace: bool) -> io::Result<()> {
-        let mut table = Transaction::new(TABLE);
+        let mut table = Transaction::new((self.family as u8, TABLE));
         if replace {
             table.delete();
         }
         table.push(NEW_TABLE, CREATE, |a| a.number_be(2, 0)); // no flags, such as dormant
         table.push(DELETE_RULE, 0, |_| {});
-        self.source_nat(&mut table);
+        self.local.into_iter().for_each(|local| self.source_nat(&mut table, local));
         if self.mode.is_tunnel() {
             self.filter(&mut table);
         }
         if self.mode == Overlay::Wireguard {
-            self.set_source(&mut table);
-            self.mark_node_traffic(&mut table);
+            self.address.into_iter().for_each(|address| self.set_source(&mut table, address));
+            self.local.into_iter().for_each(|local| self.mark_node_traffic(&mut table, local));
         }
         table.commit(socket)
     }
 
     /// Gives connections to remote pods the node's gateway address, unless they come from a pod and need no
     /// masquerading. With any other source, the reply would take another path and fail reverse path filtering.
-    fn source_nat(&self, table: &mut Transaction) {
+    fn source_nat(&self, table: &mut Transaction, local: Range) {
         let translate = |rule: &mut Rule<'_, '_>| {
             rule.destination_in(self.cluster, true);
-            rule.destination_in(self.local, false);
+            rule.destination_in(local, false);
             // The encapsulated packet would inherit the mark.
             rule.change_mark(MASQUERADE_MARK, false, REGISTER);
-            snat(rule, gateway(self.local));
+            snat(rule, gateway(local));
         };
         table.chain("postrouting", "nat", libc::NF_INET_POST_ROUTING, NAT_PRIORITY);
         table.rule("postrouting", |rule| {
@@ -121,7 +138,7 @@ impl Contents {
                 leaves_through(rule, self.mode.link(), true);
                 rule.destination_in(self.cluster, false);
                 rule.change_mark(MASQUERADE_MARK, false, REGISTER);
-                snat(rule, gateway(self.local));
+                snat(rule, gateway(local));
             });
         }
     }
@@ -141,15 +158,15 @@ impl Contents {
 
     /// Accepts overlay packets only from other nodes. Exempts those of VXLAN from connection tracking and hence from NAT.
     fn filter(&self, table: &mut Transaction) {
-        let addresses = [self.address].into_iter().chain(self.external_address);
+        let addresses = self.address.into_iter().chain(self.external_address);
         let is_from_peer = |rule: &mut Rule<'_, '_>, address| {
             self.is_overlay(rule);
-            rule.destination_in((address, 32), true);
+            rule.destination_in(single(address), true);
             rule.source_address(REGISTER);
             rule.in_set(PEERS, REGISTER);
         };
-        set(table, PEERS, &self.peers);
-        set(table, CONFINED, &self.confinement.peers);
+        self.set(table, PEERS, &self.peers);
+        self.set(table, CONFINED, &self.confinement.peers);
         table.chain("output", "filter", libc::NF_INET_LOCAL_OUT, RAW_PRIORITY);
         if self.mode == Overlay::Vxlan {
             table.chain("prerouting", "filter", libc::NF_INET_PRE_ROUTING, RAW_PRIORITY);
@@ -203,27 +220,29 @@ impl Contents {
     }
 
     /// Sends WireGuard's packets within the site from the node IP. WireGuard has no setting for its source address.
-    fn set_source(&self, table: &mut Transaction) {
-        set(table, SITE, &self.site);
+    fn set_source(&self, table: &mut Transaction, address: IpAddr) {
+        self.set(table, SITE, &self.site);
         table.rule("output", |rule| {
-            rule.source_in((self.address, 32), false);
+            rule.source_in(single(address), false);
             self.is_overlay(rule);
             destination_in_set(rule, SITE);
-            load(rule, self.address);
+            rule.load_address(address);
             rule.expression("payload", |a| {
                 a.number_be(5, REGISTER);
                 a.number_be(2, libc::NFT_PAYLOAD_NETWORK_HEADER as u32);
-                a.number_be(3, 12); // the offset and the length of the source address
-                a.number_be(4, 4);
-                a.number_be(6, libc::NFT_PAYLOAD_CSUM_INET as u32);
-                a.number_be(7, 10); // the offset of the IP checksum
+                a.number_be(3, self.family.select(12, 8)); // the offset and the length of the source address
+                a.number_be(4, self.family.bytes());
+                if self.family == Family::V4 {
+                    a.number_be(6, libc::NFT_PAYLOAD_CSUM_INET as u32);
+                    a.number_be(7, 10); // the offset of the IP checksum
+                }
                 a.number_be(8, 1); // the UDP checksum changes too
             });
         });
     }
 
     /// Sends the connections of pods and Services to other nodes' own addresses through the tunnel, or nowhere.
-    fn mark_node_traffic(&self, table: &mut Transaction) {
+    fn mark_node_traffic(&self, table: &mut Transaction, local: Range) {
         let mark = |rule: &mut Rule<'_, '_>| {
             destination_in_set(rule, NODES);
             // A reply must return the way its request came.
@@ -234,10 +253,10 @@ impl Contents {
             rule.compare(REGISTER, true, &[0]);
             rule.change_mark(NODE_MARK, true, REGISTER);
         };
-        set(table, NODES, &self.nodes);
+        self.set(table, NODES, &self.nodes);
         table.chain("to-nodes", "filter", libc::NF_INET_PRE_ROUTING, MARK_PRIORITY);
         table.rule("to-nodes", |rule| {
-            rule.source_in(self.local, true);
+            rule.source_in(local, true);
             mark(rule);
         });
         table.rule("to-nodes", |rule| {
@@ -249,7 +268,7 @@ impl Contents {
             table.chain("to-kubelets", "route", libc::NF_INET_LOCAL_OUT, MARK_PRIORITY);
             table.rule("to-kubelets", |rule| {
                 rule.port_is(Protocol::Tcp, *port);
-                rule.destination_in((*address, 32), true);
+                rule.destination_in(single(*address), true);
                 mark(rule);
             });
         }
@@ -259,6 +278,24 @@ impl Contents {
             leaves_through(rule, self.mode.link(), false);
             discard(rule);
         });
+    }
+
+    /// Creates a set if it is missing, and replaces its elements.
+    fn set(&self, table: &mut Transaction, name: &str, addresses: &BTreeSet<IpAddr>) {
+        let (kind, length) = Field::concatenate(&[Field::Address], self.family);
+        table.push(NEW_SET, CREATE, |a| {
+            a.text(2, name);
+            a.number_be(4, kind);
+            a.number_be(5, length);
+            a.number_be(10, 1); // ID within the transaction
+        });
+        table.push(DELETE_ELEMENT, 0, |a| a.text(2, name));
+        for chunk in Vec::from_iter(addresses).chunks(MAX_ELEMENTS_PER_MESSAGE) {
+            table.push(NEW_ELEMENT, CREATE, |a| {
+                a.text(2, name);
+                a.nest(3, |a| chunk.iter().for_each(|it| a.nest(1, |a| a.nest(1, |a| a.put(1, &octets(**it))))));
+            });
+        }
     }
 }
 
@@ -278,54 +315,21 @@ fn destination_in_set(rule: &mut Rule<'_, '_>, set: &str) {
     rule.in_set(set, REGISTER);
 }
 
-fn load(rule: &mut Rule<'_, '_>, address: Ipv4Addr) {
-    rule.expression("immediate", |a| {
-        a.number_be(1, REGISTER);
-        a.nest(2, |a| a.put(1, &address.octets()));
-    });
-}
-
-fn snat(rule: &mut Rule<'_, '_>, address: Ipv4Addr) {
-    load(rule, address);
+fn snat(rule: &mut Rule<'_, '_>, address: IpAddr) {
+    rule.load_address(address);
     rule.expression("nat", |a| {
         a.number_be(1, libc::NFT_NAT_SNAT as u32);
-        a.number_be(2, IP.into());
+        a.number_be(2, Family::of(address) as u32);
         a.number_be(3, REGISTER);
     });
 }
 
 /// Whether an nftables message concerns the table.
 pub(super) fn is_about_table(message: &Message) -> bool {
-    let (family, name) = nftables::table_of(message);
-    (family, name.as_str()) == TABLE
+    nftables::is_about(message, &[TABLE])
 }
 
-/// Removes the table, if it exists. Blocks.
-pub(super) fn remove() -> io::Result<()> {
-    let socket = Socket::netfilter()?;
-    // A transaction would notify the other loops.
-    if !socket.list(GET_TABLE, &[0; 4])?.iter().any(is_about_table) {
-        return Ok(());
-    }
-    let mut table = Transaction::new(TABLE);
-    table.delete();
-    table.commit(&socket)
-}
-
-/// Creates a set if it is missing, and replaces its elements.
-fn set(table: &mut Transaction, name: &str, addresses: &BTreeSet<Ipv4Addr>) {
-    const IPV4_ADDRESS_TYPE: u32 = 7;
-    table.push(NEW_SET, CREATE, |a| {
-        a.text(2, name);
-        a.number_be(4, IPV4_ADDRESS_TYPE);
-        a.number_be(5, 4); // key length
-        a.number_be(10, 1); // ID within the transaction
-    });
-    table.push(DELETE_ELEMENT, 0, |a| a.text(2, name));
-    for chunk in Vec::from_iter(addresses).chunks(MAX_ELEMENTS_PER_MESSAGE) {
-        table.push(NEW_ELEMENT, CREATE, |a| {
-            a.text(2, name);
-            a.nest(3, |a| chunk.iter().for_each(|it| a.nest(1, |a| a.nest(1, |a| a.put(1, &it.octets())))));
-        });
-    }
+/// Removes the tables that exist. Blocks.
+pub(crate) fn remove_tables(families: &[Family]) -> io::Result<()> {
+    nftables::delete_tables(families, &[TABLE])
 }

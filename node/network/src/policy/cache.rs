@@ -3,7 +3,7 @@
 //! Each setter returns whether one of those fields changed.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{Namespace, Node, Pod as ApiPod};
@@ -13,8 +13,8 @@ use corten_api::well_known::ingress_ports;
 use corten_client::Key;
 
 use super::spec::Policy;
-use crate::overlay::nodes::range;
-use crate::{Protocol, dns, ipam};
+use crate::overlay::nodes::pod_range;
+use crate::{Family, Protocol, dns, ipam};
 
 /// Annotation of a mirror pod with the UID of its static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
@@ -88,7 +88,7 @@ enum Location {
     /// On this node, whose allocator has the address before the pod's status does.
     Local,
     Remote {
-        address: Ipv4Addr,
+        addresses: Box<[IpAddr]>,
         is_terminating: bool,
     },
 }
@@ -133,7 +133,7 @@ impl Policies {
 /// The pods and namespaces of the cluster.
 pub(super) struct Cache {
     node: String,
-    dns: (Ipv4Addr, Arc<Pod>),
+    dns: (IpAddr, Arc<Pod>),
     /// By UID.
     pods: HashMap<Box<str>, Arc<Pod>>,
     /// Local pods that were deleted from the API. Their policies apply for as long as they have an address.
@@ -141,23 +141,24 @@ pub(super) struct Cache {
     namespaces: HashMap<String, Arc<LabelSet>>,
 }
 
-/// A snapshot of everything that the rules depend on.
+/// A snapshot of everything that the rules of one family depend on.
 #[derive(Default)]
 pub(super) struct View {
+    pub(super) family: Family,
     pub(super) policies: Policies,
     /// The UIDs of this node's pods.
-    pub(super) local: BTreeMap<Ipv4Addr, String>,
+    pub(super) local: BTreeMap<IpAddr, String>,
     /// The known pods of all nodes.
-    pub(super) peers: HashMap<Ipv4Addr, Peer>,
+    pub(super) peers: HashMap<IpAddr, Peer>,
     /// The DNS server, as the pod that it is on other clusters.
-    pub(super) dns: Option<(Ipv4Addr, Peer)>,
+    pub(super) dns: Option<(IpAddr, Peer)>,
 }
 
 /// The local pods that cannot be matched against the policies yet, by UID, with the reason.
 pub(super) type UnknownPods = HashMap<String, String>;
 
 impl Cache {
-    pub(super) fn new(node: &str, dns_address: Ipv4Addr) -> Self {
+    pub(super) fn new(node: &str, dns_address: IpAddr) -> Self {
         let port = |name: &str, protocol| NamedPort { name: name.into(), protocol, port: dns::PORT };
         let dns = Pod {
             uid: Box::default(),
@@ -209,13 +210,14 @@ impl Cache {
         true
     }
 
-    /// Takes a snapshot, and forgets the deleted pods that are not among the `local` ones.
-    pub(super) fn view(&mut self, policies: Policies, local: BTreeMap<Ipv4Addr, String>) -> View {
-        self.deleted.retain(|uid, _| local.values().any(|local| *local == **uid));
+    /// Takes a snapshot. Every local pod has IPv4, so that one also forgets the deleted pods that are not `local`.
+    pub(super) fn view(&mut self, family: Family, policies: Policies, local: BTreeMap<IpAddr, String>) -> View {
+        self.deleted.retain(|uid, _| family != Family::V4 || local.values().any(|local| *local == **uid));
         // A status can outlast its address. A pod that is not terminating takes precedence, and a tie has no winner.
         let mut claims = HashMap::with_capacity(self.pods.len());
         for pod in self.pods.values() {
-            let Location::Remote { address, is_terminating } = pod.location else { continue };
+            let Location::Remote { ref addresses, is_terminating } = pod.location else { continue };
+            let Some(address) = family.find(addresses.iter().copied()) else { continue };
             let claim = claims.entry(address).and_modify(|(owner, owner_is_terminating): &mut (_, bool)| {
                 if *owner_is_terminating == is_terminating {
                     *owner = None;
@@ -233,7 +235,8 @@ impl Cache {
             |pod: &Arc<Pod>| Peer { pod: Arc::clone(pod), namespace: self.namespaces.get(&*pod.namespace).cloned() };
         let mut peers = HashMap::with_capacity(claims.len());
         peers.extend(claims.into_iter().filter_map(|(address, (pod, _))| Some((address, peer(pod?)))));
-        View { policies, local, peers, dns: Some((self.dns.0, peer(&self.dns.1))) }
+        let dns = family.contains(self.dns.0).then(|| (self.dns.0, peer(&self.dns.1)));
+        View { family, policies, local, peers, dns }
     }
 }
 
@@ -252,12 +255,13 @@ impl View {
 /// Describes the ingress proxy of another node as a pod. This node's own always reaches its pods.
 fn read_ingress_proxy(node: &Node, local_node: &str) -> Option<Pod> {
     let name = node.metadata.name.as_deref().filter(|name| *name != local_node && ingress_ports(node).count() > 0)?;
+    let gateways = Family::BOTH.iter().filter_map(|family| ipam::gateway(pod_range(node, *family)?));
     Some(Pod {
         uid: format!("{INGRESS_PROXY}/{name}").into(),
         namespace: "kube-system".into(),
         labels: LabelSet([("k8s-app".into(), INGRESS_PROXY.into())].into()),
         ports: Box::default(),
-        location: Location::Remote { address: ipam::gateway(range(node)?)?, is_terminating: false },
+        location: Location::Remote { addresses: gateways.collect(), is_terminating: false },
     })
 }
 
@@ -272,9 +276,11 @@ fn read_pod(pod: &ApiPod, node: &str) -> Option<Pod> {
     } else {
         let status =
             pod.status.as_ref().filter(|status| !matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))?;
-        let mut addresses = status.pod_ip.iter().chain(status.pod_ips.iter().flatten().map(|entry| &entry.ip));
-        let address = addresses.find_map(|text| text.parse().ok())?;
-        Location::Remote { address, is_terminating: metadata.deletion_timestamp.is_some() }
+        let listed = status.pod_ip.iter().chain(status.pod_ips.iter().flatten().map(|entry| &entry.ip));
+        let listed = listed.filter_map(|text| text.parse().ok());
+        let addresses: Box<[IpAddr]> = Family::BOTH.iter().filter_map(|family| family.find(listed.clone())).collect();
+        addresses.first()?;
+        Location::Remote { addresses, is_terminating: metadata.deletion_timestamp.is_some() }
     };
     let sidecars =
         spec.init_containers.iter().flatten().filter(|init| init.restart_policy.as_deref() == Some("Always"));

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use crate::family::from_octets;
 use crate::netlink::{Batch, Socket, attribute, first_error};
-use crate::nftables;
+use crate::{Family, nftables};
 
 /// Deletions per request; their acknowledgements have to fit the socket's buffer.
 const BATCH_SIZE: usize = 128;
@@ -14,15 +15,15 @@ const GET: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 1;
 const DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
-const HEADER: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
 
 /// Deletes the entries whose client or real server has one of these addresses.
-pub(super) fn delete(socket: &Socket, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
+pub(super) fn delete(socket: &Socket, family: Family, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
     if addresses.is_empty() {
         return Ok(());
     }
+    let header = [family as u8, 0, 0, 0];
     let mut stale = Vec::new();
-    socket.for_each(GET, &HEADER, |message| {
+    socket.for_each(GET, &header, |message| {
         let tuple = |direction| attribute(nftables::body(&message), direction);
         let mut sources = [ORIGINAL, REPLY].into_iter().filter_map(|direction| source(tuple(direction)?));
         if sources.any(|address| addresses.contains(&address)) {
@@ -32,7 +33,7 @@ pub(super) fn delete(socket: &Socket, addresses: &BTreeSet<Ipv4Addr>) -> io::Res
     stale.chunks(BATCH_SIZE).try_for_each(|tuples| {
         let mut batch = Batch::default();
         for tuple in tuples {
-            batch.push(DELETE, libc::NLM_F_REQUEST | libc::NLM_F_ACK, &HEADER, |a| {
+            batch.push(DELETE, libc::NLM_F_REQUEST | libc::NLM_F_ACK, &header, |a| {
                 a.nest_after(ORIGINAL, tuple, |_| {});
             });
         }
@@ -40,6 +41,9 @@ pub(super) fn delete(socket: &Socket, addresses: &BTreeSet<Ipv4Addr>) -> io::Res
     })
 }
 
-fn source(tuple: &[u8]) -> Option<Ipv4Addr> {
-    <[u8; 4]>::try_from(attribute(attribute(tuple, 1)?, 1)?).ok().map(Ipv4Addr::from)
+fn source(tuple: &[u8]) -> Option<IpAddr> {
+    const IPV4: u16 = 1;
+    const IPV6: u16 = 3;
+    let addresses = attribute(tuple, 1)?;
+    from_octets(attribute(addresses, IPV4).or_else(|| attribute(addresses, IPV6))?)
 }

@@ -6,19 +6,21 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use super::blocks::{address_mask, port_mask};
+use super::blocks::port_mask;
 use super::plan::{Chain, Changes, Element};
 use super::profile::Shape;
 use super::spec::Direction;
+use crate::family::octets;
 use crate::netlink::{Attributes, Batch};
+use crate::nftables::Field::{self, Address, Port};
 use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, NEW, REGISTER, Rule, Verdict};
 use crate::nftables::{
     self, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE,
     NEW_SET, NEW_TABLE,
 };
-use crate::{Config, Protocol, Range, dns, links};
+use crate::{Config, Family, Protocol, Range, dns, links};
 
 /// The main table.
 pub(super) const TABLE: &str = "corten-policy";
@@ -37,11 +39,6 @@ const DNS: &str = "dns";
 const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
 const CREATE: i32 = libc::NLM_F_CREATE;
 
-// Data types of keys, as numbered by `nft`.
-const ADDRESS: u32 = 7;
-const PROTOCOL: u32 = 12;
-const PORT: u32 = 13;
-
 /// A set or map.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Set {
@@ -54,6 +51,7 @@ enum Set {
 
 /// A transaction on one table.
 pub(super) struct Transaction {
+    family: Family,
     table: &'static str,
     batch: Batch,
     /// The number of rules that it adds.
@@ -63,33 +61,36 @@ pub(super) struct Transaction {
 /// The inputs of the rules that do not depend on policies.
 #[derive(Clone, Copy)]
 pub(super) struct Skeleton {
-    dns_address: Ipv4Addr,
+    dns_address: Option<IpAddr>,
     service_range: Range,
     ingress_user: u32,
 }
 
 impl Skeleton {
-    pub(super) fn new(config: &Config) -> Self {
-        Self { dns_address: config.dns_address, service_range: config.service_range, ingress_user: config.ingress_user }
+    pub(super) fn new(config: &Config, family: Family) -> Self {
+        Self {
+            dns_address: family.find([config.dns_address.into()]),
+            service_range: config.service_range(family),
+            ingress_user: config.ingress_user,
+        }
+    }
+
+    pub(super) fn family(self) -> Family {
+        Family::of(self.service_range.0)
     }
 }
 
 /// Returns the number of rules in a table whose profiles have these shapes.
-pub(super) fn rule_count(profiles: impl Iterator<Item = BTreeSet<Shape>>) -> usize {
-    let mut transaction = Transaction::new(TABLE);
-    let unspecified = Ipv4Addr::UNSPECIFIED;
-    transaction.create_skeleton(Skeleton {
-        dns_address: unspecified,
-        service_range: (unspecified, 32),
-        ingress_user: 0,
-    });
+pub(super) fn rule_count(skeleton: Skeleton, profiles: impl Iterator<Item = BTreeSet<Shape>>) -> usize {
+    let mut transaction = Transaction::new(skeleton.family(), TABLE);
+    transaction.create_skeleton(skeleton);
     profiles.for_each(|shapes| transaction.create_profile(Chain { direction: Direction::Ingress, number: 0 }, &shapes));
     transaction.rules
 }
 
 impl Transaction {
-    pub(super) fn new(table: &'static str) -> Self {
-        Self { table, batch: nftables::begin(), rules: 0 }
+    pub(super) fn new(family: Family, table: &'static str) -> Self {
+        Self { family, table, batch: nftables::begin(), rules: 0 }
     }
 
     /// Returns the batch that commits the transaction.
@@ -123,18 +124,18 @@ impl Transaction {
             rule.verdict(Verdict::Accept);
         });
         // The reverse path check lets broadcasts from these addresses pass, for DHCP.
+        let unspecified = (self.family.unspecified(), self.family.select(8, 128));
         self.rule(FILTER, |rule| {
-            rule.source_in((Ipv4Addr::UNSPECIFIED, 8), true);
+            rule.source_in(unspecified, true);
             from_pod_link(rule);
             rule.verdict(Verdict::Drop);
         });
         self.rule(FILTER, |rule| {
-            rule.source_address(REGISTER);
-            rule.destination_address(REGISTER + 1);
+            rule.both_addresses();
             rule.in_set(&Set::Hairpin.to_string(), REGISTER);
             rule.verdict(Verdict::Accept);
         });
-        self.create_dns_chain(dns_address);
+        dns_address.into_iter().for_each(|address| self.create_dns_chain(address));
         for direction in [Direction::Egress, Direction::Ingress] {
             self.rule(FILTER, |rule| rule.verdict(Verdict::Jump(direction.name())));
         }
@@ -164,7 +165,7 @@ impl Transaction {
 
     /// Decides on DNS queries, which were redirected to another port. The server's address is not among the grants for
     /// pods, because every wildcard listener of the node answers there too.
-    fn create_dns_chain(&mut self, address: Ipv4Addr) {
+    fn create_dns_chain(&mut self, address: IpAddr) {
         self.set(Set::Dns);
         self.chain(DNS, None);
         for protocol in [Protocol::Udp, Protocol::Tcp] {
@@ -175,7 +176,7 @@ impl Transaction {
         }
         self.rule(DNS, |rule| {
             rule.source_address(REGISTER);
-            rule.meta(Meta::Protocol, REGISTER + 1);
+            rule.meta(Meta::Protocol, rule.after_addresses(1));
             rule.in_set(&Set::Dns.to_string(), REGISTER);
             rule.verdict(Verdict::Accept);
         });
@@ -207,14 +208,15 @@ impl Transaction {
                     Direction::Ingress => rule.source_address(REGISTER),
                     Direction::Egress => rule.destination_address(REGISTER),
                 }
-                if let Some(prefix @ ..32) = shape.network {
-                    rule.bitwise(REGISTER, address_mask(prefix).to_be_bytes(), [0; 4]);
+                if let Some(prefix) = shape.network.filter(|prefix| *prefix < rule.1.bits()) {
+                    rule.mask_address(REGISTER, prefix);
                 }
                 if let Some(prefix) = shape.port {
-                    rule.meta(Meta::Protocol, REGISTER + 1);
-                    rule.destination_port(REGISTER + 2);
+                    let protocol = rule.after_addresses(1);
+                    rule.meta(Meta::Protocol, protocol);
+                    rule.destination_port(protocol + 1);
                     if prefix < 16 {
-                        rule.mask_port(REGISTER + 2, port_mask(prefix));
+                        rule.mask_port(protocol + 1, port_mask(prefix));
                     }
                 }
                 rule.in_set(&set.to_string(), REGISTER);
@@ -228,7 +230,7 @@ impl Transaction {
     }
 
     fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Attributes<'_>)) {
-        nftables::push(&mut self.batch, (nftables::IP, self.table), kind, flags, fill);
+        nftables::push(&mut self.batch, (self.family as u8, self.table), kind, flags, fill);
     }
 
     /// Creates a chain: with a hook and a priority, a base chain.
@@ -248,25 +250,27 @@ impl Transaction {
 
     fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
         self.rules += 1;
+        let family = self.family;
         self.push(NEW_RULE, CREATE | libc::NLM_F_APPEND, |a| {
             a.text(2, chain);
-            a.nest(4, |a| fill(&mut Rule(a)));
+            a.nest(4, |a| fill(&mut Rule(a, family)));
         });
     }
 
     fn set(&mut self, set: Set) {
-        let key: &[u32] = match set {
-            Set::Grants(_, Shape { port: Some(_), .. }) => &[ADDRESS, PROTOCOL, PORT],
-            Set::Grants(..) | Set::Dispatch(_) | Set::Isolated(_) => &[ADDRESS],
-            Set::Hairpin => &[ADDRESS, ADDRESS],
-            Set::Dns => &[ADDRESS, PROTOCOL],
+        let key: &[Field] = match set {
+            Set::Grants(_, Shape { port: Some(_), .. }) => &[Address, Field::Protocol, Port],
+            Set::Grants(..) | Set::Dispatch(_) | Set::Isolated(_) => &[Address],
+            Set::Hairpin => &[Address, Address],
+            Set::Dns => &[Address, Field::Protocol],
         };
+        let (kind, length) = Field::concatenate(key, self.family);
         // The kernel requires a set ID, although the rules use names.
         let identifier = self.batch.len();
         self.push(NEW_SET, CREATE, |a| {
             a.text(2, &set.to_string());
-            a.number_be(4, key.iter().fold(0, |all, one| all << 6 | one));
-            a.number_be(5, key.len() as u32 * 4);
+            a.number_be(4, kind);
+            a.number_be(5, length);
             if matches!(set, Set::Dispatch(_)) {
                 a.number_be(3, libc::NFT_SET_MAP as u32);
                 a.number_be(6, libc::NFT_DATA_VERDICT);
@@ -288,17 +292,17 @@ impl Transaction {
 
 fn put_element(a: &mut Attributes<'_>, kind: u16, element: &Element) {
     // Each field is padded to four bytes.
-    let (key, fields) = match *element {
-        Element::Grant(_, grant) => {
+    let key = match *element {
+        Element::Grant(_, grant) if grant.shape.port.is_some() => {
             let [high, low] = grant.port.to_be_bytes();
-            let key = [grant.address.octets(), [grant.protocol, 0, 0, 0], [high, low, 0, 0]];
-            (key, if grant.shape.port.is_some() { 3 } else { 1 })
+            [&octets(grant.address)[..], &[grant.protocol, 0, 0, 0, high, low, 0, 0]].concat()
         }
-        Element::Dispatch(_, address) | Element::Isolated(_, address) => ([address.octets(); 3], 1),
-        Element::Hairpin(address) => ([address.octets(); 3], 2),
-        Element::Dns(address, protocol) => ([address.octets(), [protocol as u8, 0, 0, 0], [0; 4]], 2),
+        Element::Grant(_, grant) => octets(grant.address),
+        Element::Dispatch(_, address) | Element::Isolated(_, address) => octets(address),
+        Element::Hairpin(address) => octets(address).repeat(2),
+        Element::Dns(address, protocol) => [&octets(address)[..], &[protocol as u8, 0, 0, 0]].concat(),
     };
-    a.nest(1, |a| a.put(1, key[..fields].as_flattened()));
+    a.nest(1, |a| a.put(1, &key));
     if let (NEW_ELEMENT, Element::Dispatch(chain, _)) = (kind, element) {
         a.nest(2, |a| {
             a.nest(2, |a| {

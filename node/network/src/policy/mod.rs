@@ -25,7 +25,7 @@ use tokio::sync::{Notify, watch};
 
 use self::cache::{Origin, UnknownPods};
 pub(crate) use self::reconcile::run;
-pub(crate) use self::table::purge;
+pub(crate) use self::table::remove_tables;
 use crate::reconcile::State;
 
 /// How long a pod of the API waits for its rules before its attach fails.

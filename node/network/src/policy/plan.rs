@@ -1,7 +1,7 @@
 //! Computes the changes to the nftables table from one snapshot of the cluster to the next. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::cache::{Origin, Peer, View};
@@ -21,13 +21,13 @@ pub(super) struct Chain {
 pub(super) enum Element {
     Grant(Chain, Grant),
     /// Sends the connections of a local pod to its profile.
-    Dispatch(Chain, Ipv4Addr),
+    Dispatch(Chain, IpAddr),
     /// A local pod that has a profile.
-    Isolated(Direction, Ipv4Addr),
+    Isolated(Direction, IpAddr),
     /// An isolated pod, which may always reach itself through a Service.
-    Hairpin(Ipv4Addr),
+    Hairpin(IpAddr),
     /// A pod that is isolated for egress and may query the DNS server.
-    Dns(Ipv4Addr, Protocol),
+    Dns(IpAddr, Protocol),
 }
 
 /// The contents of one transaction.
@@ -46,15 +46,15 @@ pub(super) struct Changes {
 pub(super) struct Plan {
     view: View,
     /// The policies that select each local pod.
-    selecting: BTreeMap<Ipv4Addr, Vec<Arc<Policy>>>,
+    selecting: BTreeMap<IpAddr, Vec<Arc<Policy>>>,
     profiles: BTreeMap<SelectionKey, (Chain, Profile)>,
     /// All elements other than grants.
     bindings: BTreeSet<Element>,
     /// The local pods whose profile is too large.
-    too_large: BTreeSet<Ipv4Addr>,
+    too_large: BTreeSet<IpAddr>,
     last_chain: u64,
     /// Addresses whose pod is gone, and whose connections must not pass to the next one. The caller clears it.
-    pub(super) vacated: BTreeSet<Ipv4Addr>,
+    pub(super) vacated: BTreeSet<IpAddr>,
 }
 
 impl Plan {
@@ -66,7 +66,7 @@ impl Plan {
         self.vacated.extend(old.local.iter().filter(|(at, uid)| new.local.get(at) != Some(uid)).map(|(at, _)| *at));
         let gone = old.peers.keys().filter(|address| !new.peers.contains_key(address));
         let modified = new.peers.iter().filter(|(address, peer)| old.peers.get(address) != Some(peer));
-        let changed: Vec<Ipv4Addr> = gone.chain(modified.map(|(address, _)| address)).copied().collect();
+        let changed: Vec<IpAddr> = gone.chain(modified.map(|(address, _)| address)).copied().collect();
         let has_local_change = old.local != new.local || changed.iter().any(|address| new.local.contains_key(address));
         let has_same_policies = old.policies == new.policies;
         self.selecting
@@ -113,7 +113,7 @@ impl Plan {
     }
 
     /// The address and namespace of a local pod whose rules exceed the size limit.
-    pub(super) fn too_large(&self) -> Option<(Ipv4Addr, &str)> {
+    pub(super) fn too_large(&self) -> Option<(IpAddr, &str)> {
         self.too_large.iter().find_map(|address| Some((*address, &*self.view.peers.get(address)?.pod.namespace)))
     }
 
@@ -132,7 +132,7 @@ impl Plan {
                 unused.remove(key).unwrap_or_else(|| {
                     self.last_chain += 1;
                     let chain = Chain { direction: selection.direction, number: self.last_chain };
-                    let profile = Profile::new(selection, &view.peers);
+                    let profile = Profile::new(view.family, selection, &view.peers);
                     create(changes, chain, &profile, view);
                     (chain, profile)
                 })
@@ -155,7 +155,7 @@ impl Plan {
 }
 
 /// The policies of a local pod, for each direction in which it is isolated.
-fn selections(view: &View, address: Ipv4Addr, selecting: &[Arc<Policy>]) -> impl Iterator<Item = Selection> {
+fn selections(view: &View, address: IpAddr, selecting: &[Arc<Policy>]) -> impl Iterator<Item = Selection> {
     Direction::BOTH.into_iter().filter_map(move |direction| match view.peers.get(&address) {
         Some(peer) => {
             let policies = selecting.iter().filter(|policy| policy.rules(direction).is_some());

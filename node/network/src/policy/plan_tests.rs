@@ -6,17 +6,19 @@ use proptest::sample::select;
 use serde_json::{Value, from_value, json};
 
 use super::*;
-use crate::policy::blocks::{address_mask, port_mask};
+use crate::Family;
+use crate::family::{first_address, parse_range};
+use crate::policy::blocks::port_mask;
 use crate::policy::cache::{Cache, Policies};
 
-const DNS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
+const DNS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 43, 0, 10));
 const NAMESPACES: [&str; 2] = ["demo", "kube-system"];
 const STATIC_UID: &str = "0123456789abcdef0123456789abcdef";
 
 /// API objects and local addresses, and the table that was planned from their changes.
 struct Node {
     objects: BTreeMap<[String; 3], Value>,
-    local: BTreeMap<Ipv4Addr, String>,
+    local: BTreeMap<IpAddr, String>,
     policies: Policies,
     cache: Cache,
     plan: Plan,
@@ -51,7 +53,7 @@ impl Kernel {
         }
     }
 
-    fn allows(&self, direction: Direction, pod: Ipv4Addr, peer: Ipv4Addr, (protocol, port): (Protocol, u16)) -> bool {
+    fn allows(&self, direction: Direction, pod: IpAddr, peer: IpAddr, (protocol, port): (Protocol, u16)) -> bool {
         let has = |element| self.elements.contains(&element);
         let is_isolated = has(Element::Isolated(direction, pod));
         if (direction, peer, port) == (Direction::Egress, DNS, 53) {
@@ -61,7 +63,7 @@ impl Kernel {
         assert_eq!(profile.is_some(), is_isolated);
         profile.is_none_or(|(chain, shapes)| {
             shapes.iter().any(|&shape| {
-                let address = (u32::from(peer) & address_mask(shape.network.unwrap_or(32))).into();
+                let address = first_address((peer, shape.network.unwrap_or(32)));
                 let (protocol, port) = shape.port.map_or((0, 0), |prefix| (protocol as u8, port & port_mask(prefix)));
                 has(Element::Grant(*chain, Grant { shape, address, protocol, port }))
             })
@@ -96,7 +98,7 @@ impl Node {
     }
 
     fn sync(&mut self) -> Changes {
-        let changes = self.plan.update(self.cache.view(self.policies.clone(), self.local.clone()));
+        let changes = self.plan.update(self.cache.view(Family::V4, self.policies.clone(), self.local.clone()));
         self.kernel.apply(&changes);
         changes
     }
@@ -110,7 +112,7 @@ impl Node {
         self.objects.values().filter(move |object| object["kind"] == kind)
     }
 
-    fn pod_at(&self, address: Ipv4Addr) -> Option<&Value> {
+    fn pod_at(&self, address: IpAddr) -> Option<&Value> {
         self.all("Pod").filter(|pod| pod["spec"]["hostNetwork"] != true).find(|pod| match self.local.get(&address) {
             Some(uid) => pod["metadata"]["uid"] == *uid,
             None => pod["status"]["podIP"] == address.to_string() && pod["status"]["phase"] != "Succeeded",
@@ -118,7 +120,7 @@ impl Node {
     }
 
     /// The specification, read directly.
-    fn should_allow(&self, direction: Direction, at: Ipv4Addr, other: Ipv4Addr, port: (Protocol, u16)) -> bool {
+    fn should_allow(&self, direction: Direction, at: IpAddr, other: IpAddr, port: (Protocol, u16)) -> bool {
         let Some(pod) = self.pod_at(at) else { return false };
         let server = json!({ "metadata": { "namespace": "kube-system", "labels": { "k8s-app": "kube-dns" } },
             "spec": { "containers": [{ "ports": [{ "name": "dns", "protocol": "UDP", "containerPort": 53 }] }] } });
@@ -170,9 +172,8 @@ fn selects(selector: &Value, object: &Value) -> bool {
         })
 }
 
-fn in_cidr(cidr: &Value, address: Ipv4Addr) -> bool {
-    let (network, prefix) = cidr.as_str().unwrap().split_once('/').unwrap();
-    network.parse().is_ok_and(|network| crate::in_range((network, prefix.parse().unwrap()), address))
+fn in_cidr(cidr: &Value, address: IpAddr) -> bool {
+    crate::in_range(parse_range(cidr.as_str().unwrap()).unwrap(), address)
 }
 
 fn matches_port(entry: &Value, destination: Option<&Value>, (protocol, port): (Protocol, u16)) -> bool {
@@ -193,8 +194,8 @@ fn matches_port(entry: &Value, destination: Option<&Value>, (protocol, port): (P
 }
 
 /// Pods 0 to 2 are on this node, and all others on another.
-fn address(number: u8) -> Ipv4Addr {
-    Ipv4Addr::new(10, 42, u8::from(number > 2), number)
+fn address(number: u8) -> IpAddr {
+    [10, 42, u8::from(number > 2), number].into()
 }
 
 fn namespace(name: &str, labels: &Value) -> Value {
@@ -409,7 +410,7 @@ fn lookups_do_not_grow_with_the_number_of_policies() {
 fn oversized_profile_allows_nothing() {
     let mut node = guarded();
     node.apply(pod(3, &friend()));
-    let peers = (0..1001_u32).map(|n| json!({ "ipBlock": { "cidr": format!("{}/32", Ipv4Addr::from(n)) } }));
+    let peers = (0..1001_u32).map(|n| json!({ "ipBlock": { "cidr": format!("{}/32", Family::V4.address(n.into())) } }));
     let ports = (1..=1000).map(|port| json!({ "port": port }));
     let ingress = json!([{ "from": peers.collect::<Vec<_>>(), "ports": ports.collect::<Vec<_>>() }]);
     let large = policy("large", &json!({ "policyTypes": ["Ingress"], "ingress": ingress }));

@@ -3,13 +3,13 @@
 //! Pods with the same policies share a profile. A profile never changes, except for the pods that its rules select.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::blocks;
 use super::cache::{NamedPort, Peer};
 use super::spec::{Direction, Policy, Rule};
-use crate::{Protocol, dns};
+use crate::{Family, Protocol, dns};
 
 /// A new profile with more grants than this allows nothing, so that one namespace cannot exhaust the node's memory.
 pub(super) const MAX_GRANTS: usize = 1_000_000;
@@ -27,7 +27,7 @@ pub(super) struct Shape {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Grant {
     pub(super) shape: Shape,
-    pub(super) address: Ipv4Addr,
+    pub(super) address: IpAddr,
     pub(super) protocol: u8,
     pub(super) port: u16,
 }
@@ -50,7 +50,7 @@ impl Ports {
             .is_none_or(|prefix| (self.protocol, self.first) == (protocol as u8, port & blocks::port_mask(prefix)))
     }
 
-    fn grant(self, address: Ipv4Addr, network: Option<u8>) -> Grant {
+    fn grant(self, address: IpAddr, network: Option<u8>) -> Grant {
         Grant { shape: Shape { network, port: self.prefix }, address, protocol: self.protocol, port: self.first }
     }
 }
@@ -87,6 +87,7 @@ impl Selection {
 
 /// The connections that the pods of one [`Selection`] may accept or open.
 pub(super) struct Profile {
+    family: Family,
     selection: Selection,
     /// Each rule with those of its ports that do not depend on the peer.
     rules: Vec<(Arc<Rule>, Vec<Ports>)>,
@@ -95,13 +96,13 @@ pub(super) struct Profile {
 }
 
 impl Profile {
-    pub(super) fn new(selection: Selection, peers: &HashMap<Ipv4Addr, Peer>) -> Self {
+    pub(super) fn new(family: Family, selection: Selection, peers: &HashMap<IpAddr, Peer>) -> Self {
         let (mut rules, mut size) = (Vec::new(), 0_usize);
         for rule in selection.rules() {
             let mut ports: Vec<_> = rule.resolve(&selection.ports).map(Ports::named).collect();
             ports.extend(rule.all_ports.then(Ports::default));
             for (protocol, range) in &rule.ports {
-                let blocks = blocks::split(&(u32::from(*range.start())..=u32::from(*range.end())), 16).into_iter();
+                let blocks = blocks::split(&(u128::from(*range.start())..=u128::from(*range.end())), 16).into_iter();
                 let protocol = *protocol as u8;
                 ports.extend(blocks.map(|(first, prefix)| Ports {
                     prefix: Some(prefix),
@@ -110,21 +111,21 @@ impl Profile {
                 }));
             }
             let pods = if rule.selectors.is_empty() { 0 } else { peers.values().filter(|p| rule.selects(p)).count() };
-            size = size.saturating_add((pods + networks(rule).count()).max(1).saturating_mul(ports.len()));
+            size = size.saturating_add((pods + networks(rule, family).count()).max(1).saturating_mul(ports.len()));
             if size > MAX_GRANTS {
                 rules.clear();
                 break;
             }
             rules.push((Arc::clone(rule), ports));
         }
-        Self { selection, rules, is_too_large: size > MAX_GRANTS }
+        Self { family, selection, rules, is_too_large: size > MAX_GRANTS }
     }
 
     /// The shapes of all grants that the profile can ever have.
     pub(super) fn shapes(&self) -> BTreeSet<Shape> {
         let mut shapes = BTreeSet::new();
         for (rule, ports) in &self.rules {
-            let mut lengths: BTreeSet<_> = networks(rule).map(|(_, prefix)| Some(prefix)).collect();
+            let mut lengths: BTreeSet<_> = networks(rule, self.family).map(|(_, prefix)| Some(prefix)).collect();
             lengths.extend((!rule.selectors.is_empty()).then_some(None));
             for network in lengths {
                 shapes.extend(ports.iter().map(|ports| Shape { network, port: ports.prefix }));
@@ -140,15 +141,15 @@ impl Profile {
     pub(super) fn network_grants(&self) -> BTreeSet<Grant> {
         let mut grants = BTreeSet::new();
         for (rule, ports) in &self.rules {
-            for (address, prefix) in networks(rule) {
-                grants.extend(ports.iter().map(|ports| ports.grant(address.into(), Some(prefix))));
+            for (address, prefix) in networks(rule, self.family) {
+                grants.extend(ports.iter().map(|ports| ports.grant(address, Some(prefix))));
             }
         }
         grants
     }
 
     /// The grants for one pod.
-    pub(super) fn pod_grants(&self, address: Ipv4Addr, peer: &Peer) -> BTreeSet<Grant> {
+    pub(super) fn pod_grants(&self, address: IpAddr, peer: &Peer) -> BTreeSet<Grant> {
         let mut grants = BTreeSet::new();
         // Egress to that address would reach every port of the node.
         if self.selection.direction == Direction::Egress && peer.pod.is_ingress_proxy() {
@@ -167,7 +168,7 @@ impl Profile {
     }
 
     /// Whether an egress profile allows queries to the DNS server.
-    pub(super) fn allows_dns(&self, address: Ipv4Addr, server: &Peer, protocol: Protocol) -> bool {
+    pub(super) fn allows_dns(&self, address: IpAddr, server: &Peer, protocol: Protocol) -> bool {
         self.rules.iter().filter(|(rule, _)| rule.selects(server) || rule.contains(address)).any(|(rule, ports)| {
             let named = rule.resolve(&server.pod.ports).map(Ports::named);
             ports.iter().copied().chain(named).any(|ports| ports.contains(protocol, dns::PORT))
@@ -180,6 +181,8 @@ impl Profile {
     }
 }
 
-fn networks(rule: &Rule) -> impl Iterator<Item = (u32, u8)> {
-    rule.addresses.iter().flat_map(|range| blocks::split(range, 32))
+fn networks(rule: &Rule, family: Family) -> impl Iterator<Item = (IpAddr, u8)> {
+    let ranges = rule.addresses.iter().filter(move |(found, _)| *found == family);
+    let blocks = ranges.flat_map(move |(_, range)| blocks::split(range, family.bits()));
+    blocks.map(move |(first, prefix)| (family.address(first), prefix))
 }

@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::Status;
 use super::cache::{Cache, Policies, UnknownPods};
-use super::encode::Skeleton;
 use super::table::{self, KernelState, Table};
+use crate::Family;
 use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
@@ -60,7 +60,8 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result
 /// Removes the table if the cluster has no policy, and returns once it has one.
 async fn idle(state: &State, inputs: &Inputs) {
     while inputs.policies.lock().is_empty() {
-        let problem = try_blocking(table::purge).await.err().map(|error| table::problem(&error));
+        let problem =
+            try_blocking(|| table::remove_tables(Family::BOTH)).await.err().map(|error| table::problem(&error));
         let failed = problem.is_some();
         state.problems.report(Source::Policy, problem);
         if failed {
@@ -80,7 +81,7 @@ async fn idle(state: &State, inputs: &Inputs) {
 async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>) -> io::Result<()> {
     let listening = CancellationToken::new().drop_guard();
     let informers = informers.until(listening.token().clone());
-    let cache = Arc::new(Mutex::new(Cache::new(&state.config.node_name, state.config.dns_address)));
+    let cache = Arc::new(Mutex::new(Cache::new(&state.config.node_name, state.config.dns_address.into())));
     let pods = feed::<Pod>(&informers, &cache, inputs, Cache::set_pod);
     let namespaces = feed::<Namespace>(&informers, &cache, inputs, Cache::set_namespace);
     let nodes = feed::<Node>(&informers, &cache, inputs, Cache::set_node);
@@ -92,7 +93,7 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
             },
         }
     }
-    let mut table = Table::new(Skeleton::new(&state.config))?;
+    let mut table = Table::new(&state.config)?;
     let mut events = Events::nftables(table.port_id()?)?;
     let is_tampered = AtomicBool::new(false);
     loop {
@@ -104,7 +105,7 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
         }
         let (shared, cache) = (Arc::clone(state), Arc::clone(&cache));
         let result;
-        (result, table) = blocking(move || (sync(&shared, &mut table, &cache, policies), table)).await?;
+        (result, table) = blocking(move || (sync(&shared, &mut table, &cache, &policies), table)).await?;
         tracing::debug!(succeeded = result.is_ok(), elapsed = ?start.elapsed(), "synced network policy rules");
         let result = result.map_err(|error| table::problem(&error));
         let failure = result.as_ref().err().cloned();
@@ -154,11 +155,17 @@ fn feed<K: Kind>(
 }
 
 /// Writes the table, and returns the local pods whose policies are not known. Blocks.
-fn sync(state: &State, table: &mut Table, cache: &Mutex<Cache>, policies: Policies) -> io::Result<UnknownPods> {
+fn sync(state: &State, table: &mut Table, cache: &Mutex<Cache>, policies: &Policies) -> io::Result<UnknownPods> {
     let addresses = state.addresses.lock();
-    let local = addresses.pods().filter_map(|uid| Some((addresses.get(uid)?, uid.to_owned()))).collect();
+    let local = |family: &Family| {
+        let local = addresses.pods().filter_map(|uid| Some((addresses.get(uid)?.get(*family)?, uid.to_owned())));
+        (*family, local.collect())
+    };
+    let local = Vec::from_iter(state.config.families().iter().map(local));
     drop(addresses);
-    let view = cache.lock().view(policies, local);
-    let unknown = view.unknown_pods();
-    table.sync(view).map(|()| unknown)
+    let mut cache = cache.lock();
+    let views = Vec::from_iter(local.into_iter().map(|(family, local)| cache.view(family, policies.clone(), local)));
+    drop(cache);
+    let unknown = views[0].unknown_pods();
+    table.sync(views).map(|()| unknown)
 }

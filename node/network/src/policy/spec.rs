@@ -1,7 +1,7 @@
 //! NetworkPolicies, parsed. Pure. A part that cannot be parsed, which API validation rules out, allows nothing.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use corten_api::selector::Labels;
 
 use super::blocks;
 use super::cache::{NamedPort, Peer};
-use crate::Protocol;
+use crate::family::{last_address, parse_range, to_number};
+use crate::{Family, Protocol, Range};
 
 /// The direction of a connection, seen from the selected pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -52,7 +53,7 @@ pub(super) struct Policy {
 pub(super) struct Rule {
     pub(super) selectors: Vec<PeerSelector>,
     /// The `ipBlock`s without their exceptions; every address if the rule lists no peer.
-    pub(super) addresses: Vec<RangeInclusive<u32>>,
+    pub(super) addresses: Vec<(Family, RangeInclusive<u128>)>,
     /// Whether the rule lists no port, and so allows every protocol.
     pub(super) all_ports: bool,
     pub(super) ports: Vec<(Protocol, RangeInclusive<u16>)>,
@@ -104,7 +105,7 @@ impl Rule {
     fn parse(namespace: &str, peers: &[NetworkPolicyPeer], ports: &[NetworkPolicyPort]) -> Self {
         let mut rule = Self { all_ports: ports.is_empty(), ..Self::default() };
         if peers.is_empty() {
-            rule.addresses.push(0..=u32::MAX);
+            rule.addresses.extend(Family::BOTH.iter().map(|family| (*family, numbers((family.unspecified(), 0)))));
         }
         let parse = |selector: &LabelSelector| Labels::from_selector(selector).unwrap_or_else(|_| Labels::nothing());
         for peer in peers {
@@ -147,8 +148,8 @@ impl Rule {
     }
 
     /// Whether the rule matches an address regardless of its pod.
-    pub(super) fn contains(&self, address: Ipv4Addr) -> bool {
-        self.addresses.iter().any(|range| range.contains(&address.into()))
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|(family, range)| family.contains(address) && range.contains(&to_number(address)))
     }
 
     /// The ports of a destination pod that the rule refers to by name.
@@ -159,15 +160,14 @@ impl Rule {
     }
 }
 
-/// Returns `None` for an IPv6 block.
-fn parse_block(block: &IPBlock) -> Option<Vec<RangeInclusive<u32>>> {
-    let holes = block.except.iter().flatten().map(|cidr| parse_cidr(cidr)).collect::<Option<_>>()?;
-    Some(blocks::subtract(&parse_cidr(&block.cidr)?, holes))
+fn parse_block(block: &IPBlock) -> Option<Vec<(Family, RangeInclusive<u128>)>> {
+    let range = parse_range(&block.cidr)?;
+    let family = Family::of(range.0);
+    let hole = |cidr: &String| parse_range(cidr).filter(|hole| family.contains(hole.0)).map(numbers);
+    let holes = block.except.iter().flatten().map(hole).collect::<Option<_>>()?;
+    Some(blocks::subtract(&numbers(range), holes).into_iter().map(|part| (family, part)).collect())
 }
 
-fn parse_cidr(text: &str) -> Option<RangeInclusive<u32>> {
-    let (address, prefix) = text.split_once('/')?;
-    let address = u32::from(address.parse::<Ipv4Addr>().ok()?);
-    let mask = blocks::address_mask(prefix.parse().ok().filter(|prefix| *prefix <= 32)?);
-    Some(address & mask..=address | !mask)
+fn numbers(range: Range) -> RangeInclusive<u128> {
+    to_number(range.0)..=to_number(last_address(range))
 }

@@ -1,4 +1,4 @@
-//! Writes the policy table to the kernel. Blocks.
+//! Writes the policy tables, one for each family, to the kernel. Blocks.
 
 use std::io;
 
@@ -7,16 +7,16 @@ use super::conntrack;
 use super::encode::{self, STAND_IN, Skeleton, TABLE, Transaction};
 use super::plan::{Changes, Plan};
 use super::profile::MAX_GRANTS;
-use crate::Problem;
 use crate::netlink::{Message, Socket};
-use crate::nftables::{self, GET_RULE, GET_TABLE, IP};
+use crate::nftables::{self, GET_RULE};
+use crate::{Config, Family, Problem};
 
-/// Keeps the nftables table in sync with snapshots of the cluster.
+/// Keeps the nftables tables in sync with snapshots of the cluster.
 pub(super) struct Table {
     /// Kept open, because closing it after a transaction takes milliseconds.
     socket: Socket,
-    skeleton: Skeleton,
-    plan: Plan,
+    /// By family.
+    plans: Vec<(Skeleton, Plan)>,
     pub(super) kernel: KernelState,
 }
 
@@ -31,11 +31,10 @@ pub(super) enum KernelState {
 
 impl Table {
     /// Changes nothing yet: the rules of an earlier process stay until the first sync replaces them.
-    pub(super) fn new(skeleton: Skeleton) -> io::Result<Self> {
+    pub(super) fn new(config: &Config) -> io::Result<Self> {
         Ok(Self {
             socket: Socket::netfilter_unreported()?,
-            skeleton,
-            plan: Plan::default(),
+            plans: config.families().iter().map(|family| (Skeleton::new(config, *family), Plan::default())).collect(),
             kernel: KernelState::Outdated,
         })
     }
@@ -45,29 +44,31 @@ impl Table {
         self.socket.port_id()
     }
 
-    /// Applies a snapshot in one transaction. Makes no system call if the rules stay the same.
-    pub(super) fn sync(&mut self, view: View) -> io::Result<()> {
+    /// Applies the snapshot of each family in one transaction. Makes no system call if the rules stay the same.
+    pub(super) fn sync(&mut self, views: Vec<View>) -> io::Result<()> {
         let is_current = match std::mem::replace(&mut self.kernel, KernelState::Outdated) {
             KernelState::Current => true,
             KernelState::Unverified => self.has_all_rules().unwrap_or(false),
             KernelState::Outdated => false,
         };
-        let changes = self.plan.update(view);
         let warn = |error: &io::Error| tracing::warn!(%error, "cannot update the network policy rules; replacing them");
-        if !is_current || self.commit(&changes).inspect_err(warn).is_err() {
-            drop(changes);
-            self.replace()?;
+        for ((skeleton, plan), view) in self.plans.iter_mut().zip(views) {
+            let changes = plan.update(view);
+            if !is_current || commit(&self.socket, skeleton.family(), &changes).inspect_err(warn).is_err() {
+                drop(changes);
+                replace(&self.socket, *skeleton, plan)?;
+            }
+            if let Err(error) = conntrack::delete(&self.socket, skeleton.family(), &std::mem::take(&mut plan.vacated)) {
+                tracing::warn!(%error, "cannot delete the conntrack entries of deleted pods");
+            }
         }
         self.kernel = KernelState::Current;
-        if let Err(error) = conntrack::delete(&self.socket, &std::mem::take(&mut self.plan.vacated)) {
-            tracing::warn!(%error, "cannot delete the conntrack entries of deleted pods");
-        }
         Ok(())
     }
 
     /// Reports a pod whose rules exceed the size limit.
     pub(super) fn size_problem(&self) -> Option<Problem> {
-        let (address, namespace) = self.plan.too_large()?;
+        let (address, namespace) = self.plans.iter().find_map(|(_, plan)| plan.too_large())?;
         Some(Problem {
             reason: "NetworkPolicyTooLarge",
             message: format!(
@@ -78,41 +79,43 @@ impl Table {
         })
     }
 
-    fn commit(&self, changes: &Changes) -> io::Result<()> {
-        if *changes == Changes::default() {
-            return Ok(());
-        }
-        let mut transaction = Transaction::new(TABLE);
-        transaction.apply(changes);
-        self.socket.commit(&transaction.finish())
-    }
-
-    /// Replaces the whole table. A packet in flight may see neither the old nor the new one, so a copy covers the gap.
-    fn replace(&self) -> io::Result<()> {
-        let contents = self.plan.everything();
-        let replaced = [STAND_IN, TABLE].into_iter().try_for_each(|table| {
-            let mut transaction = Transaction::new(table);
-            transaction.delete_table();
-            transaction.create_skeleton(self.skeleton);
-            transaction.apply(&contents);
-            self.socket.commit(&transaction.finish())
-        });
-        replaced.and_then(|()| delete(&self.socket, STAND_IN))
-    }
-
     /// Detects a flush. Notifications are mostly lost to a large transaction on another table. Replacing ours for that
     /// reason could overflow the queue of that table's loop in turn, without end.
     fn has_all_rules(&self) -> io::Result<bool> {
         let mut count = 0;
-        self.socket.for_each(GET_RULE, &[IP, 0, 0, 0], |rule| count += usize::from(is_about_our_tables(&rule)))?;
-        Ok(count == encode::rule_count(self.plan.shapes()))
+        self.socket.for_each(GET_RULE, &[0; 4], |rule| count += usize::from(is_about_our_tables(&rule)))?;
+        Ok(count
+            == self.plans.iter().map(|(skeleton, plan)| encode::rule_count(*skeleton, plan.shapes())).sum::<usize>())
     }
 }
 
-/// Whether an nftables message concerns the policy table or its stand-in.
+fn commit(socket: &Socket, family: Family, changes: &Changes) -> io::Result<()> {
+    if *changes == Changes::default() {
+        return Ok(());
+    }
+    let mut transaction = Transaction::new(family, TABLE);
+    transaction.apply(changes);
+    socket.commit(&transaction.finish())
+}
+
+/// Replaces a whole table. A packet in flight may see neither the old nor the new one, so a copy covers the gap.
+fn replace(socket: &Socket, skeleton: Skeleton, plan: &Plan) -> io::Result<()> {
+    let contents = plan.everything();
+    for table in [STAND_IN, TABLE] {
+        let mut transaction = Transaction::new(skeleton.family(), table);
+        transaction.delete_table();
+        transaction.create_skeleton(skeleton);
+        transaction.apply(&contents);
+        socket.commit(&transaction.finish())?;
+    }
+    let mut transaction = Transaction::new(skeleton.family(), STAND_IN);
+    transaction.delete_table();
+    socket.commit(&transaction.finish())
+}
+
+/// Whether an nftables message concerns a policy table or its stand-in.
 pub(crate) fn is_about_our_tables(message: &Message) -> bool {
-    let (family, name) = nftables::table_of(message);
-    family == IP && [TABLE, STAND_IN].contains(&name.as_str())
+    nftables::is_about(message, &[TABLE, STAND_IN])
 }
 
 /// Describes a failure to write or remove the table.
@@ -120,25 +123,13 @@ pub(super) fn problem(error: &io::Error) -> Problem {
     let remedy = if error.kind() == io::ErrorKind::PermissionDenied {
         format!("run corten as root, with CAP_NET_ADMIN, and stop any program that owns the table `ip {TABLE}`")
     } else {
-        "run `modprobe -a nf_tables nft_ct nft_fib_ipv4`; after a kernel upgrade, reboot first".to_owned()
+        "run `modprobe -a nf_tables nft_ct nft_fib_ipv4 nft_fib_ipv6`; after a kernel upgrade, reboot first".to_owned()
     };
     let message = format!("the kernel refuses the nftables rules for NetworkPolicies: {error}");
     Problem { reason: "PolicyRulesRefused", message, remedy }
 }
 
-/// Removes the table, and any stand-in left by a killed process.
-pub(crate) fn purge() -> io::Result<()> {
-    let socket = Socket::netfilter()?;
-    // Without a transaction, the socket closes at once and no other loop is notified.
-    if socket.list(GET_TABLE, &[IP, 0, 0, 0])?.iter().any(is_about_our_tables) {
-        delete(&socket, STAND_IN)?;
-        delete(&socket, TABLE)?;
-    }
-    Ok(())
-}
-
-fn delete(socket: &Socket, table: &'static str) -> io::Result<()> {
-    let mut transaction = Transaction::new(table);
-    transaction.delete_table();
-    socket.commit(&transaction.finish())
+/// Removes the tables, and any stand-in left by a killed process.
+pub(crate) fn remove_tables(families: &[Family]) -> io::Result<()> {
+    nftables::delete_tables(families, &[STAND_IN, TABLE])
 }

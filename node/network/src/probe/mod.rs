@@ -16,7 +16,7 @@ use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::State;
 use crate::service_cache::ServiceCache;
-use crate::{Config, Overlay, Problem, firewall};
+use crate::{Config, Family, Overlay, Problem, firewall};
 use corten_base::{blocking, try_blocking};
 use parking_lot::RwLock;
 
@@ -27,7 +27,8 @@ const MAX_RETRY: Duration = Duration::from_secs(300);
 
 /// Returns only if it cannot subscribe to changes.
 pub(crate) async fn run(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<()> {
-    let (mut rules, mut problems) = (Events::route(&[libc::RTNLGRP_IPV4_RULE])?, state.problems.subscribe());
+    let groups = state.config.families().iter().map(|it| it.select(libc::RTNLGRP_IPV4_RULE, libc::RTNLGRP_IPV6_RULE));
+    let (mut rules, mut problems) = (Events::route(&Vec::from_iter(groups))?, state.problems.subscribe());
     let (mut reconciles, mut retry) = (state.firewall.reconciled.subscribe(), MIN_RETRY);
     loop {
         problems.mark_unchanged();
@@ -59,20 +60,22 @@ async fn check(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<O
         Some(Failure::Unreachable { is_service: true, .. }) => _ = state.firewall.services_blocked.send_replace(true),
         Some(_) => {}
     }
+    let families = state.config.families();
     let Some(failure) = probe().await? else { return Ok(None) };
-    Ok(Some(describe(failure, &try_blocking(firewall::foreign_tables).await.unwrap_or_default())))
+    Ok(Some(describe(failure, &try_blocking(|| firewall::foreign_tables(families)).await.unwrap_or_default())))
 }
 
 /// The address of the `kubernetes` Service, if it has an endpoint.
 fn api_service(config: &Config, cache: &ServiceCache) -> Option<SocketAddr> {
     let (key, service) = cache.service("default", "kubernetes")?;
-    let endpoints = || cache.slices(key).flat_map(|slice| &slice.endpoints);
+    let endpoints = || cache.endpoints(key, Family::V4).into_iter().map(|(endpoint, _)| endpoint);
     endpoints().find(|endpoint| endpoint.ready)?;
     // The connection would test the tunnel, whose own checks name the cause of a failure.
-    if config.overlay == Overlay::Wireguard && endpoints().any(|endpoint| endpoint.address != config.node_ip) {
+    let takes_tunnel = config.overlay == Overlay::Wireguard || config.node_ip.is_ipv6();
+    if takes_tunnel && endpoints().any(|endpoint| endpoint.address != config.node_ip) {
         return None;
     }
-    Some((service.cluster_ip?, service.ports.first()?.port).into())
+    Some((service.cluster_ip(Family::V4)?, service.ports.first()?.port).into())
 }
 
 fn describe(failure: Failure, tables: &[String]) -> Problem {

@@ -8,9 +8,12 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 
+use crate::family::{first_address, ipv4, last_address};
+use crate::host::Uplink;
+use crate::ipam::PodAddresses;
 use crate::links::{self, in_namespace};
 use crate::netlink::Socket;
-use crate::{Config, dns, host, ipam, routing, sys};
+use crate::{Config, Family, dns, routing, sys};
 
 /// These names match the firewall rules for pod links, but are not mistaken for the links of real pods.
 const LINKS: [&str; 2] = ["corten-probe0", "corten-probe1"];
@@ -54,19 +57,22 @@ pub(crate) fn remove_links() -> io::Result<()> {
 
 struct TestPod {
     namespace: File,
-    address: Ipv4Addr,
+    addresses: PodAddresses,
+    uplink: Uplink,
 }
 
 impl TestPod {
-    /// Uses the first or the last address of the cluster CIDR. No node assigns these, to a pod or to itself.
+    /// Uses the first or the last address of each cluster CIDR. No node assigns these, to a pod or to itself.
     fn new(config: &Config, index: u8) -> io::Result<Self> {
-        let address = [config.cluster_range.0, ipam::last_address(config.cluster_range)][usize::from(index)];
+        let mut all = config.cluster_ranges.iter().copied().map([first_address, last_address][usize::from(index)]);
+        let first = all.next().and_then(ipv4).ok_or(io::ErrorKind::InvalidInput)?;
+        let addresses = PodAddresses { ipv4: first, ipv6: all.next() };
         let current = || File::open("/proc/thread-self/ns/net");
         let namespace = in_namespace(&current()?, || sys::unshare_network().and_then(|()| current()))?;
         let socket = Socket::route()?;
-        let uplink = host::Uplink::find(&socket, config)?;
-        links::create(&socket, LINKS[usize::from(index)], "connectivity probe", address, &namespace, uplink)?;
-        Ok(Self { namespace, address })
+        let uplink = Uplink::find(&socket, config)?;
+        links::create(&socket, LINKS[usize::from(index)], "connectivity probe", addresses, &namespace, uplink)?;
+        Ok(Self { namespace, addresses, uplink })
     }
 }
 
@@ -76,9 +82,7 @@ fn try_connections(
     client: &TestPod,
     server: &TestPod,
 ) -> Result<(), Failure> {
-    let (pod, dns) = (SocketAddr::from((server.address, PORT)), SocketAddr::from((config.dns_address, dns::PORT)));
-    // The kernel completes the handshakes; nothing needs to accept them.
-    let _listener = in_namespace(&server.namespace, || TcpListener::bind(pod)).map_err(Failure::Setup)?;
+    let dns = SocketAddr::from((config.dns_address, dns::PORT));
     let connect = |to: SocketAddr| retry(|timeout| TcpStream::connect_timeout(&to, timeout).map(drop));
     let failed = |path: &str, is_service| {
         let path = path.to_owned();
@@ -90,8 +94,19 @@ fn try_connections(
         in_namespace(&client.namespace, || connect(api))
             .map_err(failed(&format!("from a pod to the kubernetes Service ({api})"), true))?;
     }
-    in_namespace(&client.namespace, || connect(pod)).map_err(failed("from one pod to another", false))?;
-    connect(pod).map_err(failed("from the node to a pod", false))
+    for address in server.addresses.all() {
+        let (pod, family) = (SocketAddr::from((address, PORT)), Family::of(address));
+        let over = family.select("", " over IPv6");
+        // The kernel completes the handshakes; nothing needs to accept them.
+        let _listener = in_namespace(&server.namespace, || TcpListener::bind(pod)).map_err(Failure::Setup)?;
+        in_namespace(&client.namespace, || connect(pod))
+            .map_err(failed(&format!("from one pod to another{over}"), false))?;
+        // A node has no address of its missing family until it has its pod CIDRs.
+        if config.address(family).or(server.uplink.source(family)).is_some() {
+            connect(pod).map_err(failed(&format!("from the node to a pod{over}"), false))?;
+        }
+    }
+    Ok(())
 }
 
 /// A refused attempt takes its full time too, so that a repair in progress can finish.

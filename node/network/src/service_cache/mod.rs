@@ -2,20 +2,22 @@
 
 mod objects;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use corten_api::api::core::v1::{Namespace, Node, Service as ApiService};
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_api::networks::{self, Member};
-use corten_api::node_network::{external_ip, internal_ip};
+use corten_api::node_network::{external_ip, internal_ip, internal_ips};
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, TO_BE_DELETED_TAINT};
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
 
-use crate::Range;
+use crate::overlay::nodes::pod_range;
 use crate::services::forwarded;
 use crate::services::listeners::Ports;
+use crate::{Family, Range, ipam};
 pub use objects::Protocol;
 pub(crate) use objects::{Endpoint, Port, Service, Slice};
 
@@ -24,13 +26,13 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Node label for the topology zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// All Services and their IPv4 EndpointSlices.
+/// All Services and their EndpointSlices.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceCache {
     services: BTreeMap<Key, Service>,
     /// Slices by service and name.
     slices: BTreeMap<Key, BTreeMap<String, Slice>>,
-    by_address: HashMap<Ipv4Addr, Key>,
+    by_address: HashMap<IpAddr, Key>,
     /// This node's zone; empty if it has no zone label.
     zone: String,
     /// Services that changed since the DNS server was last updated.
@@ -48,7 +50,9 @@ pub(crate) struct ServiceCache {
     /// The nodes that may announce pool addresses, and whether each is Ready.
     balancer_nodes: BTreeMap<String, bool>,
     /// The ports that each node forwards to load balancers with the `Local` policy, by each of its addresses and its name.
-    node_addresses: BTreeMap<(Ipv4Addr, String), Ports>,
+    node_addresses: BTreeMap<(IpAddr, String), Ports>,
+    /// The IPv4 gateway address of each node whose node IP is IPv6, by that.
+    gateways: HashMap<IpAddr, IpAddr>,
     /// The addresses and pod CIDRs of the nodes that do not respond.
     unreachable: Vec<Range>,
     /// Whether those are the majority of all nodes.
@@ -137,17 +141,17 @@ impl ServiceCache {
 
     fn replace_service(&mut self, key: Key, service: Option<Service>) {
         // The cluster IP may already have been reassigned to another Service.
-        if let Some(address) = self.services.remove(&key).and_then(|old| old.cluster_ip)
-            && self.by_address.get(&address) == Some(&key)
-        {
-            self.by_address.remove(&address);
+        for address in self.services.remove(&key).into_iter().flat_map(|old| old.cluster_ips) {
+            if self.by_address.get(&address) == Some(&key) {
+                self.by_address.remove(&address);
+            }
         }
         self.sharing.remove(&key);
         self.replacing.remove(&key);
         if let Some(service) = service {
             self.replacing.extend((!service.replaced_pods.is_empty()).then(|| key.clone()));
             self.sharing.extend((!service.shared.is_empty()).then(|| key.clone()));
-            self.by_address.extend(service.cluster_ip.map(|address| (address, key.clone())));
+            self.by_address.extend(service.cluster_ips.iter().map(|address| (*address, key.clone())));
             self.services.insert(key, service);
         }
     }
@@ -194,7 +198,7 @@ impl ServiceCache {
         }
         if let Some(after) = after
             && let Some((key, name)) = owner(after)
-            && after.address_type == "IPv4"
+            && matches!(after.address_type.as_str(), "IPv4" | "IPv6")
         {
             let mut slice = Slice::from_api(after);
             slice.mark_unreachable(&self.unreachable);
@@ -235,6 +239,13 @@ impl ServiceCache {
         let Some(name) = after.or(before).and_then(|node| node.metadata.name.as_ref()) else { return false };
         let ports = after.map(forwarded::of).unwrap_or_default();
         let mut is_affected = self.move_node(name, node_addresses(before), node_addresses(after), &ports);
+        let [old, new] = [before, after].map(|node| ipv4_gateway(node?));
+        if old != new {
+            self.gateways.retain(|address, gateway| Some((*address, *gateway)) != old);
+            self.gateways.extend(new);
+            self.unplanned.insert(api_service());
+            is_affected = true;
+        }
         let readiness = after.and_then(balancer_readiness);
         if self.balancer_nodes.get(name) != readiness.as_ref() {
             self.balancer_nodes.remove(name);
@@ -258,7 +269,7 @@ impl ServiceCache {
     }
 
     /// Records a node's addresses and forwarded ports. Returns whether a Service has an old or a new address.
-    fn move_node(&mut self, name: &str, old: Vec<Ipv4Addr>, new: Vec<Ipv4Addr>, ports: &Ports) -> bool {
+    fn move_node(&mut self, name: &str, old: Vec<IpAddr>, new: Vec<IpAddr>, ports: &Ports) -> bool {
         if old == new && new.iter().all(|address| self.node_addresses.get(&(*address, name.to_owned())) == Some(ports))
         {
             return false;
@@ -278,7 +289,7 @@ impl ServiceCache {
     }
 
     /// The ports that a node forwards to load balancers with the `Local` policy; `None` if no node has the address.
-    pub(crate) fn forwarded_ports(&self, address: Ipv4Addr) -> Option<&Ports> {
+    pub(crate) fn forwarded_ports(&self, address: IpAddr) -> Option<&Ports> {
         let ((found, _), ports) = self.node_addresses.range((address, String::new())..).next()?;
         (*found == address).then_some(ports)
     }
@@ -314,13 +325,31 @@ impl ServiceCache {
     }
 
     /// Looks up a Service by cluster IP.
-    pub(crate) fn by_address(&self, address: Ipv4Addr) -> Option<&Key> {
+    pub(crate) fn by_address(&self, address: IpAddr) -> Option<&Key> {
         self.by_address.get(&address)
     }
 
     /// The slices of a service.
     pub(crate) fn slices(&self, service: &Key) -> impl Iterator<Item = &Slice> {
         self.slices.get(service).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// The endpoints of a Service that have one family, each with the ports of its slice.
+    ///
+    /// The `kubernetes` Service is always IPv4, so a server whose node IP is not has its gateway address here.
+    pub(crate) fn endpoints(&self, service: &Key, family: Family) -> Vec<(Cow<'_, Endpoint>, &[Port])> {
+        let is_api = !self.gateways.is_empty() && *service == api_service();
+        let mut found = Vec::new();
+        for slice in self.slices(service) {
+            for endpoint in &slice.endpoints {
+                let endpoint = match self.gateways.get(&endpoint.address).filter(|_| is_api) {
+                    Some(gateway) => Cow::Owned(Endpoint { address: *gateway, ..endpoint.clone() }),
+                    None => Cow::Borrowed(endpoint),
+                };
+                found.extend(family.contains(endpoint.address).then_some((endpoint, slice.ports.as_slice())));
+            }
+        }
+        found
     }
 
     /// All Services.
@@ -341,8 +370,17 @@ fn owner(slice: &EndpointSlice) -> Option<(Key, String)> {
     Some((Key::new(namespace, service), slice.metadata.name.clone().unwrap_or_default()))
 }
 
-fn node_addresses(node: Option<&Node>) -> Vec<Ipv4Addr> {
-    node.and_then(internal_ip).into_iter().chain(node.and_then(external_ip)).collect()
+fn node_addresses(node: Option<&Node>) -> Vec<IpAddr> {
+    node.into_iter().flat_map(internal_ips).chain(node.and_then(external_ip).map(IpAddr::V4)).collect()
+}
+
+/// The node IP, if it is IPv6, with the IPv4 gateway address.
+fn ipv4_gateway(node: &Node) -> Option<(IpAddr, IpAddr)> {
+    Some((internal_ip(node).filter(IpAddr::is_ipv6)?, ipam::gateway(pod_range(node, Family::V4)?)?))
+}
+
+fn api_service() -> Key {
+    Key::new("default", "kubernetes")
 }
 
 fn is_leaving(node: &Node) -> bool {

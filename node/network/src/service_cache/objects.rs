@@ -1,16 +1,18 @@
 //! Services and EndpointSlices, reduced to the fields that the service rules and DNS need. Pure.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use corten_api::api::core::v1::{Service as ApiService, ServicePort as ApiPort};
 use corten_api::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use corten_api::networks::{self, Members};
+use corten_api::node_network::{is_link_local, is_unicast};
 use corten_api::well_known::{
     ALL_PORTS_ANNOTATION, COMPOSE_PROJECT_LABEL, POOL_ADDRESS_CONDITION as POOL_ADDRESS, REPLACED_PODS_ANNOTATION,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Range, in_range};
+use crate::family::{in_any, parse_range};
+use crate::{Family, Range};
 
 /// Label that assigns a Service to another service proxy.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
@@ -24,16 +26,17 @@ const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 pub(crate) struct Service {
     /// Creation time, in seconds since the epoch.
     pub(crate) created: i64,
-    pub(crate) cluster_ip: Option<Ipv4Addr>,
+    /// One for each of its families.
+    pub(crate) cluster_ips: Vec<IpAddr>,
     /// Target of an ExternalName Service.
     pub(crate) external_name: Option<String>,
-    pub(crate) external_ips: Vec<Ipv4Addr>,
+    pub(crate) external_ips: Vec<IpAddr>,
     /// Load balancer ingress IPs that traffic is delivered to unchanged (`ipMode: VIP`).
-    pub(crate) balancer_ips: Vec<Ipv4Addr>,
+    pub(crate) balancer_ips: Vec<IpAddr>,
     /// The one of `balancer_ips` that is from the built-in controller's pool, and that a node must announce.
     pub(crate) pool_address: Option<Ipv4Addr>,
-    /// `loadBalancerSourceRanges`; `None` if unrestricted.
-    pub(crate) clients: Option<Vec<Range>>,
+    /// `loadBalancerSourceRanges`; `None` if there are none.
+    clients: Option<Vec<Range>>,
     pub(crate) ports: Vec<Port>,
     /// The cluster IP forwards all other ports too.
     #[serde(default)]
@@ -112,7 +115,7 @@ pub(crate) struct Slice {
 /// An endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Endpoint {
-    pub(crate) address: Ipv4Addr,
+    pub(crate) address: IpAddr,
     pub(crate) hostname: Option<String>,
     /// The name of its pod, in a compose project.
     pub(crate) pod: Option<Box<str>>,
@@ -129,42 +132,31 @@ pub(crate) struct Endpoint {
 
 /// The ingress address that the built-in controller took from its pool. Only the status can name it, because users who
 /// may edit a Service may not edit that.
-fn pool_address(service: &ApiService, ingress: &[Ipv4Addr]) -> Option<Ipv4Addr> {
+fn pool_address(service: &ApiService, ingress: &[IpAddr]) -> Option<Ipv4Addr> {
     let spec = service.spec.as_ref()?;
     let is_ours = spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none();
     let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
     let condition = conditions.find(|condition| condition.type_ == POOL_ADDRESS && condition.status == "True")?;
-    condition.message.parse().ok().filter(|address| is_ours && ingress.contains(address))
+    condition.message.parse().ok().filter(|address| is_ours && ingress.contains(&IpAddr::V4(*address)))
 }
 
 /// Parses external IPs. Skips unspecified, loopback, link-local and multicast addresses, whose rules would capture the
 /// node's own traffic.
-fn parse_external_ips<'a>(ips: impl Iterator<Item = &'a String>) -> Vec<Ipv4Addr> {
-    let is_reachable = |address: &Ipv4Addr| {
-        !(address.is_unspecified() || address.is_loopback() || address.is_link_local() || address.is_multicast())
-    };
-    ips.filter_map(|ip| ip.parse().ok()).filter(is_reachable).collect()
+fn parse_external_ips<'a>(ips: impl Iterator<Item = &'a String>) -> Vec<IpAddr> {
+    ips.filter_map(|ip| ip.parse().ok()).filter(|ip: &IpAddr| is_unicast(*ip) && !is_link_local(*ip)).collect()
 }
 
-/// Parses the IPv4 source ranges, dropping those contained in another. `None` if all sources are allowed.
+/// Parses the source ranges, dropping those contained in another. `None` if there are none.
 fn parse_source_ranges(ranges: &[String]) -> Option<Vec<Range>> {
-    let read = |range: &String| {
-        let (address, length) = range.trim().split_once('/')?;
-        let (address, length) =
-            (address.parse::<Ipv4Addr>().ok()?, length.parse().ok().filter(|length| *length <= 32)?);
-        let mask = u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0);
-        Some((Ipv4Addr::from(u32::from(address) & mask), length))
-    };
-    let mut all: Vec<Range> = ranges.iter().filter_map(read).collect();
+    let mut all: Vec<Range> = ranges.iter().filter_map(|range| parse_range(range.trim())).collect();
     all.sort_by_key(|(_, length)| *length);
     let mut widest: Vec<Range> = Vec::new();
     for range in all {
-        if !widest.iter().any(|wider| in_range(*wider, range.0)) {
+        if !in_any(&widest, range.0) {
             widest.push(range);
         }
     }
-    let is_limited = !ranges.is_empty() && widest.iter().all(|(_, length)| *length > 0);
-    is_limited.then_some(widest)
+    (!ranges.is_empty()).then_some(widest)
 }
 
 impl Service {
@@ -181,9 +173,10 @@ impl Service {
         let annotation = |key: &str| service.metadata.annotations.as_ref()?.get(key).map(String::as_str);
         let external_name = spec.external_name.clone().filter(|_| is_external_name);
         let balancer_ips = parse_external_ips(balancer.filter_map(|ingress| ingress.ip.as_ref()));
+        let cluster_ips = spec.cluster_ips.as_deref().unwrap_or(spec.cluster_ip.as_slice());
         Self {
             created: service.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
-            cluster_ip: spec.cluster_ip.as_deref().filter(|_| !is_external_name).and_then(|ip| ip.parse().ok()),
+            cluster_ips: cluster_ips.iter().filter(|_| !is_external_name).filter_map(|ip| ip.parse().ok()).collect(),
             external_name: external_name.map(|name| name.trim_end_matches('.').to_ascii_lowercase()),
             external_ips: parse_external_ips(spec.external_ips.iter().flatten()),
             pool_address: pool_address(service, &balancer_ips),
@@ -213,7 +206,18 @@ impl Service {
 
     /// Whether the Service has no cluster IP, so that its name resolves to its endpoints.
     pub(crate) fn is_headless(&self) -> bool {
-        self.cluster_ip.is_none() && self.external_name.is_none()
+        self.cluster_ips.is_empty() && self.external_name.is_none()
+    }
+
+    pub(crate) fn cluster_ip(&self, family: Family) -> Option<IpAddr> {
+        family.find(self.cluster_ips.iter().copied())
+    }
+
+    /// The source ranges of a family that may reach its load balancer; `None` if all may. A list that has only ranges
+    /// of the other family allows no client.
+    pub(crate) fn clients(&self, family: Family) -> Option<Vec<Range>> {
+        let ranges = Vec::from_iter(self.clients.as_ref()?.iter().copied().filter(|range| family.contains(range.0)));
+        ranges.iter().all(|(_, prefix)| *prefix > 0).then_some(ranges)
     }
 }
 
@@ -233,7 +237,7 @@ impl Slice {
     pub(super) fn mark_unreachable(&mut self, ranges: &[Range]) -> bool {
         let mut is_changed = false;
         for endpoint in &mut self.endpoints {
-            let is_unreachable = ranges.iter().any(|range| in_range(*range, endpoint.address));
+            let is_unreachable = in_any(ranges, endpoint.address);
             is_changed |= std::mem::replace(&mut endpoint.is_unreachable, is_unreachable) != is_unreachable;
         }
         is_changed

@@ -7,14 +7,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::RuleConfig;
 use super::planner::{Planner, Update};
 use super::tables::{Element, Frontend, SetId, Tables, Target};
+use crate::family::{from_octets, in_any, ipv4};
 use crate::netlink::{Batch, Socket, attribute, first_error};
 use crate::service_cache::Protocol;
-use crate::{Range, in_range};
+use crate::{Family, Range, in_range};
 
 /// Deletions per request; their acknowledgements have to fit the socket's buffer.
 const BATCH_SIZE: usize = 128;
@@ -22,12 +23,11 @@ const GET: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 1;
 const DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
-const HEADER: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
 
 /// One direction of a connection.
 pub(crate) struct Tuple {
-    pub(crate) source: (Ipv4Addr, u16),
-    pub(crate) destination: (Ipv4Addr, u16),
+    pub(crate) source: (IpAddr, u16),
+    pub(crate) destination: (IpAddr, u16),
     protocol: u8,
 }
 
@@ -87,10 +87,9 @@ pub(super) fn delete_stale(
         if !was_replaced && old.stay_valid_with(&Redirects::from_tables(&update.new, protocol)) {
             continue;
         }
-        let change = Change { protocol, old, new, local: super::local_addresses()?, ranges };
-        let is_unreachable = |address| unreachable.iter().any(|range| in_range(*range, address));
-        delete_entries(socket, protocol, |original, reply| {
-            let is_dead_endpoint = original.destination != reply.source && is_unreachable(reply.source.0);
+        let change = Change { protocol, old, new, local: super::local_addresses(ranges.family())?, ranges };
+        delete_entries(socket, ranges.family(), protocol, |original, reply| {
+            let is_dead_endpoint = original.destination != reply.source && in_any(unreachable, reply.source.0);
             (protocol == Protocol::Udp || is_dead_endpoint) && change.is_stale(original, reply)
         })?;
     }
@@ -100,20 +99,24 @@ pub(super) fn delete_stale(
 /// Deletes the TCP entries of outside clients of load balancer addresses that return to this node. Their connections
 /// ended elsewhere, and a client that uses its port again would get an endpoint that may be long gone.
 pub(super) fn delete_outside_clients(addresses: &BTreeSet<Ipv4Addr>, cluster: Range) -> io::Result<()> {
-    let local = super::local_addresses()?;
-    delete_entries(&Socket::netfilter()?, Protocol::Tcp, |Tuple { source, destination, .. }, _| {
-        addresses.contains(&destination.0) && !in_range(cluster, source.0) && !local.contains(&source.0)
+    let local = super::local_addresses(Family::V4)?;
+    delete_entries(&Socket::netfilter()?, Family::V4, Protocol::Tcp, |Tuple { source, destination, .. }, _| {
+        ipv4(destination.0).is_some_and(|it| addresses.contains(&it))
+            && !in_range(cluster, source.0)
+            && !local.contains(&source.0)
     })
 }
 
 /// Deletes the entries of a protocol for whose original and reply directions `is_stale` holds.
 pub(crate) fn delete_entries(
     socket: &Socket,
+    family: Family,
     protocol: Protocol,
     is_stale: impl Fn(&Tuple, &Tuple) -> bool,
 ) -> io::Result<()> {
+    let header = [family as u8, 0, 0, 0];
     let mut stale = Vec::new();
-    socket.for_each(GET, &HEADER, |message| {
+    socket.for_each(GET, &header, |message| {
         let tuple = |kind| attribute(message.body.get(4..)?, kind);
         if let (Some(original), Some(reply)) = (tuple(ORIGINAL).and_then(read_tuple), tuple(REPLY).and_then(read_tuple))
             && original.protocol == protocol as u8
@@ -125,7 +128,7 @@ pub(crate) fn delete_entries(
     stale.chunks(BATCH_SIZE).try_for_each(|tuples| {
         let mut batch = Batch::default();
         for tuple in tuples {
-            batch.push(DELETE, libc::NLM_F_REQUEST | libc::NLM_F_ACK, &HEADER, |a| {
+            batch.push(DELETE, libc::NLM_F_REQUEST | libc::NLM_F_ACK, &header, |a| {
                 a.nest(ORIGINAL, |a| copy_nested(a, tuple));
             });
         }
@@ -138,7 +141,7 @@ struct Change<'a> {
     /// Only the changed frontends.
     old: Redirects,
     new: &'a Planner,
-    local: BTreeSet<Ipv4Addr>,
+    local: BTreeSet<IpAddr>,
     ranges: &'a RuleConfig,
 }
 
@@ -166,7 +169,8 @@ impl Change<'_> {
 
 fn read_tuple(tuple: &[u8]) -> Option<Tuple> {
     let (addresses, protocol) = (attribute(tuple, 1)?, attribute(tuple, 2)?);
-    let address = |kind| Some(Ipv4Addr::from(<[u8; 4]>::try_from(attribute(addresses, kind)?).ok()?));
+    // The attributes of IPv6 follow the two of IPv4.
+    let address = |kind| from_octets(attribute(addresses, kind).or_else(|| attribute(addresses, kind + 2))?);
     let port = |kind| Some(u16::from_be_bytes(attribute(protocol, kind)?.try_into().ok()?));
     Some(Tuple {
         source: (address(1)?, port(2)?),

@@ -1,16 +1,18 @@
 //! Encodes the nftables table, with its chains, sets and rules, as netlink messages. Each transaction is atomic.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::masquerade::{self, MASQUERADE_MARK, interface_name};
 use super::reserved::{self, Reserved};
 use super::tables::{Changes, Element, Frontend, SetId, Tables, Target, TrafficClass};
-use crate::Range;
+use crate::family::{last_address, octets, single};
 use crate::netlink::{Attributes, Batch};
+use crate::nftables::Field::{self, Address, Number, Port, Protocol};
 use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{
     self, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE,
 };
+use crate::{Family, Range};
 
 /// An nftables table.
 #[derive(Clone, Copy, Debug)]
@@ -32,17 +34,9 @@ const AFFINITY_MAP: &str = "sticky";
 /// Maximum set elements per message, because an attribute's length has 16 bits.
 const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
 
-const LOOPBACK: Range = (Ipv4Addr::LOCALHOST, 8);
-
 const CREATE: i32 = libc::NLM_F_CREATE;
 const PREPEND: i32 = libc::NLM_F_CREATE;
 const APPEND: i32 = libc::NLM_F_CREATE | libc::NLM_F_APPEND;
-
-// Data types of keys and values, as numbered by `nft`.
-const ADDRESS: u32 = 7;
-const PROTOCOL: u32 = 12;
-const PORT: u32 = 13;
-const NUMBER: u32 = 19;
 
 /// Flags of a set of concatenated intervals (`NFT_SET_INTERVAL | NFT_SET_CONCAT`).
 const INTERVAL_SET_FLAGS: u32 = 0x4 | 0x80;
@@ -58,27 +52,40 @@ const REFUSE: &str = "refuse";
 const SEND_REFUSAL: &str = "send-refusal";
 const LOOPBACK_GUARD: &str = "loopback-guard";
 
-/// The cluster addresses and kernel features that the rules depend on.
+/// The cluster addresses and kernel features that the rules of one family depend on.
 #[derive(Clone, Debug)]
 pub(crate) struct RuleConfig {
     pub(crate) cluster: Range,
     pub(crate) services: Range,
-    pub(crate) dns_address: Ipv4Addr,
+    /// The cluster's DNS server has only IPv4.
+    pub(crate) dns_address: Option<IpAddr>,
     pub(crate) reserved: Reserved,
     /// Whether the kernel supports the socket expression (`nft_socket`), which detects host listeners.
     pub(crate) has_socket_match: bool,
 }
 
+impl RuleConfig {
+    pub(super) fn family(&self) -> Family {
+        Family::of(self.cluster.0)
+    }
+
+    /// Ends the rule if the destination is the DNS server.
+    fn skip_dns(&self, rule: &mut Rule<'_, '_>) {
+        self.dns_address.iter().for_each(|address| rule.destination_in(single(*address), false));
+    }
+}
+
 /// A transaction on one table.
 pub(crate) struct Transaction {
+    family: Family,
     table: Table,
     batch: Batch,
 }
 
 impl Transaction {
     /// Starts an empty transaction.
-    pub(crate) fn new(table: Table) -> Self {
-        Self { table, batch: nftables::begin() }
+    pub(crate) fn new(family: Family, table: Table) -> Self {
+        Self { family, table, batch: nftables::begin() }
     }
 
     /// Returns the batch that commits the transaction.
@@ -137,8 +144,8 @@ impl Transaction {
         if ranges.has_socket_match {
             // A Service without endpoints must not reject traffic for a host listener on the same port.
             self.rule("input", |rule| {
-                load_frontend(rule, false);
-                rule.in_set(&SetId::Refused.to_string(), REGISTER + 1);
+                let frontend = load_frontend(rule, false);
+                rule.in_set(&SetId::Refused.to_string(), frontend);
                 rule.source_is_not_local();
                 rule.has_local_socket();
                 rule.verdict(Verdict::Return);
@@ -174,19 +181,20 @@ impl Transaction {
     /// Keeps loopback addresses private to the host, although pod links that serve localhost have `route_localnet`.
     /// Replies pass, since they get their loopback address later, when NAT is reversed.
     fn loopback_rules(&mut self) {
+        let loopback = self.family.loopback();
         self.rule(LOOPBACK_GUARD, |rule| {
-            rule.destination_in(LOOPBACK, true);
+            rule.destination_in(loopback, true);
             rule.is_pod_link(Meta::InputName);
             rule.verdict(Verdict::Drop);
         });
         self.rule(LOOPBACK_GUARD, |rule| {
-            rule.source_in(LOOPBACK, true);
+            rule.source_in(loopback, true);
             rule.is_pod_link(Meta::InputName);
             rule.verdict(Verdict::Drop);
         });
         // DNAT comes before routing, which would discard such a packet from another machine.
         self.rule("prerouting", |rule| {
-            rule.destination_in(LOOPBACK, true);
+            rule.destination_in(loopback, true);
             rule.verdict(Verdict::Return);
         });
     }
@@ -210,28 +218,34 @@ impl Transaction {
 
     /// Writes the service lookup rules: cluster IPs, then external IPs, then node ports.
     fn service_rules(&mut self, sets: &[SetId], ranges: &RuleConfig) {
+        let loopback = self.family.loopback();
         self.dispatch(SERVICES, sets, TrafficClass::Internal, false);
         for id in sets {
             if let SetId::Slots { class: TrafficClass::AllPorts, count, .. } = *id {
                 self.rule(SERVICES, |rule| {
                     rule.destination_address(REGISTER);
-                    rule.random(REGISTER + 1, count);
-                    rule.look_up(&id.to_string(), REGISTER, REGISTER + 2);
-                    rule.dnat_address(REGISTER + 2);
+                    let slot = rule.after_addresses(1);
+                    rule.random(slot, count);
+                    rule.look_up(&id.to_string(), REGISTER, slot + 1);
+                    rule.dnat_address(slot + 1);
                 });
             }
         }
         self.rule(SERVICES, |rule| rule.verdict(Verdict::Jump(EXTERNAL)));
         self.rule(SERVICES, |rule| {
-            rule.destination_in((ranges.dns_address, 32), false);
+            ranges.skip_dns(rule);
+            // IPv6 has no `route_localnet`. A client of localhost is refused, and tries IPv4.
+            if ranges.family() == Family::V6 {
+                rule.destination_in(loopback, false);
+            }
             rule.destination_is_local();
-            load_frontend(rule, false);
-            rule.not_in_set(&SetId::Excluded.to_string(), REGISTER + 1);
+            let frontend = load_frontend(rule, false);
+            rule.not_in_set(&SetId::Excluded.to_string(), frontend);
             rule.verdict(Verdict::Jump(NODE_PORTS));
         });
         self.guard_rules(ranges);
         self.rule(NODE_PORTS, |rule| {
-            rule.source_in(LOOPBACK, true);
+            rule.source_in(loopback, true);
             rule.verdict(Verdict::Jump(NODE_PORTS_LOOPBACK));
         });
         self.dispatch(NODE_PORTS_LOOPBACK, sets, TrafficClass::Loopback, true);
@@ -244,8 +258,8 @@ impl Transaction {
             });
             self.dispatch(local, sets, TrafficClass::ExternalLocal, any_address);
             self.rule(local, |rule| {
-                load_frontend(rule, any_address);
-                rule.in_set(&SetId::Dropped.to_string(), REGISTER + 1);
+                let frontend = load_frontend(rule, any_address);
+                rule.in_set(&SetId::Dropped.to_string(), frontend);
                 rule.verdict(Verdict::Drop);
             });
             self.dispatch(chain, sets, TrafficClass::Pods, any_address);
@@ -267,8 +281,8 @@ impl Transaction {
         for (chain, any_address) in [(EXTERNAL, false), (NODE_PORTS, true)] {
             self.rule(chain, |rule| {
                 rule.source_address(REGISTER);
-                load_frontend(rule, any_address);
-                rule.in_set(&SetId::Guarded.to_string(), REGISTER + 1);
+                let frontend = load_frontend(rule, any_address);
+                rule.in_set(&SetId::Guarded.to_string(), frontend);
                 rule.not_in_set(&SetId::Allowed.to_string(), REGISTER);
                 rule.verdict(Verdict::Drop);
             });
@@ -277,10 +291,15 @@ impl Transaction {
 
     /// Writes the map lookup rules for one traffic class. The registers hold, in order: client address, service
     /// address, protocol, port, slot or endpoint tag, and endpoint. Consecutive registers form the concatenated keys.
+    /// IPv6 needs all of them, so a register is reused as scratch space before or after its turn.
     fn dispatch(&mut self, chain: &str, sets: &[SetId], selected: TrafficClass, any_address: bool) {
+        let words = self.family.bytes() / 4;
+        let frontend = REGISTER + words;
+        let slot = frontend + words + 2;
+        let target = slot + 1;
         let mark = |rule: &mut Rule<'_, '_>| {
             if matches!(selected, TrafficClass::External | TrafficClass::Loopback) {
-                rule.change_mark(MASQUERADE_MARK, true, REGISTER + 8);
+                rule.change_mark(MASQUERADE_MARK, true, REGISTER);
             }
         };
         let load_client = |rule: &mut Rule<'_, '_>| {
@@ -295,11 +314,11 @@ impl Transaction {
         // list tables`, aborts on a rule that uses a map result in a key or writes it to a map, because it does not
         // know the result's length. No expression between the two steps can end the rule.
         let tag = |rule: &mut Rule<'_, '_>, map: &str, from: u32| {
-            rule.look_up(map, from, REGISTER + 4);
-            rule.meta(Meta::Mark, REGISTER + 8);
-            rule.set_mark(REGISTER + 4);
-            rule.meta(Meta::Mark, REGISTER + 4);
-            rule.set_mark(REGISTER + 8);
+            rule.look_up(map, from, slot);
+            rule.meta(Meta::Mark, target);
+            rule.set_mark(slot);
+            rule.meta(Meta::Mark, slot);
+            rule.set_mark(target);
         };
         // A client with affinity to an endpoint that still exists is sent there.
         for id in sets {
@@ -310,10 +329,10 @@ impl Transaction {
                     load_client(rule);
                     load_frontend(rule, any_address);
                     tag(rule, AFFINITY_MAP, REGISTER);
-                    rule.look_up(&id.to_string(), REGISTER + 1, REGISTER + 5);
-                    rule.update_element(AFFINITY_MAP, REGISTER, REGISTER + 4, affinity);
+                    rule.look_up(&id.to_string(), frontend, target);
+                    rule.update_element(AFFINITY_MAP, REGISTER, slot, affinity);
                     mark(rule);
-                    rule.dnat(REGISTER + 5, REGISTER + 6);
+                    rule.dnat(target, target + words);
                 });
             }
         }
@@ -324,17 +343,17 @@ impl Transaction {
                 self.rule(chain, |rule| {
                     load_client(rule);
                     load_frontend(rule, any_address);
-                    rule.random(REGISTER + 4, count);
+                    rule.random(slot, count);
                     if let Some(affinity) = affinity {
-                        tag(rule, &id.to_string(), REGISTER + 1);
-                        rule.look_up(&SetId::Sticky { class: front, affinity }.to_string(), REGISTER + 1, REGISTER + 5);
-                        rule.delete_element(AFFINITY_MAP, REGISTER, REGISTER + 4); // any existing entry refers to a removed endpoint
-                        rule.update_element(AFFINITY_MAP, REGISTER, REGISTER + 4, affinity);
+                        tag(rule, &id.to_string(), frontend);
+                        rule.look_up(&SetId::Sticky { class: front, affinity }.to_string(), frontend, target);
+                        rule.delete_element(AFFINITY_MAP, REGISTER, slot); // any existing entry refers to a removed endpoint
+                        rule.update_element(AFFINITY_MAP, REGISTER, slot, affinity);
                     } else {
-                        rule.look_up(&id.to_string(), REGISTER + 1, REGISTER + 5);
+                        rule.look_up(&id.to_string(), frontend, target);
                     }
                     mark(rule);
-                    rule.dnat(REGISTER + 5, REGISTER + 6);
+                    rule.dnat(target, target + words);
                 });
             }
         }
@@ -354,20 +373,20 @@ impl Transaction {
             },
             &|rule| {
                 rule.destination_in(ranges.services, true);
-                rule.destination_in((ranges.dns_address, 32), false);
+                ranges.skip_dns(rule);
             },
             &|rule| {
-                load_frontend(rule, false);
-                rule.in_set(&SetId::Refused.to_string(), REGISTER + 1);
+                let frontend = load_frontend(rule, false);
+                rule.in_set(&SetId::Refused.to_string(), frontend);
             },
             &|rule| {
-                rule.destination_in(LOOPBACK, false);
-                rule.destination_in((ranges.dns_address, 32), false);
+                rule.destination_in(ranges.family().loopback(), false);
+                ranges.skip_dns(rule);
                 rule.destination_is_local();
-                load_frontend(rule, false);
-                rule.not_in_set(&SetId::Excluded.to_string(), REGISTER + 1);
-                load_frontend(rule, true);
-                rule.in_set(&SetId::Refused.to_string(), REGISTER + 1);
+                let frontend = load_frontend(rule, false);
+                rule.not_in_set(&SetId::Excluded.to_string(), frontend);
+                let frontend = load_frontend(rule, true);
+                rule.in_set(&SetId::Refused.to_string(), frontend);
             },
         ];
         for matcher in matchers {
@@ -382,7 +401,7 @@ impl Transaction {
 
     /// Adds a message. The first attribute of every message type is the table name.
     fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Attributes<'_>)) {
-        nftables::push(&mut self.batch, (nftables::IP, self.table.name), kind, flags, fill);
+        nftables::push(&mut self.batch, (self.family as u8, self.table.name), kind, flags, fill);
     }
 
     fn chain(&mut self, name: &str, hook: Option<(&str, u32, i32)>) {
@@ -404,23 +423,24 @@ impl Transaction {
     }
 
     fn add_rule(&mut self, chain: &str, position: i32, fill: impl FnOnce(&mut Rule<'_, '_>)) {
+        let family = self.family;
         self.push(NEW_RULE, position, |a| {
             a.text(2, chain);
-            a.nest(4, |a| fill(&mut Rule(a)));
+            a.nest(4, |a| fill(&mut Rule(a, family)));
         });
     }
 
     fn set(&mut self, id: SetId) {
-        let (key, value): (&[u32], &[u32]) = match id {
-            SetId::Slots { class: TrafficClass::AllPorts, .. } => (&[ADDRESS, NUMBER], &[ADDRESS]),
-            SetId::Slots { affinity: None, .. } => (&[ADDRESS, PROTOCOL, PORT, NUMBER], &[ADDRESS, PORT]),
-            SetId::Slots { affinity: Some(_), .. } => (&[ADDRESS, PROTOCOL, PORT, NUMBER], &[NUMBER]),
-            SetId::Sticky { .. } => (&[ADDRESS, PROTOCOL, PORT, NUMBER], &[ADDRESS, PORT]),
-            SetId::Hairpin => (&[ADDRESS, ADDRESS], &[]),
+        let (key, value): (&[Field], &[Field]) = match id {
+            SetId::Slots { class: TrafficClass::AllPorts, .. } => (&[Address, Number], &[Address]),
+            SetId::Slots { affinity: None, .. } => (&[Address, Protocol, Port, Number], &[Address, Port]),
+            SetId::Slots { affinity: Some(_), .. } => (&[Address, Protocol, Port, Number], &[Number]),
+            SetId::Sticky { .. } => (&[Address, Protocol, Port, Number], &[Address, Port]),
+            SetId::Hairpin => (&[Address, Address], &[]),
             SetId::Refused | SetId::Dropped | SetId::Guarded | SetId::Excluded | SetId::Balancers => {
-                (&[ADDRESS, PROTOCOL, PORT], &[])
+                (&[Address, Protocol, Port], &[])
             }
-            SetId::Allowed => (&[ADDRESS, ADDRESS, PROTOCOL, PORT], &[]),
+            SetId::Allowed => (&[Address, Address, Protocol, Port], &[]),
         };
         let flags = if id == SetId::Allowed { INTERVAL_SET_FLAGS } else { 0 };
         self.create_set(&id.to_string(), flags, key, value);
@@ -430,29 +450,32 @@ impl Transaction {
     /// its elements, which expire.
     fn affinity_map(&mut self) {
         const TIMEOUT_AND_DYNAMIC: u32 = 0x10 | 0x20;
-        self.create_set(AFFINITY_MAP, TIMEOUT_AND_DYNAMIC, &[ADDRESS, ADDRESS, PROTOCOL, PORT], &[NUMBER]);
+        self.create_set(AFFINITY_MAP, TIMEOUT_AND_DYNAMIC, &[Address, Address, Protocol, Port], &[Number]);
     }
 
     /// Creates a set, or a map if `value` is not empty.
-    fn create_set(&mut self, name: &str, flags: u32, key: &[u32], value: &[u32]) {
+    fn create_set(&mut self, name: &str, flags: u32, key: &[Field], value: &[Field]) {
         const IS_MAP: u32 = 8;
-        let concat_type = |types: &[u32]| types.iter().fold(0, |all, one| all << 6 | one);
+        let family = self.family;
+        let describe = |a: &mut Attributes<'_>, attribute: u16, fields: &[Field]| {
+            let (kind, length) = Field::concatenate(fields, family);
+            a.number_be(attribute, kind);
+            a.number_be(attribute + 1, length);
+        };
         let flags = if value.is_empty() { flags } else { flags | IS_MAP };
         // The kernel requires a set ID for references within a transaction, although the rules use names.
         let identifier = self.batch.len();
         self.push(NEW_SET, CREATE, |a| {
             a.text(2, name);
             a.number_be(3, flags);
-            a.number_be(4, concat_type(key));
-            a.number_be(5, key.len() as u32 * 4);
+            describe(a, 4, key);
             if !value.is_empty() {
-                a.number_be(6, concat_type(value));
-                a.number_be(7, value.len() as u32 * 4);
+                describe(a, 6, value);
             }
             if flags & INTERVAL_SET_FLAGS != 0 {
                 // Concatenated intervals need the length of each field.
                 a.nest(9, |a| {
-                    a.nest(2, |a| key.iter().for_each(|part| a.nest(1, |a| a.number_be(1, field_length(*part)))));
+                    a.nest(2, |a| key.iter().for_each(|part| a.nest(1, |a| a.number_be(1, part.length(family)))));
                 });
             }
             a.number_be(10, identifier);
@@ -463,9 +486,9 @@ impl Transaction {
         let flags = if kind == NEW_ELEMENT { CREATE } else { 0 };
         let name = id.to_string();
         let value_bytes = |target: &Target| match id {
-            SetId::Slots { class: TrafficClass::AllPorts, .. } => target.address.octets().to_vec(),
+            SetId::Slots { class: TrafficClass::AllPorts, .. } => octets(target.address),
             SetId::Slots { affinity: Some(_), .. } => target.tag().to_ne_bytes().to_vec(),
-            _ => target_bytes(target).to_vec(),
+            _ => target_bytes(target),
         };
         for chunk in elements.chunks(MAX_ELEMENTS_PER_MESSAGE) {
             self.push(kind, flags, |a| {
@@ -490,70 +513,58 @@ impl Transaction {
 
 /// Returns a transaction that replaces the whole table.
 pub(crate) fn replace_all(table: Table, tables: &Tables, ranges: &RuleConfig) -> Batch {
-    let mut transaction = Transaction::new(table);
+    let mut transaction = Transaction::new(ranges.family(), table);
     transaction.delete_table();
     transaction.create_skeleton(ranges);
     transaction.apply(&Tables::default().changes_to(tables), tables, ranges);
     transaction.finish()
 }
 
-/// Loads the destination address, protocol and port, starting at the second register.
-pub(super) fn load_frontend(rule: &mut Rule<'_, '_>, any_address: bool) {
-    rule.destination_address(REGISTER + 1);
+/// Loads the destination address, protocol and port after the room for a client's address. Returns their first register.
+pub(super) fn load_frontend(rule: &mut Rule<'_, '_>, any_address: bool) -> u32 {
+    let address = rule.after_addresses(1);
+    let protocol = rule.after_addresses(2);
+    rule.destination_address(address);
     if any_address {
-        rule.mask(REGISTER + 1, 0); // a constant would also work, but `nft` could not infer its type
+        rule.mask_address(address, 0); // a constant would also work, but `nft` could not infer its type
     }
-    rule.meta(Meta::Protocol, REGISTER + 2);
-    rule.destination_port(REGISTER + 3);
+    rule.meta(Meta::Protocol, protocol);
+    rule.destination_port(protocol + 1);
+    address
 }
 
 fn key_bytes(element: &Element) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(20);
     match element {
         Element::Slot(frontend, number) if frontend.is_all_ports() => {
-            bytes.extend(frontend.address.octets().into_iter().chain(number.to_ne_bytes()));
+            bytes.extend(octets(frontend.address).into_iter().chain(number.to_ne_bytes()));
         }
         Element::Slot(frontend, number) | Element::Sticky(frontend, number) => {
             put_frontend(&mut bytes, frontend);
             bytes.extend(number.to_ne_bytes());
         }
-        Element::Pair(address) => bytes.extend(address.octets().repeat(2)),
+        Element::Pair(address) => bytes.extend(octets(*address).repeat(2)),
         Element::Frontend(frontend) => put_frontend(&mut bytes, frontend),
         Element::Clients((network, _), frontend) => return client_bytes(*network, frontend),
     }
     bytes
 }
 
-fn client_bytes(client: Ipv4Addr, frontend: &Frontend) -> Vec<u8> {
-    let mut bytes = client.octets().to_vec();
+fn client_bytes(client: IpAddr, frontend: &Frontend) -> Vec<u8> {
+    let mut bytes = octets(client);
     put_frontend(&mut bytes, frontend);
     bytes
-}
-
-/// The last address of a range.
-fn last_address((network, length): Range) -> Ipv4Addr {
-    Ipv4Addr::from(u32::from(network) | u32::MAX.checked_shr(length.into()).unwrap_or(0))
-}
-
-/// Returns the length of a key field in bytes, before padding to four.
-fn field_length(part: u32) -> u32 {
-    match part {
-        PROTOCOL => 1,
-        PORT => 2,
-        _ => 4,
-    }
 }
 
 /// Appends a frontend to a key. Each field is padded to four bytes.
 fn put_frontend(bytes: &mut Vec<u8>, frontend: &Frontend) {
     let [high, low] = frontend.port.to_be_bytes();
-    bytes.extend(frontend.address.octets());
+    bytes.extend(octets(frontend.address));
     bytes.extend([frontend.protocol as u8, 0, 0, 0, high, low, 0, 0]);
 }
 
-fn target_bytes(target: &Target) -> [u8; 8] {
-    let ([a, b, c, d], [high, low]) = (target.address.octets(), target.port.to_be_bytes());
-    [a, b, c, d, high, low, 0, 0]
+fn target_bytes(target: &Target) -> Vec<u8> {
+    [&octets(target.address)[..], &target.port.to_be_bytes(), &[0; 2]].concat()
 }
 
 #[cfg(test)]
@@ -564,11 +575,11 @@ mod tests {
     #[test]
     fn socket_expression_is_omitted_without_kernel_support() {
         for has_socket_match in [true, false] {
-            let (cluster, services) = ((Ipv4Addr::new(10, 42, 0, 0), 16), (Ipv4Addr::new(10, 43, 0, 0), 16));
+            let (cluster, services) = (([10, 42, 0, 0].into(), 16), ([10, 43, 0, 0].into(), 16));
             let ranges = RuleConfig {
                 cluster,
                 services,
-                dns_address: Ipv4Addr::new(10, 43, 0, 10),
+                dns_address: Some([10, 43, 0, 10].into()),
                 reserved: Reserved::default(),
                 has_socket_match,
             };

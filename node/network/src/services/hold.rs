@@ -6,12 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use corten_client::Key;
 use tokio::time::Instant;
 
+use crate::Family;
+use crate::family::single;
 use crate::netlink::{Batch, Socket, first_error};
 use crate::nftables::expressions::{Meta, REGISTER, Rule};
 use crate::nftables::{DELETE_RULE, IP, NEW_TABLE, Transaction};
@@ -29,7 +31,7 @@ const QUEUE: u16 = 0x636f;
 const QUEUE_SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_QUEUE as u16) << 8;
 
 /// Held destinations. No address stands for those of this node, and no port for all.
-pub(super) type Destinations = BTreeSet<(Option<Ipv4Addr>, Option<u16>)>;
+pub(super) type Destinations = BTreeSet<(Option<IpAddr>, Option<u16>)>;
 
 /// Decides which Services are held. Pure.
 #[derive(Default)]
@@ -61,11 +63,13 @@ impl Holds {
 }
 
 fn of_service(service: &Service) -> Destinations {
-    let mut all = Destinations::from_iter(service.cluster_ip.map(|address| (Some(address), None)));
+    let mut all = Destinations::from_iter(service.cluster_ip(Family::V4).map(|address| (Some(address), None)));
     for port in service.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
         all.extend(port.node_port.map(|number| (None, Some(number))));
         // Another node holds the connections to its own address.
-        all.extend((!service.balancer_ips.is_empty()).then_some((service.pool_address, Some(port.port))));
+        all.extend(
+            (!service.balancer_ips.is_empty()).then_some((service.pool_address.map(IpAddr::V4), Some(port.port))),
+        );
     }
     all
 }
@@ -121,14 +125,14 @@ fn write(socket: &Socket, held: &Destinations, queue: fn(&mut Rule<'_, '_>)) -> 
                 rule.meta(Meta::Protocol, REGISTER);
                 rule.compare(REGISTER, true, &[Protocol::Tcp as u8]);
                 rule.payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER as u32, FLAGS_OFFSET, 1, REGISTER);
-                rule.bitwise(REGISTER, [SYN | ACK, 0, 0, 0], [0; 4]);
+                rule.bitwise(REGISTER, &[SYN | ACK, 0, 0, 0], &[0; 4]);
                 rule.compare(REGISTER, true, &[SYN]);
                 if let Some(port) = port {
                     rule.destination_port(REGISTER);
                     rule.compare(REGISTER, true, &port.to_be_bytes());
                 }
                 match address {
-                    Some(address) => rule.destination_in((*address, 32), true),
+                    Some(address) => rule.destination_in(single(*address), true),
                     None => rule.destination_is_local(),
                 }
                 queue(rule);

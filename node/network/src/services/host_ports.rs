@@ -4,17 +4,19 @@
 //! clients is preserved.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::claim::{Claim, Kind};
 use super::tables::{Frontend, Target};
+use crate::Family;
+use crate::ipam::PodAddresses;
 use crate::service_cache::Protocol;
 
 /// A host port that is forwarded to a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostPort {
     /// Host IP to bind to; `None` for all addresses.
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<IpAddr>,
     /// Transport protocol.
     pub protocol: Protocol,
     /// Port on the node.
@@ -23,22 +25,25 @@ pub struct HostPort {
     pub target: u16,
 }
 
-/// Each pod's IP and host ports, by pod UID.
-pub(crate) type HostPorts = BTreeMap<String, (Ipv4Addr, Vec<HostPort>)>;
+/// Each pod's IPs and host ports, by pod UID.
+pub(crate) type HostPorts = BTreeMap<String, (PodAddresses, Vec<HostPort>)>;
 
-/// Returns the claims of a pod. A node port or load balancer on the same port takes precedence.
-pub(super) fn claims(pod: Ipv4Addr, ports: &[HostPort]) -> Vec<(Frontend, Claim)> {
+/// Returns the claims of a pod in the family of one address. A node port or load balancer on the same port takes precedence.
+pub(super) fn claims(pod: IpAddr, ports: &[HostPort]) -> Vec<(Frontend, Claim)> {
+    let family = Family::of(pod);
     let claim = |port: &HostPort| {
         let targets = vec![Target { address: pod, port: port.target }];
-        let address = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        let address = port.address.unwrap_or(family.unspecified());
         let frontend = Frontend { address, protocol: port.protocol, port: port.port };
         (frontend, Claim { local: Some(targets.clone()), ..Claim::new(Kind::HostPort, targets) })
     };
-    ports.iter().map(claim).collect()
+    ports.iter().filter(|port| port.address.is_none_or(|address| family.contains(address))).map(claim).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use expect_test::expect;
 
     use super::super::planner::{Owner, Planner};
@@ -58,7 +63,7 @@ mod tests {
             (3, port(Some("192.0.2.1"), Protocol::Tcp)),
             (4, port(None, Protocol::Udp)),
         ] {
-            planner.set_claims(Owner::Pod(pod.to_string()), claims(Ipv4Addr::new(10, 42, 0, pod), &[port]));
+            planner.set_claims(Owner::Pod(pod.to_string()), claims(Ipv4Addr::new(10, 42, 0, pod).into(), &[port]));
         }
         let tables = planner.update(false, |_| [].into()).new;
         expect![[r#"
@@ -80,14 +85,14 @@ mod tests {
 
     #[test]
     fn a_service_takes_precedence_over_a_host_port() {
-        let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol: Protocol::Tcp, port: 30080 };
+        let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED.into(), protocol: Protocol::Tcp, port: 30080 };
         let mut planner = Planner::default();
-        let target = Target { address: Ipv4Addr::new(10, 42, 0, 8), port: 80 };
+        let target = Target { address: Ipv4Addr::new(10, 42, 0, 8).into(), port: 80 };
         let service = Owner::Service(corten_client::Key::new("a", "web"));
         planner.set_claims(service, vec![(frontend, Claim::new(Kind::NodePort, vec![target]))]);
         let before = planner.update(false, |_| [].into()).new;
         let port = HostPort { address: None, protocol: Protocol::Tcp, port: 30080, target: 80 };
-        planner.set_claims(Owner::Pod("a".to_owned()), claims(Ipv4Addr::new(10, 42, 0, 2), &[port]));
+        planner.set_claims(Owner::Pod("a".to_owned()), claims(Ipv4Addr::new(10, 42, 0, 2).into(), &[port]));
         planner.update(false, |_| [].into());
         assert_eq!(planner.tables(), before);
     }

@@ -1,23 +1,24 @@
 //! Serves ports on all of the node's addresses, including loopback, without hiding the host's own listeners. Pure.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::claim::{Claim, Kind};
 use super::tables::Frontend;
+use crate::Family;
 
 /// The claims that can apply to one port on every address of the node.
 pub(super) struct LocalPort<'a> {
     /// The claim for any address: a node port or a host port.
     any: Option<&'a Arc<Claim>>,
     /// The load balancer on the node's primary address.
-    balancer: Option<(Ipv4Addr, &'a Arc<Claim>)>,
+    balancer: Option<(IpAddr, &'a Arc<Claim>)>,
 }
 
 impl<'a> LocalPort<'a> {
     /// Takes the winning claims for any address and for the primary one.
-    pub(super) fn new(any: Option<&'a Arc<Claim>>, primary: Option<(Ipv4Addr, &'a Arc<Claim>)>) -> Self {
+    pub(super) fn new(any: Option<&'a Arc<Claim>>, primary: Option<(IpAddr, &'a Arc<Claim>)>) -> Self {
         // Without endpoints the kernel refuses connections by itself.
         let balancer = primary.filter(|(_, claim)| claim.kind == Kind::LoadBalancer && !claim.targets.is_empty());
         Self { any, balancer }
@@ -43,8 +44,8 @@ impl<'a> LocalPort<'a> {
         let extended_from = self.balancer.filter(|_| self.any.is_none() && claim.is_some()).map(|(address, _)| address);
         let is_only_remote = claim.is_some_and(|claim| claim.loopback.as_ref().is_some_and(Vec::is_empty));
         match frontend.address {
-            Ipv4Addr::UNSPECIFIED => false,
-            Ipv4Addr::LOCALHOST if is_only_remote => true,
+            address if address.is_unspecified() => false,
+            address if address == Family::V4.localhost() && is_only_remote => true,
             // The primary address has its own entry; a packet that passed it is meant for a host program.
             address if extended_from == Some(address) => true,
             _ => claim.is_some() && listeners.contains(&frontend),

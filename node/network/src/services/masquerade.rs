@@ -1,14 +1,10 @@
 //! The source NAT rules, which make replies return the way the request came. Traffic between pods keeps its addresses.
 
-use std::net::Ipv4Addr;
-
 use super::encode::{RuleConfig, Transaction};
-use crate::Range;
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 
 /// Packet mark bit that requests masquerading; the same as kube-proxy's.
 pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
-const MULTICAST: Range = (Ipv4Addr::new(224, 0, 0, 0), 4);
 const CHAIN: &str = "postrouting";
 
 pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
@@ -21,8 +17,7 @@ pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
     // Hairpin: a pod that reaches itself through a Service would drop packets with its own source address.
     transaction.rule(CHAIN, |rule| {
         rule.has_dnat_status();
-        rule.source_address(REGISTER);
-        rule.destination_address(REGISTER + 1);
+        rule.both_addresses();
         rule.in_set(&super::tables::SetId::Hairpin.to_string(), REGISTER);
         rule.masquerade();
     });
@@ -30,7 +25,7 @@ pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
     transaction.rule(CHAIN, |rule| {
         rule.source_in(ranges.cluster, true);
         rule.destination_in(ranges.cluster, false);
-        rule.destination_in(MULTICAST, false);
+        rule.destination_in(ranges.family().multicast(), false);
         rule.masquerade();
     });
     // The remaining rules are for clients other than pods that reach an endpoint on another machine through a cluster
@@ -49,7 +44,7 @@ pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
     transaction.rule(CHAIN, |rule| {
         rule.has_dnat_status();
         rule.source_in(ranges.cluster, false);
-        original_destination_in(rule, ranges.services);
+        rule.original_destination_in(ranges.services, true);
         rule.meta(Meta::OutputName, REGISTER);
         rule.compare(REGISTER, false, &interface_name("lo"));
         rule.masquerade();
@@ -65,16 +60,4 @@ pub(crate) fn interface_name(name: &str) -> [u8; libc::IFNAMSIZ] {
 pub(super) fn is_veth(rule: &mut Rule<'_, '_>, kind: Meta) {
     rule.meta(kind, REGISTER);
     rule.compare(REGISTER, true, &interface_name("veth"));
-}
-
-/// Ends the rule unless the destination before DNAT is in a range.
-fn original_destination_in(rule: &mut Rule<'_, '_>, range: Range) {
-    const DESTINATION: u32 = 20; // NFT_CT_DST_IP
-    const ORIGINAL: u8 = 0;
-    rule.expression("ct", |a| {
-        a.number_be(1, REGISTER);
-        a.number_be(2, DESTINATION);
-        a.put(3, &[ORIGINAL]);
-    });
-    rule.compare_range(range, true);
 }

@@ -1,6 +1,6 @@
 //! Service rules: nftables DNAT from Services to their endpoints.
 //!
-//! The table holds flat maps, one per endpoint count, from address, protocol, port and a random slot to an endpoint. A
+//! Each address family has a table, which holds flat maps, one per endpoint count, from address, protocol, port and a random slot to an endpoint. A
 //! Service change adds and deletes a few map elements in one transaction.
 
 mod announce;
@@ -21,13 +21,13 @@ mod tables;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use corten_client::Key;
 
 pub(crate) use self::conntrack::{Tuple, delete_entries};
 pub(crate) use self::encode::RuleConfig;
-use self::encode::{STAND_IN, TABLE, Table};
+use self::encode::{STAND_IN, TABLE};
 use self::host_ports::HostPorts;
 pub(crate) use self::masquerade::{MASQUERADE_MARK, interface_name};
 use self::plan::Node;
@@ -38,49 +38,40 @@ use self::tables::Tables;
 use crate::host::SERVICE_LINK;
 use crate::netlink::{Batch, Message, Socket};
 use crate::service_cache::ServiceCache;
-use crate::{Config, Problem, Range, nftables, routing};
+use crate::{Config, Family, Problem, Range, nftables, routing};
 
-/// Keeps the nftables table in sync with the service cache.
+const TABLES: [&str; 2] = [STAND_IN.name, TABLE.name];
+
+/// Keeps the nftables tables in sync with the service cache.
 pub(crate) struct ServiceProxy {
-    node: Node,
-    planner: Planner,
-    /// The host ports and the DNS port that the planner has.
+    /// That of IPv4 is the first.
+    tables: Vec<FamilyTable>,
+    /// The host ports and the DNS port that the planners have.
     host_ports: HostPorts,
     dns_port: Option<u16>,
-    ranges: RuleConfig,
     /// The addresses and pod CIDRs of the nodes that do not respond.
     unreachable: Vec<Range>,
     /// Kept open: a transaction takes effect within microseconds, but closing the socket that sent it waits for the
     /// kernel to free what the transaction removed, which takes some 14 ms.
     socket: Socket,
-    /// Whether the kernel's table is known to match the planner's last update.
-    is_programmed: bool,
     has_set_loopback_targets: bool,
 }
 
 impl ServiceProxy {
     /// Changes nothing yet: the rules of an earlier process stay until the first update replaces them.
     pub(crate) fn new(config: &Config) -> io::Result<Self> {
-        let address = match config.node_ip {
-            IpAddr::V4(address) => Some(address),
-            IpAddr::V6(_) => None,
+        let table = |family: &Family| FamilyTable {
+            node: Node::new(config, *family),
+            planner: Planner::new(config.address(*family)),
+            ranges: ranges(config, *family),
+            is_programmed: false,
         };
-        let internal_ranges = [config.cluster_range, config.service_range];
         Ok(Self {
-            node: Node {
-                name: config.node_name.clone(),
-                address,
-                external_address: config.external_ip,
-                dns_address: config.dns_address,
-                internal_ranges,
-            },
-            planner: Planner::new(address),
+            tables: config.families().iter().map(table).collect(),
             host_ports: HostPorts::new(),
             dns_port: None,
-            ranges: ranges(config),
             unreachable: Vec::new(),
             socket: Socket::netfilter()?,
-            is_programmed: false,
             has_set_loopback_targets: false,
         })
     }
@@ -90,11 +81,18 @@ impl ServiceProxy {
         self.socket.port_id()
     }
 
+    /// The planner of a family that the cluster has.
+    fn planner(&mut self, family: Family) -> &mut Planner {
+        &mut self.tables[family.select(0, 1)].planner
+    }
+
     /// Plans these Services again.
     fn set_services(&mut self, cache: &ServiceCache, changed: &BTreeSet<Key>) {
         cache.unreachable().clone_into(&mut self.unreachable);
-        for key in changed {
-            self.planner.set_claims(Owner::Service(key.clone()), plan::claims(cache, key, &self.node));
+        for FamilyTable { node, planner, .. } in &mut self.tables {
+            for key in changed {
+                planner.set_claims(Owner::Service(key.clone()), plan::claims(cache, key, node));
+            }
         }
     }
 
@@ -102,84 +100,104 @@ impl ServiceProxy {
         if *pods == self.host_ports {
             return;
         }
-        for uid in self.host_ports.keys().filter(|uid| !pods.contains_key(*uid)) {
-            self.planner.set_claims(Owner::Pod(uid.clone()), Vec::new());
-        }
-        for (uid, (address, ports)) in pods.iter().filter(|(uid, pod)| self.host_ports.get(*uid) != Some(pod)) {
-            self.planner.set_claims(Owner::Pod(uid.clone()), host_ports::claims(*address, ports));
+        for FamilyTable { node, planner, .. } in &mut self.tables {
+            for uid in self.host_ports.keys().filter(|uid| !pods.contains_key(*uid)) {
+                planner.set_claims(Owner::Pod(uid.clone()), Vec::new());
+            }
+            for (uid, (addresses, ports)) in pods.iter().filter(|(uid, pod)| self.host_ports.get(*uid) != Some(pod)) {
+                let claims = addresses.get(node.family).map(|address| host_ports::claims(address, ports));
+                planner.set_claims(Owner::Pod(uid.clone()), claims.unwrap_or_default());
+            }
         }
         self.host_ports.clone_from(pods);
     }
 
     fn set_dns_port(&mut self, port: Option<u16>) {
         if std::mem::replace(&mut self.dns_port, port) != port {
-            let claims = port.map(|port| plan::dns_claims(self.node.dns_address, port));
-            self.planner.set_claims(Owner::Dns, claims.unwrap_or_default());
+            let claims = port.map(|port| plan::dns_claims(self.tables[0].node.dns_address, port));
+            self.planner(Family::V4).set_claims(Owner::Dns, claims.unwrap_or_default());
         }
     }
 
-    /// Whether the table depends on the host's listeners, which then have to be polled.
+    /// Whether a table depends on the host's listeners, which then have to be polled.
     fn needs_listeners(&self) -> bool {
-        self.planner.needs_listeners()
+        self.tables.iter().any(|table| table.planner.needs_listeners())
     }
 
-    /// Makes the next update replace the whole table.
+    /// Makes the next update replace the whole tables.
     fn invalidate(&mut self) {
-        self.is_programmed = false;
+        self.tables.iter_mut().for_each(|table| table.is_programmed = false);
     }
 
     /// Writes the planned changes. Blocks, for well under a millisecond if little has changed.
     fn program(&mut self, refresh_listeners: bool) -> io::Result<()> {
+        self.tables.iter_mut().try_for_each(|table| table.program(&self.socket, refresh_listeners, &self.unreachable))
+    }
+}
+
+/// The table of one family.
+struct FamilyTable {
+    node: Node,
+    planner: Planner,
+    ranges: RuleConfig,
+    /// Whether the kernel's table is known to match the planner's last update.
+    is_programmed: bool,
+}
+
+impl FamilyTable {
+    fn program(&mut self, socket: &Socket, refresh_listeners: bool, unreachable: &[Range]) -> io::Result<()> {
+        let family = self.node.family;
         if refresh_listeners || !self.is_programmed {
-            let mut addresses = local_addresses()?;
+            let mut addresses = local_addresses(family)?;
             addresses.remove(&self.node.dns_address);
             self.planner.set_addresses(addresses);
         }
-        let update = self.planner.update(refresh_listeners, listeners::listening_on);
+        let update = self.planner.update(refresh_listeners, |ports| listeners::listening_on(family, ports));
         for (frontend, owner) in self.planner.take_displaced() {
             tracing::warn!(%frontend, %owner, "the port is in use on this node, and is not forwarded until it is free");
         }
         // After a failure the kernel's state is unknown, and the whole table is replaced.
         let is_updated = std::mem::take(&mut self.is_programmed)
             && self
-                .commit(&update)
+                .commit(socket, &update)
                 .inspect_err(|error| tracing::warn!(%error, "cannot update the service rules; replacing them"))
                 .is_ok();
         if !is_updated {
             tracing::debug!("replacing the whole table");
-            self.replace(&self.planner.tables())?;
+            self.replace(socket, &self.planner.tables())?;
         }
         self.is_programmed = true;
-        let Self { socket, planner, ranges, unreachable, .. } = self;
+        let Self { planner, ranges, .. } = self;
         if let Err(error) = conntrack::delete_stale(socket, &update, !is_updated, planner, ranges, unreachable) {
             tracing::warn!(%error, "cannot delete stale conntrack entries");
         }
         Ok(())
     }
 
-    fn commit(&self, Update { old, new }: &Update) -> io::Result<()> {
+    fn commit(&self, socket: &Socket, Update { old, new }: &Update) -> io::Result<()> {
         let intermediate = old.intermediate(new);
-        commit_changes(&self.socket, old, &intermediate, &self.ranges)?;
-        commit_changes(&self.socket, &intermediate, new, &self.ranges)
+        commit_changes(socket, old, &intermediate, &self.ranges)?;
+        commit_changes(socket, &intermediate, new, &self.ranges)
     }
 
     /// Replaces the whole table. A packet in flight during the replacement may see neither the old nor the new rules
     /// and would be rejected, so a temporary stand-in table with the same rules covers the gap.
-    fn replace(&mut self, tables: &Tables) -> io::Result<()> {
-        commit_all(&self.socket, &mut self.ranges, |ranges| encode::replace_all(STAND_IN, tables, ranges))?;
-        self.socket.commit(&encode::replace_all(TABLE, tables, &self.ranges))?;
-        delete(&self.socket, STAND_IN)
+    fn replace(&mut self, socket: &Socket, tables: &Tables) -> io::Result<()> {
+        commit_all(socket, &mut self.ranges, |ranges| encode::replace_all(STAND_IN, tables, ranges))?;
+        socket.commit(&encode::replace_all(TABLE, tables, &self.ranges))?;
+        let mut transaction = encode::Transaction::new(self.node.family, STAND_IN);
+        transaction.delete_table();
+        socket.commit(&transaction.finish())
     }
 }
 
-fn local_addresses() -> io::Result<BTreeSet<Ipv4Addr>> {
-    Ok(routing::addresses(&Socket::route()?)?.into_iter().map(|(_, address)| address).collect())
+fn local_addresses(family: Family) -> io::Result<BTreeSet<IpAddr>> {
+    Ok(routing::addresses(&Socket::route()?, &[family])?.into_iter().map(|(_, address)| address).collect())
 }
 
 /// Whether an nftables message concerns one of our tables.
 pub(crate) fn is_about_our_tables(message: &Message) -> bool {
-    let (family, name) = nftables::table_of(message);
-    family == nftables::IP && [TABLE.name, STAND_IN.name].contains(&name.as_str())
+    nftables::is_about(message, &TABLES)
 }
 
 /// Checks kernel support by validating a table with one service, without committing it.
@@ -187,7 +205,7 @@ pub(crate) fn check_support(cluster: Range) -> io::Result<()> {
     let ranges = RuleConfig {
         cluster,
         services: cluster,
-        dns_address: cluster.0,
+        dns_address: None,
         reserved: Reserved::default(),
         has_socket_match: false,
     };
@@ -195,7 +213,7 @@ pub(crate) fn check_support(cluster: Range) -> io::Result<()> {
     let mut planner = Planner::default();
     planner.set_claims(Owner::Pod(String::new()), host_ports::claims(cluster.0, &[port]));
     let tables = planner.update(false, |_| BTreeSet::new()).new;
-    let mut transaction = encode::Transaction::new(encode::DRY_RUN);
+    let mut transaction = encode::Transaction::new(ranges.family(), encode::DRY_RUN);
     transaction.create_skeleton(&ranges);
     transaction.apply(&Tables::default().changes_to(&tables), &tables, &ranges);
     Socket::netfilter()?.commit(&transaction.dry_run())
@@ -206,19 +224,19 @@ pub(crate) fn problem(error: &io::Error) -> Problem {
     let remedy = if error.kind() == io::ErrorKind::PermissionDenied {
         "run corten as root, with CAP_NET_ADMIN"
     } else {
-        "run `modprobe -a nf_tables nft_chain_nat nft_ct nft_fib_ipv4 nft_masq nft_nat nft_numgen nft_reject_ipv4`; \
-         after a kernel upgrade, reboot first"
+        "run `modprobe -a nf_tables nft_chain_nat nft_ct nft_fib_ipv4 nft_masq nft_nat nft_numgen nft_reject_ipv4`, \
+         and with dual stack also for nft_fib_ipv6 and nft_reject_ipv6; after a kernel upgrade, reboot first"
     };
     let message = format!("the kernel refuses the nftables rules for Services: {error}");
     Problem { reason: "ServiceRulesRefused", message, remedy: remedy.to_owned() }
 }
 
-fn ranges(config: &Config) -> RuleConfig {
+fn ranges(config: &Config, family: Family) -> RuleConfig {
     RuleConfig {
-        cluster: config.cluster_range,
-        services: config.service_range,
-        dns_address: config.dns_address,
-        reserved: Reserved::new(config),
+        cluster: config.cluster_range(family),
+        services: config.service_range(family),
+        dns_address: family.find([config.dns_address.into()]),
+        reserved: Reserved::new(config, family),
         has_socket_match: true,
     }
 }
@@ -228,21 +246,24 @@ fn commit_changes(socket: &Socket, old: &Tables, new: &Tables, ranges: &RuleConf
     if changes.is_empty() {
         return Ok(());
     }
-    let mut transaction = encode::Transaction::new(TABLE);
+    let mut transaction = encode::Transaction::new(ranges.family(), TABLE);
     transaction.apply(&changes, new, ranges);
     socket.commit(&transaction.finish())
 }
 
-/// Creates the table if it is missing, so that pods have masquerading before the first Service is synced.
+/// Creates the tables if they are missing, so that pods have masquerading before the first Service is synced.
 /// An existing table gets the current exemptions, so that its rules cannot keep the node from syncing.
 pub(crate) fn open(config: &Config) -> io::Result<()> {
+    config.families().iter().try_for_each(|family| open_table(ranges(config, *family)))
+}
+
+fn open_table(mut ranges: RuleConfig) -> io::Result<()> {
     let skeleton = |ranges: &RuleConfig| {
-        let mut transaction = encode::Transaction::new(TABLE);
+        let mut transaction = encode::Transaction::new(ranges.family(), TABLE);
         transaction.create_skeleton(ranges);
         transaction.finish()
     };
     let socket = Socket::netfilter()?;
-    let mut ranges = ranges(config);
     match commit_all(&socket, &mut ranges, skeleton) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             // This fails for a damaged table, which the first sync replaces.
@@ -257,7 +278,7 @@ pub(crate) fn open(config: &Config) -> io::Result<()> {
 
 fn update_exemptions(socket: &Socket, ranges: &RuleConfig) -> io::Result<()> {
     let batch = |lacks_chain: bool| {
-        let mut transaction = encode::Transaction::new(TABLE);
+        let mut transaction = encode::Transaction::new(ranges.family(), TABLE);
         if lacks_chain {
             transaction.create_reserved_chain();
         }
@@ -283,17 +304,18 @@ fn commit_all(socket: &Socket, ranges: &mut RuleConfig, table: impl Fn(&RuleConf
     }
 }
 
-/// Removes the announcements, the table, and any stand-in table left by a killed process.
-pub(crate) fn purge() -> io::Result<()> {
-    announce::purge()?;
-    let socket = Socket::netfilter()?;
-    hold::delete(&socket)?;
-    delete(&socket, STAND_IN)?;
-    delete(&socket, TABLE)
+pub(crate) fn has_table(family: Family) -> io::Result<bool> {
+    Ok(!nftables::find_tables(&[family], &TABLES)?.is_empty())
 }
 
-fn delete(socket: &Socket, table: Table) -> io::Result<()> {
-    let mut transaction = encode::Transaction::new(table);
-    transaction.delete_table();
-    socket.commit(&transaction.finish())
+/// Removes the table, and any stand-in table left by a killed process.
+pub(crate) fn remove_tables(families: &[Family]) -> io::Result<()> {
+    nftables::delete_tables(families, &TABLES)
+}
+
+/// Removes the announcements and all tables.
+pub(crate) fn purge() -> io::Result<()> {
+    announce::purge()?;
+    hold::delete(&Socket::netfilter()?)?;
+    remove_tables(Family::BOTH)
 }

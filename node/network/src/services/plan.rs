@@ -3,29 +3,42 @@
 //! Spec: <https://kubernetes.io/docs/reference/networking/virtual-ips/>
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use corten_client::Key;
 
 use super::claim::{Claim, Kind};
 use super::tables::{Frontend, Target};
+use crate::family::in_any;
 use crate::service_cache::{Endpoint, Port, Protocol, Service, ServiceCache};
-use crate::{Range, in_range};
+use crate::{Config, Family, Range};
 
-/// The node properties that the plan depends on.
+/// The node properties that the plan of one family depends on.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
-    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) family: Family,
+    pub(crate) address: Option<IpAddr>,
     /// NAT delivers the packets for this address to `address`.
-    pub(crate) external_address: Option<Ipv4Addr>,
+    pub(crate) external_address: Option<IpAddr>,
     /// Always routed to the built-in DNS server, regardless of its Service's endpoints.
-    pub(crate) dns_address: Ipv4Addr,
+    pub(crate) dns_address: IpAddr,
     /// The pod and Service CIDRs.
     pub(crate) internal_ranges: [Range; 2],
 }
 
 impl Node {
+    pub(super) fn new(config: &Config, family: Family) -> Self {
+        Self {
+            name: config.node_name.clone(),
+            family,
+            address: config.address(family),
+            external_address: family.find(config.external_ip.map(IpAddr::V4)),
+            dns_address: config.dns_address.into(),
+            internal_ranges: [config.cluster_range(family), config.service_range(family)],
+        }
+    }
+
     /// Returns the part of a claim for which this node has rules.
     fn share(
         &self,
@@ -36,7 +49,7 @@ impl Node {
         // Only the node that has an address knows which of its ports are free, so other traffic goes there unchanged.
         let other_node =
             cache.forwarded_ports(address).filter(|_| ![self.address, self.external_address].contains(&Some(address)));
-        let is_internal = self.internal_ranges.iter().any(|range| in_range(*range, address));
+        let is_internal = in_any(&self.internal_ranges, address);
         match (claim.kind, other_node) {
             (Kind::LoadBalancer, Some(ports)) => {
                 let is_open = claim.local.is_some() && claim.clients.is_none() && ports.contains(&(protocol, port));
@@ -48,13 +61,14 @@ impl Node {
     }
 
     #[cfg(test)]
-    pub(super) fn for_tests(address: Ipv4Addr) -> Self {
+    pub(super) fn for_tests(address: IpAddr) -> Self {
         Self {
             name: "here".to_owned(),
+            family: Family::V4,
             address: Some(address),
             external_address: None,
-            dns_address: Ipv4Addr::new(10, 43, 0, 10),
-            internal_ranges: [42, 43].map(|second| (Ipv4Addr::new(10, second, 0, 0), 16)),
+            dns_address: [10, 43, 0, 10].into(),
+            internal_ranges: [42, 43].map(|second| ([10, second, 0, 0].into(), 16)),
         }
     }
 }
@@ -62,16 +76,18 @@ impl Node {
 /// Returns the claims of a Service; none if it does not exist.
 pub(super) fn claims(cache: &ServiceCache, key: &Key, node: &Node) -> Vec<(Frontend, Claim)> {
     let Some(service) = cache.get(key) else { return Vec::new() };
-    if service.foreign || service.cluster_ip.is_none_or(|address| address == node.dns_address) {
-        return Vec::new(); // headless, without an address yet, another proxy's, or the DNS
+    let cluster_ip = service.cluster_ip(node.family);
+    if service.foreign || cluster_ip.is_none_or(|address| address == node.dns_address) {
+        return Vec::new(); // headless, without an address of this family, another proxy's, or the DNS
     }
-    let listed = service
-        .ports
-        .iter()
-        .flat_map(|port| port_claims(&Targets::for_port(cache, key, port, node), service, port, node));
-    let others = service.cluster_ip.filter(|_| service.all_ports).map(|address| {
-        let endpoints: Vec<_> =
-            cache.slices(key).flat_map(|slice| &slice.endpoints).map(|endpoint| (endpoint, 0)).collect();
+    let endpoints = cache.endpoints(key, node.family);
+    let listed = service.ports.iter().flat_map(|port| {
+        let same = |candidate: &&Port| candidate.name == port.name && candidate.protocol == port.protocol;
+        let serving = endpoints.iter().filter_map(|(it, ports)| Some((&**it, ports.iter().find(same)?.port)));
+        port_claims(&Targets::select(&Vec::from_iter(serving), node, cache.zone()), service, port, node)
+    });
+    let others = cluster_ip.filter(|_| service.all_ports).map(|address| {
+        let endpoints = Vec::from_iter(endpoints.iter().map(|(endpoint, _)| (&**endpoint, 0)));
         let Targets { cluster, local, .. } = Targets::select(&endpoints, node, cache.zone());
         let claim = Claim::new(Kind::ClusterIp, if service.internal_local { local } else { cluster });
         (Frontend::all_ports(address), Claim { created: service.created, ..claim })
@@ -80,7 +96,7 @@ pub(super) fn claims(cache: &ServiceCache, key: &Key, node: &Node) -> Vec<(Front
 }
 
 /// Returns the claims that send DNS queries to the port on which the server listens.
-pub(super) fn dns_claims(address: Ipv4Addr, port: u16) -> Vec<(Frontend, Claim)> {
+pub(super) fn dns_claims(address: IpAddr, port: u16) -> Vec<(Frontend, Claim)> {
     let claim = Claim::new(Kind::Dns, vec![Target { address, port }]);
     let frontend = |protocol| Frontend { address, protocol, port: crate::dns::PORT };
     vec![(frontend(Protocol::Udp), claim.clone()), (frontend(Protocol::Tcp), claim)]
@@ -96,18 +112,20 @@ fn port_claims(targets: &Targets, service: &Service, port: &Port, node: &Node) -
     let external = |kind| Claim {
         local: service.external_local.then(|| targets.local.clone()),
         loopback: targets.loopback.clone(),
-        clients: service.clients.clone().filter(|_| kind == Kind::LoadBalancer),
+        clients: service.clients(node.family).filter(|_| kind == Kind::LoadBalancer),
         ..claim(kind, &targets.cluster)
     };
     let internal = if service.internal_local { &targets.local } else { &targets.cluster };
     let mut claims = Vec::new();
-    claims.extend(service.cluster_ip.map(|address| (frontend(address, port.port), claim(Kind::ClusterIp, internal))));
-    claims.extend(port.node_port.map(|number| (frontend(Ipv4Addr::UNSPECIFIED, number), external(Kind::NodePort))));
+    claims.extend(
+        service.cluster_ip(node.family).map(|address| (frontend(address, port.port), claim(Kind::ClusterIp, internal))),
+    );
+    claims.extend(port.node_port.map(|number| (frontend(node.family.unspecified(), number), external(Kind::NodePort))));
     for (kind, addresses) in [(Kind::LoadBalancer, &service.balancer_ips), (Kind::ExternalIp, &service.external_ips)] {
         let is_translated = node.external_address.is_some_and(|address| addresses.contains(&address));
         let translated = node.address.filter(|address| is_translated && !addresses.contains(address));
-        claims
-            .extend(addresses.iter().chain(&translated).map(|address| (frontend(*address, port.port), external(kind))));
+        let in_family = addresses.iter().filter(|address| node.family.contains(**address));
+        claims.extend(in_family.chain(&translated).map(|address| (frontend(*address, port.port), external(kind))));
     }
     claims
 }
@@ -123,17 +141,6 @@ struct Targets {
 }
 
 impl Targets {
-    fn for_port(cache: &ServiceCache, service: &Key, port: &Port, node: &Node) -> Self {
-        let mut all = Vec::new();
-        for slice in cache.slices(service) {
-            let same = |candidate: &&Port| candidate.name == port.name && candidate.protocol == port.protocol;
-            if let Some(port) = slice.ports.iter().find(same) {
-                all.extend(slice.endpoints.iter().map(|endpoint| (endpoint, port.port)));
-            }
-        }
-        Self::select(&all, node, cache.zone())
-    }
-
     fn select(all: &[(&Endpoint, u16)], node: &Node, zone: &str) -> Self {
         // A node that does not respond may still be running, so its endpoints stay if there are no others.
         let mut reachable = all.to_vec();

@@ -9,7 +9,7 @@ use super::*;
 use crate::service_cache::{Protocol, cache_of};
 
 fn plan(objects: &[Value]) -> Tables {
-    let node = Node::for_tests(Ipv4Addr::new(198, 51, 100, 1));
+    let node = Node::for_tests(IpAddr::from([198, 51, 100, 1]));
     let (mut cache, mut planner) = (cache_of(objects), Planner::new(node.address));
     for key in cache.take_unplanned() {
         planner.set_claims(Owner::Service(key.clone()), claims(&cache, &key, &node));
@@ -75,8 +75,8 @@ fn endpoints_of_unreachable_nodes_are_the_last_choice() {
     let targets = |endpoints: &[&str]| {
         let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
         let mut cache = cache_of(&[service, slice("web-1", endpoints)]);
-        cache.set_unreachable(vec![(Ipv4Addr::new(10, 42, 1, 0), 24), (Ipv4Addr::new(192, 0, 2, 1), 32)]);
-        let claims = claims(&cache, &Key::new("demo", "web"), &Node::for_tests(Ipv4Addr::new(198, 51, 100, 1)));
+        cache.set_unreachable(vec![(IpAddr::from([10, 42, 1, 0]), 24), (IpAddr::from([192, 0, 2, 1]), 32)]);
+        let claims = claims(&cache, &Key::new("demo", "web"), &Node::for_tests(IpAddr::from([198, 51, 100, 1])));
         Vec::from_iter(claims[0].1.targets.iter().map(|target| target.address.to_string())).join(" ")
     };
     assert_eq!(targets(&["10.42.1.2 a ready", "192.0.2.1 a ready", "10.42.2.2 b ready"]), "10.42.2.2");
@@ -242,7 +242,7 @@ fn topology_hints_select_endpoints() {
         let tables = plan(&[node.clone(), service.clone(), slice]);
         let slots = tables.0.iter().filter(|(id, _)| matches!(id, SetId::Slots { .. }));
         let reached = slots.flat_map(|(_, elements)| elements.values().flatten());
-        let reached: Vec<String> = reached.map(|target| target.address.octets()[3].to_string()).collect();
+        let reached: Vec<String> = reached.map(|target| crate::family::octets(target.address)[3].to_string()).collect();
         assert_eq!(reached.join(" "), want, "{hints}");
     }
 }
@@ -359,8 +359,8 @@ fn intermediate_state_keeps_old_and_new_maps() {
 
 #[test]
 fn intermediate_state_keeps_source_ranges() {
-    let frontend = Frontend { address: Ipv4Addr::new(192, 0, 2, 1), protocol: Protocol::Tcp, port: 80 };
-    let range = (Ipv4Addr::new(198, 51, 100, 0), 24);
+    let frontend = Frontend { address: IpAddr::from([192, 0, 2, 1]), protocol: Protocol::Tcp, port: 80 };
+    let range = (IpAddr::from([198, 51, 100, 0]), 24);
     let mut guarded = tables_with_endpoints(&["10.42.0.7 here ready"]);
     guarded.add(SetId::Guarded, Element::Frontend(frontend), None);
     guarded.add(SetId::Allowed, Element::Clients(range, frontend), None);

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_client::Key;
@@ -14,7 +14,7 @@ use super::claim::{Claim, Kind};
 use super::listeners::Ports;
 use super::local::LocalPort;
 use super::tables::{Element, Frontend, SetId, Tables, Target};
-use crate::Protocol;
+use crate::{Family, Protocol};
 
 /// The source of a claim.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,17 +43,17 @@ pub(super) struct Update {
     pub(super) new: Tables,
 }
 
-/// The claims, and the table contents that result from them.
+/// The claims of one family, and the table contents that result from them.
 #[derive(Default)]
 pub(super) struct Planner {
     /// The node's primary address.
-    address: Option<Ipv4Addr>,
+    address: Option<IpAddr>,
     /// The addresses of its interfaces.
-    addresses: BTreeSet<Ipv4Addr>,
+    addresses: BTreeSet<IpAddr>,
     claimed: BTreeMap<Arc<Owner>, Vec<Frontend>>,
     claims: BTreeMap<Frontend, Rivals>,
     /// The claimed addresses of this node, by port.
-    local_claims: BTreeMap<(Protocol, u16), BTreeSet<Ipv4Addr>>,
+    local_claims: BTreeMap<(Protocol, u16), BTreeSet<IpAddr>>,
     /// Frontends whose claim has newly yielded to another user of the port.
     displaced: Vec<Frontend>,
     /// The ports whose host listeners matter, and those listeners.
@@ -80,12 +80,12 @@ struct Entry {
 }
 
 impl Planner {
-    pub(super) fn new(address: Option<Ipv4Addr>) -> Self {
+    pub(super) fn new(address: Option<IpAddr>) -> Self {
         Self { address, ..Self::default() }
     }
 
     /// Replaces the addresses of the node's interfaces.
-    pub(super) fn set_addresses(&mut self, addresses: BTreeSet<Ipv4Addr>) {
+    pub(super) fn set_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
         for address in addresses.symmetric_difference(&self.addresses) {
             self.dirty.extend(self.claims.keys().filter(|frontend| frontend.address == *address));
         }
@@ -172,7 +172,7 @@ impl Planner {
     }
 
     /// The endpoints that became reachable (true) or unreachable through a loopback address since the last call.
-    pub(super) fn take_loopback_changes(&mut self) -> Vec<(Ipv4Addr, bool)> {
+    pub(super) fn take_loopback_changes(&mut self) -> Vec<(IpAddr, bool)> {
         self.loopback.take_changes()
     }
 
@@ -182,7 +182,7 @@ impl Planner {
         frontends.filter_map(|frontend| Some((frontend, &*self.best_rival(frontend)?.0))).collect()
     }
 
-    fn is_local(&self, address: Ipv4Addr) -> bool {
+    fn is_local(&self, address: IpAddr) -> bool {
         address.is_unspecified()
             || address.is_loopback()
             || Some(address) == self.address
@@ -219,7 +219,8 @@ impl Planner {
         self.dirty.extend(affected);
         for frontend in changed {
             let claimed = self.local_claims.get(&(frontend.protocol, frontend.port)).into_iter().flatten().copied();
-            let addresses = claimed.chain([Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST]).chain(self.address);
+            let addresses =
+                claimed.chain([frontend.address, Family::of(frontend.address).localhost()]).chain(self.address);
             self.dirty.extend(addresses.map(|address| Frontend { address, ..frontend }));
         }
         self.listeners = listeners;
@@ -241,7 +242,7 @@ impl Planner {
     fn resolve(&self, frontend: Frontend) -> Entry {
         let port = self.local_port(frontend);
         let claim = match frontend.address {
-            Ipv4Addr::UNSPECIFIED => port.on_any_address(frontend, &self.listeners),
+            address if address.is_unspecified() => port.on_any_address(frontend, &self.listeners),
             address if self.is_local(address) => {
                 self.winner(frontend).filter(|claim| port.admits(frontend, claim, &self.listeners))
             }
@@ -254,7 +255,7 @@ impl Planner {
     fn count(&mut self, frontend: Frontend, entry: &Entry, change: isize) {
         let Some(claim) = entry.claim.as_ref().filter(|claim| claim.kind != Kind::Dns) else { return };
         claim.all_targets().for_each(|target| self.hairpin.add(target.address, change));
-        if frontend.address.is_unspecified() || frontend.address.is_loopback() {
+        if frontend.address.is_ipv4() && (frontend.address.is_unspecified() || frontend.address.is_loopback()) {
             claim.loopback_targets().iter().for_each(|target| self.loopback.add(target.address, change));
         }
     }
@@ -284,13 +285,13 @@ impl Entry {
 /// Reference counts of addresses.
 #[derive(Default)]
 struct Counts {
-    counts: BTreeMap<Ipv4Addr, isize>,
+    counts: BTreeMap<IpAddr, isize>,
     /// Whether each recently counted address was in use before.
-    was_used: BTreeMap<Ipv4Addr, bool>,
+    was_used: BTreeMap<IpAddr, bool>,
 }
 
 impl Counts {
-    fn add(&mut self, address: Ipv4Addr, change: isize) {
+    fn add(&mut self, address: IpAddr, change: isize) {
         let count = self.counts.entry(address).or_default();
         self.was_used.entry(address).or_insert(*count > 0);
         *count += change;
@@ -300,7 +301,7 @@ impl Counts {
     }
 
     /// The addresses that came into use (true) or went out of use since the last call.
-    fn take_changes(&mut self) -> Vec<(Ipv4Addr, bool)> {
+    fn take_changes(&mut self) -> Vec<(IpAddr, bool)> {
         let counted = std::mem::take(&mut self.was_used).into_iter();
         let changed = counted.filter(|(address, was_used)| self.counts.contains_key(address) != *was_used);
         changed.map(|(address, was_used)| (address, !was_used)).collect()

@@ -8,7 +8,7 @@ use super::super::plan::{self, Node};
 use super::*;
 use crate::service_cache::{Protocol, ServiceCache, cache_of};
 
-const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const NODE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
 /// A change of the planner's input. All values come from small ranges, so that claims compete.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ enum Change {
     Zone(&'static str),
     Pod(u8, Vec<HostPort>),
     Listeners(BTreeSet<Frontend>),
-    Addresses(BTreeSet<Ipv4Addr>),
+    Addresses(BTreeSet<IpAddr>),
 }
 
 fn port() -> impl Strategy<Value = (Protocol, u16)> {
@@ -60,7 +60,7 @@ fn slice() -> impl Strategy<Value = Value> {
 
 fn change() -> impl Strategy<Value = Change> {
     let frontend = || {
-        let addresses = vec![Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST, NODE, Ipv4Addr::new(192, 0, 2, 9)];
+        let addresses = vec![Family::V4.unspecified(), Family::V4.localhost(), NODE, IpAddr::from([192, 0, 2, 9])];
         (prop::sample::select(addresses), port()).prop_map(|(address, (protocol, port))| Frontend {
             address,
             protocol,
@@ -79,7 +79,7 @@ fn change() -> impl Strategy<Value = Change> {
         1 => prop::sample::select(vec!["y", "z"]).prop_map(Change::Zone),
         1 => (0..2_u8, prop::collection::vec(host_port, 0..2)).prop_map(|(pod, ports)| Change::Pod(pod, ports)),
         2 => prop::collection::btree_set(frontend(), 0..3).prop_map(Change::Listeners),
-        1 => prop::sample::subsequence(vec![Ipv4Addr::new(192, 0, 2, 2), Ipv4Addr::new(192, 0, 2, 9)], 0..=2)
+        1 => prop::sample::subsequence(vec![IpAddr::from([192, 0, 2, 2]), IpAddr::from([192, 0, 2, 9])], 0..=2)
             .prop_map(|addresses| Change::Addresses(addresses.into_iter().collect())),
     ]
 }
@@ -92,7 +92,7 @@ fn plan_services(cache: &mut ServiceCache, planner: &mut Planner) {
 }
 
 fn plan_pod(planner: &mut Planner, pod: u8, ports: &[HostPort]) {
-    planner.set_claims(Owner::Pod(pod.to_string()), host_ports::claims(Ipv4Addr::new(10, 42, 0, pod), ports));
+    planner.set_claims(Owner::Pod(pod.to_string()), host_ports::claims(IpAddr::from([10, 42, 0, pod]), ports));
 }
 
 fn decode<T: serde::de::DeserializeOwned>(object: Option<&Value>) -> Option<T> {
@@ -178,9 +178,9 @@ proptest! {
 
 #[test]
 fn an_update_contains_only_the_changed_frontend() {
-    let frontend = |port| Frontend { address: Ipv4Addr::UNSPECIFIED, protocol: Protocol::Tcp, port };
+    let frontend = |port| Frontend { address: Family::V4.unspecified(), protocol: Protocol::Tcp, port };
     let set = |planner: &mut Planner, port: u16, pod| {
-        let claim = Claim::new(Kind::NodePort, vec![Target { address: Ipv4Addr::new(10, 42, 0, pod), port: 80 }]);
+        let claim = Claim::new(Kind::NodePort, vec![Target { address: IpAddr::from([10, 42, 0, pod]), port: 80 }]);
         planner.set_claims(Owner::Service(Key::new("a", port.to_string())), vec![(frontend(port), claim)]);
     };
     let mut planner = Planner::new(Some(NODE));
@@ -194,9 +194,9 @@ fn an_update_contains_only_the_changed_frontend() {
 
 #[test]
 fn an_external_ip_does_not_hide_a_load_balancer_on_another_address_of_the_node() {
-    let secondary = Ipv4Addr::new(192, 0, 2, 9);
+    let secondary = IpAddr::from([192, 0, 2, 9]);
     let frontend = |address| Frontend { address, protocol: Protocol::Tcp, port: 8080 };
-    let claim = |kind, pod| Claim::new(kind, vec![Target { address: Ipv4Addr::new(10, 42, 0, pod), port: 80 }]);
+    let claim = |kind, pod| Claim::new(kind, vec![Target { address: IpAddr::from([10, 42, 0, pod]), port: 80 }]);
     let mut planner = Planner::new(Some(NODE));
     planner.set_addresses([secondary].into());
     planner.set_claims(Owner::Service(Key::new("b", "web")), vec![(frontend(NODE), claim(Kind::LoadBalancer, 2))]);

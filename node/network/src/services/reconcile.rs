@@ -24,7 +24,7 @@ use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
 use crate::service_cache::ServiceCache;
 use crate::services::{self, ServiceProxy};
-use crate::{dns, resolvers};
+use crate::{Family, dns, resolvers};
 
 /// Fills `cache` from the API, and reconciles the rules and the DNS server once it is complete.
 pub(crate) async fn run(
@@ -77,7 +77,7 @@ async fn reconcile_service_rules(
     mut candidacies: Candidacies,
 ) -> io::Result<()> {
     let mut events = Events::nftables(table.port_id()?)?;
-    let mut health_checks = HealthCheckListeners::new(state.config.bind_address, state.config.health_port);
+    let mut health_checks = HealthCheckListeners::new(&state.config);
     // The Services whose rules have been planned, but not yet their health checks and announcements.
     let mut changed = BTreeSet::new();
     let mut next_poll = Instant::now() + POLL_INTERVAL;
@@ -154,14 +154,15 @@ fn sync_rules(
     // After the table, which has the rules that make `route_localnet` safe.
     if result.is_ok() {
         update_loopback_targets(state, table);
-        state.annotate(BALANCER_PORTS_ANNOTATION, forwarded::encode(table.planner.local_balancer_ports()));
+        let family = if state.config.is_dual_stack() { Family::of(state.config.node_ip) } else { Family::V4 };
+        state.annotate(BALANCER_PORTS_ANNOTATION, forwarded::encode(table.planner(family).local_balancer_ports()));
     }
     (changed, result)
 }
 
 fn update_loopback_targets(state: &State, table: &mut ServiceProxy) {
     let is_first = !std::mem::replace(&mut table.has_set_loopback_targets, true);
-    let changes = table.planner.take_loopback_changes();
+    let changes = table.planner(Family::V4).take_loopback_changes();
     if changes.is_empty() && !is_first {
         return;
     }

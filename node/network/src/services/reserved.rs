@@ -3,12 +3,13 @@
 //! The exemptions depend only on the configuration, so a starting node can add them to the table of its predecessor.
 //! It could not otherwise replace a rule that cuts it off from the API.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::encode::{RuleConfig, Transaction, load_frontend};
 use super::tables::SetId;
-use crate::nftables::expressions::{REGISTER, Verdict};
-use crate::{Config, Protocol, dns};
+use crate::family::single;
+use crate::nftables::expressions::Verdict;
+use crate::{Config, Family, Protocol, dns};
 
 pub(super) const CHAIN: &str = "reserved";
 
@@ -16,7 +17,7 @@ pub(super) const CHAIN: &str = "reserved";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Server {
     /// `None` if it can change, as that of a host name can.
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<IpAddr>,
     /// Its port.
     pub port: u16,
 }
@@ -27,13 +28,14 @@ pub(crate) struct Reserved {
     /// From any client to an address of this node.
     inbound: Vec<(Protocol, u16)>,
     /// From this node's processes to another machine.
-    outbound: Vec<(Option<Ipv4Addr>, Protocol, u16)>,
+    outbound: Vec<(Option<IpAddr>, Protocol, u16)>,
 }
 
 impl Reserved {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config, family: Family) -> Self {
         let components = config.reserved_ports.iter().map(|port| (Protocol::Tcp, *port));
-        let servers = config.servers.iter().map(|server| (server.address, Protocol::Tcp, server.port));
+        let servers = config.servers.iter().filter(|server| server.address.is_none_or(|it| family.contains(it)));
+        let servers = servers.map(|server| (server.address, Protocol::Tcp, server.port));
         let name_servers = [Protocol::Udp, Protocol::Tcp].map(|protocol| (None, protocol, dns::PORT));
         Self {
             inbound: components.chain([(Protocol::Udp, config.overlay_port)]).collect(),
@@ -55,13 +57,13 @@ pub(super) fn write_rules(transaction: &mut Transaction, config: &RuleConfig) {
             rule.port_is(*protocol, *port);
             rule.source_is_local();
             if let Some(address) = address {
-                rule.destination_in((*address, 32), true);
+                rule.destination_in(single(*address), true);
             } else {
                 // Any address but those that were assigned to a Service.
                 rule.destination_is_not_local();
                 rule.destination_in(config.services, false);
-                load_frontend(rule, false);
-                rule.not_in_set(&SetId::Balancers.to_string(), REGISTER + 1);
+                let frontend = load_frontend(rule, false);
+                rule.not_in_set(&SetId::Balancers.to_string(), frontend);
             }
             rule.verdict(Verdict::Accept);
         });

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 
-use crate::Range;
+use crate::family::to_number;
 use crate::service_cache::Protocol;
+use crate::{Family, Range};
 
 /// Identifies an nftables set or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,15 +66,15 @@ pub(crate) enum TrafficClass {
 /// The address, protocol and port that clients connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Frontend {
-    /// The address; 0.0.0.0 means any address of this node.
-    pub(crate) address: Ipv4Addr,
+    /// The address; the unspecified one means any address of this node.
+    pub(crate) address: IpAddr,
     pub(crate) protocol: Protocol,
     pub(crate) port: u16,
 }
 
 impl Frontend {
     /// All ports and protocols of an address. Its targets have port 0. It counts as UDP, so that stale flows are deleted.
-    pub(crate) fn all_ports(address: Ipv4Addr) -> Self {
+    pub(crate) fn all_ports(address: IpAddr) -> Self {
         Self { address, protocol: Protocol::Udp, port: 0 }
     }
 
@@ -83,14 +84,14 @@ impl Frontend {
 
     /// The same port on any address of this node.
     pub(crate) fn on_any_address(self) -> Self {
-        Self { address: Ipv4Addr::UNSPECIFIED, ..self }
+        Self { address: Family::of(self.address).unspecified(), ..self }
     }
 }
 
 /// The address and port of an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Target {
-    pub(crate) address: Ipv4Addr,
+    pub(crate) address: IpAddr,
     pub(crate) port: u16,
 }
 
@@ -98,7 +99,9 @@ impl Target {
     /// Returns the 32-bit tag that identifies this endpoint in the session affinity map. If two endpoints of a Service
     /// collide, the clients of the second move to the first once and then stay there.
     pub(crate) fn tag(self) -> u32 {
-        u32::from(self.address) ^ u32::from(self.port) << 16
+        // The rotations keep the number of a pod CIDR apart from the offset in it.
+        let word = |index: u32| ((to_number(self.address) >> (32 * index)) as u32).rotate_left(8 * index);
+        (0..4).map(word).fold(u32::from(self.port) << 16, |tag, word| tag ^ word)
     }
 }
 
@@ -108,7 +111,7 @@ pub(crate) enum Element {
     Slot(Frontend, u32),
     /// By tag.
     Sticky(Frontend, u32),
-    Pair(Ipv4Addr),
+    Pair(IpAddr),
     Frontend(Frontend),
     /// A source range that may reach a frontend.
     Clients(Range, Frontend),
@@ -265,7 +268,7 @@ impl fmt::Display for Frontend {
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.address, self.port)
+        SocketAddr::new(self.address, self.port).fmt(f)
     }
 }
 

@@ -287,7 +287,7 @@ fn pods_and_the_node_resolve_names() {
         let mut config = config();
         config.resolv_conf = resolv_conf.path().to_owned();
         let network = Network::open(config).await.expect("open");
-        network.set_pod_range(POD_RANGE).await.expect("range");
+        network.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
         let pod = Pod::attach(&network, "a").await;
         let api = FakeApi::new();
         api.apply(service("web", "10.43.0.20", 80, json!({})));

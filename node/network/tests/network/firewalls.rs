@@ -35,7 +35,7 @@ pub(crate) fn install_firewalls(machine: &Machine) {
 
 /// Returns the problems of a firewall that blocks pods, whether or not Corten could repair them.
 fn blocking() -> Vec<Problem> {
-    diagnose(config().cluster_range, false)
+    diagnose(&config().cluster_ranges, false)
 }
 
 async fn check_allowed(cluster: &Cluster, outside: &Namespace) {
@@ -63,7 +63,7 @@ fn drop_policies(iptables: &'static str) {
         ));
         let list = || sh(&format!("{iptables} --wait -S"));
         let before = list();
-        assert_eq!((blocking().len(), diagnose(config().cluster_range, true), list()), (1, vec![], before.clone()));
+        assert_eq!((blocking().len(), diagnose(&config().cluster_ranges, true), list()), (1, vec![], before.clone()));
         let cluster = Cluster::with_web(config(), &outside).await;
         let rules = list();
         expect![[r#"
@@ -287,7 +287,7 @@ pub(crate) async fn start_firewalld(locks_table: &str) -> [Daemon; 2] {
 fn firewalld(locks_table: &'static str) {
     with_firewalls(move |outside| async move {
         let _daemons = start_firewalld(locks_table).await;
-        assert_eq!((blocking().len(), diagnose(config().cluster_range, true)), (1, vec![]));
+        assert_eq!((blocking().len(), diagnose(&config().cluster_ranges, true)), (1, vec![]));
 
         // A cluster in another network namespace shares the bus, and even has a locked table of the same name.
         Machine::new().expect("namespaces").node.run(|| {

@@ -19,7 +19,7 @@ fn udp() -> UdpSocket {
 }
 
 fn host_port(address: Option<Ipv4Addr>, protocol: Protocol) -> HostPort {
-    HostPort { address, protocol, port: 7000, target: 8080 }
+    HostPort { address: address.map(Into::into), protocol, port: 7000, target: 8080 }
 }
 
 #[test]

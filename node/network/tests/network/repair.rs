@@ -85,13 +85,13 @@ fn forwarding_that_cannot_be_enabled_is_reported() {
     machine.node.run(unshare_mounts);
     machine.run(|| async {
         let before = crate::common::dump_network_state().await;
-        assert_eq!(diagnose(config().cluster_range, true), []);
+        assert_eq!(diagnose(&config().cluster_ranges, true), []);
         assert_eq!(crate::common::dump_network_state().await, before, "a diagnosis changes nothing");
         sh("echo 0 >/proc/sys/net/ipv4/ip_forward; mount --bind -o ro /proc/sys /proc/sys");
         let cluster = Cluster::start().await;
         let problems = cluster.network.problems();
         assert_eq!(problems.borrow()[0].reason, "ForwardingDisabled");
-        assert_eq!(*problems.borrow(), diagnose(config().cluster_range, true));
+        assert_eq!(*problems.borrow(), diagnose(&config().cluster_ranges, true));
         sh("umount --lazy /proc/sys; echo 1 >/proc/sys/net/ipv4/ip_forward");
         until("the problem is cleared", || problems.borrow().is_empty()).await;
     });

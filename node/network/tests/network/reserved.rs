@@ -31,7 +31,12 @@ fn external_ips_and_host_ports_get_only_free_ports() {
         sh(&format!("ip address add {SECONDARY}/24 dev uplink"));
         let config = Config { reserved_ports: vec![6443, 6444], ..config() };
         let cluster = Cluster::with_web(config, &outside).await;
-        let host_port = |address, port| HostPort { address, protocol: Protocol::Tcp, port, target: 8080 };
+        let host_port = |address: Option<Ipv4Addr>, port| HostPort {
+            address: address.map(Into::into),
+            protocol: Protocol::Tcp,
+            port,
+            target: 8080,
+        };
         let ports = [6443, 6444, 9000, 30080].map(|port| [host_port(None, port), host_port(Some(NODE), port)]);
         cluster.network.expose("c", ports.as_flattened()).expect("open");
         let addresses = [NODE, SECONDARY, WEB.0, DNS, cluster.pods[0].address];
@@ -84,7 +89,7 @@ fn a_node_reaches_its_servers_despite_current_and_stale_rules() {
     let Some(machine) = Machine::new() else { return };
     machine.outside.run(|| [443, 7000, 8443].map(|port| serve_tcp("outside", port)));
     machine.run(|| async move {
-        let servers = [Server { address: Some(OUTSIDE), port: 8443 }, Server { address: None, port: 443 }];
+        let servers = [Server { address: Some(OUTSIDE.into()), port: 8443 }, Server { address: None, port: 443 }];
         let responders = || [443, 8443].map(|port| responder((OUTSIDE, port)));
         let mut cluster = Cluster::start().await;
         claim(&cluster, &[OUTSIDE], "TCP", &[443, 7000, 8443]);

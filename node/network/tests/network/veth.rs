@@ -15,7 +15,7 @@ fn pods_reach_each_other_the_node_and_the_outside() {
     machine.outside.run(|| serve_tcp("outside", 80));
     machine.run(|| async {
         let network = Network::open(config()).await.expect("open");
-        network.set_pod_range(POD_RANGE).await.expect("range");
+        network.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
         let (a, b) = (Pod::attach(&network, "uid-a").await, Pod::attach(&network, "uid-b").await);
         serve_tcp("node", 80);
         b.namespace.run(|| serve_tcp("b", 80));
@@ -35,7 +35,7 @@ fn a_new_process_recovers_links_and_addresses() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let first = Network::open(config()).await.expect("open");
-        first.set_pod_range(POD_RANGE).await.expect("range");
+        first.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
         let (a, b) = (Pod::attach(&first, "uid-a").await, Pod::attach(&first, "uid-b").await);
         b.namespace.run(|| serve_tcp("b", 80));
         drop(first);
@@ -45,7 +45,7 @@ fn a_new_process_recovers_links_and_addresses() {
         assert_eq!(again, [a.address], "the address is recovered without a pod CIDR");
         let to_b = (b.address, 80);
         a.namespace.run(move || request_tcp(to_b)).expect("pod to pod");
-        second.set_pod_range(POD_RANGE).await.expect("range");
+        second.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
         let c = Pod::attach(&second, "uid-c").await;
         assert!(c.address != a.address && c.address != b.address);
 
@@ -73,7 +73,7 @@ fn retain_attributes_a_partly_created_link_to_its_pod() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let network = Network::open(config()).await.expect("open");
-        network.set_pod_range(POD_RANGE).await.expect("range");
+        network.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
         // Half of `attach`: the pod has an address and the link has its name, but the alias is not set yet.
         network.attach("a", Path::new("/nonexistent")).await.expect_err("it has no namespace");
         let half = LinkVeth::new("cortenme3dadsj4", "far");
@@ -93,7 +93,7 @@ fn purge_leaves_nothing() {
         purge().await.expect("purge of an empty namespace");
         let before = crate::common::dump_network_state().await;
         let network = Network::open(config()).await.expect("open");
-        network.set_pod_range(POD_RANGE).await.expect("range");
+        network.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
         let _pod = Pod::attach(&network, "uid-a").await;
         let during = crate::common::dump_network_state().await;
         assert_ne!(before, during);
@@ -109,7 +109,7 @@ fn concurrently_attached_pods_get_distinct_addresses() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let network = Network::open(config()).await.expect("open");
-        network.set_pod_range(POD_RANGE).await.expect("range");
+        network.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
         let spaces: Vec<_> = (0..50).filter_map(|_| crate::common::Namespace::new()).collect();
         let mut times = [Vec::new(), Vec::new()];
         for (n, space) in spaces.iter().enumerate() {

@@ -13,8 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::UnreachableNode;
+use crate::family::single;
 use crate::overlay::nodes::Peer;
-use crate::overlay::plan::gateway;
+use crate::overlay::plan::ipv4_gateway;
 
 /// The number of working peers that a node monitors.
 const MONITORED: usize = 3;
@@ -69,7 +70,7 @@ pub(super) struct Round {
 
 impl Detector {
     pub(super) fn set_peers(&mut self, local: Ipv4Addr, peers: &[Peer]) {
-        let peers: BTreeMap<_, _> = peers.iter().map(|peer| (gateway(peer.range), peer.clone())).collect();
+        let peers: BTreeMap<_, _> = peers.iter().map(|peer| (ipv4_gateway(peer.range), peer.clone())).collect();
         // A node that has moved, or that replaces another, starts without a verdict.
         let identity = |peer: &Peer| (peer.name.clone(), peer.address);
         self.probed.retain(|gateway, _| peers.get(gateway).map(identity) == self.peers.get(gateway).map(identity));
@@ -125,8 +126,9 @@ impl Detector {
     pub(super) fn unreachable(&self) -> Vec<UnreachableNode> {
         let node = |(gateway, probes): (&Ipv4Addr, &Probes)| {
             let (since, _) = probes.failure?;
-            let Peer { name, address, range, .. } = self.peers.get(gateway)?;
-            Some(UnreachableNode { name: name.clone(), address: *address, range: *range, since })
+            let peer = self.peers.get(gateway)?;
+            let ranges = peer.ranges().chain(peer.location.addresses.iter().copied().map(single)).collect();
+            Some(UnreachableNode { name: peer.name.clone(), ranges, since })
         };
         self.probed.iter().filter_map(node).collect()
     }

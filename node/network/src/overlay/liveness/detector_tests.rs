@@ -27,7 +27,7 @@ impl Network {
         let node = |index| {
             let mut detector = Detector::default();
             let others: Vec<Peer> = (0..count).filter(|other| *other != index).map(peer).collect();
-            detector.set_peers(gateway(peer(index).range), &others);
+            detector.set_peers(ipv4_gateway(peer(index).range), &others);
             (detector, now + Duration::from_millis(index as u64 * 70 % 500))
         };
         let mut network = Self {
@@ -56,7 +56,7 @@ impl Network {
     }
 
     fn round(&mut self, node: usize) {
-        let own = gateway(peer(node).range);
+        let own = ipv4_gateway(peer(node).range);
         let Round { echo, connect, alert } = self.nodes[node].0.next_round(self.now);
         self.nodes[node].1 = self.now + self.nodes[node].0.interval();
         let echo = if self.ignores_echo { Vec::new() } else { echo };
@@ -153,7 +153,7 @@ fn packet_loss_a_stopped_process_and_ignored_echo_requests_are_no_failure() {
 #[test]
 fn a_false_alert_changes_nothing() {
     let mut network = Network::new(30);
-    let [from, suspect] = [7, 20].map(|index| gateway(peer(index).range));
+    let [from, suspect] = [7, 20].map(|index| ipv4_gateway(peer(index).range));
     network.nodes[0].0.receive_alert(from, &[suspect, Ipv4Addr::BROADCAST]);
     assert_eq!(network.run(3000), [""]);
     assert_eq!(network.nodes[0].0.probed.len(), MONITORED);
@@ -164,9 +164,9 @@ fn a_node_with_a_new_address_starts_without_a_verdict() {
     let mut network = Network::new(2);
     network.dead.insert(1);
     assert_eq!(network.run(3000), ["1"]);
-    let local = gateway(peer(0).range);
+    let local = ipv4_gateway(peer(0).range);
     network.nodes[0].0.set_peers(local, &[Peer { is_ready: false, ..peer(1) }]);
     assert_eq!(network.run(0), ["1"]);
-    network.nodes[0].0.set_peers(local, &[Peer { address: Ipv4Addr::new(192, 0, 2, 99), ..peer(1) }]);
+    network.nodes[0].0.set_peers(local, &[Peer { address: [192, 0, 2, 99].into(), ..peer(1) }]);
     assert_eq!(network.run(0), [""]);
 }

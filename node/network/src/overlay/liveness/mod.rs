@@ -8,7 +8,6 @@ mod socket;
 
 use std::convert::Infallible;
 use std::io;
-use std::net::Ipv4Addr;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -16,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use self::detector::Detector;
 use self::socket::{Packet, ProbeSocket};
-use super::plan::{Mesh, gateway};
+use super::plan::{Mesh, ipv4_gateway};
 use crate::Range;
 use crate::reconcile::State;
 
@@ -28,19 +27,16 @@ const MAX_CONNECTIONS: usize = 64;
 pub struct UnreachableNode {
     /// Its name.
     pub name: String,
-    /// Its address.
-    pub address: Ipv4Addr,
-    /// Its pod CIDR.
-    pub range: Range,
+    ranges: Vec<Range>,
     /// The time of the first probe without a response.
     pub since: Instant,
 }
 
 impl UnreachableNode {
-    /// The addresses of its endpoints.
+    /// The addresses of its endpoints: its pod CIDRs and its own.
     #[must_use]
-    pub fn ranges(&self) -> [Range; 2] {
-        [self.range, (self.address, 32)]
+    pub fn ranges(&self) -> Vec<Range> {
+        self.ranges.clone()
     }
 }
 
@@ -60,8 +56,8 @@ async fn monitor(state: &State, socket: &ProbeSocket, meshes: &mut watch::Receiv
     loop {
         if meshes.has_changed().unwrap_or(true) {
             let Some(mesh) = &*meshes.borrow_and_update() else { return };
-            socket.bind(gateway(mesh.range));
-            detector.set_peers(gateway(mesh.range), &mesh.peers);
+            socket.bind(ipv4_gateway(mesh.range));
+            detector.set_peers(ipv4_gateway(mesh.range), &mesh.peers);
         }
         for packet in socket.receive() {
             match packet {
@@ -75,7 +71,7 @@ async fn monitor(state: &State, socket: &ProbeSocket, meshes: &mut watch::Receiv
         let round = detector.next_round(Instant::now());
         round.echo.into_iter().for_each(|to| socket.probe(to));
         for to in round.connect.into_iter().take(MAX_CONNECTIONS - connections.len()) {
-            connections.spawn(async move { super::check::responds_to_tcp(to).await.then_some(to) });
+            connections.spawn(async move { super::check::responds_to_tcp(to.into()).await.then_some(to) });
         }
         if !round.alert.is_empty() {
             socket.alert(detector.reachable(), &round.alert);

@@ -1,12 +1,13 @@
 //! The configuration of a WireGuard link, for either implementation. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
 use super::PublicKey;
 use crate::Range;
+use crate::family::single;
 use crate::overlay::entries::Addresses;
 use crate::overlay::nodes;
 use crate::overlay::paths::Path;
@@ -26,7 +27,7 @@ pub(crate) struct Device {
 pub(super) struct Peer {
     pub(super) key: PublicKey,
     /// WireGuard replaces it by the source of the peer's latest packet.
-    pub(super) endpoint: Option<SocketAddrV4>,
+    pub(super) endpoint: Option<SocketAddr>,
     /// The destinations that are sent to it, and the sources that are accepted from it. No two ranges overlap.
     pub(super) allowed: BTreeSet<Range>,
     /// In seconds; 0 for none.
@@ -36,16 +37,16 @@ pub(super) struct Peer {
 impl Device {
     pub(super) fn plan(key: PublicKey, port: u16, nodes: &[nodes::Peer], addresses: &Addresses) -> Self {
         let mut peers = BTreeMap::new();
-        for node in nodes.iter().filter(|node| node.path == Path::Internal || node.is_remote()) {
-            let endpoint = node.endpoint().map(|address| SocketAddrV4::new(address, port));
+        for node in nodes.iter().filter(|node| matches!(node.path, Path::Internal(_)) || node.is_remote()) {
+            let endpoint = node.endpoint().map(|address| SocketAddr::new(address, port));
             let keepalive = if matches!(node.path, Path::External(_)) { KEEPALIVE_SECONDS } else { 0 };
             peers.extend(node.key.map(|key| (&node.name, Peer { key, endpoint, keepalive, allowed: BTreeSet::new() })));
         }
         for node in nodes {
             let next_hop = if let Path::Relayed(relay) = &node.path { relay } else { &node.name };
             if let Some(peer) = peers.get_mut(next_hop) {
-                peer.allowed.insert(node.range);
-                peer.allowed.extend(addresses.table(node).map(|_| (node.address, 32)));
+                peer.allowed.extend(node.ranges());
+                peer.allowed.extend(addresses.of(node).map(|(address, _)| single(address)));
             }
         }
         Self { key, port, peers: peers.into_values().collect() }

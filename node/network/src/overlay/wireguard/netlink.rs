@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use super::device::{Device, Peer};
 use super::keys::Secret;
 use super::{LINK, PublicKey};
+use crate::Family;
+use crate::family::{from_octets, octets};
 use crate::netlink::{Attributes, Batch, Socket, attribute, attributes, first_error, u16_at};
-use crate::routing::{ACK, address};
+use crate::routing::ACK;
 
 // Generic netlink headers: the command and the version.
 const GET_DEVICE: [u8; 4] = [0, 1, 0, 0];
@@ -29,7 +31,6 @@ const RANGE_ADDRESS: u16 = 2;
 const RANGE_LENGTH: u16 = 3;
 const REMOVE_PEER: u32 = 1;
 const REPLACE_ALLOWED: u32 = 2;
-const IPV4: [u8; 2] = (libc::AF_INET as u16).to_ne_bytes();
 /// An attribute's length has 16 bits.
 const MAX_RANGES_PER_MESSAGE: usize = 1000;
 
@@ -56,12 +57,23 @@ pub(super) fn read() -> io::Result<Device> {
 }
 
 fn read_peer(fields: &[u8], peer: &mut Peer) {
-    if let Some(&[high, low, a, b, c, d, ..]) = attribute(fields, PEER_ENDPOINT).and_then(|it| it.strip_prefix(&IPV4)) {
-        peer.endpoint = Some(SocketAddrV4::new([a, b, c, d].into(), u16::from_be_bytes([high, low])));
-    }
+    peer.endpoint = attribute(fields, PEER_ENDPOINT).and_then(read_endpoint).or(peer.endpoint);
     peer.keepalive = attribute(fields, PEER_KEEPALIVE).map_or(peer.keepalive, |seconds| u16_at(seconds, 0));
-    let range = |(_, it)| Some((address(attribute(it, RANGE_ADDRESS)?)?, *attribute(it, RANGE_LENGTH)?.first()?));
+    let range = |(_, it)| Some((from_octets(attribute(it, RANGE_ADDRESS)?)?, *attribute(it, RANGE_LENGTH)?.first()?));
     peer.allowed.extend(attributes(attribute(fields, PEER_ALLOWED).unwrap_or_default()).filter_map(range));
+}
+
+/// Decodes a `sockaddr_in` or a `sockaddr_in6`.
+fn read_endpoint(bytes: &[u8]) -> Option<SocketAddr> {
+    let family = Family::from_number(u16_at(bytes, 0) as u8)?;
+    Some(SocketAddr::new(from_octets(bytes.get(family.select(4..8, 8..24))?)?, u16::from_be(u16_at(bytes, 2))))
+}
+
+fn endpoint_bytes(endpoint: SocketAddr) -> Vec<u8> {
+    let family = Family::of(endpoint.ip());
+    let (before, after) = family.select((0, 8), (4, 4));
+    let header = [(family as u16).to_ne_bytes(), endpoint.port().to_be_bytes()].concat();
+    [header, vec![0; before], octets(endpoint.ip()), vec![0; after]].concat()
 }
 
 fn key(fields: &[u8], kind: u16) -> Option<PublicKey> {
@@ -110,14 +122,14 @@ pub(super) fn write(secret: &Secret, present: &Device, desired: &Device) -> io::
 
 fn write_peer(a: &mut Attributes<'_>, peer: &Peer, ranges: &[crate::Range]) {
     if let Some(endpoint) = peer.endpoint {
-        a.put(PEER_ENDPOINT, &[&IPV4[..], &endpoint.port().to_be_bytes(), &endpoint.ip().octets(), &[0; 8]].concat());
+        a.put(PEER_ENDPOINT, &endpoint_bytes(endpoint));
     }
     a.put(PEER_KEEPALIVE, &peer.keepalive.to_ne_bytes());
     a.nest(PEER_ALLOWED, |a| {
         for (network, length) in ranges {
             a.nest(0, |a| {
-                a.put(RANGE_FAMILY, &IPV4);
-                a.put(RANGE_ADDRESS, &network.octets());
+                a.put(RANGE_FAMILY, &(Family::of(*network) as u16).to_ne_bytes());
+                a.put(RANGE_ADDRESS, &octets(*network));
                 a.put(RANGE_LENGTH, &[*length]);
             });
         }

@@ -10,10 +10,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use rustix::io::Errno;
 
+use crate::family::{ipv4, single};
 use crate::netlink::{Batch, Message, Socket, attribute, first_error, text, u16_at, u32_at};
 use crate::routing::{self, ACK, Mac, ROUTE_PROTOCOL, Via};
 use crate::services::SERVICE_LINK;
-use crate::{Config, in_range};
+use crate::{Config, Family, in_range};
 
 const NEIGHBOUR_PROTOCOL: u16 = 12; // NDA_PROTOCOL
 
@@ -50,13 +51,13 @@ impl Host {
     /// Returns the link whose subnet contains the address, or else the one with the node's address; `None` while it is
     /// down. An error is the reason why the address cannot be announced.
     pub(super) fn uplink(&self, address: Ipv4Addr, config: &Config) -> Result<Option<Uplink>, String> {
-        if in_range(config.cluster_range, address) || in_range(config.service_range, address) {
+        if config.is_internal(address.into()) {
             return Err("it is in the pod or Service range".to_owned());
         }
         if self.addresses.iter().any(|(_, own, _)| *own == address) {
             return Err("it is an address of this node".to_owned());
         }
-        let is_primary = |own: Ipv4Addr| IpAddr::V4(own) == config.node_ip;
+        let is_primary = |own: Ipv4Addr| Some(IpAddr::V4(own)) == config.address(Family::V4);
         let on_link = self.addresses.iter().filter(|(_, own, length)| in_range((*own, *length), address));
         let on_link = on_link.max_by_key(|(_, own, length)| (*length, is_primary(*own)));
         let Some(&(index, own, _)) = on_link.or_else(|| self.addresses.iter().find(|(_, own, _)| is_primary(*own)))
@@ -76,9 +77,9 @@ impl Host {
 /// Returns the addresses that have a route to the service link.
 pub(super) fn routed(socket: &Socket) -> io::Result<BTreeSet<Ipv4Addr>> {
     let Some(link) = routing::find_link(socket, SERVICE_LINK)? else { return Ok(BTreeSet::new()) };
-    let routes = routing::routes(socket)?.into_iter();
+    let routes = routing::routes(socket, Family::ONLY_V4)?.into_iter();
     let ours = routes.filter(|route| (route.link, route.to.1, route.protocol) == (link.index, 32, ROUTE_PROTOCOL));
-    Ok(ours.map(|route| route.to.0).collect())
+    Ok(ours.filter_map(|route| ipv4(route.to.0)).collect())
 }
 
 /// Makes the routes and proxy entries match `announced`. Writes only differences.
@@ -100,7 +101,7 @@ pub(super) fn reconcile(socket: &Socket, announced: &Announced) -> io::Result<()
             send(&|batch| delete_route(batch, link.index, *address))?;
         }
         for address in announced.keys().filter(|address| !routed.contains(address)) {
-            send(&|batch| routing::add_route(batch, (*address, 32), &Via::Link(link.index, None)))?;
+            send(&|batch| routing::add_route(batch, single(*address), &Via::Link(link.index, None)))?;
         }
     }
     for entry in desired.difference(&proxied) {
@@ -115,7 +116,8 @@ fn proxied(socket: &Socket) -> io::Result<BTreeSet<(u32, Ipv4Addr)>> {
         message.body.get(12..).and_then(|body| attribute(body, NEIGHBOUR_PROTOCOL)) == Some(&[ROUTE_PROTOCOL])
     };
     let entries = socket.list(libc::RTM_GETNEIGH, &proxy_header(0))?;
-    Ok(entries.iter().filter(is_ours).filter_map(routing::read_neighbour).collect())
+    let ours = entries.iter().filter(is_ours).filter_map(routing::read_neighbour);
+    Ok(ours.filter_map(|(link, address)| Some((link, ipv4(address)?))).collect())
 }
 
 fn proxy_header(link: u32) -> [u8; 12] {

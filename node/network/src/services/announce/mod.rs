@@ -22,6 +22,8 @@ use self::candidates::Addresses;
 pub(super) use self::candidates::Candidacies;
 use self::election::{Election, Event, Signal};
 use self::kernel::{Announced, Host, Uplink};
+use crate::Family;
+use crate::family::ipv4;
 use crate::netlink::{Events, Message, Socket};
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
@@ -71,7 +73,8 @@ async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
         }
         let is_relevant = |message: &Message| match message.kind {
             libc::RTM_NEWROUTE => false,
-            libc::RTM_DELROUTE => routing::read_route(message).is_some_and(|route| addresses.contains_key(&route.to.0)),
+            libc::RTM_DELROUTE => routing::read_route(message)
+                .is_some_and(|route| ipv4(route.to.0).is_some_and(|it| addresses.contains_key(&it))),
             _ => true,
         };
         let mut written = None;
@@ -97,7 +100,7 @@ async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
 }
 
 async fn delete_old_connections(addresses: BTreeSet<Ipv4Addr>, config: &Config) {
-    let cluster = config.cluster_range;
+    let cluster = config.cluster_range(Family::V4);
     if !addresses.is_empty()
         && let Err(error) = try_blocking(move || super::conntrack::delete_outside_clients(&addresses, cluster)).await
     {

@@ -65,7 +65,7 @@ impl Cluster {
     /// Returns after the first reconcile.
     pub(crate) async fn start_with(config: Config, api: FakeApi) -> Self {
         let network = Network::open(config).await.expect("open");
-        network.set_pod_range(POD_RANGE).await.expect("range");
+        network.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
         let mut pods = Vec::new();
         for name in ["a", "b", "c"] {
             let pod = Pod::attach(&network, name).await;

@@ -2,24 +2,24 @@
 //! on a namespace's thread.
 
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Responds to every TCP connection on `port` with "NAME CLIENT_IP" until the test ends.
 pub(crate) fn serve_tcp(name: &str, port: u16) {
-    serve_tcp_on(name, (Ipv4Addr::UNSPECIFIED, port));
+    serve_tcp_on(name, (Ipv6Addr::UNSPECIFIED, port));
 }
 
 /// Like [`serve_tcp`], on one address.
-pub(crate) fn serve_tcp_on(name: &str, address: (Ipv4Addr, u16)) {
-    let listener = TcpListener::bind(address).expect("bind");
+pub(crate) fn serve_tcp_on(name: &str, address: impl Into<SocketAddr>) {
+    let listener = TcpListener::bind(address.into()).expect("bind");
     let name = name.to_owned();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let mut stream: TcpStream = stream;
-            let seen = stream.peer_addr().map(|peer| peer.ip().to_string()).unwrap_or_default();
+            let seen = stream.peer_addr().map(|peer| peer.ip().to_canonical().to_string()).unwrap_or_default();
             let _ = stream.write_all(format!("{name} {seen}").as_bytes());
         }
     });
@@ -27,19 +27,24 @@ pub(crate) fn serve_tcp_on(name: &str, address: (Ipv4Addr, u16)) {
 
 /// Like [`serve_tcp`], for UDP packets.
 pub(crate) fn serve_udp(name: &str, port: u16) {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).expect("bind");
+    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port)).expect("bind");
     let name = name.to_owned();
     std::thread::spawn(move || {
         let mut buffer = [0; 512];
         while let Ok((_, from)) = socket.recv_from(&mut buffer) {
-            let _ = socket.send_to(format!("{name} {}", from.ip()).as_bytes(), from);
+            let _ = socket.send_to(format!("{name} {}", from.ip().to_canonical()).as_bytes(), from);
         }
     });
 }
 
 /// Connects to a TCP server and returns its response.
 pub(crate) fn request_tcp(to: (Ipv4Addr, u16)) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from(to), TIMEOUT)?;
+    read_from(to.into())
+}
+
+/// Like [`request_tcp`], in either family.
+pub(crate) fn read_from(to: SocketAddr) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
@@ -47,8 +52,8 @@ pub(crate) fn request_tcp(to: (Ipv4Addr, u16)) -> io::Result<String> {
 }
 
 /// Sends `GET /` and returns the response, including headers.
-pub(crate) fn request_http(to: (Ipv4Addr, u16)) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from(to), TIMEOUT)?;
+pub(crate) fn request_http(to: impl Into<SocketAddr>) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&to.into(), TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: node\r\n\r\n")?;
     let mut text = String::new();
@@ -57,9 +62,9 @@ pub(crate) fn request_http(to: (Ipv4Addr, u16)) -> io::Result<String> {
 }
 
 /// Sends a packet from `socket`, which may be reused, and returns the response.
-pub(crate) fn request_udp(socket: &UdpSocket, to: (Ipv4Addr, u16)) -> io::Result<String> {
+pub(crate) fn request_udp(socket: &UdpSocket, to: impl Into<SocketAddr>) -> io::Result<String> {
     socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.connect(to)?;
+    socket.connect(to.into())?;
     socket.send(b"?")?;
     let mut buffer = [0; 512];
     let len = socket.recv(&mut buffer)?;

@@ -7,12 +7,12 @@ mod namespace;
 pub(crate) mod shell;
 
 use std::future::Future;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use corten_network::{Config, Network, Processes};
+use corten_network::{Config, Network, Processes, Range};
 use futures::TryStreamExt;
 pub(crate) use namespace::Namespace;
 use rtnetlink::{Handle, LinkUnspec, LinkVeth};
@@ -107,8 +107,9 @@ pub(crate) fn config() -> Config {
     Config {
         node_name: "node".to_owned(),
         node_ip: NODE.into(),
-        cluster_range: (Ipv4Addr::new(10, 42, 0, 0), 16),
-        service_range: (Ipv4Addr::new(10, 43, 0, 0), 16),
+        second_ip: None,
+        cluster_ranges: vec![([10, 42, 0, 0].into(), 16)],
+        service_ranges: vec![([10, 43, 0, 0].into(), 16)],
         dns_address: DNS,
         cluster_domain: "cluster.local".to_owned(),
         resolv_conf: PathBuf::from("/nonexistent/resolv.conf"),
@@ -130,7 +131,7 @@ pub(crate) fn config() -> Config {
     }
 }
 
-pub(crate) const POD_RANGE: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 42, 0, 0), 24);
+pub(crate) const POD_RANGE: Range = (IpAddr::V4(Ipv4Addr::new(10, 42, 0, 0)), 24);
 
 /// A test pod: a network namespace attached to the network.
 pub(crate) struct Pod {
@@ -143,7 +144,7 @@ impl Pod {
     pub(crate) async fn attach(network: &Network, uid: &str) -> Self {
         let namespace = Namespace::new().expect("a namespace");
         let addresses = network.attach(uid, namespace.path()).await.expect("attach");
-        let Some(std::net::IpAddr::V4(address)) = addresses.first().copied() else { panic!("no address") };
+        let Some(IpAddr::V4(address)) = addresses.first().copied() else { panic!("no address") };
         Self { namespace, uid: uid.to_owned(), address }
     }
 }

@@ -1,12 +1,12 @@
 //! Test fixture: hosts on a bridge, which share a fake API server. Host N has 192.168.77.N and 10.42.(N-1).0/24.
 
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_client::Informers;
-use corten_network::{Config, Network, Overlay, Problem};
+use corten_network::{Config, Network, Overlay, Problem, Range};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -37,7 +37,7 @@ impl Lan {
             &switch,
             &format!(
                 "ip link add lan address 02:00:00:00:00:fe type bridge; ip address add {CLIENT}/24 dev lan
-                ip link set lan up; f=/proc/sys/net/bridge/bridge-nf-call-iptables; [ ! -e $f ] || echo 0 >$f"
+                ip link set lan up; for f in /proc/sys/net/bridge/bridge-nf-call-ip*; do [ ! -e $f ] || echo 0 >$f; done"
             ),
         );
         Some(Self { switch, api: FakeApi::new(), mode })
@@ -118,7 +118,18 @@ impl Host {
 
     /// The Node object, Ready.
     pub(super) fn node(&self) -> Value {
-        node(&self.config.node_name, &self.address().to_string(), &format!("{}/24", self.range))
+        let mut node = node(&self.config.node_name, &self.config.node_ip.to_string(), &format!("{}/24", self.range));
+        node["spec"]["podCIDRs"] =
+            self.ranges().iter().map(|(network, length)| format!("{network}/{length}")).collect();
+        let second = self.config.second_ip.map(|address| json!({ "type": "InternalIP", "address": address }));
+        node["status"]["addresses"].as_array_mut().expect("addresses").extend(second);
+        node
+    }
+
+    /// The pod CIDRs. That of IPv6 is `fd00:42:0:(N-1)::/64`.
+    pub(super) fn ranges(&self) -> Vec<Range> {
+        let ipv6 = Ipv6Addr::new(0xfd00, 0x42, 0, self.range.octets()[2].into(), 0, 0, 0, 0);
+        [(IpAddr::V4(self.range), 24), (ipv6.into(), 64)][..self.config.cluster_ranges.len()].into()
     }
 
     /// Returns after the first reconcile, and keeps the annotations of the Node as the daemon does.
@@ -145,10 +156,10 @@ impl Host {
     }
 
     fn start_with(&mut self, client: kube::Client) {
-        let (config, range) = (self.config.clone(), (self.range, 24));
+        let (config, ranges) = (self.config.clone(), self.ranges());
         self.running = Some(self.block_on(async move {
             let (network, cancel) = (Network::open(config).await.expect("open"), CancellationToken::new());
-            network.set_pod_range(range).await.expect("range");
+            network.set_pod_ranges(ranges).await.expect("range");
             let (shared, token) = (Arc::clone(&network), cancel.clone());
             let informers = Informers::new(client, cancel.child_token());
             (network, cancel, tokio::spawn(async move { shared.run(&informers, token).await.expect("run") }))

@@ -1,5 +1,6 @@
 //! The pod network between nodes: several `Network`s in namespaces on a bridge.
 
+mod dual_stack;
 mod firewalls;
 mod lan;
 mod membership;

@@ -1,7 +1,7 @@
 //! The paths between nodes, and the packets that the overlay accepts.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use corten_network::{Overlay, VXLAN_PORT};
@@ -104,8 +104,9 @@ fn overlay_packets_are_accepted_only_from_nodes() {
 }
 
 /// Sends `bytes` over one TCP connection.
-pub(super) fn transfer(from: &Namespace, to: &Namespace, address: Ipv4Addr, bytes: usize) {
+pub(super) fn transfer(from: &Namespace, to: &Namespace, address: impl Into<IpAddr>, bytes: usize) {
     const TIMEOUT: Duration = Duration::from_secs(60);
+    let address = address.into();
     let listener = to.run(move || TcpListener::bind((address, 0))).expect("bind");
     let target = listener.local_addr().expect("an address");
     let mut sender = from.run(move || TcpStream::connect_timeout(&target, TIMEOUT)).expect("connect");

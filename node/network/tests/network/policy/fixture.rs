@@ -50,7 +50,7 @@ pub(super) fn run<F: Future<Output = ()>>(test: impl FnOnce(World) -> F + Send +
 
 async fn open() -> Arc<Network> {
     let network = Network::open(config()).await.expect("open");
-    network.set_pod_range(POD_RANGE).await.expect("range");
+    network.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
     network
 }
 

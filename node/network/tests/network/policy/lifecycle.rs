@@ -70,7 +70,7 @@ fn attach_fails_until_the_pod_and_its_namespace_are_known() {
 fn reused_address_inherits_neither_permissions_nor_connections() {
     run(|mut world| async move {
         // Room for five pods.
-        world.network.set_pod_range((Ipv4Addr::new(10, 42, 0, 0), 29)).await.expect("range");
+        world.network.set_pod_ranges(vec![(Ipv4Addr::new(10, 42, 0, 0).into(), 29)]).await.expect("range");
         guard_web(&mut world).await;
         world.local(pod("fourth", "plain")).await;
         world.local(pod("fifth", "plain")).await;

@@ -125,7 +125,7 @@ impl Node {
             let network = runtime.block_on(async {
                 let config = Config { node_name: format!("n{number}"), node_ip, overlay: Overlay::HostGw, ..config() };
                 let network = Network::open(config).await.expect("open");
-                network.set_pod_range((Ipv4Addr::new(10, 42, number, 0), 24)).await.expect("range");
+                network.set_pod_ranges(vec![(Ipv4Addr::new(10, 42, number, 0).into(), 24)]).await.expect("range");
                 let (running, informers) =
                     (Arc::clone(&network), Informers::new(api.client(), CancellationToken::new()));
                 tokio::spawn(async move { running.run(&informers, CancellationToken::new()).await.expect("run") });

@@ -347,7 +347,12 @@ fn host_ports_forward_to_pods() {
                 runtime.block_on(async move {
                     let cluster = Cluster::start().await;
                     // The same port number with different addresses and protocols.
-                    let port = |address, protocol| HostPort { address, protocol, port: 54323, target: 8080 };
+                    let port = |address: Option<Ipv4Addr>, protocol| HostPort {
+                        address: address.map(Into::into),
+                        protocol,
+                        port: 54323,
+                        target: 8080,
+                    };
                     let network = &cluster.network;
                     network.expose("a", &[port(Some(Ipv4Addr::LOCALHOST), Protocol::Tcp)]).expect("open");
                     network.expose("b", &[port(Some(NODE), Protocol::Tcp)]).expect("open");

@@ -7,6 +7,7 @@ mod process;
 mod router;
 mod supervisor;
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,8 @@ const MAX_MESSAGE_BYTES: u64 = 16 << 20;
 struct Setup {
     /// Identifies the program file.
     build: String,
-    port: u16,
+    /// An IPv6 socket serves both families.
+    address: SocketAddr,
     control_socket: PathBuf,
 }
 

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::net::sockopt;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
 use rustix::thread::{Gid, Uid};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -64,7 +64,7 @@ fn run() -> io::Result<Infallible> {
 }
 
 fn open(setup: &Setup) -> io::Result<(Arc<Tunnel>, UnixListener)> {
-    let socket = when_released(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, setup.port)))?;
+    let socket = when_released(|| bind(setup.address))?;
     socket.set_nonblocking(true)?;
     // As in the kernel's WireGuard, routers may fragment the packets.
     sockopt::set_ip_mtu_discover(&socket, sockopt::Ipv4PathMtuDiscovery::DONT)?;
@@ -81,6 +81,17 @@ fn open(setup: &Setup) -> io::Result<(Arc<Tunnel>, UnixListener)> {
     rustix::thread::set_no_new_privs(true)?;
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
     Ok((Arc::new(Tunnel { link, socket, router: Mutex::default() }), listener))
+}
+
+/// Linux lets an IPv6 socket send to IPv4 addresses as they are.
+fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+    if address.is_ipv4() {
+        return UdpSocket::bind(address);
+    }
+    let socket = socket_with(AddressFamily::INET6, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    rustix::net::bind(&socket, &address)?;
+    Ok(socket.into())
 }
 
 fn when_released<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
@@ -105,7 +116,7 @@ impl Tunnel {
                 router.take_if(|router| router.key() != device.key);
                 router.get_or_insert_with(|| Router::new(&secret)).set_peers(device.peers, self);
             }
-            let device = router.as_ref().map(|router| router.device(setup.port)).unwrap_or_default();
+            let device = router.as_ref().map(|router| router.device(setup.address.port())).unwrap_or_default();
             drop(router);
             send(daemon, &Status { setup: setup.clone(), device })?;
         }
@@ -127,7 +138,8 @@ impl Tunnel {
                 }
             }
             for _ in 0..from_peers {
-                let Ok((length, SocketAddr::V4(from))) = self.socket.recv_from(&mut buffer) else { break };
+                let Ok((length, from)) = self.socket.recv_from(&mut buffer) else { break };
+                let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                 router.iter_mut().for_each(|router| router.decrypt(from, &buffer[..length], self));
             }
             if ticked_at.elapsed() >= TICK {
@@ -140,7 +152,7 @@ impl Tunnel {
 
 /// A failure counts as a lost packet.
 impl Output for Tunnel {
-    fn send(&self, to: SocketAddrV4, datagram: &[u8]) {
+    fn send(&self, to: SocketAddr, datagram: &[u8]) {
         let _ = self.socket.send_to(datagram, to);
     }
 

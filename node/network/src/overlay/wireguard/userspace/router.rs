@@ -1,7 +1,7 @@
 //! Finds the peer of each packet, and passes the packet to that peer's instance of the protocol. No I/O.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use boringtun::noise::handshake::parse_handshake_anon;
@@ -24,7 +24,7 @@ const SESSION_BITS: u32 = 8;
 /// The receiver of the router's packets.
 pub(super) trait Output {
     /// Sends a UDP datagram.
-    fn send(&self, to: SocketAddrV4, datagram: &[u8]);
+    fn send(&self, to: SocketAddr, datagram: &[u8]);
     /// Passes a decrypted IP packet to the host.
     fn deliver(&self, packet: &[u8]);
 }
@@ -38,7 +38,7 @@ pub(super) struct Router {
     peers: BTreeMap<u32, (Peer, Box<Tunn>)>,
     indexes: BTreeMap<PublicKey, u32>,
     /// The prefix length and the peer of each allowed range, by its first address.
-    ranges: BTreeMap<Ipv4Addr, (u8, u32)>,
+    ranges: BTreeMap<IpAddr, (u8, u32)>,
     buffer: Vec<u8>,
 }
 
@@ -92,7 +92,7 @@ impl Router {
 
     /// Handles an IP packet of the host.
     pub(super) fn encrypt(&mut self, packet: &[u8], output: &impl Output) {
-        if let Some(IpAddr::V4(destination)) = Tunn::dst_address(packet)
+        if let Some(destination) = Tunn::dst_address(packet)
             && let Some((peer, tunnel)) = owner(&self.ranges, destination).and_then(|index| self.peers.get_mut(&index))
             && peer.endpoint.is_some()
         {
@@ -101,8 +101,8 @@ impl Router {
     }
 
     /// Handles a datagram from anywhere.
-    pub(super) fn decrypt(&mut self, from: SocketAddrV4, datagram: &[u8], output: &impl Output) {
-        let source = Some(IpAddr::V4(*from.ip()));
+    pub(super) fn decrypt(&mut self, from: SocketAddr, datagram: &[u8], output: &impl Output) {
+        let source = Some(from.ip());
         let index = match self.limiter.verify_packet(source, datagram, &mut self.buffer) {
             Ok(Packet::HandshakeInit(packet)) => {
                 let sender = parse_handshake_anon(&self.secret, &self.public, &packet).ok();
@@ -121,7 +121,10 @@ impl Router {
             TunnResult::Done if is_cookie(datagram) => return,
             TunnResult::WriteToNetwork(response) if is_cookie(response) => return output.send(from, response),
             TunnResult::WriteToNetwork(response) => output.send(from, response),
-            TunnResult::WriteToTunnelV4(packet, source) if owner(&self.ranges, source) == index => {
+            TunnResult::WriteToTunnelV4(packet, source) if owner(&self.ranges, source.into()) == index => {
+                output.deliver(packet);
+            }
+            TunnResult::WriteToTunnelV6(packet, source) if owner(&self.ranges, source.into()) == index => {
                 output.deliver(packet);
             }
             TunnResult::Done | TunnResult::WriteToTunnelV4(..) | TunnResult::WriteToTunnelV6(..) => {}
@@ -154,7 +157,7 @@ fn transmit(peer: &Peer, result: TunnResult<'_>, output: &impl Output) {
     }
 }
 
-fn owner(ranges: &BTreeMap<Ipv4Addr, (u8, u32)>, address: Ipv4Addr) -> Option<u32> {
+fn owner(ranges: &BTreeMap<IpAddr, (u8, u32)>, address: IpAddr) -> Option<u32> {
     let (network, (length, index)) = ranges.range(..=address).next_back()?;
     in_range((*network, *length), address).then_some(*index)
 }
@@ -171,12 +174,12 @@ mod tests {
 
     #[derive(Default)]
     struct Wire {
-        sent: RefCell<Vec<(SocketAddrV4, Vec<u8>)>>,
+        sent: RefCell<Vec<(SocketAddr, Vec<u8>)>>,
         delivered: RefCell<Vec<Vec<u8>>>,
     }
 
     impl Output for Wire {
-        fn send(&self, to: SocketAddrV4, datagram: &[u8]) {
+        fn send(&self, to: SocketAddr, datagram: &[u8]) {
             self.sent.borrow_mut().push((to, datagram.to_vec()));
         }
 
@@ -185,8 +188,8 @@ mod tests {
         }
     }
 
-    fn endpoint(node: u8) -> SocketAddrV4 {
-        SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, node), 4789)
+    fn endpoint(node: u8) -> SocketAddr {
+        ([192, 0, 2, node], 4789).into()
     }
 
     fn packet(from: u8, to: u8) -> Vec<u8> {
@@ -196,7 +199,7 @@ mod tests {
     fn pair(wire: &Wire) -> [Router; 2] {
         [0, 1].map(|node| {
             let other = 1 - node;
-            let allowed = [(Ipv4Addr::new(10, 42, other, 0), 24)].into();
+            let allowed = [([10, 42, other, 0].into(), 24)].into();
             let peer =
                 Peer { key: Secret([other; 32]).public(), endpoint: Some(endpoint(other)), allowed, keepalive: 0 };
             let mut router = Router::new(&Secret([node; 32]));
@@ -210,7 +213,7 @@ mod tests {
         let mut captured = Vec::new();
         while !wire.sent.borrow().is_empty() {
             for (to, datagram) in wire.sent.take() {
-                let node = to.ip().octets()[3];
+                let node = u8::from(to == endpoint(1));
                 routers[usize::from(node)].decrypt(endpoint(1 - node), &datagram, wire);
                 captured.extend((node == 0).then_some(datagram));
             }

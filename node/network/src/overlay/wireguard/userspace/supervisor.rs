@@ -1,6 +1,6 @@
 //! Starts, adopts and configures the WireGuard process.
 
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::UdpSocket;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
@@ -47,7 +47,8 @@ impl Supervisor {
     pub(crate) async fn write(&mut self, config: &Config, secret: Secret, device: Device) -> io::Result<()> {
         let file = fs::metadata(&config.processes.program)?;
         let build = format!("{} {}.{}", file.size(), file.mtime(), file.mtime_nsec());
-        let setup = Setup { build, port: device.port, control_socket: config.processes.wireguard_socket() };
+        let address = (config.wildcard_address(), device.port).into();
+        let setup = Setup { build, address, control_socket: config.processes.wireguard_socket() };
         let mut process = match self.running.take() {
             Some((process, running)) if running == setup => process,
             outdated => self.start(config, &setup, outdated.map(|(process, _)| process)).await?,
@@ -61,7 +62,7 @@ impl Supervisor {
     async fn start(&mut self, config: &Config, setup: &Setup, predecessor: Option<Process>) -> io::Result<Process> {
         if self.is_port_taken {
             // Otherwise each retry would cost a copy of the program.
-            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, setup.port))?;
+            UdpSocket::bind(setup.address)?;
         }
         if let Some(last) = self.started_at.replace(Instant::now()) {
             tokio::time::sleep_until(last + MIN_RESTART_INTERVAL).await;
