@@ -1,5 +1,6 @@
 //! Everything that a running process knows about its options.
 
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 
 use corten_admin_api::config::{OptionValue, Scope};
@@ -32,7 +33,9 @@ impl Configuration {
         let (effective, values) = Self::resolve(&settings, &own, &cache);
         let options = effective.parse(&values)?;
         let Options { node_cidr_mask_size, overlay, overlay_port, .. } = options;
-        settings.network = Network { node_cidr_mask_size, overlay, overlay_port, ..settings.network };
+        let ranges = settings.network.ranges;
+        let ranges = cache.document.as_ref().map_or(ranges, |document| document.complete(ranges));
+        settings.network = Network { ranges, node_cidr_mask_size, overlay, overlay_port };
         Ok(Self { settings, options, effective, own, cache })
     }
 
@@ -90,6 +93,14 @@ impl Configuration {
         &self.settings.network
     }
 
+    /// Returns the address on which the API, the kubelet API and replication listen. `::` stands for both families.
+    #[must_use]
+    pub fn listen_address(&self) -> IpAddr {
+        let address = self.options.bind_address;
+        let is_dual_stack = address.is_unspecified() && self.network().ranges.ipv6.is_some();
+        if is_dual_stack { Ipv6Addr::UNSPECIFIED.into() } else { address.into() }
+    }
+
     /// Describes each option that applies to this machine, sorted by key.
     #[must_use]
     pub fn describe(&self) -> Vec<OptionValue> {
@@ -142,7 +153,9 @@ impl Configuration {
         let given = given.find_map(|(values, source)| Some((option.join(values?.0.get(name)?), source)));
         let detected = || match name {
             "node-name" => Some((self.node().name.clone(), "detected")),
-            "node-ip" => Some((self.node().ip.to_string(), "detected")),
+            "node-ip" => {
+                Some((option.join(&Vec::from_iter(self.node().ips().iter().map(ToString::to_string))), "detected"))
+            }
             "data-dir" if self.options.data_dir != Path::new(DATA_DIR) => {
                 Some((self.options.data_dir.display().to_string(), "flag"))
             }

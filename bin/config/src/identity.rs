@@ -1,6 +1,6 @@
 //! The identity of a node: its name, and where it is reached.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use corten_join::ServerUrl;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,10 @@ pub struct Identity {
     pub name: String,
     /// Its address.
     #[serde(rename = "nodeIp")]
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
+    /// Its address of the other family, in a dual-stack cluster.
+    #[serde(rename = "nodeSecondIp", default, skip_serializing_if = "Option::is_none")]
+    pub second_ip: Option<IpAddr>,
     /// Its address for clients outside of its network.
     #[serde(rename = "nodeExternalIp", default, skip_serializing_if = "Option::is_none")]
     pub external_ip: Option<Ipv4Addr>,
@@ -40,9 +43,21 @@ impl Identity {
         self.server.is_some()
     }
 
+    /// Returns the node IP, and the second address if there is one.
+    #[must_use]
+    pub fn ips(&self) -> Vec<IpAddr> {
+        [self.ip].into_iter().chain(self.second_ip).collect()
+    }
+
+    /// Returns the address of a server's own API.
+    #[must_use]
+    pub fn api_address(&self) -> SocketAddr {
+        SocketAddr::new(self.ip, self.api_port)
+    }
+
     /// Returns the API server URL.
     pub fn url(&self) -> String {
-        self.server.as_ref().map_or_else(|| format!("https://{}:{}", self.ip, self.api_port), ToString::to_string)
+        self.server.as_ref().map_or_else(|| format!("https://{}", self.api_address()), ToString::to_string)
     }
 
     /// Returns the URL of a server's API at its external address.

@@ -83,7 +83,8 @@ impl Settings {
             version: formats::SETTINGS,
             node: Identity {
                 name: String::new(),
-                ip: Ipv4Addr::UNSPECIFIED,
+                ip: Ipv4Addr::UNSPECIFIED.into(),
+                second_ip: None,
                 external_ip: None,
                 port: 0,
                 api_port: 0,

@@ -1,6 +1,5 @@
 //! This machine's part of a cluster: a node, and either the control plane or a connection to it.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -268,7 +267,8 @@ fn start_worker(
     clock: &Clock,
     tasks: &Tasks,
 ) -> anyhow::Result<(Role, NodeConnection)> {
-    let (dir, address) = (settings.paths.pki_dir(), IpAddr::V4(settings.node.ip));
+    let dir = settings.paths.pki_dir();
+    let corten_config::identity::Identity { ip, second_ip, .. } = settings.node;
     let pki = NodePki::load(&dir).map_err(|error| {
         let name = &settings.node.name;
         anyhow::anyhow!("{error}; run `kubectl delete node {name}`, then here `corten join {url} --token TOKEN`")
@@ -277,7 +277,7 @@ fn start_worker(
         Arc::new(Worker::new(url, pki.clone(), &settings.node.name, clock)?.with_epoch(KnownEpoch::load(&dir)));
     let (shared, cancel) = (Arc::clone(&worker), tasks.cancelled());
     tasks.spawn("renewal", async move {
-        cancel.run_until_cancelled(shared.renew_certificates(&dir, address)).await;
+        cancel.run_until_cancelled(shared.renew_certificates(&dir, ip, second_ip)).await;
     });
     let revocations = corten_roles::worker_revocations(&settings.paths.pki_dir(), tasks)?;
     let informers = Informers::new(worker.network_client(), tasks.cancelled());

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::Node;
 use corten_api::api::discovery::v1::EndpointSlice;
-use corten_api::node_network::{external_ip, internal_ip, site};
+use corten_api::node_network::{external_ip, internal_ip, internal_ips, site};
 use corten_client::{Informer, Informers};
+use corten_config::identity::Identity;
 use corten_config::{Settings, files};
 use corten_join::ServerUrl;
 use serde::{Deserialize, Serialize};
@@ -39,7 +40,7 @@ pub(crate) fn follow(
     settings: &Settings,
 ) -> impl Future<Output = ()> + use<> {
     let data_dir = &settings.paths.data_dir;
-    let name = settings.node.name.clone();
+    let own = settings.node.clone();
     let nodes = informers.get::<Node>();
     let path: PathBuf = data_dir.join(FILE);
     let mut known = load(data_dir);
@@ -53,7 +54,11 @@ pub(crate) fn follow(
     });
     let listener = sender.clone();
     nodes.on_change(move |before, after| {
-        if before.and_then(external_ip) != after.and_then(external_ip) || before.map(site) != after.map(site) {
+        let [old, new] = [before, after].map(|node| node.into_iter().flat_map(internal_ips));
+        if old.ne(new)
+            || before.and_then(external_ip) != after.and_then(external_ip)
+            || before.map(site) != after.map(site)
+        {
             listener.send_modify(|_| {});
         }
     });
@@ -62,7 +67,7 @@ pub(crate) fn follow(
         nodes.synced().await;
         while alive.changed().await.is_ok() {
             let addresses = alive.borrow_and_update().clone();
-            let servers = merge(addresses.into_iter().map(|address| url(address, &nodes, &name)).collect(), &known);
+            let servers = merge(addresses.into_iter().map(|address| url(address, &nodes, &own)).collect(), &known);
             if servers == std::mem::replace(&mut known, servers.clone()) {
                 continue;
             }
@@ -76,12 +81,14 @@ pub(crate) fn follow(
 }
 
 /// A worker at another site uses a server's external address: the internal one needs the overlay, which needs the API.
-fn url(server: SocketAddr, nodes: &Informer<Node>, own_name: &str) -> ServerUrl {
-    if nodes.get("", own_name).is_none_or(|node| site(&node).is_empty()) {
-        return server.into();
+fn url(server: SocketAddr, nodes: &Informer<Node>, own: &Identity) -> ServerUrl {
+    let internal = corten_roles::server_address(server, own.ip, nodes);
+    // External addresses are IPv4.
+    if own.ip.is_ipv6() || nodes.get("", &own.name).is_none_or(|node| site(&node).is_empty()) {
+        return internal.into();
     }
     let found = nodes.find(|node| site(node).is_empty() && internal_ip(node).is_some_and(|ip| ip == server.ip()));
-    found.iter().find_map(|node| external_ip(node)).map_or(server, |address| (address, server.port()).into()).into()
+    found.iter().find_map(|node| external_ip(node)).map_or(internal, |address| (address, server.port()).into()).into()
 }
 
 /// Keeps servers that are down after those that are alive, because they may be the first to come back.

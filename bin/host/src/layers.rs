@@ -1,7 +1,7 @@
 //! Precedence of a machine's own options: command line, configuration file, saved flags, options inherited from a
 //! snapshot or another server, defaults.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
@@ -49,7 +49,7 @@ pub(crate) struct Membership {
 
 impl Membership {
     /// Returns the settings of an earlier start as those of a worker of this cluster.
-    pub(crate) fn apply_to(&self, settings: &Settings, ip: Ipv4Addr) -> Settings {
+    pub(crate) fn apply_to(&self, settings: &Settings, ip: IpAddr) -> Settings {
         let node = Identity { server: Some(self.server.clone()), ip, ..settings.node.clone() };
         Settings { node, network: self.network, ..settings.clone() }
     }
@@ -140,6 +140,9 @@ impl Layers {
         }
         let config = Configuration::new(settings, own, cache)?;
         config.options.check()?;
+        if self.typed.is_some() && self.membership.is_none() {
+            self.check_requested_ranges(&config)?;
+        }
         let previous = self.previous.as_ref().map(|saved| saved.sources.given()).unwrap_or_default();
         if given.first("max-pods") != previous.first("max-pods") {
             config.options.check_max_pods()?;
@@ -150,15 +153,31 @@ impl Layers {
         Ok(config)
     }
 
+    /// Validates IPv6 ranges that the cluster has yet to accept.
+    fn check_requested_ranges(&self, config: &Configuration) -> anyhow::Result<()> {
+        let requested = self.requested_ranges()?;
+        if self.explicit().0.contains_key("node-cidr-mask-size-ipv6") {
+            requested.require_ipv6("--node-cidr-mask-size-ipv6")?;
+        }
+        if requested != config.network().ranges {
+            requested.check(&address::ipv6_addresses(), config.options.node_cidr_mask_sizes())?;
+        }
+        Ok(())
+    }
+
+    fn requested_ranges(&self) -> anyhow::Result<Ranges> {
+        Ranges::choose(&self.options.cluster_cidr, &self.options.service_cidr, self.existing_ranges())
+    }
+
     fn settings(&self) -> anyhow::Result<Settings> {
         let options = &self.options;
         let server = self.membership.as_ref().map(|membership| membership.server.clone());
         let network = match &self.membership {
             Some(membership) => membership.network,
-            None => Network {
-                ranges: Ranges::choose(options.cluster_cidr, options.service_cidr, self.existing_ranges())?,
-                ..Network::default()
-            },
+            None => {
+                let requested = self.requested_ranges()?;
+                Network { ranges: self.existing_ranges().unwrap_or(requested), ..Network::default() }
+            }
         };
         let is_forgotten = |saved: &Settings| {
             // It is detected, so a value of the configuration file has been removed from there.
@@ -168,9 +187,11 @@ impl Layers {
         let towards = server.as_ref().or(self.joins_through.as_ref().filter(|_| previous.is_none()));
         let detect = || address::node_ip(&network.ranges, towards, previous);
         let flags = self.flags.select(|policy| server.is_none() || !policy.is_for_servers());
+        let ip = options.given_node_ip().map_or_else(detect, Ok)?;
         let node = Identity {
             name: self.node_name(),
-            ip: options.given_node_ip().map_or_else(detect, Ok)?,
+            ip,
+            second_ip: address::second_ip(options, &network.ranges, ip, previous.map(|saved| &saved.node)),
             external_ip: options.node_external_ip,
             port: options.node_port,
             api_port: options.api_port,
@@ -215,10 +236,10 @@ impl Layers {
     pub(crate) fn check_worker_options(&self) -> anyhow::Result<()> {
         let Some(membership) = &self.membership else { return Ok(()) };
         let (given, shared) = (self.new_options().select(Policy::is_for_servers), membership.network.options());
-        for (name, value) in given.0.keys().filter_map(|name| Some((name, given.first(name)?))) {
+        for (name, value) in given.0.iter().map(|(name, items)| (name, items.join(","))) {
             match shared.iter().find(|(option, _)| option == name) {
                 Some((_, actual)) => ensure!(
-                    actual == value,
+                    *actual == value,
                     "the cluster has --{name} {actual}, not {value}: omit the option, because workers follow the server"
                 ),
                 None => bail!("--{name} applies to the server, and this machine is a worker: omit the option"),
@@ -253,10 +274,10 @@ impl Layers {
 
     /// Returns the ranges of the cluster that this machine ran, restored or is joining as a server.
     fn existing_ranges(&self) -> Option<Ranges> {
-        let range = |name| self.inherited.first(name)?.parse().ok();
-        let inherited = range("cluster-cidr").zip(range("service-cidr"));
-        let inherited = inherited.map(|(cluster_cidr, service_cidr)| Ranges { cluster_cidr, service_cidr });
-        inherited.or(self.previous.as_ref().map(|saved| saved.network.ranges))
+        let inherited = self.inherited.0.get("cluster-cidr").zip(self.inherited.0.get("service-cidr"));
+        let inherited = inherited.and_then(|(cluster, service)| Ranges::parse(cluster, service));
+        let ranges = inherited.or(self.previous.as_ref().map(|saved| saved.network.ranges))?;
+        Some(self.joined.as_ref().or(self.cache.document.as_ref()).map_or(ranges, |cluster| cluster.complete(ranges)))
     }
 
     fn saved_node_name(&self) -> Option<String> {
@@ -322,5 +343,24 @@ mod tests {
                 assert_eq!(&resumed[key], value, "{key}");
             }
         }
+    }
+
+    #[test]
+    fn an_existing_cluster_starts_without_ipv6_until_it_has_accepted_the_ranges() {
+        let directory = tempfile::tempdir().unwrap();
+        let start = |text: &str| {
+            let mut flags = values(text);
+            flags.set("node-ip", "192.0.2.1");
+            flags.set("data-dir", directory.path().display());
+            Layers::load(&flags)?.resolve()
+        };
+        let dual = "{cluster-cidr: '10.42.0.0/16,fd00:42::/56', service-cidr: '10.43.0.0/16,fd00:43::/112'}";
+        let new = start(dual).unwrap();
+        assert!(new.network().ranges.ipv6.is_some());
+        start("").unwrap().settings.save().unwrap();
+        assert_eq!(start(dual).unwrap().network().ranges, Ranges::default());
+        assert!(start(&dual.replace("fd00:42::/56", "fd00::/16")).is_err_and(|it| it.to_string().contains("overlap")));
+        new.settings.save().unwrap();
+        assert_eq!(start("").unwrap().network().ranges, new.network().ranges);
     }
 }

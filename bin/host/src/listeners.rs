@@ -1,7 +1,7 @@
 //! The cluster's listening ports, bound before the components start.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
 use anyhow::anyhow;
 use corten_admin_api::problem::{Problem, Severity};
@@ -29,19 +29,19 @@ pub(crate) fn check(config: &Configuration) -> impl Iterator<Item = Problem> {
 
 /// The API stays on localhost, which is a name of the cluster's registry and the target of SSH tunnels.
 fn bind_api(config: &Configuration) -> Result<Vec<TcpListener>, Problem> {
-    let addresses = match config.options.bind_address {
+    let addresses = match config.listen_address() {
         _ if config.node().is_worker() => Vec::new(),
-        Ipv4Addr::UNSPECIFIED => vec![Ipv4Addr::UNSPECIFIED],
-        address => vec![address, Ipv4Addr::LOCALHOST],
+        address if address.is_unspecified() => vec![address],
+        address => vec![address, Ipv4Addr::LOCALHOST.into()],
     };
     addresses.into_iter().map(|address| bind("--api-port", "the API server", address, config.node().api_port)).collect()
 }
 
 fn bind_node(config: &Configuration) -> Result<TcpListener, Problem> {
-    bind("--node-port", "the node", config.options.bind_address, config.node().port)
+    bind("--node-port", "the node", config.listen_address(), config.node().port)
 }
 
-fn bind(option: &str, server: &str, address: Ipv4Addr, port: u16) -> Result<TcpListener, Problem> {
+fn bind(option: &str, server: &str, address: IpAddr, port: u16) -> Result<TcpListener, Problem> {
     let listener = corten_roles::sockets::listen(address, port);
     listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener)).map_err(|error| {
         let (message, alternative) = match error.kind() {

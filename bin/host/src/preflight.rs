@@ -35,7 +35,14 @@ pub(crate) fn check(config: &Configuration) -> anyhow::Result<()> {
         }
         options.datastore_tls()?;
     }
-    settings.network.ranges.check(settings.node.ip, settings.network.node_cidr_mask_size)?;
+    if settings.node.ip.is_ipv6() {
+        settings.network.ranges.require_ipv6(&format!("the IPv6 node IP {}", settings.node.ip))?;
+    }
+    // The start that adds the IPv6 ranges may name the second address already.
+    if let Some(second) = options.node_ip.get(1).filter(|_| options.cluster_cidr.len() < 2) {
+        settings.network.ranges.require_ipv6(&format!("the second address of --node-ip, {second},"))?;
+    }
+    settings.network.ranges.check(&settings.node.ips(), options.node_cidr_mask_sizes())?;
     if let Some(address) = settings.node.external_ip.filter(|address| settings.network.ranges.contains(*address)) {
         bail!("--node-external-ip {address} is inside the pod or service CIDR: give the machine's public address");
     }
@@ -68,7 +75,7 @@ pub(crate) fn check(config: &Configuration) -> anyhow::Result<()> {
     }
     check_docker_socket(config)?;
     registries::check(config)?;
-    settings.network.ranges.check_pool(&options.load_balancer_pool, &[settings.node.ip.into()])?;
+    settings.network.ranges.check_pool(&options.load_balancer_pool, &settings.node.ips())?;
     settings.admin_kubeconfig().map_or(Ok(()), kubeconfig::check)
 }
 

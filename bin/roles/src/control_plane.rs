@@ -15,7 +15,7 @@ use corten_config::cluster::{CACHE_FILE, Cache};
 use corten_config::network::Ranges;
 use corten_config::paths::Paths;
 use corten_config::{Options, identity};
-use corten_controllers::{CertificateOrder, Signer, SilentNodes};
+use corten_controllers::{CertificateOrder, ClusterCidr, Signer, SilentNodes};
 use corten_etcd::LocalMember;
 use corten_join::{ClusterInfo, Fallback};
 use corten_pki::{Pki, PkiOptions, SigningParams};
@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::LiveConfig;
-use crate::dialer::Dialer;
+use crate::dialer::{Dialer, NodeConnector};
 use crate::election::Election;
 use crate::fence::Fence;
 use crate::health::Health;
@@ -231,17 +231,17 @@ impl ControlPlane {
     }
 
     fn start_controllers(&self, config: &ControlPlaneConfig, tasks: &Tasks) -> anyhow::Result<()> {
+        let cluster_cidrs = config.ranges().cluster_cidrs().into_iter().zip(config.options().node_cidr_mask_sizes());
         let controllers = corten_controllers::Config {
             clock: config.clock.clone(),
             random: config.random.clone(),
             root_ca_pem: self.pki.ca_pem().to_owned(),
             apiserver_addresses: self.pki.apiserver_addresses().to_vec(),
             signer: signer(Arc::clone(&self.pki), self.store.clone()),
-            cluster_cidr: config.ranges().cluster_cidr,
-            node_cidr_mask_size: config.options().node_cidr_mask_size,
+            cluster_cidrs: cluster_cidrs.map(|(cidr, node_mask_size)| ClusterCidr { cidr, node_mask_size }).collect(),
             load_balancer_pool: config.options().load_balancer_pool.clone(),
             api_address: config.options().api_address,
-            service_cidr: config.ranges().service_cidr,
+            service_cidrs: config.ranges().service_cidrs(),
             overlay_port: config.options().overlay_port,
             peer_port: config.options().peer_port,
             silent_nodes: self.silent_nodes.subscribe(),
@@ -288,7 +288,7 @@ impl ControlPlane {
         let listener = std::net::TcpListener::bind(address)
             .and_then(|listener| listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)))
             .with_context(|| format!("cannot listen on --etcd-listen {address}"))?;
-        let ip = if address.ip().is_unspecified() { config.node().ip.into() } else { address.ip() };
+        let ip = if address.ip().is_unspecified() { config.node().ip } else { address.ip() };
         let client_url = format!("https://{}", SocketAddr::new(ip, address.port()));
         let (member, tls) =
             (LocalMember { name: config.node().name.clone(), client_url }, self.pki.administrators_tls(&[b"h2"])?);
@@ -328,19 +328,22 @@ fn server_config(
         clock: config.clock.clone(),
         random: config.random.clone(),
         service_range: (config.ranges().service_cidr.network(), config.ranges().service_cidr.prefix_len()),
-        second_service_range: None,
+        second_service_range: config.ranges().ipv6.map(|it| (it.service_cidr.network(), it.service_cidr.prefix_len())),
         dns_address: Some(config.ranges().dns_address()),
-        node_address: IpAddr::V4(config.node().ip),
+        node_address: config.node().ip,
         port: config.node().api_port,
         pki: Arc::clone(pki),
-        dialer: Arc::new(Dialer::new(pki.kubelet_client_tls()?)),
+        dialer: Arc::new(NodeConnector {
+            dialer: Dialer::new(pki.kubelet_client_tls()?),
+            own_ips: config.node().ips(),
+        }),
     })
 }
 
 async fn open_pki(config: &ControlPlaneConfig) -> anyhow::Result<Arc<Pki>> {
     let options = PkiOptions {
         node_name: config.node().name.clone(),
-        addresses: vec![IpAddr::V4(config.node().ip)],
+        addresses: config.node().ips(),
         service_address: IpAddr::V4(config.ranges().api_address()),
         names: config.options().certificate_names(),
     };

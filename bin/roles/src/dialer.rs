@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_api::api::core::v1::Node;
+use corten_api::node_network::internal_ips;
 use corten_apiserver::{NodeDialer, NodeStream};
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -38,11 +39,18 @@ impl Dialer {
     }
 }
 
+/// The API server's connections to nodes and pods.
+pub(crate) struct NodeConnector {
+    pub(crate) dialer: Dialer,
+    /// This server's addresses.
+    pub(crate) own_ips: Vec<IpAddr>,
+}
+
 #[async_trait]
-impl NodeDialer for Dialer {
+impl NodeDialer for NodeConnector {
     async fn dial(&self, node: &Node) -> io::Result<Box<dyn NodeStream>> {
-        let (address, port) = endpoint(node).ok_or_else(|| io::Error::other("the node has no internal address"))?;
-        Ok(Box::new(self.connect(SocketAddr::new(address, port)).await?))
+        let missing = || io::Error::other("the node has no internal address of a family that this server has");
+        Ok(Box::new(self.dialer.connect(endpoint(node, &self.own_ips).ok_or_else(missing)?).await?))
     }
 
     /// Dials directly: the process runs in the node's network namespace, which has routes to pods and nodes.
@@ -58,11 +66,14 @@ impl NodeDialer for Dialer {
     }
 }
 
-/// Returns the kubelet endpoint from the node's status.
-pub(crate) fn endpoint(node: &Node) -> Option<(IpAddr, u16)> {
-    let status = node.status.as_ref()?;
-    let internal = status.addresses.iter().flatten().find(|address| address.type_ == "InternalIP")?;
-    let port = status.daemon_endpoints.as_ref().and_then(|endpoints| endpoints.kubelet_endpoint.as_ref());
+/// Returns the kubelet endpoint in a family that is among `own_ips`.
+pub(crate) fn endpoint(node: &Node, own_ips: &[IpAddr]) -> Option<SocketAddr> {
+    endpoints(node).into_iter().find(|endpoint| own_ips.iter().any(|own| own.is_ipv4() == endpoint.is_ipv4()))
+}
+
+/// Returns the kubelet endpoints from the node's status, that of its node IP first.
+pub(crate) fn endpoints(node: &Node) -> Vec<SocketAddr> {
+    let port = node.status.as_ref().and_then(|status| status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref());
     let port = port.and_then(|endpoint| u16::try_from(endpoint.port).ok()).filter(|port| *port != 0);
-    Some((internal.address.parse().ok()?, port.unwrap_or(KUBELET_PORT)))
+    internal_ips(node).map(|address| SocketAddr::new(address, port.unwrap_or(KUBELET_PORT))).collect()
 }

@@ -1,6 +1,5 @@
 //! Connects a server's in-process clients to the other servers, for the time in which it cannot use the store.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use corten_apiserver::{Identity, Server};
@@ -20,7 +19,7 @@ pub(crate) fn start(
     config: &ControlPlaneConfig,
     tasks: &Tasks,
 ) -> anyhow::Result<Arc<Fallback>> {
-    let own = SocketAddr::new(config.node().ip.into(), config.node().api_port).into();
+    let own = config.node().api_address().into();
     let fallback = Fallback::new(own, pki.node().api_tls()?, pki.admin_tls()?, config.clock.clone());
     let (shared, has_store, store, cancel) =
         (Arc::clone(&fallback), server.has_store(), store.clone(), tasks.cancelled());

@@ -27,7 +27,7 @@ pub(crate) fn start(
         default_certificate: (config.options().ingress_default_certificate.as_ref())
             .and_then(|key| key.split_once('/'))
             .map(|(namespace, name)| Key::new(namespace, name)),
-        internal_ranges: vec![config.ranges().cluster_cidr.into(), config.ranges().service_cidr.into()],
+        internal_ranges: config.ranges().all(),
         has_address_pool: !config.options().load_balancer_pool.is_empty(),
         reserved_ports: [config.node().api_port, config.options().peer_port]
             .into_iter()

@@ -42,7 +42,7 @@ pub use control_plane::{ClusterFiles, ControlPlane, ControlPlaneConfig, FilesFor
 pub use datastore::{CLUSTER_ID_FILE, SECRETS_PREFIX};
 pub use health::Health;
 pub use maintenance::{Follower, RELEASE_FILES};
-pub use node::servers::api_servers;
+pub use node::servers::{api_servers, server_address};
 pub use node::{Node, NodeConfig, NodeConnection, OpeningNode};
 pub use revocation::{REVOCATIONS_FILE, worker_revocations};
 pub use transfer::transfer_layout;

@@ -1,7 +1,7 @@
 //! The servers of a cluster: starts replication, and serves the routes that add, list and remove servers.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use anyhow::Context;
@@ -68,7 +68,7 @@ fn describe(Member { id, peer, is_voter, status }: Member) -> MemberInfo {
 }
 
 /// Binds the peer port.
-pub fn peer_config(peer: Peer, bind_address: Ipv4Addr, pki: &Pki) -> anyhow::Result<PeerConfig> {
+pub fn peer_config(peer: Peer, bind_address: IpAddr, pki: &Pki) -> anyhow::Result<PeerConfig> {
     let port = peer.address.port();
     let listener = crate::sockets::listen(bind_address, port).with_context(|| {
         format!("cannot listen on port {port} of the server {}; free it, or choose another with --peer-port", peer.name)
@@ -155,9 +155,7 @@ impl Members {
     async fn replicate(&self) -> anyhow::Result<Option<Invitation>> {
         let _starting = self.starting.lock().await;
         if let (Some(peer), None) = (&self.peer, self.store.invitation().await) {
-            self.store
-                .replicate(peer_config(peer.clone(), self.live.started().options.bind_address, &self.pki)?)
-                .await?;
+            self.store.replicate(peer_config(peer.clone(), self.live.started().listen_address(), &self.pki)?).await?;
         }
         Ok(self.store.invitation().await)
     }

@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::dialer::{self, Dialer};
+use crate::dialer::Dialer;
 use crate::{ControlPlane, ControlPlaneConfig, election};
 
 pub(crate) const LEASE: &str = "kube-scheduler";
@@ -77,7 +77,8 @@ impl Decisions {
         if holder == self.node_name || !path.iter().all(is_name) {
             return Ok((self.local)(path));
         }
-        let (ip, _) = dialer::endpoint(&Api::<Node>::all(client).get(&holder).await?).context("it has no address")?;
+        let ip = corten_api::node_network::internal_ip(&Api::<Node>::all(client).get(&holder).await?)
+            .context("it has no address")?;
         let address = SocketAddr::new(ip, self.port);
         let stream = TokioIo::new(self.dialer.connect(address).await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;

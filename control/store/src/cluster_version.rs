@@ -19,6 +19,8 @@ pub const REVOCATION: u32 = 3;
 pub const CA_ROTATION: u32 = 3;
 /// Servers send each other their history records.
 pub const HISTORY_COPIES: u32 = 3;
+/// The cluster can have IPv6 ranges.
+pub const DUAL_STACK: u32 = 3;
 /// The highest version that this release supports.
 pub const SUPPORTED: u32 = IMAGE_COPIES;
 

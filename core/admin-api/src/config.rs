@@ -26,7 +26,7 @@ pub enum Change {
     Live,
     /// When the process restarts. Containers keep running.
     Restart,
-    /// Never: the value is chosen when the cluster is created.
+    /// Never: the value is chosen when the cluster is created. A list can gain an item, at a restart.
     Fixed,
 }
 

@@ -81,7 +81,7 @@ pub(crate) fn run(
         if *output == Output::Text {
             print_table(changed());
         }
-        if stored.revision != before.revision && changed().any(|option| option.change == Change::Restart) {
+        if stored.revision != before.revision && changed().any(|option| option.change != Change::Live) {
             eprintln!("The servers restart one at a time. Containers keep running.");
         }
         let report = if *no_wait { stored } else { wait(&connection, stored).await? };

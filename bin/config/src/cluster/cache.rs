@@ -189,7 +189,12 @@ impl Cache {
         let removed = self.seen.keys().filter(is_removed).chain(&self.forgotten).map(|name| (name.as_str(), None));
         let changed = given(own).filter(|(name, value)| is_changed(name, value));
         let all = removed.chain(changed.map(|(name, value)| (name.as_str(), Some(value))));
-        all.filter(|(name, _)| options::has_policy(name, |policy| policy.change != Change::Fixed)).collect()
+        let changeable = all.filter(|(name, _)| options::has_policy(name, |policy| policy.change != Change::Fixed));
+        let extends = |(name, value): &(&String, &OwnValue)| {
+            let option = options::find(name).filter(|option| option.policy.change == Change::Fixed);
+            option.zip(document.text(name)).is_some_and(|(option, stored)| option.is_extended(stored, &value.text))
+        };
+        changeable.chain(given(own).filter(extends).map(|(name, value)| (name.as_str(), Some(value)))).collect()
     }
 
     /// Returns the changes that this server must make to the cluster. Fails if one of their files is unreadable,

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::files;
+use crate::network::Ranges;
 use crate::options::{self, Declaration, Policy};
 
 /// Namespace of the ConfigMap and of its Secrets.
@@ -166,6 +167,23 @@ impl Document {
     #[must_use]
     pub fn value(&self, name: &str) -> Option<&Value> {
         self.entries.get(name)?.value.as_ref()
+    }
+
+    /// Returns the value of an option that is set and takes no file.
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        match self.value(name)? {
+            Value::Text(text) => Some(text),
+            Value::File(_) => None,
+        }
+    }
+
+    /// Returns a server's ranges with the cluster's IPv6 ones, or their absence. Nodes and Services keep what they get
+    /// from a range, so a server's own IPv6 ranges apply only once the cluster has accepted them.
+    #[must_use]
+    pub fn complete(&self, ranges: Ranges) -> Ranges {
+        let items = |name| Some(options::find(name)?.split(self.text(name)?));
+        let stored = || Ranges::parse(&items("cluster-cidr")?, &items("service-cidr")?);
+        stored().map_or(ranges, |stored| Ranges { ipv6: stored.ipv6, ..ranges })
     }
 
     /// Applies changes. A file with the same content keeps its Secret.

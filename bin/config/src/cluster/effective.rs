@@ -129,6 +129,9 @@ impl Effective {
         let own = Self(own.0.iter().map(|(name, value)| (name.clone(), value.into())).collect());
         let is_overridden = |option: &&Declaration| {
             let text = |values: &Self| values.0.get(option.name()).map(|resolved| resolved.text.clone());
+            if option.policy.change == Change::Fixed {
+                return text(&own).zip(text(self)).is_some_and(|(own, value)| option.is_extended(&own, &value));
+            }
             match (own.comparable(option), self.comparable(option)) {
                 (Some(Err(_)), _) => false,
                 // The cache lacks the content of a volatile file.
@@ -136,8 +139,7 @@ impl Effective {
                 (own_value, value) => own_value != value && text(&own) != text(self),
             }
         };
-        let given = options::all()
-            .filter(|option| option.policy.change != Change::Fixed && given.0.contains_key(option.name()));
+        let given = options::all().filter(|option| given.0.contains_key(option.name()));
         given.filter(is_overridden).map(Declaration::name).collect()
     }
 }

@@ -13,6 +13,8 @@ use super::*;
 use crate::network::Ranges;
 use crate::options::{Values, file};
 
+const DUAL_STACK: &str = "cluster-cidr=10.42.0.0/16,fd00:42::/56 service-cidr=10.43.0.0/16,fd00:43::/112";
+
 fn values(text: &str) -> Values {
     file::parse(text, Path::new("/")).unwrap()
 }
@@ -197,12 +199,17 @@ fn invalid_values_are_refused() {
     };
     check("load-balancer-pool=192.0.2.8/30,192.0.2.20-192.0.2.21 private-registry< snapshot-passphrase-file<a")
         .unwrap();
+    check(DUAL_STACK).unwrap();
     for (words, expected) in [
         ("overlay-prot=1", "did you mean \"overlay-port\"?"),
         ("max-pods=1", "max-pods is not a cluster option"),
         ("overlay-port=0", "invalid value '0' for '--overlay-port"),
         ("cluster-cidr=10.52.0.0/16", "is fixed"),
         ("cluster-cidr", "is fixed"),
+        ("cluster-cidr=fd00:42::/56,10.42.0.0/16", "add an IPv6 range after the IPv4 one"),
+        ("cluster-cidr=10.42.0.0/16,fd00:42::/56", "also set service-cidr"),
+        ("cluster-cidr=10.42.0.0/16,fd00::/16 service-cidr=10.43.0.0/16,fd00:43::/112", "overlap"),
+        ("node-cidr-mask-size-ipv6=80", "needs a dual-stack cluster"),
         ("load-balancer-pool=192.0.2.0/24", "includes a node's address"),
         ("oidc-client-id=a", "require both"),
         ("snapshot-dir=backups", "must be absolute"),
@@ -216,4 +223,23 @@ fn invalid_values_are_refused() {
         assert!(error.contains(expected) && !error.contains(scratch.path().to_str().unwrap()), "{words}: {error}");
     }
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn ipv6_ranges_apply_once_the_cluster_has_them_and_are_never_withdrawn() {
+    let ipv4 = document("cluster-cidr=10.42.0.0/16 service-cidr=10.43.0.0/16", &server("a"));
+    let dual = document(DUAL_STACK, &server("a"));
+    let flags = "{cluster-cidr: '10.42.0.0/16,fd00:42::/56', service-cidr: '10.43.0.0/16,fd00:43::/112'}";
+    let ranges = dual.complete(Ranges::default());
+    assert!(ranges.ipv6.is_some());
+    // As after the restore of an earlier snapshot.
+    assert_eq!(ipv4.complete(ranges), Ranges::default());
+    assert_eq!(after_start(flags, ipv4).changes(&own(flags), "a").unwrap(), changes(DUAL_STACK));
+
+    let cache = after_start(flags, dual);
+    for (later, overridden) in [(flags, &[][..]), ("", &[]), ("cluster-cidr: 10.42.0.0/16", &["cluster-cidr"])] {
+        assert_eq!(cache.changes(&own(later), "a").unwrap(), Changes::new(), "{later}");
+        let effective = Effective::on_server(&own(later), &cache, "a", Path::new("/run"));
+        assert_eq!(effective.overridden(&own(later), &values(later)), overridden);
+    }
 }

@@ -26,7 +26,12 @@ pub fn validate(
     }
     for option in options::all().filter(|option| option.policy.change == Change::Fixed) {
         let name = option.name();
-        ensure!(old.value(name).is_none() || !is_changed(name), "{name} is fixed when the cluster is created");
+        let Some(before) = old.text(name).filter(|_| is_changed(name)) else { continue };
+        let is_kept = |after| option.split(before) == option.split(after) || option.is_extended(before, after);
+        ensure!(
+            new.text(name).is_some_and(is_kept),
+            "{name} is fixed at {before}: the only possible change is to add an IPv6 range after the IPv4 one"
+        );
     }
 
     // The components that read a file at each use have their own parsers, which take a path.
@@ -46,8 +51,15 @@ pub fn validate(
         let options = effective.parse(&effective.over(&Values::default()))?;
         options.check()?;
         options.alerts()?;
-        Ranges::choose(options.cluster_cidr, options.service_cidr, Some(ranges))?;
-        ranges.check_mask_size(options.node_cidr_mask_size)?;
+        let before = old.complete(ranges);
+        let ranges = Ranges::choose(&options.cluster_cidr, &options.service_cidr, Some(before))?;
+        ranges.check_mask_sizes(options.node_cidr_mask_sizes())?;
+        if ranges != before {
+            ranges.check(nodes, options.node_cidr_mask_sizes())?;
+        }
+        if is_changed("node-cidr-mask-size-ipv6") && new.value("node-cidr-mask-size-ipv6").is_some() {
+            ranges.require_ipv6("node-cidr-mask-size-ipv6")?;
+        }
         if is_changed("load-balancer-pool") {
             ranges.check_pool(&options.load_balancer_pool, nodes)?;
         }

@@ -5,7 +5,7 @@
 //! the value is: `FILE`, `DIR`, `LOCATION` and `OUTPUT` are paths, and the cluster stores the content of a `FILE`.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use corten_controllers::parse_address_range;
 use corten_network::{Overlay, VXLAN_PORT};
 use corten_oidc::ALGORITHMS;
 use corten_store::Endpoint;
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 
 use super::parse::{self, CpuManagerPolicy, MemoryReservationPolicy, ShutdownGrace};
 use super::policy::{CLUSTER, INVOCATION, NETWORK, NODE, Policy, SERVER};
-use crate::network::{self, NODE_CIDR_MASK_SIZE};
+use crate::network::{self, NODE_CIDR_MASK_SIZE, NODE_CIDR_MASK_SIZE_IPV6};
 use crate::paths::{CGROUP_ROOT, DATA_DIR, KUBECONFIG, RUN_DIR};
 
 macro_rules! options {
@@ -66,9 +66,10 @@ options! {
         /// Name of this machine's node [default: the hostname at the first start]
         #[arg(value_name = "NAME")]
         node_name: Option<String> = NODE;
-        /// IP address of this node [default: the source address of the default route, tracked as it changes]
-        #[arg(value_name = "ADDRESS")]
-        node_ip: Option<Ipv4Addr> = NODE;
+        /// IP address of this node and, in a dual-stack cluster, one of the other family [default: the source address of
+        /// the default route, tracked as it changes]
+        #[arg(value_name = "ADDRESSES", value_delimiter = ',', value_parser = parse::node_address)]
+        node_ip: Vec<IpAddr> = NODE;
         /// Public address of this node, behind 1:1 NAT or on another interface; shown by Services, Ingresses and links
         #[arg(value_name = "ADDRESS", value_parser = parse::unicast_address)]
         node_external_ip: Option<Ipv4Addr> = NODE;
@@ -138,15 +139,22 @@ options! {
         history_size: u64 = SERVER;
     }
     "Network" {
-        /// CIDR for pod IPs; fixed at the first start [default: 10.42.0.0/16]
-        #[arg(value_name = "CIDR", value_parser = network::parse_cidr)]
-        cluster_cidr: Option<Ipv4Net> = NETWORK.fixed();
-        /// CIDR for service cluster IPs; fixed at the first start [default: 10.43.0.0/16]
-        #[arg(value_name = "CIDR", value_parser = network::parse_cidr)]
-        service_cidr: Option<Ipv4Net> = NETWORK.fixed();
-        /// Prefix length of each new node's pod CIDR
+        /// IPv4 CIDR for pod IPs and, for dual stack, an IPv6 one, such as 10.42.0.0/16,fd00:42::/56; each is fixed once it
+        /// is set [default: 10.42.0.0/16]
+        #[arg(value_name = "CIDRS", value_delimiter = ',', value_parser = network::parse_cidr)]
+        cluster_cidr: Vec<IpNet> = NETWORK.fixed();
+        /// IPv4 CIDR for service cluster IPs and, for dual stack, an IPv6 one, such as 10.43.0.0/16,fd00:43::/112; each is
+        /// fixed once it is set [default: 10.43.0.0/16]
+        #[arg(value_name = "CIDRS", value_delimiter = ',', value_parser = network::parse_cidr)]
+        #[arg(visible_alias = "service-cluster-ip-range")]
+        service_cidr: Vec<IpNet> = NETWORK.fixed();
+        /// Prefix length of each new node's IPv4 pod CIDR
         #[arg(value_name = "BITS", default_value_t = NODE_CIDR_MASK_SIZE, value_parser = clap::value_parser!(u8).range(16..=28))]
+        #[arg(visible_alias = "node-cidr-mask-size-ipv4")]
         node_cidr_mask_size: u8 = NETWORK;
+        /// Prefix length of each new IPv6 pod CIDR of a node
+        #[arg(value_name = "BITS", default_value_t = NODE_CIDR_MASK_SIZE_IPV6, value_parser = clap::value_parser!(u8).range(48..=124))]
+        node_cidr_mask_size_ipv6: u8 = CLUSTER;
         /// How pod traffic travels between nodes: vxlan, wireguard to encrypt it, or host-gw if all nodes are on one link
         #[arg(value_name = "MODE", default_value = "vxlan", value_parser = network::parse_overlay)]
         overlay: Overlay = NETWORK;
@@ -161,7 +169,7 @@ options! {
         #[arg(value_name = "PORT", default_value_t = 10256)]
         proxy_health_port: u16 = NODE;
         /// Address from the load balancer pool at which the API is served by any server that works
-        #[arg(value_name = "ADDRESS")]
+        #[arg(value_name = "ADDRESS", value_parser = parse::unicast_address)]
         api_address: Option<Ipv4Addr> = CLUSTER.inherited();
         /// Do not add rules for pod traffic to the host's firewall
         #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]

@@ -111,8 +111,10 @@ impl<'de> Visitor<'de> for Document {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         while let Some(key) = map.next_key::<String>()? {
-            let option = super::find(&key).filter(|option| option.policy.has_key);
-            let option = option.ok_or_else(|| A::Error::custom(super::unknown_key(&key)))?;
+            let option = super::find_key(&key).ok_or_else(|| A::Error::custom(super::unknown_key(&key)))?;
+            if self.0.iter().any(|(earlier, _)| earlier.name() == option.name()) {
+                return Err(A::Error::custom(format!("duplicate key: {} is given in two spellings", option.name())));
+            }
             let items = match option.argument.get_action() {
                 ArgAction::Append => map.next_value::<Option<Value>>()?.map(|list| items(&key, list)).transpose()?,
                 ArgAction::SetTrue => map.next_value::<Option<bool>>()?.map(|value| vec![value.to_string()]),
@@ -150,6 +152,11 @@ mod tests {
             ("node-name: no\npod-max-pids: -1", "--node-name=no --pod-max-pids=-1"),
             ("tls-san:\n- a.test\n- 192.0.2.1", "--tls-san=a.test --tls-san=192.0.2.1"),
             ("tls-san: a.test, b.test", "--tls-san=a.test --tls-san=b.test"),
+            (
+                "service-cluster-ip-range: 10.1.0.0/16,fd00::/112",
+                "--service-cidr=10.1.0.0/16 --service-cidr=fd00::/112",
+            ),
+            ("node-ip: [192.0.2.1, '2001:db8::1']", "--node-ip=192.0.2.1 --node-ip=2001:db8::1"),
             ("tls-san: []\neviction-hard: []", "--eviction-hard="),
             ("detach: false\ndisable-firewall-rules: yes", "--detach=false --disable-firewall-rules=true"),
             ("private-registry: r.yaml\ndata-dir: /d", "--data-dir=/d --private-registry=/etc/corten/r.yaml"),
@@ -169,6 +176,7 @@ mod tests {
             ("api-port: 70000", "key api-port: invalid value '70000'"),
             ("cpu-manager-policy: fast", "none, static"),
             ("api-port: 1\napi-port: 2", "duplicate"),
+            ("node-cidr-mask-size: 24\nnode-cidr-mask-size-ipv4: 25", "two spellings"),
             ("log: info\nnode-name: [a, b]", "line 2"),
             ("kube-reserved: {cpu: 1}", "kube-reserved takes a list"),
             ("api-port=7443", "lines such as"),

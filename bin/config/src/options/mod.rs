@@ -16,6 +16,7 @@ mod reference;
 mod snapshot;
 mod values;
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -56,6 +57,11 @@ pub fn find(name: &str) -> Option<&'static Declaration> {
     all().find(|option| option.name() == name)
 }
 
+/// Returns the option with this key in the configuration file, which may be upstream's spelling.
+fn find_key(key: &str) -> Option<&'static Declaration> {
+    all().find(|option| option.policy.has_key && (option.name() == key || option.aliases().contains(&key)))
+}
+
 /// Whether there is an option with this name, and its policy passes the test.
 pub fn has_policy(name: &str, test: impl FnOnce(Policy) -> bool) -> bool {
     find(name).is_some_and(|option| test(option.policy))
@@ -92,6 +98,11 @@ impl Declaration {
     #[must_use]
     pub fn name(&self) -> &str {
         self.argument.get_long().unwrap_or_default()
+    }
+
+    /// Returns the other spellings of its flag.
+    fn aliases(&self) -> Vec<&str> {
+        self.argument.get_all_aliases().unwrap_or_default()
     }
 
     /// Returns the value that applies if none is given, unless that depends on other things.
@@ -139,6 +150,11 @@ impl Declaration {
         items.map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     }
 
+    /// Whether `new` has the items of `old`, and more. That is the only change that a fixed option allows.
+    pub(crate) fn is_extended(&self, old: &str, new: &str) -> bool {
+        self.split(new).strip_prefix(&self.split(old)[..]).is_some_and(|added| !added.is_empty())
+    }
+
     /// Whether this value of the option is a path.
     pub(crate) fn is_path(&self, value: &str) -> bool {
         match self.value_name() {
@@ -167,7 +183,13 @@ impl Options {
                 "--api-address {address} is not in --load-balancer-pool: add it to the pool, or choose one of its addresses"
             );
         }
-        if let Some(address) = self.node_ip.filter(|_| !self.bind_address.is_unspecified()) {
+        if let [first, rest @ ..] = &self.node_ip[..] {
+            ensure!(
+                rest.len() <= 1 && rest.iter().all(|second| second.is_ipv4() != first.is_ipv4()),
+                "--node-ip has two addresses of one family: give one address, or an IPv4 and an IPv6 one"
+            );
+        }
+        if let Some(&address) = self.node_ip.first().filter(|_| !self.bind_address.is_unspecified()) {
             ensure!(
                 address == self.bind_address,
                 "--bind-address {} differs from --node-ip {address}, at which nodes and pods connect: give both the same \
@@ -192,8 +214,14 @@ impl Options {
 
     /// Returns the node IP, unless it is to be detected.
     #[must_use]
-    pub fn given_node_ip(&self) -> Option<std::net::Ipv4Addr> {
-        self.node_ip.or(Some(self.bind_address).filter(|address| !address.is_unspecified()))
+    pub fn given_node_ip(&self) -> Option<IpAddr> {
+        self.node_ip.first().copied().or(Some(self.bind_address.into()).filter(|it: &IpAddr| !it.is_unspecified()))
+    }
+
+    /// Returns the prefix lengths of a node's IPv4 and IPv6 pod CIDRs.
+    #[must_use]
+    pub fn node_cidr_mask_sizes(&self) -> [u8; 2] {
+        [self.node_cidr_mask_size, self.node_cidr_mask_size_ipv6]
     }
 
     /// Returns the scheduler's profiles.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
+use corten_api::node_network::{is_link_local, is_unicast};
 use corten_api::quantity::Quantity;
 use ipnet::IpNet;
 
@@ -89,15 +90,21 @@ pub(super) fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
 }
 
 pub(super) fn unicast_address(text: &str) -> Result<Ipv4Addr, &'static str> {
-    let address = text.parse().ok().filter(|address| corten_api::node_network::is_unicast(*address));
+    let address = text.parse::<Ipv4Addr>().ok().filter(|address| is_unicast(*address));
     address.ok_or("expected one IPv4 address that other machines can reach, such as 203.0.113.7")
+}
+
+pub(super) fn node_address(text: &str) -> Result<IpAddr, &'static str> {
+    let is_usable = |address: &IpAddr| address.is_ipv4() || is_unicast(*address) && !is_link_local(*address);
+    let address = text.trim().parse().ok().map(|address: IpAddr| address.to_canonical()).filter(is_usable);
+    address.ok_or("expected an IPv4 address, or an IPv6 address that other machines can reach")
 }
 
 pub(super) fn bind_address(text: &str) -> Result<Ipv4Addr, &'static str> {
     match text {
         "0.0.0.0" => Ok(Ipv4Addr::UNSPECIFIED),
         _ => unicast_address(text)
-            .map_err(|_| "expected 0.0.0.0, or an IPv4 address that pods and other nodes can reach"),
+            .map_err(|_| "expected 0.0.0.0, which includes IPv6 in a dual-stack cluster, or an IPv4 address that pods and other nodes can reach"),
     }
 }
 

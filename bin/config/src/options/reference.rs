@@ -11,12 +11,13 @@ These are the flags of `corten up`, `join`, `install` and `doctor`, and the keys
 
 - **Scope:** a *cluster* option has one value, in the store. A *node* option belongs to one machine, and a *server* option is one
   that workers refuse.
-- **Change:** a new value applies *live*, after a *restart* of the process, or never (*fixed*).
+- **Change:** a new value applies *live*, after a *restart* of the process, or never (*fixed*; a cluster can add IPv6 ranges).
 - **Saved:** the flag applies to later starts too.
 ";
 
 fn row(option: &Declaration) -> String {
     let (policy, (help, default)) = (option.policy, option.help());
+    let help = option.aliases().iter().fold(help, |help, alias| format!("{help}; also spelled `{alias}`"));
     let declared = option.default_value().filter(|value| !value.is_empty());
     let default = default.or(declared.map(|value| format!("`{value}`"))).unwrap_or_default();
     let scope = if !policy.is_cluster() && policy.workers == Workers::Refused { "server" } else { policy.scope.name() };

@@ -1,6 +1,6 @@
 //! The record of the network that a node must not leave.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 
 use corten_config::{Settings, files};
@@ -13,13 +13,13 @@ const VERSION: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Pin {
     version: u32,
-    pub(super) address: Ipv4Addr,
+    pub(super) address: IpAddr,
     /// `None` until a node of this release has run with the address.
     pub(super) interface: Option<String>,
 }
 
 impl Pin {
-    pub(super) fn new(address: Ipv4Addr, interface: Option<String>) -> Self {
+    pub(super) fn new(address: IpAddr, interface: Option<String>) -> Self {
         Self { version: VERSION, address, interface }
     }
 

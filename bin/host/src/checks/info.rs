@@ -1,12 +1,12 @@
 //! Collects the host information that the checks evaluate. Read-only.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use corten_base::{Clock, Timestamp};
 use corten_config::Settings;
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use rustix::fs::StatVfsMountFlags;
 use rustix::mount::{FsOpenFlags, fsopen};
 use rustix::thread::CapabilitySet;
@@ -30,8 +30,10 @@ pub(super) struct HostInfo {
     pub(super) now: Timestamp,
     pub(super) ca_valid_from: Option<Timestamp>,
     pub(super) has_node_ip: bool,
+    /// Also true if the node has no second address.
+    pub(super) has_second_ip: bool,
     /// Directly connected networks and their interfaces, without the cluster's own.
-    pub(super) networks: Vec<(Ipv4Net, String)>,
+    pub(super) networks: Vec<(IpNet, String)>,
 }
 
 pub(super) fn read(settings: &Settings) -> HostInfo {
@@ -63,8 +65,9 @@ pub(super) fn read(settings: &Settings) -> HostInfo {
         has_ca_bundle: corten_http::system_ca_certificates() > 0,
         now: Clock::system().now(),
         ca_valid_from: ca_valid_from(settings),
-        has_node_ip: address::is_local(settings.node.ip.into()),
-        networks: networks(&read_text("/proc/net/route")),
+        has_node_ip: address::is_local(settings.node.ip),
+        has_second_ip: settings.node.second_ip.is_none_or(address::is_local),
+        networks: networks(settings),
     }
 }
 
@@ -98,17 +101,51 @@ fn cgroups(mountinfo: &str) -> (Vec<String>, bool) {
     (controllers, read_only)
 }
 
-/// Parses `/proc/net/route`, whose addresses are hexadecimal in host byte order.
-fn networks(table: &str) -> Vec<(Ipv4Net, String)> {
+fn networks(settings: &Settings) -> Vec<(IpNet, String)> {
     /// Shorter prefixes are default routes, which VPN clients split in halves.
     const MIN_PREFIX: u8 = 8;
+    let ipv4 = read_text("/proc/net/route");
+    let ipv6 = settings.network.ranges.ipv6.map(|_| read_text("/proc/net/ipv6_route")).unwrap_or_default();
+    let all = ipv4.lines().filter_map(ipv4_network).chain(ipv6.lines().filter_map(ipv6_network));
+    let foreign =
+        all.filter(|(network, interface)| !interface.starts_with("corten") && network.prefix_len() >= MIN_PREFIX);
+    foreign.map(|(network, interface)| (network, interface.to_owned())).collect()
+}
+
+/// Parses a line of `/proc/net/route`, whose addresses are hexadecimal in host byte order, if it has no gateway.
+fn ipv4_network(line: &str) -> Option<(IpNet, &str)> {
     let address = |hex: &str| u32::from_str_radix(hex, 16).ok().map(|number| Ipv4Addr::from(number.to_ne_bytes()));
-    let network = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let &[interface, destination, "00000000", _, _, _, _, mask, ..] = fields.as_slice() else { return None };
-        let network = Ipv4Net::with_netmask(address(destination)?, address(mask)?).ok()?;
-        let is_foreign = interface != "*" && !interface.starts_with("corten");
-        (is_foreign && network.prefix_len() >= MIN_PREFIX).then(|| (network, interface.to_owned()))
-    };
-    table.lines().filter_map(network).collect()
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let &[interface, destination, "00000000", _, _, _, _, mask, ..] = fields.as_slice() else { return None };
+    let network = Ipv4Net::with_netmask(address(destination)?, address(mask)?).ok()?;
+    (interface != "*").then_some((network.into(), interface))
+}
+
+/// The same for `/proc/net/ipv6_route`, which has the routes of all tables. Those that reject packets are on `lo`.
+fn ipv6_network(line: &str) -> Option<(IpNet, &str)> {
+    let address = |hex: &str| u128::from_str_radix(hex, 16).ok().map(Ipv6Addr::from);
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let &[destination, length, _, _, gateway, _, _, _, _, interface] = fields.as_slice() else { return None };
+    let network = IpNet::new(address(destination)?.into(), u8::from_str_radix(length, 16).ok()?).ok()?;
+    (interface != "lo" && address(gateway)?.is_unspecified()).then_some((network, interface))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_directly_connected_ipv6_networks_count() {
+        let route = |gateway: u128, interface: &str| {
+            let line = format!(
+                "fd000042{:024x} 40 {:032x} 00 {gateway:032x} 00000100 00000001 00000000 00000001 {interface}",
+                0, 0
+            );
+            ipv6_network(&line).map(|(network, interface)| format!("{network} {interface}"))
+        };
+        assert_eq!(
+            [route(0, "eth0"), route(1, "eth0"), route(0, "lo")],
+            [Some("fd00:42::/64 eth0".into()), None, None]
+        );
+    }
 }

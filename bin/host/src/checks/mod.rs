@@ -21,8 +21,8 @@ pub(crate) fn network_problem(problem: corten_network::Problem) -> Problem {
 
 /// Checks the firewall and the kernel's network features before a start.
 pub(crate) fn check_network(config: &Configuration) -> Vec<Problem> {
-    let range = split_cidr(config.network().ranges.cluster_cidr);
-    corten_network::diagnose(range, !config.options.disable_firewall_rules).into_iter().map(network_problem).collect()
+    let ranges: Vec<_> = config.network().ranges.cluster_cidrs().into_iter().map(split_cidr).collect();
+    corten_network::diagnose(&ranges, !config.options.disable_firewall_rules).into_iter().map(network_problem).collect()
 }
 
 /// Checks the host. The network crate checks the firewall, Service rules and DNS.

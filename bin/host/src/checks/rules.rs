@@ -121,6 +121,11 @@ fn run_directory(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
 }
 
 fn node_address(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
+    if let Some(second) = settings.node.second_ip.filter(|_| facts.has_node_ip && !facts.has_second_ip) {
+        let message = format!("no interface has the node's second address {second}");
+        let remedy = "restore the address, or start corten with another --node-ip";
+        return Some(Problem::new(Warning, "NodeAddressMissing", message, remedy));
+    }
     (!facts.has_node_ip).then(|| {
         let message = format!("no interface has the node's address {}", settings.node.ip);
         let remedy = "restore the address, or start corten with another --node-ip; a public address behind NAT belongs in \
@@ -130,11 +135,9 @@ fn node_address(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
 }
 
 fn address_ranges(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
-    let ranges = [
-        ("--cluster-cidr", settings.network.ranges.cluster_cidr),
-        ("--service-cidr", settings.network.ranges.service_cidr),
-    ];
-    ranges.into_iter().find_map(|(option, range)| {
+    let pods = settings.network.ranges.cluster_cidrs().into_iter().map(|range| ("--cluster-cidr", range));
+    let services = settings.network.ranges.service_cidrs().into_iter().map(|range| ("--service-cidr", range));
+    pods.chain(services).find_map(|(option, range)| {
         let (network, interface) =
             facts.networks.iter().find(|(network, _)| range.contains(network) || network.contains(&range))?;
         // The more specific route wins: either the cluster's traffic is diverted, or some other hosts are hidden.
@@ -188,10 +191,17 @@ mod tests {
             now: "2026-06-01T00:00:00Z".parse().unwrap(),
             ca_valid_from: None,
             has_node_ip: true,
+            has_second_ip: true,
             networks: vec![("192.168.1.0/24".parse().unwrap(), "eth0".into())],
         };
         change(&mut facts);
-        let problems = evaluate(&facts, &Settings::with_dirs(Path::new("/data"), Path::new("/run")));
+        let mut settings = Settings::with_dirs(Path::new("/data"), Path::new("/run"));
+        settings.node.second_ip = "2001:db8::1".parse().ok();
+        settings.network.ranges.ipv6 = Some(corten_config::network::Ipv6Ranges {
+            cluster_cidr: "fd00:42::/56".parse().unwrap(),
+            service_cidr: "fd00:43::/112".parse().unwrap(),
+        });
+        let problems = evaluate(&facts, &settings);
         let found: Vec<_> =
             problems.iter().map(|problem| format!("{:?} {}", problem.severity, problem.reason)).collect();
         assert_eq!(found.join(", "), expected);
@@ -222,6 +232,8 @@ mod tests {
         check(|facts| facts.ca_valid_from = "2026-05-31T12:00:00Z".parse().ok(), "");
         check(|facts| facts.ca_valid_from = "2026-06-03T00:00:00Z".parse().ok(), "Error ClockBehind");
         check(|facts| facts.has_node_ip = false, "Error NodeAddressMissing");
+        check(|facts| facts.has_second_ip = false, "Warning NodeAddressMissing");
+        check(|facts| facts.networks[0].0 = "fd00:42::/64".parse().unwrap(), "Error AddressRangeOverlap");
         check(|facts| facts.networks[0].0 = "10.42.0.0/24".parse().unwrap(), "Error AddressRangeOverlap");
         check(|facts| facts.networks[0].0 = "10.0.0.0/8".parse().unwrap(), "Warning AddressRangeOverlap");
     }

@@ -1,12 +1,12 @@
 //! `corten join`.
 
 use std::io::Read;
-use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, ensure};
+use corten_api::ip_family::IpFamily;
 use corten_api::node_network::is_public;
 use corten_base::Clock;
 use corten_config::identity::MAX_SITE_LENGTH;
@@ -14,6 +14,7 @@ use corten_config::network::NetworkDocument;
 use corten_config::options::{self, Policy};
 use corten_config::{Configuration, Values};
 use corten_join::{Bootstrap, JoinToken, KnownEpoch, Placement, ServerUrl, Worker};
+use corten_network::Overlay;
 use corten_pki::NodePki;
 
 use crate::instance::DataLock;
@@ -134,7 +135,8 @@ async fn join(layers: &mut Layers, server: &ServerUrl, token: Option<&JoinToken>
     let membership = Membership { server: server.clone(), network };
     layers.membership = Some(membership.clone());
     if layers.options.node_site.is_none() {
-        detect_site(layers, bootstrap.placement(token, address::is_local).await?);
+        let node_ip = layers.resolve()?.node().ip;
+        detect_site(layers, bootstrap.placement(token, node_ip, address::is_local).await?);
     }
     enroll(layers, &membership, &bootstrap, &clock).await
 }
@@ -171,18 +173,39 @@ fn check_site(config: &Configuration) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Fails if the node IP is of another family than the server's, which `rule` forbids.
+pub(super) async fn check_family(
+    config: &Configuration,
+    bootstrap: &Bootstrap,
+    rule: &str,
+    alternative: &str,
+) -> anyhow::Result<()> {
+    let Some(server) = bootstrap.addresses().await?.map(|addresses| addresses.server.ip()) else { return Ok(()) };
+    let (own, family) = (config.node().ip, IpFamily::of(server));
+    ensure!(
+        family.has(own),
+        "{rule}, but this machine's is {own} and the server's is {server}: give an {} address with --node-ip{alternative}",
+        family.name()
+    );
+    Ok(())
+}
+
 /// Obtains certificates and creates the Node. A failure leaves neither a node nor a data directory.
 async fn enroll(layers: &Layers, membership: &Membership, bootstrap: &Bootstrap, clock: &Clock) -> anyhow::Result<()> {
     let config = layers.resolve()?;
     let settings = &config.settings;
     layers.check_node_name(settings)?;
     let _reserved = daemon::reserve(layers, &config, false)?;
+    if config.network().overlay != Overlay::Wireguard {
+        let rule = format!("the overlay {} needs node IPs of one family", config.network().overlay.name());
+        check_family(&config, bootstrap, &rule, ", or run `corten config set overlay wireguard` on a server").await?;
+    }
     if !layers.options.ignore_preflight_errors {
         checks::require_to_join(&config)?;
         check_site(&config)?;
     }
-    let address = IpAddr::V4(settings.node.ip);
-    let pki = bootstrap.request_certificates(&settings.node.name, address).await?;
+    let address = settings.node.ip;
+    let pki = bootstrap.request_certificates(&settings.node.name, address, settings.node.second_ip).await?;
     preflight::create_data_dir(settings)?;
     let _lock = DataLock::acquire(settings)?;
     let register = async {

@@ -26,7 +26,7 @@ const MAX_DIAGNOSIS_AGE: Duration = Duration::from_mins(1);
 pub(super) fn is_leader(health: &Health) -> bool {
     let role = health.store.role().borrow().clone();
     match role {
-        Role::Client => health.registered().into_iter().min() == Some(health.live.started().node().ip.into()),
+        Role::Client => health.registered().into_iter().min() == Some(health.live.started().node().ip),
         role => matches!(role, Role::Standalone | Role::Leader),
     }
 }

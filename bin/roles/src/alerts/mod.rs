@@ -75,8 +75,9 @@ pub(crate) fn settings(health: &Health) -> Settings {
         settings.cluster = health.pki.cluster_fingerprint().chars().take(8).collect();
     }
     let host = config.options.certificate_names().into_iter().find(|name| !name.contains([':', '*']));
-    let host = host.unwrap_or_else(|| config.node().ip.to_string());
-    Settings { dashboard: format!("https://{host}:{}/ui/", config.node().api_port), ..settings }
+    let own = config.node().api_address();
+    let address = host.map_or_else(|| own.to_string(), |host| format!("{host}:{}", own.port()));
+    Settings { dashboard: format!("https://{address}/ui/"), ..settings }
 }
 
 /// Returns the ledger and its revision.

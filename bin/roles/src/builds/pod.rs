@@ -142,9 +142,8 @@ fn manifest(preferred_node: Option<&str>, requirements: &Requirements) -> Value 
 /// A failed node has no taint for its first seconds.
 async fn first_responding<'a>(nodes: &[&'a Node]) -> Option<&'a str> {
     for node in nodes.iter().take(MAX_PROBES) {
-        if let Some(endpoint) = crate::dialer::endpoint(node)
-            && let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, tokio::net::TcpStream::connect(endpoint)).await
-        {
+        let endpoints = crate::dialer::endpoints(node);
+        if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, tokio::net::TcpStream::connect(&endpoints[..])).await {
             return node.metadata.name.as_deref();
         }
     }

@@ -1,6 +1,7 @@
 //! Keeps a running node in line with the cluster's options and keys.
 
 pub(crate) mod ca_rotation;
+mod dual_stack;
 pub(crate) mod file_watch;
 mod guard;
 mod live;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::bail;
 use corten_admin_api::config::Value;
 use corten_api::api::core::v1::Node;
+use corten_api::ip_family::IpFamily;
 use corten_api::well_known::HOLLOW_NODE_LABEL;
 use corten_api::{node_network, pod_options};
 use corten_config::cluster::Document;
@@ -19,16 +20,37 @@ pub(super) fn check_change(old: &Document, new: &Document, nodes: &[Arc<Node>]) 
     if mode(old) == mode(new) {
         return Ok(());
     }
-    nodes.iter().try_for_each(|node| check_node(mode(new), node))
+    nodes.iter().try_for_each(|node| check_node(mode(new), node))?;
+    check_families(mode(new), nodes)
+}
+
+/// The releases without WireGuard and dual stack do not set this label either.
+pub(super) fn runs_old_release(node: &Node) -> bool {
+    node.status.as_ref().is_some_and(|status| status.daemon_endpoints.is_some())
+        && ![pod_options::NODE_LABEL, HOLLOW_NODE_LABEL].iter().any(|label| node.labels().contains_key(*label))
+}
+
+fn check_families(mode: Overlay, nodes: &[Arc<Node>]) -> anyhow::Result<()> {
+    let machines = nodes.iter().filter(|node| !node.labels().contains_key(HOLLOW_NODE_LABEL));
+    let first = |family: IpFamily| {
+        machines.clone().find(|node| node_network::internal_ip(node).is_some_and(|address| family.has(address)))
+    };
+    if let (true, [Some(ipv4), Some(ipv6)]) = (mode != Overlay::Wireguard, IpFamily::ALL.map(first)) {
+        bail!(
+            "the overlay {} needs node IPs of one family, but that of {} is IPv4 and that of {} is IPv6: keep wireguard, \
+             or remove the nodes of one family first",
+            mode.name(),
+            ipv4.name_any(),
+            ipv6.name_any()
+        );
+    }
+    Ok(())
 }
 
 fn check_node(mode: Overlay, node: &Node) -> anyhow::Result<()> {
     let name = node.name_any();
     let site = node_network::site(node);
-    // The releases without WireGuard do not set this label either.
-    let is_old = node.status.as_ref().is_some_and(|status| status.daemon_endpoints.is_some())
-        && ![pod_options::NODE_LABEL, HOLLOW_NODE_LABEL].iter().any(|label| node.labels().contains_key(*label));
-    if mode == Overlay::Wireguard && is_old {
+    if mode == Overlay::Wireguard && runs_old_release(node) {
         bail!("node {name} runs a release without WireGuard: upgrade or remove it first");
     }
     if !site.is_empty() && !mode.connects_sites(node_network::public_ip(node).is_some()) {
@@ -56,5 +78,16 @@ mod tests {
         assert_eq!(allowed(at("b"), "203.0.113.1"), "vxlan wireguard");
         assert_eq!(allowed(at("b"), "10.0.0.1"), "wireguard");
         assert_eq!(allowed(json!({}), "10.0.0.1"), "vxlan host-gw");
+    }
+
+    #[test]
+    fn only_wireguard_connects_node_ips_of_both_families() {
+        let node =
+            |address| json!({"metadata": {}, "status": {"addresses": [{"type": "InternalIP", "address": address}]}});
+        let nodes = ["10.0.0.1", "fd00::1", "fd00::2"].map(|address| serde_json::from_value(node(address)).unwrap());
+        for mode in Overlay::ALL {
+            assert_eq!(check_families(mode, &nodes).is_ok(), mode == Overlay::Wireguard);
+            check_families(mode, &nodes[1..]).unwrap();
+        }
     }
 }

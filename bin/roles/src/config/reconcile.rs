@@ -213,13 +213,16 @@ impl Reconciler {
     async fn apply(&mut self) -> anyhow::Result<Vec<&'static str>> {
         let live = &self.servers.live;
         let (started, desired) = (live.started(), Arc::new(self.desired()?));
-        let reasons = desired.effective.restart_reasons(&started.effective);
+        let mut reasons = desired.effective.restart_reasons(&started.effective);
+        if desired.network().ranges != started.network().ranges {
+            reasons.extend(desired.network().ranges.options().map(|(name, _)| name));
+        }
         if !reasons.is_empty() {
             if let Some(error) = self.cache.failure() {
                 bail!("{error}");
             }
             desired.options.check()?;
-            desired.network().ranges.check_pool(&desired.options.load_balancer_pool, &[desired.node().ip.into()])?;
+            desired.network().ranges.check_pool(&desired.options.load_balancer_pool, &desired.node().ips())?;
         }
         if reasons.is_empty() {
             self.running.clone_from(&self.cache.document);

@@ -58,7 +58,8 @@ fn cluster_config(config: &corten_config::Configuration, request: &RouteRequest)
     let mut document = json!(NetworkDocument::from(*config.network()));
     document["addresses"] = json!(corten_join::Addresses {
         client: request.peer,
-        server: (node.ip, node.api_port).into(),
+        server: node.api_address(),
+        second: node.second_ip.filter(|_| config.listen_address().is_unspecified()),
         external: node.external_ip.map(Into::into),
     });
     Ok(document)

@@ -10,6 +10,7 @@ use corten_admin_api::config::{Changes, Value};
 use corten_admin_api::files::Files;
 use corten_api::api::core::v1::{ConfigMap, Node, Secret};
 use corten_api::meta::ObjectMeta;
+use corten_api::node_network::{internal_ip, internal_ips};
 use corten_api::status::Status;
 use corten_apiserver::{Identity, Server};
 use corten_base::Clock;
@@ -68,10 +69,7 @@ impl State {
         let effective = config.effective.0.iter();
         let mut values: BTreeMap<String, Value> =
             effective.filter_map(|(name, resolved)| Some((name.clone(), resolved.value.clone().ok()?))).collect();
-        let ranges = config.network().ranges;
-        for (name, range) in [("cluster-cidr", ranges.cluster_cidr), ("service-cidr", ranges.service_cidr)] {
-            values.insert(name.to_owned(), Value::Text(range.to_string()));
-        }
+        values.extend(config.network().ranges.options().map(|(name, text)| (name.to_owned(), Value::Text(text))));
         let differing = records::differing(&self.members, &document.unsettled);
         document.settle(&values, &differing, changes, &config.node().name);
         document
@@ -145,21 +143,24 @@ impl Servers {
         } else {
             servers.extend(self.store.peers().await.into_iter().map(|peer| (peer.name, peer.address.ip())));
         }
-        servers.insert(config.node().name.clone(), config.node().ip.into());
+        servers.insert(config.node().name.clone(), config.node().ip);
         servers
     }
 
     fn node_addresses(&self) -> Vec<(String, IpAddr)> {
-        let address = |node: Arc<Node>| Some((node.metadata.name.clone()?, crate::dialer::endpoint(&node)?.0));
+        let address = |node: Arc<Node>| Some((node.metadata.name.clone()?, internal_ip(&node)?));
         self.nodes.list().into_iter().filter_map(address).collect()
     }
 
     /// Fails if no server could run with `new`.
     pub(super) fn validate(&self, old: &Document, new: &Document) -> Result<(), Status> {
         let config = self.live.started();
-        let nodes: Vec<IpAddr> = self.node_addresses().into_iter().map(|(_, address)| address).collect();
-        cluster::validate(old, new, config.network().ranges, &nodes, &config.paths().run_dir)
-            .and_then(|()| super::overlay::check_change(old, new, &self.nodes.list()))
+        let (ranges, nodes) = (config.network().ranges, self.nodes.list());
+        let addresses: Vec<IpAddr> = nodes.iter().flat_map(|node| internal_ips(node)).collect();
+        let version = cluster_version::of(&self.store.snapshot());
+        cluster::validate(old, new, ranges, &addresses, &config.paths().run_dir)
+            .and_then(|()| super::overlay::check_change(old, new, &nodes))
+            .and_then(|()| super::dual_stack::check_change(old.complete(ranges), new.complete(ranges), version, &nodes))
             .map_err(|error| Status::failure(422, "Invalid", format!("{error:#}")))
     }
 

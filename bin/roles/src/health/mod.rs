@@ -149,7 +149,7 @@ impl Health {
     pub(crate) fn registered(&self) -> Vec<IpAddr> {
         match self.server.upgrade().filter(|_| !self.is_disconnected()) {
             Some(server) if self.store.is_shared() => server.servers(),
-            Some(_) => vec![self.live.started().node().ip.into()],
+            Some(_) => vec![self.live.started().node().ip],
             None => Vec::new(),
         }
     }

@@ -1,6 +1,5 @@
 //! The inputs of the node role.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use corten_agent::settings::NodeSettings;
 use corten_agent::{Manifests, ShutdownGracePeriod, log_root};
 use corten_base::{Clock, Random};
 use corten_client::Informers;
+use corten_config::identity::Identity;
 use corten_config::network::{DOMAIN, split_cidr};
 use corten_config::options::ShutdownGrace;
 use corten_config::paths::Paths;
@@ -45,6 +45,10 @@ impl NodeConfig {
 
     pub(super) fn options(&self) -> &Options {
         &self.live.started().options
+    }
+
+    pub(super) fn node(&self) -> &Identity {
+        self.live.started().node()
     }
 
     pub(super) fn paths(&self) -> &Paths {
@@ -118,12 +122,13 @@ fn network(config: &Configuration) -> corten_network::Config {
     let (node, options, ranges) = (config.node(), &config.options, config.network().ranges);
     corten_network::Config {
         node_name: node.name.clone(),
-        node_ip: IpAddr::V4(node.ip),
+        node_ip: node.ip,
+        second_ip: node.second_ip,
         external_ip: node.external_ip,
         bind_address: options.bind_address,
         data_dir: config.paths().data_dir.clone(),
-        cluster_range: split_cidr(ranges.cluster_cidr),
-        service_range: split_cidr(ranges.service_cidr),
+        cluster_ranges: ranges.cluster_cidrs().into_iter().map(split_cidr).collect(),
+        service_ranges: ranges.service_cidrs().into_iter().map(split_cidr).collect(),
         dns_address: ranges.dns_address(),
         cluster_domain: DOMAIN.to_owned(),
         // Upstream queries are sent from the host network namespace, so a stub resolver is reachable.

@@ -26,11 +26,11 @@ pub(super) fn start(
 ) -> Supervisor {
     let log_agent = Arc::clone(agent);
     let warning_agent = Arc::clone(agent);
-    let ranges = [config.network.cluster_range, config.network.service_range];
+    let ranges = config.network.cluster_ranges.iter().chain(&config.network.service_ranges);
     let unreachable = tokio::sync::watch::Sender::default();
     let config = Config {
         node_name: config.network.node_name.clone(),
-        internal_ranges: ranges.map(to_net).into(),
+        internal_ranges: ranges.copied().map(to_net).collect(),
         unreachable: unreachable.subscribe(),
         program: config.network.processes.program.clone(),
         data_dir: data_dir(config),
@@ -77,5 +77,5 @@ impl IngressProxy for Proxy {
 }
 
 fn to_net((address, length): Range) -> IpNet {
-    IpNet::new_assert(address.into(), length)
+    IpNet::new_assert(address, length)
 }

@@ -64,7 +64,8 @@ impl OpeningNode {
             let NodeConnection { url, client, informers, pki, recreate_node, revocations } = connection;
             let config = &*self.config;
             let mut containers = join(self.containers).await.context("cannot start the container runtime")?;
-            let cluster = containers.use_cluster_registry(&url, client.clone(), informers.get(), &pki)?;
+            let cluster =
+                containers.use_cluster_registry(&url, client.clone(), &informers, config.network.node_ip, &pki)?;
             let network = join(self.network).await.context("cannot set up the node's network")?;
             network.expect_run();
             let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));
@@ -74,7 +75,7 @@ impl OpeningNode {
             }
             if let Some(images) = containers.builtin_images.as_ref().filter(|_| !config.options().disable_image_sharing)
             {
-                images.share_with(Peers::new(config.network.node_name.clone(), informers.get(), pki.peer_tls()?));
+                images.share_with(Peers::new(config.node(), informers.get(), pki.peer_tls()?));
             }
             if let Some(images) = &containers.builtin_images {
                 image_holder::start(Arc::clone(images), Arc::clone(&cluster), client.clone(), tasks);
@@ -103,6 +104,7 @@ impl OpeningNode {
                 docker_socket: docker.clone().map(|server| Arc::new(docker::Socket(server)) as _),
                 builder: builder.map(|(server, engine)| Arc::new(docker::Builder { server, engine, reserve }) as _),
                 node_ip: config.network.node_ip,
+                second_ip: config.network.second_ip,
                 external_ip: config.network.external_ip.map(IpAddr::V4),
                 initial_labels: config
                     .options()

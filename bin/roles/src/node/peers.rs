@@ -1,6 +1,6 @@
 //! The other nodes with which this one shares imported images.
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use corten_agent::SHARED_IMAGES_PATH;
 use corten_api::api::core::v1::Node;
 use corten_api::well_known::{HOLLOW_NODE_LABEL, UNREACHABLE_TAINT};
 use corten_client::Informer;
+use corten_config::identity::Identity;
 use corten_image::{Peer, PeerClient};
 
 /// Start of the runtime version of a node that has an image store.
@@ -18,13 +19,14 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cluster's nodes, and the client for their images.
 pub(crate) struct Peers {
     own_name: String,
+    own_ips: Vec<IpAddr>,
     pub(crate) client: PeerClient,
     nodes: Informer<Node>,
 }
 
 impl Peers {
-    pub(crate) fn new(own_name: String, nodes: Informer<Node>, tls: Arc<rustls::ClientConfig>) -> Self {
-        Self { own_name, client: PeerClient::new(tls), nodes }
+    pub(crate) fn new(own: &Identity, nodes: Informer<Node>, tls: Arc<rustls::ClientConfig>) -> Self {
+        Self { own_name: own.name.clone(), own_ips: own.ips(), client: PeerClient::new(tls), nodes }
     }
 
     /// Whether a Node with this name exists. A deleted node keeps a valid certificate.
@@ -38,7 +40,7 @@ impl Peers {
             return Some(Vec::new());
         }
         let peers = self.nodes.find(|node| is_peer(node, &self.own_name));
-        (!peers.is_empty()).then(|| peers.iter().filter_map(|node| ready_peer(node)).collect())
+        (!peers.is_empty()).then(|| peers.iter().filter_map(|node| ready_peer(node, &self.own_ips)).collect())
     }
 
     async fn is_synced(&self) -> bool {
@@ -70,8 +72,8 @@ pub(crate) fn is_up(node: &Node) -> bool {
 }
 
 /// Asking a node that is down would delay the pods that replace its own.
-fn ready_peer(node: &Node) -> Option<Peer> {
-    let address = SocketAddr::from(crate::dialer::endpoint(node).filter(|_| is_up(node))?);
+fn ready_peer(node: &Node, own_ips: &[IpAddr]) -> Option<Peer> {
+    let address = crate::dialer::endpoint(node, own_ips).filter(|_| is_up(node))?;
     Some(Peer { name: node.metadata.name.clone()?, url: format!("https://{address}{SHARED_IMAGES_PATH}") })
 }
 
@@ -107,9 +109,20 @@ mod tests {
         }
         let (ready, dead) = (node("ready", &runtime, "True"), node("dead", &runtime, "Unknown"));
         assert!(is_peer(&ready, "own") && is_peer(&dead, "own"));
+        let ready_peer = |node: &Node| ready_peer(node, &[[192, 0, 2, 9].into()]);
         assert_eq!(ready_peer(&dead), None);
         let spec = serde_json::json!({"taints": [{"key": UNREACHABLE_TAINT, "effect": "NoSchedule"}]});
         assert_eq!(ready_peer(&Node { spec: serde_json::from_value(spec).unwrap(), ..ready.clone() }), None);
         assert_eq!(ready_peer(&ready).expect("a peer").url, "https://192.0.2.1:10250/corten/images");
+    }
+
+    #[test]
+    fn a_peer_is_asked_in_a_family_that_both_have() {
+        let own = ["2001:db8::9".parse().unwrap()];
+        let mut peer = node("peer", "", "True");
+        assert_eq!(ready_peer(&peer, &own), None);
+        let second = NodeAddress { type_: "InternalIP".into(), address: "2001:db8::1".into() };
+        peer.status.as_mut().unwrap().addresses.as_mut().unwrap().push(second);
+        assert_eq!(ready_peer(&peer, &own).expect("a peer").url, "https://[2001:db8::1]:10250/corten/images");
     }
 }

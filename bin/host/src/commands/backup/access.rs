@@ -100,7 +100,7 @@ impl Server {
         let run_dir =
             self.running()?.with_context(|| format!("no server runs in {data_dir}: start it with `corten up`"))?;
         let node = &self.dir.settings.node;
-        let url = format!("https://{}:{}", node.ip, node.api_port);
+        let url = format!("https://{}", node.api_address());
         let pki_dir = self.dir.settings.paths.pki_dir();
         Cluster::new(run_dir, node.name.clone(), self.layout()?, TlsPort { url, pki_dir })
     }

@@ -100,7 +100,7 @@ impl FormerNode {
             Err(error @ OpenError::Version { .. }) => return Err(error.into()),
             result => result.ok(),
         };
-        let last_address = layers.previous.as_ref().map(|saved| saved.node.ip.into());
+        let last_address = layers.previous.as_ref().map(|saved| saved.node.ip);
         Ok(Some(Self { settings, uses_etcd, last_address, standing, store, _lock: lock }))
     }
 
@@ -109,7 +109,7 @@ impl FormerNode {
     }
 
     pub(super) fn addresses(&self) -> Vec<IpAddr> {
-        self.last_address.into_iter().chain([self.settings.node.ip.into()]).collect()
+        self.last_address.into_iter().chain([self.settings.node.ip]).collect()
     }
 
     /// Whether the store is that of a current member. It is taken for one if the server at `url` does not respond, so
@@ -135,7 +135,7 @@ impl FormerNode {
         let ports: BTreeSet<u16> = peers.map(|peer| peer.address.port()).collect();
         let hosts = tokio::net::lookup_host((url.host(), 0)).await;
         let hosts = hosts.inspect_err(|error| eprintln!("warning: cannot resolve {}: {error}", url.host()));
-        let hosts = hosts.into_iter().flatten().filter(SocketAddr::is_ipv4);
+        let hosts = hosts.into_iter().flatten().filter(|host| host.is_ipv4() == self.settings.node.ip.is_ipv4());
         let seeds = hosts.flat_map(|host| ports.iter().map(move |port| SocketAddr::new(host.ip(), *port)));
         let seeds: Vec<SocketAddr> = seeds.take(MAX_SEEDS).collect();
         if !seeds.is_empty() {

@@ -17,6 +17,7 @@ use corten_roles::ClusterFiles;
 use corten_roles::members::{self, JoinRequest, JoinResponse};
 use corten_store::{Invitation, Peer, Store, cluster_version};
 
+use super::join::check_family;
 use crate::instance::DataLock;
 use crate::layers::Layers;
 use crate::{checks, cluster_files, daemon, preflight, remove};
@@ -51,7 +52,7 @@ pub(super) async fn join(
     let former_addresses = former.as_ref().map(FormerNode::addresses).unwrap_or_default();
     let request =
         JoinRequest { node_name: layers.node_name(), former_addresses, version: Some(cluster_version::SUPPORTED) };
-    enroll(layers, bootstrap.join_server(&request).await?, former.as_ref()).await
+    enroll(layers, &bootstrap, bootstrap.join_server(&request).await?, former.as_ref()).await
 }
 
 async fn connect(url: &ServerUrl, token: Option<&JoinToken>) -> anyhow::Result<Bootstrap> {
@@ -62,7 +63,12 @@ async fn connect(url: &ServerUrl, token: Option<&JoinToken>) -> anyhow::Result<B
 }
 
 /// Saves the cluster's keys and options, and joins its store.
-async fn enroll(layers: &mut Layers, response: JoinResponse, former: Option<&FormerNode>) -> anyhow::Result<()> {
+async fn enroll(
+    layers: &mut Layers,
+    bootstrap: &Bootstrap,
+    response: JoinResponse,
+    former: Option<&FormerNode>,
+) -> anyhow::Result<()> {
     let unknown = Settings::with_dirs(layers.data_dir(), layers.data_dir());
     let files: ClusterFiles = response.files.into_iter().map(|(name, text)| (name, text.into())).collect();
 
@@ -80,6 +86,7 @@ async fn enroll(layers: &mut Layers, response: JoinResponse, former: Option<&For
     let config = layers.resolve()?;
     check_options(layers, &config, &inherited)?;
     let _reserved = daemon::reserve(layers, &config, false)?;
+    check_family(&config, bootstrap, "all servers need node IPs of one family", ", or join as a worker").await?;
     layers.inherit(inherited, cluster_options)?;
     let config = layers.resolve()?;
     let settings = &config.settings;
@@ -118,8 +125,12 @@ async fn enroll(layers: &mut Layers, response: JoinResponse, former: Option<&For
 fn check_options(layers: &Layers, config: &Configuration, cluster: &Values) -> anyhow::Result<()> {
     let given = layers.new_options();
     for name in cluster_files::fixed_options(&config.settings).0.keys() {
-        if let Some((value, actual)) =
-            given.first(name).zip(cluster.first(name)).filter(|(value, actual)| value != actual)
+        if let Some((value, actual)) = given
+            .0
+            .get(name)
+            .map(|items| items.join(","))
+            .zip(cluster.first(name))
+            .filter(|(value, actual)| value != actual)
         {
             bail!("the cluster has --{name} {actual}, not {value}: omit the option, because all servers must agree");
         }
@@ -134,21 +145,18 @@ fn check_options(layers: &Layers, config: &Configuration, cluster: &Values) -> a
 fn open_pki(Configuration { settings, options, .. }: &Configuration) -> anyhow::Result<Pki> {
     let options = PkiOptions {
         node_name: settings.node.name.clone(),
-        addresses: vec![IpAddr::V4(settings.node.ip)],
+        addresses: settings.node.ips(),
         service_address: IpAddr::V4(settings.network.ranges.api_address()),
         names: options.certificate_names(),
     };
     Ok(Pki::open(&settings.paths.pki_dir(), &options, Clock::system().now())?)
 }
 
-async fn join_store(
-    Configuration { settings, options, .. }: &Configuration,
-    pki: &Pki,
-    invitation: Invitation,
-) -> anyhow::Result<()> {
+async fn join_store(config: &Configuration, pki: &Pki, invitation: Invitation) -> anyhow::Result<()> {
+    let Configuration { settings, options, .. } = config;
     let peer = Peer { name: settings.node.name.clone(), address: (settings.node.ip, options.peer_port).into() };
     let is_second = invitation.addresses.len() == 1;
-    Store::join(settings.store_directory(), members::peer_config(peer, options.bind_address, pki)?, invitation)
+    Store::join(settings.store_directory(), members::peer_config(peer, config.listen_address(), pki)?, invitation)
         .await
         .context("cannot join the store")?;
     if is_second {

@@ -63,7 +63,8 @@ impl NodeTrust {
     pub(in crate::config) async fn follow(&self, worker: &Worker, config: &Configuration) -> anyhow::Result<bool> {
         let trusted = ClusterCa::parse_bundle(self.authorities.clone())?;
         let dir = config.paths().pki_dir();
-        let is_renewed = self.must_renew && worker.renew_under(&trusted, &dir, config.node().ip.into()).await?;
+        let is_renewed =
+            self.must_renew && worker.renew_under(&trusted, &dir, config.node().ip, config.node().second_ip).await?;
         if is_renewed || trusted != *worker.pki().ca() {
             blocking(move || NodePki::save_trust(&dir, &trusted)).await??;
             return Ok(true);

@@ -1,6 +1,6 @@
 //! Sends pulls of the API server's names to the cluster's registry, and all others to the node's image service.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +8,9 @@ use anyhow::Context;
 use async_trait::async_trait;
 use corten_admin_api::images::{Holders, LOST, UNAVAILABLE};
 use corten_agent::ports::{self, Image, PortError, SharedPull, SharedResponse};
+use corten_api::api::core::v1::Node;
 use corten_api::api::discovery::v1::EndpointSlice;
-use corten_client::Informer;
+use corten_client::{Informer, Informers};
 use corten_image::{
     ClusterRegistry, ImageKeys, ImageRef, ImageStore, ImageUsers, Origin, PullOptions, Registries, image_key,
 };
@@ -21,7 +22,7 @@ use parking_lot::Mutex;
 use super::Containers;
 use super::images::{image, port_error, pull_failed, store_call};
 use crate::image_users;
-use crate::node::servers::api_servers;
+use crate::node::servers::{api_servers, server_address};
 use crate::registry::RegistryNames;
 
 /// Time to wait for the registry's names. Pulls from other registries must work while the server is unreachable.
@@ -42,6 +43,8 @@ pub(crate) struct ClusterImages {
     registry: ClusterRegistry,
     pki: NodePki,
     slices: Informer<EndpointSlice>,
+    nodes: Informer<Node>,
+    node_ip: IpAddr,
     client: kube::Client,
     /// The last names that the server gave.
     names: Mutex<Vec<String>>,
@@ -53,7 +56,8 @@ impl Containers {
         &mut self,
         url: &str,
         client: kube::Client,
-        slices: Informer<EndpointSlice>,
+        informers: &Informers,
+        node_ip: IpAddr,
         pki: &NodePki,
     ) -> anyhow::Result<Arc<ClusterImages>> {
         let uri: http::Uri = url.parse().with_context(|| format!("invalid server URL {url}"))?;
@@ -63,7 +67,9 @@ impl Containers {
             store: self.builtin_images.as_ref().map(|images| images.pull_store()),
             registry: ClusterRegistry::new(host.to_owned(), port, pki.peer_tls()?, pki.ca().pem())?,
             pki: pki.clone(),
-            slices,
+            slices: informers.get(),
+            nodes: informers.get(),
+            node_ip,
             client,
             names: Mutex::default(),
         });
@@ -93,6 +99,7 @@ impl ClusterImages {
         let mut servers = slice.and_then(|slice| api_servers(&slice)).unwrap_or_default();
         servers.sort_by_key(|server| server.to_string() != name);
         let registry = |server: &SocketAddr| {
+            let server = server_address(*server, self.node_ip, &self.nodes);
             ClusterRegistry::new(server.ip().to_string(), server.port(), self.pki.peer_tls().ok()?, self.pki.ca().pem())
                 .ok()
         };

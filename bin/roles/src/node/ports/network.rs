@@ -1,12 +1,12 @@
 //! Adapts `corten-network` to the `Network` port.
 
 use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use corten_agent::ports::{self, HostPort, PortError};
+use corten_agent::ports::{self, HostPort, PodRange, PortError};
 use corten_api::pod_options::Resolver;
 use corten_network::Protocol;
 use tokio::sync::watch;
@@ -48,12 +48,7 @@ fn host_port(port: &HostPort) -> Result<corten_network::HostPort, PortError> {
     if protocol == Protocol::Sctp && !Path::new("/proc/sys/net/sctp").exists() {
         return Err(refused("this machine's kernel does not support SCTP"));
     }
-    let address = match port.address {
-        Some(IpAddr::V6(_)) => return Err(refused("only IPv4 addresses are supported")),
-        Some(IpAddr::V4(address)) => Some(address),
-        None => None,
-    };
-    Ok(corten_network::HostPort { address, protocol, port: port.port, target: port.target })
+    Ok(corten_network::HostPort { address: port.address, protocol, port: port.port, target: port.target })
 }
 
 #[async_trait]
@@ -93,11 +88,11 @@ impl ports::Network for Network {
             .map_err(port_error)
     }
 
-    async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError> {
-        self.network.set_pod_range(range).await.map_err(port_error)
+    async fn set_pod_ranges(&self, ranges: Vec<PodRange>) -> Result<(), PortError> {
+        self.network.set_pod_ranges(ranges).await.map_err(port_error)
     }
 
-    fn pod_range(&self) -> watch::Receiver<Option<(Ipv4Addr, u8)>> {
-        self.network.pod_range()
+    fn pod_ranges(&self) -> watch::Receiver<Vec<PodRange>> {
+        self.network.pod_ranges()
     }
 }
