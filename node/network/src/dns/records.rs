@@ -232,7 +232,8 @@ impl ServiceRecords<'_> {
         if found.is_empty() {
             return Answer::nxdomain();
         }
-        let mut targets = BTreeSet::new();
+        let mut targets = Vec::new();
+        let mut seen = BTreeSet::new();
         let mut additional = BTreeSet::new();
         for (host, port) in found.into_iter().filter(|_| kind == Type::Srv) {
             let (target, addresses) = match host {
@@ -241,7 +242,7 @@ impl ServiceRecords<'_> {
             };
             additional.extend(addresses.into_iter().map(|address| (target.clone(), Data::address(address))));
             // A pod with a host name is one target for both families.
-            targets.insert((target, port.port));
+            targets.extend(seen.insert((target.clone(), port.port)).then_some((target, port.port)));
         }
         let weight = (100 / targets.len().max(1)).max(1) as u16;
         let records = targets.into_iter().map(|(target, port)| Data::Srv { weight, port, target }).collect();

@@ -246,6 +246,18 @@ fn both_families_have_records() {
             (&reverse("fd00:42::4"), Type::Ptr),
             (&reverse("2001:db8::1"), Type::Ptr),
         ],
-        expect![[""]],
+        expect![[r#"
+            dual.demo.svc.cluster.local A: A(10.43.0.21)
+            dual.demo.svc.cluster.local Aaaa: Aaaa(fd00:43::21)
+            web.demo.svc.cluster.local Aaaa: nothing of that type
+            peers.demo.svc.cluster.local Aaaa: Aaaa(fd00:42::4), Aaaa(fd00:42::5)
+            p.peers.demo.svc.cluster.local Aaaa: Aaaa(fd00:42::4)
+            fd00-42--5.peers.demo.svc.cluster.local Aaaa: Aaaa(fd00:42::5)
+            _http._tcp.peers.demo.svc.cluster.local Srv: Srv { weight: 50, port: 8080, target: "p.peers.demo.svc.cluster.local" }, Srv { weight: 50, port: 8080, target: "fd00-42--5.peers.demo.svc.cluster.local" }
+            fd00-42--9.demo.pod.cluster.local Aaaa: Aaaa(fd00:42::9)
+            1.2.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.3.4.0.0.0.0.d.f.ip6.arpa Ptr: Ptr("dual.demo.svc.cluster.local")
+            4.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.2.4.0.0.0.0.d.f.ip6.arpa Ptr: Ptr("p.peers.demo.svc.cluster.local")
+            1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.ip6.arpa Ptr: forward
+        "#]],
     );
 }

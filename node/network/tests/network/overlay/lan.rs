@@ -57,7 +57,7 @@ impl Lan {
         run(
             &machine.node,
             &format!(
-                "ip address flush dev uplink; ip address add {address}/24 dev uplink
+                "ip -4 address flush dev uplink; ip address add {address}/24 dev uplink
                 echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter"
             ),
         );

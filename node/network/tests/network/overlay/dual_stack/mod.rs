@@ -138,7 +138,7 @@ fn both_families_reach_remote_pods_and_leave_with_the_address_of_the_node(lan: &
         assert_eq!(get(&a.pods[0].namespace, ip(outside), 9000), format!("outside {node}"));
         assert_eq!(get(a.namespace(), ip(outside), 9000), format!("outside {node}"));
     }
-    assert_eq!(get(&a.pods[0].namespace, ip("fd00:42:0:1::77"), PORT), "HostUnreachable");
+    assert_eq!(get(&a.pods[0].namespace, ip("fd00:42:0:1::77"), PORT), "NetworkUnreachable");
     assert_eq!(get(&a.pods[0].namespace, ip("fd00:43::99"), 80), "ConnectionRefused");
     a.sh("nft list ruleset");
     a.purge();
