@@ -71,9 +71,10 @@ pub(crate) fn tcp(target: &str, text: &str) -> Result<u8> {
 
 /// Sends `text` as one datagram and prints the response.
 pub(crate) fn udp(target: &str, text: &str) -> Result<u8> {
-    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    let target = address(target, 7001)?;
+    let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.send_to(text.as_bytes(), address(target, 7001)?)?;
+    socket.send_to(text.as_bytes(), target)?;
     let mut buffer = [0; 65536];
     let count = socket.recv(&mut buffer)?;
     println!("{}", String::from_utf8_lossy(&buffer[..count]));
@@ -83,12 +84,12 @@ pub(crate) fn udp(target: &str, text: &str) -> Result<u8> {
 /// Resolves `HOST[:PORT]` with the built-in DNS client, because a static glibc has no resolver.
 fn address(target: &str, default_port: u16) -> Result<SocketAddr> {
     let (host, port) = match target.rsplit_once(':') {
-        Some((host, port)) => (host, port.parse()?),
-        None => (target, default_port),
+        Some((host, port)) if !target.ends_with(']') => (host, port.parse()?),
+        _ => (target, default_port),
     };
-    let ip: IpAddr = match host.parse() {
+    let ip: IpAddr = match host.trim_matches(['[', ']']).parse() {
         Ok(ip) => ip,
-        Err(_) => dns::lookup(host, None)?.into_iter().next().ok_or_else(|| format!("{host} has no address"))?.into(),
+        Err(_) => dns::lookup(host, None)?.into_iter().next().ok_or_else(|| format!("{host} has no address"))?,
     };
     Ok(SocketAddr::new(ip, port))
 }

@@ -25,4 +25,4 @@ pub use device_plugin::DevicePlugin;
 pub use link::{Link, LinkFaults};
 pub use machine::Machine;
 pub use program::{Output, Program};
-pub use sandbox::{Background, Capture, Lan, Sandbox, eventually, sweep};
+pub use sandbox::{Background, Capture, Lan, Sandbox, eventually, sweep, url_host};

@@ -41,6 +41,12 @@ pub struct Sandbox {
 }
 
 /// Reads a path from an environment variable set by `cargo xtask`.
+/// Returns an address as the host of a URL.
+#[must_use]
+pub fn url_host(address: &str) -> String {
+    if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
+}
+
 fn path_from_env(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from)
 }
@@ -277,7 +283,7 @@ impl Sandbox {
     /// Returns the URL of the API server that [`Sandbox::up`] starts.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("https://{}:6443", self.address)
+        format!("https://{}:6443", url_host(self.address))
     }
 
     /// `corten token …`

@@ -23,7 +23,23 @@ const ROUTER: &str = "table ip router {
     }
 }";
 
+/// The IPv6 addresses of the machines.
+const IPV6_ADDRESSES: [&str; 6] = ["fd30::1", "fd30::2", "fd30::3", "fd30::4", "fd30::5", "fd30::6"];
+
 impl Lan {
+    /// Gives each machine the address `fd30::N` too, and [`Lan::outside`] `fd30::fe`.
+    pub fn add_ipv6(&self) -> Result<()> {
+        ip(&self.outside, "addr add fd30::fe/64 dev lan nodad")?;
+        let add = |(host, address)| ip(host, &format!("addr add {address}/64 dev eth0 nodad"));
+        self.hosts.iter().zip(IPV6_ADDRESSES).try_for_each(add)
+    }
+
+    /// Leaves a machine only the address from [`Lan::add_ipv6`].
+    pub fn remove_ipv4(&mut self, host: usize) -> Result<()> {
+        let old = std::mem::replace(&mut self.hosts[host].address, IPV6_ADDRESSES[host]);
+        ip(&self.hosts[host], &format!("addr del {old}/24 dev eth0"))
+    }
+
     /// Makes [`Lan::outside`] a router with the public address 203.0.113.254, and the default gateway of all machines.
     pub fn add_router(&self) -> Result<()> {
         self.outside.inside(["sysctl", "-w", "net.ipv4.ip_forward=1"]).run()?;

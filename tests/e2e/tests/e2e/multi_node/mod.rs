@@ -1,6 +1,7 @@
 //! Clusters of several machines, each a sandbox on one bridge.
 
 mod certificates;
+mod dual_stack;
 mod join;
 mod join_errors;
 mod overlay;
@@ -16,6 +17,7 @@ use corten_testkit::{Lan, Program, Sandbox, eventually};
 use serde_json::{Value, json};
 
 const NONE: [&str; 0] = [];
+const DUAL_STACK: [&str; 2] = ["--cluster-cidr=10.42.0.0/16,fd00:42::/56", "--service-cidr=10.43.0.0/16,fd00:43::/112"];
 
 /// Runs a test with this many machines, none of them started, and panics if it fails.
 fn check(hosts: usize, test: impl FnOnce(&mut Lan) -> Result<()>) {
@@ -32,24 +34,58 @@ fn start(lan: &Lan, server_options: &[&str]) -> Result<()> {
     create_namespace(lan.server(), NAMESPACE)
 }
 
-/// Defines a test for each overlay, which gets the server's option.
+/// The overlay of a test's cluster, and the address family that the test uses.
+#[derive(Clone, Copy)]
+struct Mode {
+    overlay: &'static str,
+    is_ipv6: bool,
+}
+
+impl Mode {
+    fn start(self, lan: &Lan) -> Result<()> {
+        let overlay = format!("--overlay={}", self.overlay);
+        if self.is_ipv6 {
+            lan.add_ipv6()?;
+        }
+        start(lan, &[&[overlay.as_str()], self.select(&[][..], &DUAL_STACK)].concat())
+    }
+
+    fn select<T>(self, ipv4: T, ipv6: T) -> T {
+        if self.is_ipv6 { ipv6 } else { ipv4 }
+    }
+
+    /// The address of a machine by its number; that of the outside is 254.
+    fn machine(self, number: u8) -> String {
+        self.select(format!("172.30.0.{number}"), format!("fd30::{number:x}"))
+    }
+
+    fn run_pods<const N: usize>(self, server: &Sandbox, pods: [Value; N]) -> Result<[String; N]> {
+        run_pods_with_address(server, pods, self.select(0, 1))
+    }
+}
+
+/// Defines a test for each overlay and family.
 macro_rules! with_every_overlay {
     ($test:ident) => {
         mod $test {
-            #[test]
-            fn vxlan() {
-                super::$test("--overlay=vxlan");
-            }
+            $crate::multi_node::with_every_overlay!($test, false, vxlan, host_gw, wireguard);
+            $crate::multi_node::with_every_overlay!($test, true, vxlan_ipv6, host_gw_ipv6, wireguard_ipv6);
+        }
+    };
+    ($test:ident, $is_ipv6:literal, $vxlan:ident, $host_gw:ident, $wireguard:ident) => {
+        #[test]
+        fn $vxlan() {
+            super::$test($crate::multi_node::Mode { overlay: "vxlan", is_ipv6: $is_ipv6 });
+        }
 
-            #[test]
-            fn host_gw() {
-                super::$test("--overlay=host-gw");
-            }
+        #[test]
+        fn $host_gw() {
+            super::$test($crate::multi_node::Mode { overlay: "host-gw", is_ipv6: $is_ipv6 });
+        }
 
-            #[test]
-            fn wireguard() {
-                super::$test("--overlay=wireguard");
-            }
+        #[test]
+        fn $wireguard() {
+            super::$test($crate::multi_node::Mode { overlay: "wireguard", is_ipv6: $is_ipv6 });
         }
     };
 }
@@ -110,11 +146,16 @@ fn service(name: &str, app: &str, mut spec: Value) -> Value {
 
 /// Creates the pods, waits until they are ready, and returns their addresses.
 fn run_pods<const N: usize>(server: &Sandbox, pods: [Value; N]) -> Result<[String; N]> {
+    run_pods_with_address(server, pods, 0)
+}
+
+fn run_pods_with_address<const N: usize>(server: &Sandbox, pods: [Value; N], index: usize) -> Result<[String; N]> {
+    let output = format!("-o=jsonpath={{.status.podIPs[{index}].ip}}");
     apply(server, &pods)?;
     let mut addresses = pods.each_ref().map(|_| String::new());
     for (pod, address) in pods.iter().zip(&mut addresses) {
         let [name, namespace] = ["name", "namespace"].map(|key| pod["metadata"][key].as_str().unwrap_or_default());
-        let wait = ["-n", namespace, "wait", "--for=condition=Ready", "--timeout=60s", "-o=jsonpath={.status.podIP}"];
+        let wait = ["-n", namespace, "wait", "--for=condition=Ready", "--timeout=60s", &output];
         *address = server.kubectl(wait).args(["pod", name]).run()?;
     }
     Ok(addresses)
@@ -127,7 +168,8 @@ fn exec(server: &Sandbox, pod: &str, args: &[&str]) -> Result<String> {
 
 /// Returns the address in a response of `/client`, which may be IPv4-mapped.
 fn client_address(response: &str) -> &str {
-    response.trim().trim_start_matches("[::ffff:").split([':', ']']).next().unwrap_or_default()
+    let address = response.trim().rsplit_once(':').map_or("", |(address, _)| address);
+    address.trim_matches(['[', ']']).trim_start_matches("::ffff:")
 }
 
 fn node_names(server: &Sandbox) -> Result<String> {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::{TIMEOUT, get, processes};
-use corten_testkit::{Lan, eventually};
+use corten_testkit::{Lan, eventually, url_host};
 
 use super::{NONE, check, client_address, container, create_namespace, exec, pod, run_pods, start, wait_for_problems};
 
@@ -23,6 +23,7 @@ pub(super) fn check_mesh(lan: &Lan, addresses: &[String]) -> Result<()> {
     let (server, large) = (lan.server(), PAYLOAD.repeat(2000));
     for (from, source) in addresses.iter().enumerate() {
         for target in addresses.iter().filter(|target| *target != source) {
+            let target = url_host(target);
             let url = format!("http://{target}:8080/client");
             let response = exec(server, PODS[from], &["get", &url])?;
             ensure!(client_address(&response) == source, "{source} reached {target} as {response}");

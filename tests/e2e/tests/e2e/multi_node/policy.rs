@@ -10,7 +10,7 @@ use corten_e2e::cluster::{TIMEOUT, kubectl, processes};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
-use super::{apply, check, create_namespace, exec, pod, run_pods, service, start};
+use super::{Mode, apply, check, create_namespace, exec, pod, run_pods, service, start};
 
 /// Namespace and name of each pod, in the order of the tables' rows and columns.
 const PODS: [(&str, &str); 4] = [("demo", "a"), ("demo", "b"), ("demo", "c"), ("other", "d")];
@@ -58,15 +58,15 @@ fn pid(server: &Sandbox, (namespace, name): (&str, &str)) -> Result<i32> {
 }
 
 super::with_every_overlay!(policies_give_the_expected_truth_tables);
-fn policies_give_the_expected_truth_tables(overlay: &str) {
+fn policies_give_the_expected_truth_tables(mode: Mode) {
     check(3, |lan| {
-        start(lan, &[overlay])?;
+        mode.start(lan)?;
         let server = lan.server();
         create_namespace(server, "other")?;
         let mut foreign = pod("d", "node-2", "a");
         foreign["metadata"]["namespace"] = json!("other");
-        let addresses =
-            run_pods(server, [pod("a", "node-1", "a"), pod("b", "node-2", "b"), pod("c", "node-3", "c"), foreign])?;
+        let addresses = mode
+            .run_pods(server, [pod("a", "node-1", "a"), pod("b", "node-2", "b"), pod("c", "node-3", "c"), foreign])?;
         let pids = PODS.into_iter().map(|pod| pid(server, pod)).collect::<Result<Vec<_>>>()?;
         let expect = |rows: [&str; 4]| {
             eventually("the truth table matches", TIMEOUT, || {
@@ -90,7 +90,7 @@ fn policies_give_the_expected_truth_tables(overlay: &str) {
                 [".. he -- he", "he .. -- he", "he he .. he", "he he -e .."],
             ),
             (
-                json!({"podSelector": app("c"), "policyTypes": ["Egress"], "egress": [{"to": [{"ipBlock": {"cidr": "10.42.0.0/16", "except": [format!("{}/32", addresses[1])]}}]}]}),
+                json!({"podSelector": app("c"), "policyTypes": ["Egress"], "egress": [{"to": [{"ipBlock": {"cidr": mode.select("10.42.0.0/16", "fd00:42::/56"), "except": [format!("{}/{}", addresses[1], mode.select(32, 128))]}}]}]}),
                 [".. he he he", "he .. he he", "he -- .. he", "he he he .."],
             ),
             (

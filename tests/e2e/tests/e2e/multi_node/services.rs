@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{TIMEOUT, get, kubectl, processes};
-use corten_testkit::{Lan, Program, Sandbox, eventually};
+use corten_testkit::{Lan, Program, Sandbox, eventually, url_host};
 use serde_json::json;
 
-use super::{apply, check, client_address, container, exec, pod, run_pods, service, start};
+use super::{Mode, apply, check, client_address, container, exec, pod, run_pods, service, start};
 
 /// Waits until the responses come from exactly these pods.
 fn served_by(expected: &[&str], fetch: impl Fn() -> Result<String>) -> Result<()> {
@@ -30,10 +30,14 @@ fn ingress(lan: &Lan, name: &str) -> Result<Vec<String>> {
 }
 
 super::with_every_overlay!(cluster_ips_and_node_ports_reach_endpoints_on_other_nodes);
-fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes(overlay: &str) {
+fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes(mode: Mode) {
     check(3, |lan| {
-        start(lan, &[overlay])?;
+        mode.start(lan)?;
         let server = lan.server();
+        let service = |name, app, mut spec: serde_json::Value| {
+            spec["ipFamilies"] = json!([mode.select("IPv4", "IPv6")]);
+            service(name, app, spec)
+        };
         let node_port = |port: u16, policy: &str| json!({"type": "NodePort", "externalTrafficPolicy": policy, "ports": [{"nodePort": port}]});
         apply(
             server,
@@ -45,7 +49,7 @@ fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes(overlay: &str) {
                 service("public", "web", json!({"type": "LoadBalancer", "ports": [{}]})),
             ],
         )?;
-        let [_, _, _, client] = run_pods(
+        let [_, _, _, client] = mode.run_pods(
             server,
             [
                 pod("a", "node-1", "web"),
@@ -70,17 +74,19 @@ fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes(overlay: &str) {
             assert_eq!(ready.args([server.kubeconfig()]).run()?, "ok");
         }
 
-        let cluster_ip = get(server, &["service", "web"])?["spec"]["clusterIP"].as_str().context("no IP")?.to_owned();
-        for host in &lan.hosts {
+        let cluster_ip = url_host(get(server, &["service", "web"])?["spec"]["clusterIP"].as_str().context("no IP")?);
+        let nodes = [1, 2, 3].map(|number| url_host(&mode.machine(number)));
+        for (host, node) in lan.hosts.iter().zip(&nodes) {
             served_by(&["a", "b"], || host.testbox(["get", &format!("http://{cluster_ip}/hostname"), "40"]).run())?;
-            served_by(&["a", "b"], || from_outside(lan, &format!("{}:30080", host.address()), "/hostname", "40"))?;
-            served_by(&["a", "b"], || from_outside(lan, host.address(), "/hostname", "40"))?;
+            served_by(&["a", "b"], || from_outside(lan, &format!("{node}:30080"), "/hostname", "40"))?;
+            served_by(&["a", "b"], || from_outside(lan, node, "/hostname", "40"))?;
         }
-        assert_eq!(ingress(lan, "public")?, ["172.30.0.1", "172.30.0.2", "172.30.0.3"]);
-        served_by(&["b"], || from_outside(lan, "172.30.0.2:30081", "/hostname", "40"))?;
-        assert_eq!(client_address(&from_outside(lan, "172.30.0.2:30081", "/client", "1")?), lan.outside.address());
-        assert!(from_outside(lan, "172.30.0.3:30081", "/", "1").is_err());
-        external_ips_of_nodes_get_only_free_ports(lan)
+        assert_eq!(ingress(lan, "public")?, [1, 2, 3].map(|number| mode.machine(number)));
+        let [_, local, other] = nodes.map(|node| format!("{node}:30081"));
+        served_by(&["b"], || from_outside(lan, &local, "/hostname", "40"))?;
+        assert_eq!(client_address(&from_outside(lan, &local, "/client", "1")?), mode.machine(254));
+        assert!(from_outside(lan, &other, "/", "1").is_err());
+        external_ips_of_nodes_get_only_free_ports(lan, mode)
     });
 }
 
@@ -142,24 +148,27 @@ fn a_pod_without_probes_is_ready_once_it_listens() {
     });
 }
 
-fn external_ips_of_nodes_get_only_free_ports(lan: &Lan) -> Result<()> {
+fn external_ips_of_nodes_get_only_free_ports(lan: &Lan, mode: Mode) -> Result<()> {
     let server = lan.server();
     let mut rival = service("rival", "client", json!({"ports": [{}]}));
-    rival["spec"]["externalIPs"] = lan.hosts.iter().map(Sandbox::address).collect();
+    let nodes = [1, 2, 3].map(|number| mode.machine(number));
+    rival["spec"]["externalIPs"] = json!(nodes);
+    rival["spec"]["ipFamilies"] = json!([mode.select("IPv4", "IPv6")]);
     let ports = [("TCP", 80), ("TCP", 6443), ("TCP", 8000), ("TCP", 10250), ("TCP", 30080), ("UDP", 4789)];
     rival["spec"]["ports"] = json!(ports.map(|(protocol, port)| {
         json!({"name": format!("p{port}"), "protocol": protocol, "port": port, "targetPort": 8080})
     }));
     apply(server, &[rival.clone()])?;
-    let from_pod =
-        |address: &str, port: u16| exec(server, "far", &["get", &format!("http://{address}:{port}/hostname"), "40"]);
-    lan.hosts.iter().try_for_each(|host| served_by(&["far", "near"], || from_pod(host.address(), 8000)))?;
+    let from_pod = |address: &str, port: u16| {
+        exec(server, "far", &["get", &format!("http://{}:{port}/hostname", url_host(address)), "40"])
+    };
+    nodes.iter().try_for_each(|node| served_by(&["far", "near"], || from_pod(node, 8000)))?;
 
     // The workers have to reconnect.
     server.terminate()?;
     server.up().args(["--detach", "--enable-admission-plugins=DenyServiceExternalIPs"]).run()?;
     run_pods(server, [pod("later", "node-3", "later")])?;
-    [80, 30080].into_iter().try_for_each(|port| served_by(&["a", "b"], || from_pod(server.address(), port)))?;
+    [80, 30080].into_iter().try_for_each(|port| served_by(&["a", "b"], || from_pod(&nodes[0], port)))?;
     rival["metadata"]["name"] = json!("denied");
     let error = apply(server, &[rival]).err().context("the Service was created")?;
     ensure!(format!("{error:#}").contains("Use of external IPs is denied"), "{error:#}");
