@@ -47,7 +47,7 @@ impl Mode {
         if self.is_ipv6 {
             lan.add_ipv6()?;
         }
-        start(lan, &[&[overlay.as_str()], self.select(&[][..], &DUAL_STACK)].concat())
+        start(lan, &[&[overlay.as_str()][..], self.select(&[][..], &DUAL_STACK)].concat())
     }
 
     fn select<T>(self, ipv4: T, ipv6: T) -> T {
