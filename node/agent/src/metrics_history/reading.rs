@@ -59,16 +59,19 @@ impl Reading {
     }
 }
 
-/// Returns the interfaces in `/proc/net/route` that have a default route or one to the node's own subnet.
+/// Returns the interfaces that have a default route or one to the node's own subnet. `routes` is the table of the node
+/// IP's family: `/proc/net/route` or `/proc/net/ipv6_route`.
 pub(super) fn uplinks(routes: &str, node_ip: IpAddr) -> Vec<&str> {
-    let address = match node_ip {
-        IpAddr::V4(address) => u32::from_ne_bytes(address.octets()),
-        IpAddr::V6(_) => 0,
-    };
     let uplinks = routes.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let hex = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok();
-        (address & hex(7)? == hex(1)?).then(|| fields[0])
+        let hex = |at: usize| u128::from_str_radix(fields.get(at)?, 16).ok();
+        match node_ip {
+            IpAddr::V4(ip) => (u128::from(u32::from_ne_bytes(ip.octets())) & hex(7)? == hex(1)?).then(|| fields[0]),
+            IpAddr::V6(ip) => {
+                let is_inside = u128::from((ip.to_bits() ^ hex(0)?).leading_zeros()) >= hex(1)?;
+                fields.get(9).copied().filter(|interface| is_inside && *interface != "lo")
+            }
+        }
     });
     uplinks.collect()
 }

@@ -83,7 +83,8 @@ async fn sample(
         previous.insert(key.to_owned(), Previous { reading, at, samples });
     };
     if let Ok(usage) = config.runtime.machine().await {
-        let routes = fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default();
+        let table = if config.node_ip.is_ipv4() { "route" } else { "ipv6_route" };
+        let routes = fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
         add("", Subject::default(), Reading::of_node(&usage, &uplinks(&routes, config.node_ip)), Instant::now());
     }
     for view in lookup.pods() {

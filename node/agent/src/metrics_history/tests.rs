@@ -144,3 +144,10 @@ fn segments_of_version_1_are_read_with_newer_ones() {
     files::read(dir.path(), 0, |subject| subject.kind == Kind::Usage, |time, sums| found.push((time, sums))).unwrap();
     assert_eq!(found, [(15, memory(7)), (30, memory(8))]);
 }
+
+#[test]
+fn the_uplinks_of_an_ipv6_node_are_in_its_ipv6_routes() {
+    let routes = [("fd30", "40", "eth0"), ("", "00", "eth1"), ("", "00", "lo"), ("fd000042", "80", "corten1")]
+        .map(|(network, length, interface)| format!("{network:0<32} {length} 0 00 0 00000100 1 0 1 {interface}"));
+    assert_eq!(super::reading::uplinks(&routes.join("\n"), "fd30::1".parse().unwrap()), ["eth0", "eth1"]);
+}
