@@ -156,7 +156,11 @@ impl Servers {
     pub(super) fn validate(&self, old: &Document, new: &Document) -> Result<(), Status> {
         let config = self.live.started();
         let (ranges, nodes) = (config.network().ranges, self.nodes.list());
-        let addresses: Vec<IpAddr> = nodes.iter().flat_map(|node| internal_ips(node)).collect();
+        let mut addresses: Vec<IpAddr> = nodes.iter().flat_map(|node| internal_ips(node)).collect();
+        // No Node lists an IPv6 address before the cluster has IPv6, and the ranges cannot be corrected afterwards.
+        if old.complete(ranges).ipv6.is_none() && new.complete(ranges).ipv6.is_some() {
+            addresses.extend(corten_network::host_addresses().into_keys().filter(IpAddr::is_ipv6));
+        }
         let version = cluster_version::of(&self.store.snapshot());
         cluster::validate(old, new, ranges, &addresses, &config.paths().run_dir)
             .and_then(|()| super::overlay::check_change(old, new, &nodes))
