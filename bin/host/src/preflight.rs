@@ -35,11 +35,18 @@ pub(crate) fn check(config: &Configuration) -> anyhow::Result<()> {
         }
         options.datastore_tls()?;
     }
+    let is_adding_ipv6 = settings.network.ranges.ipv6.is_none() && options.cluster_cidr.len() > 1;
     if settings.node.ip.is_ipv6() {
+        if is_adding_ipv6 {
+            bail!(
+                "the IPv6 node IP {} cannot be used before the cluster has accepted the IPv6 ranges: start once with an \
+                 IPv4 --node-ip",
+                settings.node.ip
+            );
+        }
         settings.network.ranges.require_ipv6(&format!("the IPv6 node IP {}", settings.node.ip))?;
     }
-    // The start that adds the IPv6 ranges may name the second address already.
-    if let Some(second) = options.node_ip.get(1).filter(|_| options.cluster_cidr.len() < 2) {
+    if let Some(second) = options.node_ip.get(1).filter(|_| !is_adding_ipv6) {
         settings.network.ranges.require_ipv6(&format!("the second address of --node-ip, {second},"))?;
     }
     settings.network.ranges.check(&settings.node.ips(), options.node_cidr_mask_sizes())?;
