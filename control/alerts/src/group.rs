@@ -16,8 +16,15 @@ const MAX_NAME_BYTES: usize = 320;
 /// How much of the time before a finding was first seen may count. It is always seen twice before it is sent.
 const MAX_BACKDATING_SECONDS: u64 = 45;
 /// The problems that many nodes report when one thing is wrong.
-const SHARED_PROBLEMS: [&str; 6] =
-    ["PeerUnreachable", "OverlayUnencrypted", "OptionsDiffer", "OptionsNotApplied", "ApiPortsDiffer", "SnapshotFailed"];
+const SHARED_PROBLEMS: [&str; 7] = [
+    "PeerUnreachable",
+    "PeerUnreachableOverIPv6",
+    "OverlayUnencrypted",
+    "OptionsDiffer",
+    "OptionsNotApplied",
+    "ApiPortsDiffer",
+    "SnapshotFailed",
+];
 
 /// How a problem relates to the failure of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
