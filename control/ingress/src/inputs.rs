@@ -130,7 +130,7 @@ impl Service {
 impl Node {
     /// Returns its internal address of a family.
     pub(crate) fn address(&self, family: IpFamily) -> Option<IpAddr> {
-        self.addresses.iter().copied().find(|address| family.has(*address))
+        self.addresses.iter().copied().find(|address| family.contains(*address))
     }
 }
 

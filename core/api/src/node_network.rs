@@ -32,7 +32,7 @@ pub fn internal_ip(node: &Node) -> Option<IpAddr> {
 /// Returns the node's address of one family.
 #[must_use]
 pub fn internal_ip_of(node: &Node, family: IpFamily) -> Option<IpAddr> {
-    internal_ips(node).find(|address| family.has(*address))
+    internal_ips(node).find(|address| family.contains(*address))
 }
 
 /// Returns the IPv4 address at which clients outside of its network reach the node. An `ExternalIP` from a cloud

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::netlink::{Events, Socket};
-use crate::{Error, Family, routing};
+use crate::{Error, IpFamily, routing};
 
 /// Returns the addresses of the current network namespace, each with the name of its interface. Of IPv6, these are
 /// the global ones that are neither temporary nor deprecated.
@@ -12,7 +12,7 @@ use crate::{Error, Family, routing};
 pub fn host_addresses() -> BTreeMap<IpAddr, String> {
     let Ok(socket) = Socket::route() else { return BTreeMap::new() };
     let with_name = |(index, address)| Some((address, routing::link_by_index(&socket, index).ok()??.name));
-    let addresses = routing::addresses_without(&socket, Family::BOTH, libc::IFA_F_TEMPORARY | libc::IFA_F_DEPRECATED);
+    let addresses = routing::addresses_without(&socket, &IpFamily::ALL, libc::IFA_F_TEMPORARY | libc::IFA_F_DEPRECATED);
     addresses.unwrap_or_default().into_iter().filter_map(with_name).collect()
 }
 

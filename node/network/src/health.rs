@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::service_cache::ServiceCache;
-use crate::{Config, Family};
+use crate::{Config, IpFamily};
 
 /// Time limit for one request and its response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ fn plan(cache: &ServiceCache, key: &Key, node: &str) -> Option<(u16, ServiceHeal
     let service = cache.get(key).filter(|service| !service.foreign)?;
     let port = service.health_port?;
     // A pod is an endpoint in each family.
-    let family = service.cluster_ips.first().map_or(Family::V4, |address| Family::of(*address));
+    let family = service.cluster_ips.first().map_or(IpFamily::V4, |address| IpFamily::of(*address));
     let endpoints = cache.endpoints(key, family).into_iter().map(|(endpoint, _)| endpoint);
     let local = endpoints.filter(|endpoint| endpoint.ready && endpoint.node.as_deref() == Some(node));
     // An endpoint is in more than one slice if its ports have different names.

@@ -10,7 +10,7 @@ use crate::family::{in_any, single};
 use crate::ipam::{self, PodAddresses};
 use crate::netlink::{Batch, Events, Message, Socket, first_error};
 use crate::routing::{self, Link, ROUTE_PROTOCOL, Route, Setting, Via};
-use crate::{Config, Family, Overlay, Problem, Range, ipv6, links};
+use crate::{Config, IpFamily, Overlay, Problem, Range, ipv6, links};
 
 /// Dummy link that holds the cluster DNS address, the routes for the service CIDRs and the node's [`gateways`].
 pub(crate) const SERVICE_LINK: &str = "corten-dns";
@@ -42,20 +42,20 @@ impl Uplink {
         let mtu = link.filter(|link| !link.is_loopback).map_or(ETHERNET_MTU, |link| link.mtu.min(u16::MAX.into()));
         // Below the minimum, the tunnel's packets are fragmented.
         let min_mtu = if config.is_dual_stack() { ipv6::MIN_MTU } else { MIN_MTU };
-        let pod_mtu = mtu.saturating_sub(config.overlay.overhead(Family::of(config.node_ip))).max(min_mtu);
-        let source = |family: Family| {
+        let pod_mtu = mtu.saturating_sub(config.overlay.overhead(IpFamily::of(config.node_ip))).max(min_mtu);
+        let source = |family: IpFamily| {
             let mut held = addresses.iter().map(|(_, address)| *address).filter(|address| family.contains(*address));
             match config.address(family) {
                 Some(wanted) => held.find(|address| *address == wanted),
                 None => held.find(|address| in_any(&config.cluster_ranges, *address)),
             }
         };
-        Ok(Self { index, sources: [Family::V4, Family::V6].map(source), pod_mtu })
+        Ok(Self { index, sources: [IpFamily::V4, IpFamily::V6].map(source), pod_mtu })
     }
 
     /// The source of the node's connections to its pods: its address, or its gateway address if it has none of this
     /// family. `None` while no link has that.
-    pub(crate) fn source(self, family: Family) -> Option<IpAddr> {
+    pub(crate) fn source(self, family: IpFamily) -> Option<IpAddr> {
         self.sources[family.select(0, 1)]
     }
 }
@@ -107,7 +107,7 @@ pub(crate) fn reconcile(
     let (routes, neighbours) = (routing::routes(&socket, families)?, routing::permanent_neighbours(&socket, families)?);
     let mut uplink = Uplink::among(&socket, config, &addresses)?;
     let is_routed = |to: Range, link: &Link, uplink: Uplink| {
-        let wanted = (to, link.index, uplink.source(Family::of(to.0)));
+        let wanted = (to, link.index, uplink.source(IpFamily::of(to.0)));
         link.is_up && routes.iter().any(|route| (route.to, route.link, route.source) == wanted)
     };
     let mut repairs = Vec::new();
@@ -201,7 +201,7 @@ fn ensure_service_link(
     stale.iter().for_each(|(index, address)| routing::delete_address(&mut batch, *index, *address));
     for gateway in gateways {
         // Masquerading needs an IPv4 address without host scope.
-        let is_only = gateway.is_ipv4() && config.address(Family::V4).is_none();
+        let is_only = gateway.is_ipv4() && config.address(IpFamily::V4).is_none();
         let scope = if is_only { libc::RT_SCOPE_UNIVERSE } else { libc::RT_SCOPE_HOST };
         routing::add_address(&mut batch, link.index, *gateway, scope);
     }
@@ -209,7 +209,7 @@ fn ensure_service_link(
     let uplink = Uplink::find(socket, config)?;
     let mut batch = Batch::default();
     for range in &config.service_ranges {
-        routing::add_route(&mut batch, *range, &Via::Link(link.index, uplink.source(Family::of(range.0))));
+        routing::add_route(&mut batch, *range, &Via::Link(link.index, uplink.source(IpFamily::of(range.0))));
     }
     first_error(socket.call(&batch)?, &[])
 }
@@ -227,11 +227,11 @@ pub(crate) fn add_dummy_link(socket: &Socket, name: &str) -> io::Result<()> {
 /// Turns forwarding on if it is off.
 pub(crate) fn enable_forwarding(config: &Config) -> Result<(), Problem> {
     if !is_forwarding() {
-        std::fs::write(IP_FORWARD, "1").map_err(|error| forwarding_problem(Family::V4, &error))?;
+        std::fs::write(IP_FORWARD, "1").map_err(|error| forwarding_problem(IpFamily::V4, &error))?;
         tracing::info!("set net.ipv4.ip_forward=1");
     }
     if config.is_dual_stack() {
-        ipv6::enable_forwarding().map_err(|error| forwarding_problem(Family::V6, &error))?;
+        ipv6::enable_forwarding().map_err(|error| forwarding_problem(IpFamily::V6, &error))?;
     }
     Ok(())
 }
@@ -239,14 +239,14 @@ pub(crate) fn enable_forwarding(config: &Config) -> Result<(), Problem> {
 /// Reports forwarding that is off and cannot be turned on.
 pub(crate) fn diagnose() -> Option<Problem> {
     let error = std::fs::OpenOptions::new().write(true).open(IP_FORWARD).err()?;
-    (!is_forwarding()).then(|| forwarding_problem(Family::V4, &error))
+    (!is_forwarding()).then(|| forwarding_problem(IpFamily::V4, &error))
 }
 
 fn is_forwarding() -> bool {
     std::fs::read_to_string(IP_FORWARD).is_ok_and(|text| text.trim() != "0")
 }
 
-fn forwarding_problem(family: Family, error: &io::Error) -> Problem {
+fn forwarding_problem(family: IpFamily, error: &io::Error) -> Problem {
     let setting = family.select("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding");
     Problem {
         reason: "ForwardingDisabled",
@@ -275,7 +275,7 @@ pub(crate) fn remove_ipv6() -> io::Result<()> {
         links::is_pod_link(link) || link.name == SERVICE_LINK || Overlay::ALL.iter().any(|it| it.link() == link.name)
     };
     routing::links(&socket)?.into_iter().filter(is_ours).for_each(|link| ipv6::disable(&link.name));
-    for route in routing::all_routes(&socket, &[Family::V6])?.iter().filter(|it| it.protocol == ROUTE_PROTOCOL) {
+    for route in routing::all_routes(&socket, &[IpFamily::V6])?.iter().filter(|it| it.protocol == ROUTE_PROTOCOL) {
         let mut batch = Batch::default();
         routing::delete_route(&mut batch, route);
         first_error(socket.call(&batch)?, &[Errno::SRCH])?;
@@ -289,5 +289,5 @@ pub(crate) fn purge() -> io::Result<()> {
     let mut managed = links::pod_links(&socket)?;
     managed.extend(routing::find_link(&socket, SERVICE_LINK)?);
     links::remove(&socket, &managed)?;
-    set_unreachable_routes(&socket, &routing::routes(&socket, Family::BOTH)?, &[])
+    set_unreachable_routes(&socket, &routing::routes(&socket, &IpFamily::ALL)?, &[])
 }

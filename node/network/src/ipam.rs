@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::family::{first_address, in_range, ipv4, last_address, nth_address, to_number};
-use crate::{Family, Range};
+use crate::{IpFamily, Range};
 
 /// The addresses of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ impl PodAddresses {
         [self.ipv4.into()].into_iter().chain(self.ipv6)
     }
 
-    pub(crate) fn get(self, family: Family) -> Option<IpAddr> {
+    pub(crate) fn get(self, family: IpFamily) -> Option<IpAddr> {
         family.find(self.all())
     }
 }
@@ -69,7 +69,7 @@ impl IpAllocator {
             self.insert(pod, addresses);
             return Some(addresses);
         }
-        let (first, last) = bounds(Family::V4.find_range(self.ranges.iter().copied())?)?;
+        let (first, last) = bounds(IpFamily::V4.find_range(self.ranges.iter().copied())?)?;
         let count = last - first + 1;
         let start = match self.last.map(u32::from) {
             Some(previous) if (first..last).contains(&previous) => previous + 1,

@@ -15,7 +15,6 @@ mod address_watch;
 mod bridge;
 mod dns;
 mod error;
-mod family;
 mod firewall;
 mod health;
 mod host;
@@ -42,9 +41,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 pub use address_watch::{AddressWatch, host_addresses};
 pub use bridge::{Bridge, Bridges, DEFAULT_BRIDGE, Endpoint, PortRequest, PublishedPort, bridge_name};
+pub use corten_api::ip_family::Range;
+use corten_api::ip_family::{self as family, IpFamily, in_range};
 pub use dns::{DNS_PROGRAM, EMBEDDED_DNS, EmbeddedDns, Names, dns_main};
 pub use error::Error;
-pub use family::Range;
 pub use network::{Network, purge};
 pub use overlay::wireguard::{WIREGUARD_KEY_FILE, WIREGUARD_PROGRAM, wireguard_main};
 pub use overlay::{Overlay, UnreachableNode, VXLAN_PORT};
@@ -53,8 +53,6 @@ pub use processes::{Processes, stop_processes};
 pub use service_cache::Protocol;
 pub use services::host_ports::HostPort;
 pub use services::reserved::Server;
-
-use self::family::{Family, in_range};
 
 /// Configuration of a node's network.
 #[derive(Clone)]
@@ -104,17 +102,17 @@ impl Config {
         self.cluster_ranges.len() > 1
     }
 
-    fn families(&self) -> &'static [Family] {
-        if self.is_dual_stack() { Family::BOTH } else { Family::ONLY_V4 }
+    fn families(&self) -> &'static [IpFamily] {
+        if self.is_dual_stack() { &IpFamily::ALL } else { &[IpFamily::V4] }
     }
 
     /// The pod CIDR of one of [`Self::families`].
-    fn cluster_range(&self, family: Family) -> Range {
+    fn cluster_range(&self, family: IpFamily) -> Range {
         self.cluster_ranges[family.select(0, 1)]
     }
 
     /// The service CIDR of one of [`Self::families`].
-    fn service_range(&self, family: Family) -> Range {
+    fn service_range(&self, family: IpFamily) -> Range {
         self.service_ranges[family.select(0, 1)]
     }
 
@@ -125,7 +123,7 @@ impl Config {
 
     /// The address on which a socket serves all of [`Self::families`].
     fn wildcard_address(&self) -> IpAddr {
-        if self.is_dual_stack() { Family::V6 } else { Family::V4 }.unspecified()
+        if self.is_dual_stack() { IpFamily::V6 } else { IpFamily::V4 }.unspecified()
     }
 
     fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
@@ -133,7 +131,7 @@ impl Config {
     }
 
     /// This node's address of a family.
-    fn address(&self, family: Family) -> Option<IpAddr> {
+    fn address(&self, family: IpFamily) -> Option<IpAddr> {
         family.find(self.addresses())
     }
 }

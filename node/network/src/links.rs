@@ -22,7 +22,7 @@ use crate::host::Uplink;
 use crate::ipam::PodAddresses;
 use crate::netlink::{Batch, Socket, first_error};
 use crate::routing::{self, Link, Mac, Setting, Via};
-use crate::{Family, ipv6};
+use crate::{IpFamily, ipv6};
 
 /// Default gateways of every pod.
 const IPV4_GATEWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 1, 1));
@@ -162,7 +162,7 @@ pub(crate) fn configure_host_end(
     routing::bring_up(&mut batch, link.index);
     for address in addresses.all() {
         routing::add_neighbour(&mut batch, link.index, address, pod_mac(addresses.ipv4));
-        routing::add_route(&mut batch, single(address), &Via::Link(link.index, uplink.source(Family::of(address))));
+        routing::add_route(&mut batch, single(address), &Via::Link(link.index, uplink.source(IpFamily::of(address))));
     }
     first_error(socket.call(&batch)?, &[])
 }
@@ -244,11 +244,11 @@ pub(crate) fn fill_missing_aliases<'a>(links: &mut [Link], pods: impl Iterator<I
 }
 
 /// Lists the connected pods and their IPs.
-pub(crate) fn pods(socket: &Socket, families: &[Family]) -> io::Result<Vec<(String, PodAddresses)>> {
-    let routes: BTreeMap<(u32, Family), IpAddr> = routing::routes(socket, families)?
+pub(crate) fn pods(socket: &Socket, families: &[IpFamily]) -> io::Result<Vec<(String, PodAddresses)>> {
+    let routes: BTreeMap<(u32, IpFamily), IpAddr> = routing::routes(socket, families)?
         .into_iter()
         .filter(|route| route.to == single(route.to.0) && route.protocol == routing::ROUTE_PROTOCOL)
-        .map(|route| ((route.link, Family::of(route.to.0)), route.to.0))
+        .map(|route| ((route.link, IpFamily::of(route.to.0)), route.to.0))
         .collect();
     let from_mac = |link: &Link| {
         let mac = routing::peer_mac(socket, link)?;
@@ -256,8 +256,8 @@ pub(crate) fn pods(socket: &Socket, families: &[Family]) -> io::Result<Vec<(Stri
     };
     let pods = pod_links(socket)?.into_iter().filter(|link| !link.alias.is_empty()).filter_map(|link| {
         let routed = |family| routes.get(&(link.index, family)).copied();
-        let ipv4 = routed(Family::V4).and_then(ipv4).or_else(|| from_mac(&link))?;
-        Some((link.alias, PodAddresses { ipv4, ipv6: routed(Family::V6) }))
+        let ipv4 = routed(IpFamily::V4).and_then(ipv4).or_else(|| from_mac(&link))?;
+        Some((link.alias, PodAddresses { ipv4, ipv6: routed(IpFamily::V6) }))
     });
     Ok(pods.collect())
 }

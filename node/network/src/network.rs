@@ -18,7 +18,7 @@ use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
 use crate::{
-    Bridges, Config, Error, Family, Problem, Range, UnreachableNode, bridge, firewall, host, links, overlay, policy,
+    Bridges, Config, Error, IpFamily, Problem, Range, UnreachableNode, bridge, firewall, host, links, overlay, policy,
     policy_routing, probe, resolvers, services,
 };
 
@@ -39,7 +39,7 @@ impl Network {
         let shared = Arc::clone(&state);
         try_blocking(move || {
             // An error recurs below, with its remedy.
-            if !shared.config.is_dual_stack() && services::has_table(Family::V6).unwrap_or(false) {
+            if !shared.config.is_dual_stack() && services::has_table(IpFamily::V6).unwrap_or(false) {
                 remove_ipv6()?;
             }
             for (pod, addresses) in links::pods(&Socket::route()?, shared.config.families())? {
@@ -134,9 +134,9 @@ impl Network {
 
     fn check_host_ip(&self, address: IpAddr) -> Result<(), String> {
         let config = &self.state.config;
-        if !config.families().contains(&Family::of(address)) {
+        if !config.families().contains(&IpFamily::of(address)) {
             Err(format!("{address} needs a dual-stack cluster"))
-        } else if address == Family::V6.localhost() {
+        } else if address == IpFamily::V6.localhost() {
             Err(format!("the kernel cannot forward {address} to a pod; use 127.0.0.1"))
         } else if address == config.dns_address || std::net::UdpSocket::bind((address, 0)).is_err() {
             // Otherwise a pod could intercept traffic for other hosts.
@@ -279,10 +279,10 @@ impl Network {
 /// Removes what an earlier process has set up for IPv6. The table that shows that there is any goes last. Blocks.
 fn remove_ipv6() -> std::io::Result<()> {
     host::remove_ipv6()?;
-    policy_routing::purge(&[Family::V6])?;
-    overlay::remove_tables(&[Family::V6])?;
-    policy::remove_tables(&[Family::V6])?;
-    services::remove_tables(&[Family::V6])
+    policy_routing::purge(&[IpFamily::V6])?;
+    overlay::remove_tables(&[IpFamily::V6])?;
+    policy::remove_tables(&[IpFamily::V6])?;
+    services::remove_tables(&[IpFamily::V6])
 }
 
 /// Removes every link, route and rule that this crate created in this network namespace. Idempotent.
@@ -292,11 +292,11 @@ pub async fn purge() -> Result<(), Error> {
         .map_err(|error| Error::cannot("remove the pods' links", error))?;
     try_blocking(bridge::purge).await.map_err(|error| Error::cannot("remove the networks of containers", error))?;
     try_blocking(overlay::purge).await.map_err(|error| Error::cannot("remove the overlay", error))?;
-    try_blocking(|| policy_routing::purge(Family::BOTH))
+    try_blocking(|| policy_routing::purge(&IpFamily::ALL))
         .await
         .map_err(|error| Error::cannot("remove the routing rules", error))?;
     try_blocking(services::purge).await.map_err(|error| Error::cannot("remove the service rules", error))?;
-    try_blocking(|| policy::remove_tables(Family::BOTH))
+    try_blocking(|| policy::remove_tables(&IpFamily::ALL))
         .await
         .map_err(|error| Error::cannot("remove the network policy rules", error))?;
     try_blocking(firewall::purge).await.map_err(|error| Error::cannot("remove the firewall rules", error))

@@ -14,7 +14,7 @@ use crate::family::{from_octets, octets};
 use crate::netlink::{Batch, Message, Socket, attribute, first_error, u32_at};
 use crate::overlay::{NODE_MARK, NODE_TABLE};
 use crate::routing::{self, ACK, CREATE, ROUTE_PROTOCOL};
-use crate::{Config, Family, Overlay, Problem, Range, in_range};
+use crate::{Config, IpFamily, Overlay, Problem, Range, in_range};
 
 // From linux/fib_rules.h.
 const ATTRIBUTE_DESTINATION: u16 = 1;
@@ -29,7 +29,7 @@ const MAIN_PRIORITY: u32 = 32_766;
 
 /// Adds, moves or removes our rules. Writes only differences. Blocks.
 pub(crate) fn reconcile(config: &Config) -> Result<(), Problem> {
-    let reconcile = |family: &Family| {
+    let reconcile = |family: &IpFamily| {
         let node_rule = (config.overlay == Overlay::Wireguard).then(|| Rule::for_nodes(*family));
         update(*family, &[config.cluster_range(*family), config.service_range(*family)], node_rule)
     };
@@ -41,11 +41,11 @@ pub(crate) fn reconcile(config: &Config) -> Result<(), Problem> {
 }
 
 /// Removes our rules.
-pub(crate) fn purge(families: &[Family]) -> io::Result<()> {
+pub(crate) fn purge(families: &[IpFamily]) -> io::Result<()> {
     families.iter().try_for_each(|family| update(*family, &[], None))
 }
 
-fn update(family: Family, ranges: &[Range], node_rule: Option<Rule>) -> io::Result<()> {
+fn update(family: IpFamily, ranges: &[Range], node_rule: Option<Rule>) -> io::Result<()> {
     let socket = Socket::route()?;
     let rules = read(&socket, family)?;
     let mut desired: Vec<Rule> =
@@ -94,7 +94,7 @@ struct Rule {
 
 impl Rule {
     /// Matches [`NODE_MARK`], before the rules of VPN clients.
-    fn for_nodes(family: Family) -> Self {
+    fn for_nodes(family: IpFamily) -> Self {
         Self { priority: 67, to: (family.unspecified(), 0), table: Some(NODE_TABLE), is_inverted: false, is_ours: true }
     }
 
@@ -107,7 +107,7 @@ impl Rule {
 
     fn decode(message: &Message) -> Option<Self> {
         let (header, body) = message.body.split_at_checked(12)?;
-        let any = Family::from_number(header[0])?.unspecified();
+        let any = IpFamily::from_number(header[0])?.unspecified();
         let network = attribute(body, ATTRIBUTE_DESTINATION).and_then(from_octets).unwrap_or(any);
         Some(Self {
             priority: attribute(body, ATTRIBUTE_PRIORITY).map_or(0, |value| u32_at(value, 0)),
@@ -121,7 +121,7 @@ impl Rule {
     /// Encodes one of our rules.
     fn write(&self, batch: &mut Batch, kind: u16, flags: i32) {
         let table = self.table.unwrap_or(libc::RT_TABLE_MAIN);
-        let family = Family::of(self.to.0);
+        let family = IpFamily::of(self.to.0);
         let header = [family as u8, self.to.1, 0, 0, table, 0, 0, ACTION_LOOKUP, 0, 0, 0, 0];
         batch.push(kind, flags, &header, |a| {
             if *self == Self::for_nodes(family) {
@@ -136,7 +136,7 @@ impl Rule {
     }
 }
 
-fn read(socket: &Socket, family: Family) -> io::Result<Vec<Rule>> {
+fn read(socket: &Socket, family: IpFamily) -> io::Result<Vec<Rule>> {
     match routing::list(socket, libc::RTM_GETRULE, 12, &[family]) {
         // A kernel without policy routing.
         Err(error) if matches!(error.raw_os_error(), Some(libc::EAFNOSUPPORT | libc::EOPNOTSUPP)) => Ok(Vec::new()),

@@ -23,7 +23,7 @@ use crate::netlink::{Batch, Socket, first_error};
 use crate::nftables::expressions::REGISTER;
 use crate::nftables::{IP, NEW_TABLE, Transaction};
 use crate::reconcile::{RETRY_DELAY, State};
-use crate::{Family, routing};
+use crate::{IpFamily, routing};
 
 const DNS_TABLE: &str = "corten-resolver";
 const ADDRESS_TABLE: &str = "corten-addresses";
@@ -130,7 +130,7 @@ fn update(state: &State, pod: &mut Pod) -> io::Result<()> {
     for (key, _, member) in cache.members(&pod.client.namespace, &pod.client.networks) {
         let address = member.address.filter(|address| !pod.own_addresses.contains(address));
         if let Some((address, cluster_ip)) =
-            address.zip(cache.get(key).and_then(|service| ipv4(service.cluster_ip(Family::V4)?)))
+            address.zip(cache.get(key).and_then(|service| ipv4(service.cluster_ip(IpFamily::V4)?)))
         {
             wanted.entry(address).or_insert(cluster_ip);
         }

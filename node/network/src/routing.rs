@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use crate::family::{from_octets, octets};
 use crate::netlink::{Attributes, Batch, Message, Socket, attribute, text, u16_at, u32_at};
-use crate::{Family, Range};
+use crate::{IpFamily, Range};
 
 /// Route protocol number that identifies corten's routes. No routing daemon uses it.
 pub(crate) const ROUTE_PROTOCOL: u8 = 67;
@@ -194,7 +194,7 @@ pub(crate) fn delete_address(batch: &mut Batch, index: u32, address: IpAddr) {
 }
 
 fn address_header(index: u32, address: IpAddr, scope: u8) -> [u8; 8] {
-    let family = Family::of(address);
+    let family = IpFamily::of(address);
     let [a, b, c, d] = index.to_ne_bytes();
     [family as u8, family.bits(), family.select(0, libc::IFA_F_NODAD as u8), scope, a, b, c, d]
 }
@@ -204,7 +204,7 @@ pub(crate) fn add_neighbour(batch: &mut Batch, index: u32, address: IpAddr, mac:
     const DESTINATION: u16 = 1; // NDA_DST
     const HARDWARE_ADDRESS: u16 = 2; // NDA_LLADDR
     let mut header = [0; 12];
-    header[0] = Family::of(address) as u8;
+    header[0] = IpFamily::of(address) as u8;
     header[4..8].copy_from_slice(&index.to_ne_bytes());
     header[8..10].copy_from_slice(&0x80u16.to_ne_bytes()); // NUD_PERMANENT
     batch.push(libc::RTM_NEWNEIGH, REPLACE, &header, |a| {
@@ -224,7 +224,7 @@ pub(crate) enum Via {
 }
 
 pub(crate) fn route_header((to, prefix): Range, scope: u8, kind: u8) -> [u8; 12] {
-    [Family::of(to) as u8, prefix, 0, 0, libc::RT_TABLE_MAIN, ROUTE_PROTOCOL, scope, kind, 0, 0, 0, 0]
+    [IpFamily::of(to) as u8, prefix, 0, 0, libc::RT_TABLE_MAIN, ROUTE_PROTOCOL, scope, kind, 0, 0, 0, 0]
 }
 
 /// Adds or replaces a route.
@@ -256,12 +256,12 @@ pub(crate) fn add_route(batch: &mut Batch, to: Range, via: &Via) {
 
 /// Adds or replaces the default route of a gateway's family.
 pub(crate) fn add_default_route(batch: &mut Batch, link: u32, gateway: IpAddr) {
-    add_route(batch, (Family::of(gateway).unspecified(), 0), &Via::Gateway(link, gateway));
+    add_route(batch, (IpFamily::of(gateway).unspecified(), 0), &Via::Gateway(link, gateway));
 }
 
 /// Writes the gateway of a route. That of an IPv4 route can have an IPv6 address.
 pub(crate) fn put_gateway(a: &mut Attributes<'_>, to: Range, gateway: IpAddr) {
-    match Family::of(gateway) {
+    match IpFamily::of(gateway) {
         family if family.contains(to.0) => a.put(libc::RTA_GATEWAY, &octets(gateway)),
         family => a.put(VIA, &[&(family as u16).to_ne_bytes(), &octets(gateway)[..]].concat()),
     }
@@ -343,7 +343,7 @@ pub(crate) fn peer_mac(socket: &Socket, link: &Link) -> Option<Mac> {
 }
 
 /// Lists objects of some families. The header of each kind starts with the family.
-pub(crate) fn list(socket: &Socket, kind: u16, header_len: usize, families: &[Family]) -> io::Result<Vec<Message>> {
+pub(crate) fn list(socket: &Socket, kind: u16, header_len: usize, families: &[IpFamily]) -> io::Result<Vec<Message>> {
     let mut all = Vec::new();
     for family in families {
         let mut header = vec![0; header_len];
@@ -355,7 +355,7 @@ pub(crate) fn list(socket: &Socket, kind: u16, header_len: usize, families: &[Fa
 }
 
 /// All permanent neighbours: index of the link and address.
-pub(crate) fn permanent_neighbours(socket: &Socket, families: &[Family]) -> io::Result<Vec<(u32, IpAddr)>> {
+pub(crate) fn permanent_neighbours(socket: &Socket, families: &[IpFamily]) -> io::Result<Vec<(u32, IpAddr)>> {
     Ok(list(socket, libc::RTM_GETNEIGH, 12, families)?
         .iter()
         .filter(|message| u16_at(&message.body, 8) == libc::NUD_PERMANENT)
@@ -369,19 +369,19 @@ pub(crate) fn read_neighbour(message: &Message) -> Option<(u32, IpAddr)> {
 }
 
 /// The routes of the main table.
-pub(crate) fn routes(socket: &Socket, families: &[Family]) -> io::Result<Vec<Route>> {
+pub(crate) fn routes(socket: &Socket, families: &[IpFamily]) -> io::Result<Vec<Route>> {
     Ok(all_routes(socket, families)?.into_iter().filter(|route| route.table == libc::RT_TABLE_MAIN).collect())
 }
 
 /// The routes of all tables.
-pub(crate) fn all_routes(socket: &Socket, families: &[Family]) -> io::Result<Vec<Route>> {
+pub(crate) fn all_routes(socket: &Socket, families: &[IpFamily]) -> io::Result<Vec<Route>> {
     let messages = list(socket, libc::RTM_GETROUTE, 12, families)?;
     Ok(messages.iter().filter(|it| u32_at(&it.body, 8) & CLONED == 0).filter_map(read_any_route).collect())
 }
 
 /// Returns the route that a packet would take, if there is one. That of several next hops has no link.
 pub(crate) fn find_route(socket: &Socket, from: Option<IpAddr>, to: IpAddr) -> Option<Route> {
-    let family = Family::of(to);
+    let family = IpFamily::of(to);
     let mut header = [family as u8, family.bits(), family.bits(), 0, 0, 0, 0, 0, 0, 0, 0, 0];
     header[8..].copy_from_slice(&FIB_MATCH.to_ne_bytes());
     let mut batch = Batch::default();
@@ -400,7 +400,7 @@ pub(crate) fn read_route(message: &Message) -> Option<Route> {
 /// Decodes a route message of any table.
 pub(crate) fn read_any_route(message: &Message) -> Option<Route> {
     let (header, body) = message.body.split_at_checked(12)?;
-    let family = Family::from_number(header[0])?;
+    let family = IpFamily::from_number(header[0])?;
     let link = attribute(body, libc::RTA_OIF).map_or(0, |value| u32_at(value, 0));
     let to = attribute(body, libc::RTA_DST).and_then(from_octets).unwrap_or(family.unspecified());
     let source = attribute(body, libc::RTA_PREFSRC).and_then(from_octets);
@@ -411,12 +411,12 @@ pub(crate) fn read_any_route(message: &Message) -> Option<Route> {
 }
 
 /// The addresses that can be the source of a route, each with the index of its link.
-pub(crate) fn addresses(socket: &Socket, families: &[Family]) -> io::Result<Vec<(u32, IpAddr)>> {
+pub(crate) fn addresses(socket: &Socket, families: &[IpFamily]) -> io::Result<Vec<(u32, IpAddr)>> {
     addresses_without(socket, families, 0)
 }
 
 /// Like [`addresses`], without the IPv6 addresses that have one of these `IFA_F_*` flags.
-pub(crate) fn addresses_without(socket: &Socket, families: &[Family], flags: u32) -> io::Result<Vec<(u32, IpAddr)>> {
+pub(crate) fn addresses_without(socket: &Socket, families: &[IpFamily], flags: u32) -> io::Result<Vec<(u32, IpAddr)>> {
     let read = |message: &Message| {
         let (header, body) = message.body.split_at_checked(8)?;
         // IPv6 has the former only on point-to-point links.

@@ -57,7 +57,7 @@ pub(crate) fn node_ip(
         },
         IpFamily::of,
     );
-    let previous = previous.map(|saved| saved.node.ip).filter(|address| family.has(*address));
+    let previous = previous.map(|saved| saved.node.ip).filter(|address| family.contains(*address));
     of(family).choose(previous).with_context(|| {
         let [(_, cluster_cidr), (_, service_cidr)] = ranges.options();
         format!(
@@ -174,7 +174,7 @@ pub(crate) fn ipv6_addresses() -> Vec<IpAddr> {
 fn candidates(family: IpFamily, ranges: &Ranges, server: Option<IpAddr>) -> Candidates {
     // The host has cluster addresses once a cluster has run.
     let is_usable = |address: &IpAddr| {
-        family.has(*address)
+        family.contains(*address)
             && !(address.is_loopback()
                 || is_link_local(*address)
                 || address.is_unspecified()
@@ -189,7 +189,8 @@ fn candidates(family: IpFamily, ranges: &Ranges, server: Option<IpAddr>) -> Cand
         }
         all.keys().copied().find(|address| IpNet::new_assert(source, 64).contains(address))
     };
-    let hosts = server.into_iter().chain([REMOTE_IPV4.into(), REMOTE_IPV6.into()]).filter(|host| family.has(*host));
+    let hosts =
+        server.into_iter().chain([REMOTE_IPV4.into(), REMOTE_IPV6.into()]).filter(|host| family.contains(*host));
     Candidates { routed: hosts.filter_map(route_source).filter(is_usable).find_map(stable), all }
 }
 

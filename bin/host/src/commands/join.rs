@@ -183,7 +183,7 @@ pub(super) async fn check_family(
     let Some(server) = bootstrap.addresses().await?.map(|addresses| addresses.server.ip()) else { return Ok(()) };
     let (own, family) = (config.node().ip, IpFamily::of(server));
     ensure!(
-        family.has(own),
+        family.contains(own),
         "{rule}, but this machine's is {own} and the server's is {server}: give an {} address with --node-ip{alternative}",
         family.name()
     );

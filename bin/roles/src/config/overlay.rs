@@ -33,7 +33,7 @@ pub(super) fn runs_old_release(node: &Node) -> bool {
 fn check_families(mode: Overlay, nodes: &[Arc<Node>]) -> anyhow::Result<()> {
     let machines = nodes.iter().filter(|node| !node.labels().contains_key(HOLLOW_NODE_LABEL));
     let first = |family: IpFamily| {
-        machines.clone().find(|node| node_network::internal_ip(node).is_some_and(|address| family.has(address)))
+        machines.clone().find(|node| node_network::internal_ip(node).is_some_and(|address| family.contains(address)))
     };
     if let (true, [Some(ipv4), Some(ipv6)]) = (mode != Overlay::Wireguard, IpFamily::ALL.map(first)) {
         bail!(

@@ -23,7 +23,7 @@ pub fn api_servers(slice: &EndpointSlice) -> Option<Vec<SocketAddr>> {
 #[must_use]
 pub fn server_address(server: SocketAddr, node_ip: IpAddr, nodes: &Informer<Node>) -> SocketAddr {
     let family = IpFamily::of(node_ip);
-    if family.has(server.ip()) {
+    if family.contains(server.ip()) {
         return server;
     }
     let found = nodes.find(|node| internal_ip(node) == Some(server.ip()));

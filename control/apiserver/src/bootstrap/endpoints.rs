@@ -60,7 +60,7 @@ pub(crate) async fn unregister(store: &Store, address: IpAddr) -> Result<(), Sto
 pub(crate) async fn publish(pipeline: &Pipeline, servers: &[IpAddr], port: u16) -> Result<(), Status> {
     // A slice has one family, and so have the node IPs of the servers.
     let family = servers.iter().copied().map(IpFamily::of).min().unwrap_or(IpFamily::V4);
-    let servers: Vec<IpAddr> = servers.iter().copied().filter(|ip| family.has(*ip)).collect();
+    let servers: Vec<IpAddr> = servers.iter().copied().filter(|ip| family.contains(*ip)).collect();
     let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
     let addresses: Vec<Value> = servers.iter().map(|ip| json!({"ip": ip})).collect();
     let endpoints = json!({

@@ -311,7 +311,7 @@ fn node_target(node: &Node, family: IpFamily) -> Option<NodeTarget<'_>> {
     let to_be_deleted =
         node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == TO_BE_DELETED_TAINT);
     let status = node.status.as_ref().filter(|_| !is_excluded && !to_be_deleted)?;
-    let is_of_family = |address: &&str| address.parse().is_ok_and(|address| family.has(address));
+    let is_of_family = |address: &&str| address.parse().is_ok_and(|address| family.contains(address));
     let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
     let internal_address = internal.map(|address| address.address.as_str()).find(is_of_family)?;
     let external_address = node_network::annotation(node, node_network::EXTERNAL_IP_ANNOTATION).filter(is_of_family);

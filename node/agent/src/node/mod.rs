@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use corten_api::api::coordination::v1::{Lease, LeaseSpec};
 use corten_api::api::core::v1::{Node, NodeAddress, NodeStatus, ObjectReference};
-use corten_api::ip_family::IpFamily;
+use corten_api::ip_family::{IpFamily, parse_range};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use corten_api::meta::{MicroTime, ObjectMeta, OwnerReference};
 use corten_api::node_network::{EXTERNAL_IP_ANNOTATION, annotation, internal_ips};
@@ -411,15 +411,11 @@ pub(crate) fn pod_addresses(node: &Node) -> Option<u32> {
 fn pod_cidrs(node: &Node) -> Result<Vec<PodRange>, String> {
     let Some(spec) = &node.spec else { return Ok(Vec::new()) };
     let Some(text) = spec.pod_cidr.as_deref().filter(|text| !text.is_empty()) else { return Ok(Vec::new()) };
-    let first = parse_range(text, IpFamily::V4)
+    let first = IpFamily::V4
+        .find_range(parse_range(text))
         .ok_or_else(|| format!("the node's podCIDR {text:?} is not an IPv4 CIDR such as 10.42.0.0/24"))?;
-    let second = spec.pod_cidrs.iter().flatten().find_map(|text| parse_range(text, IpFamily::V6));
+    let second = IpFamily::V6.find_range(spec.pod_cidrs.iter().flatten().filter_map(|text| parse_range(text)));
     Ok([first].into_iter().chain(second).collect())
-}
-
-fn parse_range(text: &str, family: IpFamily) -> Option<PodRange> {
-    let (address, length) = text.split_once('/')?;
-    Some((address.parse().ok().filter(|address| family.has(*address))?, length.parse().ok()?))
 }
 
 fn owner(node: &Node) -> OwnerReference {

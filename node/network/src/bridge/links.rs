@@ -16,7 +16,7 @@ use crate::host::Uplink;
 use crate::links::{disable_ipv6_autoconf, hashed_name, in_namespace};
 use crate::netlink::{Attributes, Batch, Socket, first_error};
 use crate::routing::{self, ACK, CREATE, Link, Mac, REPLACE, Setting, link_header};
-use crate::{Config, Family};
+use crate::{Config, IpFamily};
 
 pub(super) const BRIDGE_PREFIX: &str = "corten-b";
 pub(super) const ENDPOINT_PREFIX: &str = "corten-e";
@@ -78,13 +78,13 @@ pub(super) struct BridgeLink {
 impl BridgeLink {
     /// Creates the bridge, or completes its configuration. Writes nothing if it is intact.
     pub(super) fn ensure(socket: &Socket, bridge: &Bridge, config: &Config) -> io::Result<Self> {
-        let uplink_mtu = Uplink::find(socket, config)?.pod_mtu + config.overlay.overhead(Family::of(config.node_ip));
+        let uplink_mtu = Uplink::find(socket, config)?.pod_mtu + config.overlay.overhead(IpFamily::of(config.node_ip));
         let mtu = bridge.mtu.unwrap_or(uplink_mtu.min(MAX_DEFAULT_MTU));
         let link = match find_bridge(socket, &bridge.name)? {
             Some(link) => link,
             None => create_bridge(socket, bridge, mtu)?,
         };
-        let has_address = routing::addresses(socket, Family::ONLY_V4)?.contains(&(link.index, bridge.gateway.into()));
+        let has_address = routing::addresses(socket, &[IpFamily::V4])?.contains(&(link.index, bridge.gateway.into()));
         if !link.is_up || !has_address || link.setting(Setting::Forwarding) != Some(true) {
             crate::ipv6::disable(&bridge.name);
             let mut batch = Batch::default();

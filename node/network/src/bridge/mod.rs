@@ -30,7 +30,7 @@ pub use self::ports::{PortRequest, PublishedPort};
 use self::table::{Contents, Table};
 use crate::netlink::Socket;
 use crate::reconcile::State;
-use crate::{EmbeddedDns, Error, Family, Names, dns, routing};
+use crate::{EmbeddedDns, Error, IpFamily, Names, dns, routing};
 
 /// An IPv4 range: network address and prefix length.
 type Subnet = (Ipv4Addr, u8);
@@ -118,7 +118,7 @@ impl Bridges {
     pub fn free_subnet(&self, taken: &[Subnet]) -> Result<Option<Subnet>, Error> {
         let routes = subnets::host_routes().map_err(|error| Error::cannot("read the host's routes", error))?;
         let config = &self.0.node.config;
-        let cluster = [config.cluster_range(Family::V4), config.service_range(Family::V4)];
+        let cluster = [config.cluster_range(IpFamily::V4), config.service_range(IpFamily::V4)];
         let used = routes.iter().map(|route| route.to).chain(cluster).chain(taken.iter().copied().map(subnets::range));
         Ok(subnets::first_free(&used.collect::<Vec<_>>()))
     }

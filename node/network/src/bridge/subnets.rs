@@ -7,7 +7,7 @@ use super::Subnet;
 use super::links::is_bridge;
 use crate::netlink::Socket;
 use crate::routing::{self, Route};
-use crate::{Config, Family, Range, in_range};
+use crate::{Config, IpFamily, Range, in_range};
 
 /// Pools, each with the prefix length of its subnets. They avoid those of dockerd (172.17 to 172.31 and 192.168) and
 /// Podman (10.88 and up), which cannot see a network that has no bridge yet.
@@ -21,7 +21,7 @@ pub(super) fn host_routes() -> io::Result<Vec<Route>> {
     let socket = Socket::route()?;
     let mut bridges = routing::links(&socket)?;
     bridges.retain(is_bridge);
-    let mut routes = routing::routes(&socket, Family::ONLY_V4)?;
+    let mut routes = routing::routes(&socket, &[IpFamily::V4])?;
     routes.retain(|route| route.to.1 >= MIN_PREFIX && bridges.iter().all(|link| link.index != route.link));
     Ok(routes)
 }
@@ -41,10 +41,10 @@ pub(super) fn conflict(subnet: Subnet, config: &Config, routes: &[Route]) -> Opt
     let cluster = [
         (
             "the cluster's pod range",
-            config.cluster_range(Family::V4),
+            config.cluster_range(IpFamily::V4),
             " (--cluster-cidr), from which any node may get its subnet",
         ),
-        ("the cluster's service range", config.service_range(Family::V4), " (--service-cidr)"),
+        ("the cluster's service range", config.service_range(IpFamily::V4), " (--service-cidr)"),
     ];
     let mut ranges = cluster.into_iter().chain(routes.map(|route| ("the host's route to", route.to, "")));
     let (what, (network, prefix), origin) = ranges.find(|(_, range, _)| overlap(subnet, *range))?;

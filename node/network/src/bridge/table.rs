@@ -10,7 +10,7 @@ use crate::netlink::{Attributes, Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, GET_TABLE, IP, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
 use crate::services::interface_name;
-use crate::{Family, Protocol, Range};
+use crate::{IpFamily, Protocol, Range};
 
 pub(super) const NAME: &str = "corten-docker";
 const TABLE: (u8, &str) = (IP, NAME);
@@ -198,19 +198,19 @@ fn destination_nat(table: &mut Transaction) {
     table.chain("loopback-guard", "filter", libc::NF_INET_PRE_ROUTING, -300);
     table.rule("loopback-guard", |rule| {
         is_bridge(rule, Meta::InputName, true);
-        rule.destination_in(Family::V4.loopback(), true);
+        rule.destination_in(IpFamily::V4.loopback(), true);
         rule.verdict(Verdict::Drop);
     });
     table.rule("loopback-guard", |rule| {
         is_bridge(rule, Meta::InputName, true);
-        rule.source_in(Family::V4.loopback(), true);
+        rule.source_in(IpFamily::V4.loopback(), true);
         rule.verdict(Verdict::Drop);
     });
     table.chain("prerouting", "nat", libc::NF_INET_PRE_ROUTING, DNAT_PRIORITY);
     table.chain("output", "nat", libc::NF_INET_LOCAL_OUT, DNAT_PRIORITY);
     // DNAT comes before routing, which would discard such a packet from another machine.
     table.rule("prerouting", |rule| {
-        rule.destination_in(Family::V4.loopback(), true);
+        rule.destination_in(IpFamily::V4.loopback(), true);
         rule.verdict(Verdict::Return);
     });
     for (chain, any_address) in [("prerouting", false), ("prerouting", true), ("output", false), ("output", true)] {
@@ -246,7 +246,7 @@ fn source_nat(table: &mut Transaction) {
     });
     table.rule("postrouting", |rule| {
         is_bridge(rule, Meta::OutputName, true);
-        rule.source_in(Family::V4.loopback(), true);
+        rule.source_in(IpFamily::V4.loopback(), true);
         rule.masquerade();
     });
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::model::{self, Chain, Chains, Hook, Rule, Side, Traffic};
 use crate::family::{parse_range, single};
 use crate::links::PREFIX;
-use crate::{Family, Protocol, Range};
+use crate::{IpFamily, Protocol, Range};
 
 /// The traffic with other nodes that the firewall must accept.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -92,8 +92,8 @@ const NODE_RULES: &[Template] =
     &[(Hook::Input, FROM, Connections::All, "from node"), (Hook::Output, TO, Connections::All, "to node")];
 
 impl Needs {
-    pub(super) fn families(&self) -> Vec<Family> {
-        self.pods.iter().map(|range| Family::of(range.0)).collect()
+    pub(super) fn families(&self) -> Vec<IpFamily> {
+        self.pods.iter().map(|range| IpFamily::of(range.0)).collect()
     }
 
     /// The pod CIDRs whose packets travel on the uplink as they are.
@@ -103,7 +103,7 @@ impl Needs {
 
     /// The part that concerns a table of this nftables family.
     pub(super) fn of_table(&self, family: u8) -> Self {
-        let is_seen = |range: &&Range| Family::from_number(family).is_none_or(|family| family.contains(range.0));
+        let is_seen = |range: &&Range| IpFamily::from_number(family).is_none_or(|family| family.contains(range.0));
         Self { pods: self.pods.iter().filter(is_seen).copied().collect(), peers: self.peers.clone() }
     }
 
@@ -123,7 +123,7 @@ impl Needs {
                 let families = self.families();
                 ports
                     .iter()
-                    .filter(|it| families.contains(&Family::of(it.address)))
+                    .filter(|it| families.contains(&IpFamily::of(it.address)))
                     .copied()
                     .map(Selector::Node)
                     .collect()
@@ -262,10 +262,10 @@ impl Accept {
             (None, Side::Source) => format!("iifname \"{PREFIX}*\""),
             (None, Side::Destination) => format!("oifname \"{PREFIX}*\""),
             (Some((network, length)), Side::Source) => {
-                format!("{} saddr {network}/{length}", Family::of(network).select("ip", "ip6"))
+                format!("{} saddr {network}/{length}", IpFamily::of(network).select("ip", "ip6"))
             }
             (Some((network, length)), Side::Destination) => {
-                format!("{} daddr {network}/{length}", Family::of(network).select("ip", "ip6"))
+                format!("{} daddr {network}/{length}", IpFamily::of(network).select("ip", "ip6"))
             }
         });
         let details = match (self.selector, self.connections) {

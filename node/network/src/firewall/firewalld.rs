@@ -12,7 +12,7 @@ use super::model::Chains;
 use super::program;
 use crate::family::{cidr, parse_range};
 use crate::links::PREFIX;
-use crate::{Family, Range};
+use crate::{IpFamily, Range};
 
 pub(super) const TABLE: &str = "firewalld";
 const ZONE: &str = "--zone=trusted";
@@ -96,7 +96,8 @@ fn zones(listing: &str) -> Vec<Zone> {
 impl Zone {
     /// The options of the firewall-cmd calls that bring the zone up to date, in order.
     fn changes(&self, peers: &PeerAccess, routed: &[Range]) -> Vec<Vec<String>> {
-        let start = |address| format!(r#"{RICH_RULE}{}" source address="{address}"#, Family::of(address).select(4, 6));
+        let start =
+            |address| format!(r#"{RICH_RULE}{}" source address="{address}"#, IpFamily::of(address).select(4, 6));
         let (mut rules, mut sources) = (BTreeSet::new(), (Vec::new(), Vec::new()));
         if self.name == "trusted" {
             // A rich rule records each source that corten added, so that the administrator's sources stay.

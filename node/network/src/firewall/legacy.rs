@@ -12,7 +12,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
 use super::accept::Accept;
 use super::model::{Action, Chains, Condition, Hook, Rule, Side};
 use super::{Backend, Table, program, xtables};
-use crate::Family;
+use crate::IpFamily;
 use crate::netlink::{text, u16_at, u32_at};
 
 const TABLE: &str = "filter";
@@ -22,22 +22,22 @@ const GET_ENTRIES: i32 = 65;
 const EXTENSION_HEADER_SIZE: usize = 32;
 
 /// The size of an entry without its extensions, and the offsets of its flags and of the offset of its target.
-fn layout(family: Family) -> (usize, usize, usize) {
+fn layout(family: IpFamily) -> (usize, usize, usize) {
     family.select((112, 82, 88), (168, 131, 140))
 }
 
 /// Whether the table exists. Reading one that does not would create it.
-pub(super) fn is_in_use(family: Family) -> bool {
+pub(super) fn is_in_use(family: IpFamily) -> bool {
     std::fs::read_to_string(format!("/proc/thread-self/net/{}_tables_names", family.select("ip", "ip6")))
         .is_ok_and(|names| names.lines().any(|name| name == TABLE))
 }
 
 /// Reads the tables that exist.
-pub(super) fn read(families: &[Family]) -> io::Result<Vec<Table>> {
+pub(super) fn read(families: &[IpFamily]) -> io::Result<Vec<Table>> {
     families.iter().copied().filter(|family| is_in_use(*family)).map(read_table).collect()
 }
 
-fn read_table(family: Family) -> io::Result<Table> {
+fn read_table(family: IpFamily) -> io::Result<Table> {
     let (domain, level) = family.select((AddressFamily::INET, libc::SOL_IP), (AddressFamily::INET6, libc::SOL_IPV6));
     let socket = socket_with(domain, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::RAW))?;
     let mut info = [0; 84];
@@ -53,7 +53,7 @@ fn read_table(family: Family) -> io::Result<Table> {
 }
 
 /// User-defined chains are named by their offset, which is how jumps refer to them.
-fn read_chains(family: Family, info: &[u8], entries: &[u8]) -> Option<Chains> {
+fn read_chains(family: IpFamily, info: &[u8], entries: &[u8]) -> Option<Chains> {
     let (size, _, target_offset) = layout(family);
     let built_in = [(Hook::Input, "INPUT"), (Hook::Forward, "FORWARD"), (Hook::Output, "OUTPUT")];
     let (mut chains, mut current, mut offset) = (Chains::new(), String::new(), 0);
@@ -81,7 +81,7 @@ fn read_chains(family: Family, info: &[u8], entries: &[u8]) -> Option<Chains> {
     Some(chains)
 }
 
-fn read_rule(family: Family, entry: &[u8], target: &[u8]) -> Option<Rule> {
+fn read_rule(family: IpFamily, entry: &[u8], target: &[u8]) -> Option<Rule> {
     // The flags for fragments, which only IPv4 has, and for a goto.
     let (fragment, goto) = family.select((1, 2), (0, 4));
     let (size, flags_offset, _) = layout(family);

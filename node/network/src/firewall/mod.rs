@@ -25,7 +25,7 @@ use self::model::{Chains, Condition, Traffic};
 use crate::netlink::{Events, Socket};
 use crate::nftables::{DELETE_RULE, IP, IP6};
 use crate::problems::{Problems, Source};
-use crate::{Config, Family, Problem, Range};
+use crate::{Config, IpFamily, Problem, Range};
 
 /// iptables-legacy has no change notifications.
 const LEGACY_POLL: Duration = Duration::from_secs(1);
@@ -87,11 +87,11 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
     }
 }
 
-async fn read_legacy(families: &'static [Family]) -> Vec<Table> {
+async fn read_legacy(families: &'static [IpFamily]) -> Vec<Table> {
     try_blocking(|| legacy::read(families)).await.unwrap_or_default()
 }
 
-async fn legacy_changed(families: &'static [Family], before: Vec<Table>) {
+async fn legacy_changed(families: &'static [IpFamily], before: Vec<Table>) {
     loop {
         tokio::time::sleep(LEGACY_POLL).await;
         if families.iter().any(|family| legacy::is_in_use(*family)) && read_legacy(families).await != before {
@@ -110,7 +110,7 @@ pub(crate) fn diagnose(pods: Vec<Range>, manage: bool) -> Vec<Problem> {
 /// Removes every rule that was added. Idempotent.
 pub(crate) fn purge() -> io::Result<()> {
     let socket = Socket::netfilter()?;
-    for table in read(&socket, Family::BOTH)? {
+    for table in read(&socket, &IpFamily::ALL)? {
         if table.backend == Backend::Locked {
             let mut conditions = table.chains.values().flat_map(|chain| &chain.rules).flat_map(|rule| &rule.conditions);
             if table.is_firewalld() && conditions.any(|(condition, _)| matches!(condition, Condition::PodLink(_))) {
@@ -168,7 +168,7 @@ fn repair(socket: &Socket, needs: &Needs) -> io::Result<Vec<Problem>> {
 
 /// Puts the rule for DNS and the API server first in every input chain that can deny a packet.
 fn allow_services(socket: &Socket) -> io::Result<()> {
-    for table in read(socket, Family::ONLY_V4)?.iter().filter(|table| table.backend != Backend::Locked) {
+    for table in read(socket, &[IpFamily::V4])?.iter().filter(|table| table.backend != Backend::Locked) {
         for (name, chain) in table.chains.iter().filter(|(_, chain)| model::can_deny(&table.chains, chain)) {
             if let Some(rules) = Accept::plan_services(chain) {
                 table.write(socket, name, &rules)?;
@@ -184,13 +184,13 @@ fn log_added(command: &str) {
 }
 
 /// The names of other programs' tables that have any rules or drop policies.
-pub(crate) fn foreign_tables(families: &[Family]) -> io::Result<Vec<String>> {
+pub(crate) fn foreign_tables(families: &[IpFamily]) -> io::Result<Vec<String>> {
     let is_active = |chain: &model::Chain| chain.drops_by_default || !chain.rules.is_empty();
     let tables = read(&Socket::netfilter()?, families)?;
     Ok(tables.iter().filter(|table| table.chains.values().any(is_active)).map(Table::label).collect())
 }
 
-fn read(socket: &Socket, families: &[Family]) -> io::Result<Vec<Table>> {
+fn read(socket: &Socket, families: &[IpFamily]) -> io::Result<Vec<Table>> {
     Ok(nft::read(socket, families)?.into_iter().chain(legacy::read(families)?).collect())
 }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::family::from_octets;
-use crate::{Family, Range, in_range};
+use crate::{IpFamily, Range, in_range};
 
 // Connection states, as bits of iptables' conntrack match. nftables has the same, except for DNAT.
 pub(super) const ESTABLISHED: u16 = 2;
@@ -75,7 +75,7 @@ impl Condition {
     }
 
     /// Matches an address under a mask. Either may be cut off after the significant bytes.
-    pub(super) fn address(side: Side, family: Family, network: &[u8], mask: &[u8]) -> Self {
+    pub(super) fn address(side: Side, family: IpFamily, network: &[u8], mask: &[u8]) -> Self {
         let mut octets = network.to_vec();
         octets.resize(network.len().max(family.bytes() as usize), 0);
         let prefix: u32 = mask.iter().take(network.len()).map(|byte| byte.count_ones()).sum();
@@ -217,7 +217,7 @@ impl Packet {
                 Condition::Address(side, range) => {
                     range.1 == 0 || (has_pod_address(side) && range.1 <= self.pods.1 && in_range(range, self.pods.0))
                 }
-                Condition::Family(family) => Family::of(self.pods.0) as u8 == family,
+                Condition::Family(family) => IpFamily::of(self.pods.0) as u8 == family,
                 Condition::State(states) => self.state & states != 0,
                 Condition::Protocol(protocol) => self.protocol == protocol,
                 Condition::ToHost => matches!(self.to, Peer::Host | Peer::HostGateway),

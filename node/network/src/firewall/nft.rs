@@ -5,14 +5,14 @@ use std::io;
 use super::accept::{Accept, Connections, NodePort, Selector, protocol_name};
 use super::model::{Action, Chain, Chains, Condition, DNAT, ESTABLISHED, Hook, RELATED, Rule, Side};
 use super::{Backend, Table, xtables};
-use crate::Family;
+use crate::IpFamily;
 use crate::links::PREFIX;
 use crate::netlink::{Message, Socket, attribute, attributes, text, u32_at};
 use crate::nftables::expressions::{self, Meta, REGISTER, STATUS_DNAT, Verdict};
 use crate::nftables::{self, DELETE_RULE, GET_CHAIN, GET_RULE, GET_TABLE, INET, IP, IP6, NEW_RULE};
 
 /// Reads the foreign tables that see packets of these families.
-pub(super) fn read(socket: &Socket, families: &[Family]) -> io::Result<Vec<Table>> {
+pub(super) fn read(socket: &Socket, families: &[IpFamily]) -> io::Result<Vec<Table>> {
     const DORMANT: u32 = 1;
     const OWNED: u32 = 2;
     let mut tables = Vec::new();
@@ -50,7 +50,7 @@ pub(super) fn read(socket: &Socket, families: &[Family]) -> io::Result<Vec<Table
         if table.backend == Backend::IptablesNft && expressions_of(body).any(|(name, _)| name == "ct") {
             table.backend = Backend::Nftables;
         }
-        let family = Family::from_number(table.family).unwrap_or_default();
+        let family = IpFamily::from_number(table.family).unwrap_or_default();
         if let Some(chain) = table.chains.get_mut(&text(bytes(body, 2))) {
             chain.rules.push(read_rule(body, family));
         }
@@ -62,7 +62,7 @@ pub(super) fn read(socket: &Socket, families: &[Family]) -> io::Result<Vec<Table
 pub(super) fn write(socket: &Socket, table: &Table, name: &str, rules: &[(usize, Accept)]) -> io::Result<()> {
     let (mut batch, id, existing) = (nftables::begin(), (table.family, &*table.name), &table.chains[name].rules);
     for (before, accept) in rules {
-        let family = accept.selector.range().map_or(Family::V4, |range| Family::of(range.0));
+        let family = accept.selector.range().map_or(IpFamily::V4, |range| IpFamily::of(range.0));
         let next = existing.get(*before);
         let flags = libc::NLM_F_CREATE | if next.is_none() { libc::NLM_F_APPEND } else { 0 };
         nftables::push(&mut batch, id, NEW_RULE, flags, |a| {
@@ -138,8 +138,8 @@ fn write_rule(rule: &mut expressions::Rule<'_, '_>, accept: &Accept, table: &Tab
 enum Loaded {
     InterfaceName(Side),
     InterfaceIndex,
-    Address(Side, Family),
-    Family,
+    Address(Side, IpFamily),
+    IpFamily,
     Protocol,
     State,
     Status,
@@ -147,7 +147,7 @@ enum Loaded {
 }
 
 /// In an `inet` table, a rule tests the family before it reads a network header.
-fn read_rule(body: &[u8], mut family: Family) -> Rule {
+fn read_rule(body: &[u8], mut family: IpFamily) -> Rule {
     let handle = bytes(body, 3).try_into().map_or(0, u64::from_be_bytes);
     let mut rule = Rule { handle, ..Rule::default() };
     if let [0, _length, comment @ ..] = bytes(body, 7) {
@@ -161,7 +161,7 @@ fn read_rule(body: &[u8], mut family: Family) -> Rule {
             "cmp" if number(data, 2) <= 1 => {
                 let condition = read_comparison(loaded, mask, bytes(bytes(data, 3), 1), number(data, 2) == 1);
                 if let (Condition::Family(number), false) = condition {
-                    family = Family::from_number(number).unwrap_or(family);
+                    family = IpFamily::from_number(number).unwrap_or(family);
                 }
                 rule.conditions.push(condition);
             }
@@ -179,18 +179,18 @@ fn read_rule(body: &[u8], mut family: Family) -> Rule {
     rule
 }
 
-fn read_load(name: &str, data: &[u8], family: Family) -> Loaded {
+fn read_load(name: &str, data: &[u8], family: IpFamily) -> Loaded {
     // The key of meta and ct; header and offset of payload.
     match (name, number(data, 2) as i32, number(data, 3)) {
         ("meta", libc::NFT_META_IIFNAME, _) => Loaded::InterfaceName(Side::Source),
         ("meta", libc::NFT_META_OIFNAME, _) => Loaded::InterfaceName(Side::Destination),
         ("meta", libc::NFT_META_IIF | libc::NFT_META_OIF, _) => Loaded::InterfaceIndex,
-        ("meta", libc::NFT_META_NFPROTO, _) => Loaded::Family,
+        ("meta", libc::NFT_META_NFPROTO, _) => Loaded::IpFamily,
         ("meta", libc::NFT_META_L4PROTO, _) => Loaded::Protocol,
         ("payload", libc::NFT_PAYLOAD_NETWORK_HEADER, offset) => match (family, offset) {
-            (Family::V4, 9) | (Family::V6, 6) => Loaded::Protocol,
-            (Family::V4, 12) | (Family::V6, 8) => Loaded::Address(Side::Source, family),
-            (Family::V4, 16) | (Family::V6, 24) => Loaded::Address(Side::Destination, family),
+            (IpFamily::V4, 9) | (IpFamily::V6, 6) => Loaded::Protocol,
+            (IpFamily::V4, 12) | (IpFamily::V6, 8) => Loaded::Address(Side::Source, family),
+            (IpFamily::V4, 16) | (IpFamily::V6, 24) => Loaded::Address(Side::Destination, family),
             _ => Loaded::Unknown,
         },
         ("ct", libc::NFT_CT_STATE, _) => Loaded::State,
@@ -210,8 +210,8 @@ fn read_comparison(loaded: Loaded, mask: Option<&[u8]>, value: &[u8], differs: b
         (Loaded::Address(side, family), _) if value.len() <= family.bytes() as usize => {
             (Condition::address(side, family, value, mask.unwrap_or(&[0xff; 16])), differs)
         }
-        (Loaded::Family, [family]) => (Condition::Family(*family), differs),
-        (Loaded::Family | Loaded::InterfaceIndex, _) => (Condition::Unrelated, differs),
+        (Loaded::IpFamily, [family]) => (Condition::Family(*family), differs),
+        (Loaded::IpFamily | Loaded::InterfaceIndex, _) => (Condition::Unrelated, differs),
         (Loaded::Protocol, [protocol]) => (Condition::Protocol(*protocol), differs),
         (Loaded::State, _) => (Condition::State(flags as u16), lacks_flags),
         (Loaded::Status, _) if flags & STATUS_DNAT != 0 => (Condition::State(DNAT), lacks_flags),

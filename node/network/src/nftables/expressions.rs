@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use crate::family::{first_address, octets};
 use crate::netlink::Attributes;
-use crate::{Family, Range};
+use crate::{IpFamily, Range};
 
 /// The first 32-bit register (`NFT_REG32_00`); the others are consecutive.
 pub(crate) const REGISTER: u32 = 8;
@@ -49,7 +49,7 @@ pub(crate) enum Meta {
 }
 
 /// Writes the expressions of one rule, for packets of one family.
-pub(crate) struct Rule<'a, 'b>(pub(crate) &'a mut Attributes<'b>, pub(crate) Family);
+pub(crate) struct Rule<'a, 'b>(pub(crate) &'a mut Attributes<'b>, pub(crate) IpFamily);
 
 impl Rule<'_, '_> {
     /// The register after these many addresses.

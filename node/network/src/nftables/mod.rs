@@ -8,7 +8,7 @@ mod transaction;
 use std::io;
 
 pub(crate) use self::transaction::Transaction;
-use crate::Family;
+use crate::IpFamily;
 use crate::netlink::{Attributes, Batch, Message, Socket, attribute, text};
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_NFTABLES as u16) << 8;
@@ -68,7 +68,7 @@ pub(crate) fn body(message: &Message) -> &[u8] {
     message.body.get(4..).unwrap_or_default()
 }
 
-/// Family and name of the table that a received message is about.
+/// IpFamily and name of the table that a received message is about.
 pub(crate) fn table_of(message: &Message) -> (u8, String) {
     (message.body.first().copied().unwrap_or(0), text(attribute(body(message), 1).unwrap_or_default()))
 }
@@ -76,18 +76,18 @@ pub(crate) fn table_of(message: &Message) -> (u8, String) {
 /// Whether a received message is about an `ip` or `ip6` table with one of these names.
 pub(crate) fn is_about(message: &Message, names: &[&str]) -> bool {
     let (family, name) = table_of(message);
-    Family::from_number(family).is_some() && names.contains(&name.as_str())
+    IpFamily::from_number(family).is_some() && names.contains(&name.as_str())
 }
 
 /// Lists those of these tables that exist.
-pub(crate) fn find_tables(families: &[Family], names: &[&'static str]) -> io::Result<Vec<(u8, &'static str)>> {
+pub(crate) fn find_tables(families: &[IpFamily], names: &[&'static str]) -> io::Result<Vec<(u8, &'static str)>> {
     let existing: Vec<_> = Socket::netfilter()?.list(GET_TABLE, &[0; 4])?.iter().map(table_of).collect();
     let all = families.iter().flat_map(|family| names.iter().map(|name| (*family as u8, *name)));
     Ok(all.filter(|(family, name)| existing.contains(&(*family, (*name).to_owned()))).collect())
 }
 
 /// Deletes tables. If none exists, there is no transaction, which would take milliseconds and notify other loops.
-pub(crate) fn delete_tables(families: &[Family], names: &[&'static str]) -> io::Result<()> {
+pub(crate) fn delete_tables(families: &[IpFamily], names: &[&'static str]) -> io::Result<()> {
     find_tables(families, names)?.into_iter().try_for_each(|table| {
         let mut transaction = Transaction::new(table);
         transaction.delete();
@@ -106,7 +106,7 @@ pub(crate) enum Field {
 
 impl Field {
     /// Its length in bytes, before padding to four.
-    pub(crate) fn length(self, family: Family) -> u32 {
+    pub(crate) fn length(self, family: IpFamily) -> u32 {
         match self {
             Self::Address => family.bytes(),
             Self::Protocol => 1,
@@ -116,7 +116,7 @@ impl Field {
     }
 
     /// Returns the type of a concatenation, as numbered by `nft`, and its length.
-    pub(crate) fn concatenate(fields: &[Self], family: Family) -> (u32, u32) {
+    pub(crate) fn concatenate(fields: &[Self], family: IpFamily) -> (u32, u32) {
         let number = |field: &Self| match field {
             Self::Address => family.select(7, 8),
             Self::Protocol => 12,

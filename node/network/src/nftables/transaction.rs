@@ -4,7 +4,7 @@ use std::io;
 
 use super::expressions::Rule;
 use super::{DELETE_TABLE, NEW_CHAIN, NEW_RULE, NEW_TABLE, begin, end, push};
-use crate::Family;
+use crate::IpFamily;
 use crate::netlink::{Attributes, Batch, Socket};
 
 const CREATE: i32 = libc::NLM_F_CREATE;
@@ -48,7 +48,7 @@ impl Transaction {
     }
 
     pub(crate) fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
-        let family = Family::from_number(self.table.0).unwrap_or_default();
+        let family = IpFamily::from_number(self.table.0).unwrap_or_default();
         self.push(NEW_RULE, CREATE | libc::NLM_F_APPEND, |a| {
             a.text(2, chain);
             a.nest(4, |a| fill(&mut Rule(a, family)));

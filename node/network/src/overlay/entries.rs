@@ -15,7 +15,7 @@ use super::{Overlay, link, problems};
 use crate::family::{in_any, single};
 use crate::host::Uplink;
 use crate::routing::{ROUTE_PROTOCOL, Route};
-use crate::{Config, Family, Range, in_range, ipv6};
+use crate::{Config, IpFamily, Range, in_range, ipv6};
 
 /// The nodes' addresses that are routed through the tunnel, each with the name of its node and a routing table.
 #[derive(Default)]
@@ -26,11 +26,11 @@ impl Addresses {
     /// endpoints need no other path, as does that for an address of a family that this node lacks. With WireGuard, so
     /// does the traffic of pods for the other nodes. Also returns the peers whose address means something else here.
     pub(super) fn plan<'a>(config: &Config, mesh: &'a Mesh, host: &[Route]) -> (Self, Vec<&'a Peer>) {
-        let has_family = |address| config.address(Family::of(address)).is_some();
+        let has_family = |address| config.address(IpFamily::of(address)).is_some();
         let is_direct =
             |peer: &Peer, address| has_family(address) && peer.addresses_from(&mesh.site).contains(&address);
         let all = mesh.peers.iter().flat_map(|peer| peer.location.addresses.iter().map(move |it| (peer, *it)));
-        let all = all.filter(|(peer, address)| Family::of(*address).find_range(peer.ranges()).is_some());
+        let all = all.filter(|(peer, address)| IpFamily::of(*address).find_range(peer.ranges()).is_some());
         let (needs_tunnel, others): (Vec<_>, Vec<_>) =
             all.partition(|&(peer, address)| !has_family(address) || !is_direct(peer, address) && is_private(address));
         let mut routed = BTreeMap::new();
@@ -94,7 +94,7 @@ pub(super) fn plan(config: &Config, mesh: &Mesh, addresses: Addresses, host: &Ho
             continue;
         }
         let next_hop = |family| next_hop(peer, family, host.tunnel, &direct);
-        if next_hop(Family::V4).is_none() {
+        if next_hop(IpFamily::V4).is_none() {
             off_link.push(peer);
             continue;
         }
@@ -112,7 +112,7 @@ pub(super) fn plan(config: &Config, mesh: &Mesh, addresses: Addresses, host: &Ho
         // An earlier measurement, possibly by an earlier process, holds until the next one.
         let path_mtu = host.path_mtus.get(&target).copied().or_else(|| by_range.get(&peer.range)?.mtu);
         for (range, local) in peer.ranges().zip(mesh.ranges().map(gateway)).filter(|(it, _)| !is_local_network(*it)) {
-            let family = Family::of(local);
+            let family = IpFamily::of(local);
             let Some((link, via)) = next_hop(family) else { continue };
             if config.overlay == Overlay::Vxlan {
                 let mac = link::tunnel_mac(target.gateway);
@@ -140,13 +140,13 @@ pub(super) fn plan(config: &Config, mesh: &Mesh, addresses: Addresses, host: &Ho
 }
 
 /// Returns the link and the gateway of the routes to a peer. `direct` has the routes without a gateway.
-fn next_hop(peer: &Peer, family: Family, tunnel: Option<u32>, direct: &[Route]) -> Option<(u32, IpAddr)> {
+fn next_hop(peer: &Peer, family: IpFamily, tunnel: Option<u32>, direct: &[Route]) -> Option<(u32, IpAddr)> {
     if let Some(link) = tunnel {
         let gateway = ipv4_gateway(peer.range);
         return Some((link, family.select(gateway.into(), link_local(gateway))));
     }
     // IPv4 can be routed to a neighbour's IPv6 address, but not the other way round.
-    let usable = [family, Family::V6].into_iter().filter_map(|family| family.find(peer.location.addresses.clone()));
+    let usable = [family, IpFamily::V6].into_iter().filter_map(|family| family.find(peer.location.addresses.clone()));
     usable.filter_map(|address| Some((routes::on_link(direct, address)?, address))).next()
 }
 

@@ -14,7 +14,7 @@ use super::{Overlay, link, problems, routes};
 use crate::family::in_any;
 use crate::host::Uplink;
 use crate::netlink::{Events, Message, Socket};
-use crate::{Config, Family, Problem, Range, in_range, links, routing};
+use crate::{Config, IpFamily, Problem, Range, in_range, links, routing};
 
 /// The measured path MTU to each checked peer.
 pub(super) type PathMtus = BTreeMap<Target, u32>;
@@ -94,7 +94,7 @@ impl Kernel {
         let (addresses, overlapping) = Addresses::plan(config, mesh, &host_routes);
         let found = [problems::diverted(&confinement.link, &diverted), problems::address_overlap(&overlapping)];
         // Without a link there is no traffic to disturb, and the table may have the chains of another mode.
-        let contents = |family: &Family| Contents::new(config, *family, mesh, &addresses, &confinement);
+        let contents = |family: &IpFamily| Contents::new(config, *family, mesh, &addresses, &confinement);
         self.write_tables(config.families().iter().map(contents).collect(), existing.is_none())
             .map_err(|error| problems::table_failed(&error))?;
         let needs_new_checks =

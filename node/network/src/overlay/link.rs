@@ -12,7 +12,7 @@ use super::wireguard::{self, Backend};
 use crate::family::octets;
 use crate::netlink::{Batch, Socket, attribute, first_error};
 use crate::routing::{self, CREATE, Link, Mac, Setting};
-use crate::{Config, Family, host, ipv6, links};
+use crate::{Config, IpFamily, host, ipv6, links};
 
 /// The VXLAN network identifier. It differs from the defaults of other pod networks, which may share the port.
 pub(super) const VNI: u32 = 67;
@@ -129,7 +129,7 @@ fn parameters(config: &Config, mesh: &Mesh, addresses: &[(u32, IpAddr)]) -> [(u1
     let has_two_sources = config.node_ip.is_ipv4()
         && mesh.peers.iter().any(Peer::is_remote)
         && config.external_ip.is_some_and(|ip| ip != config.node_ip && addresses.iter().any(|(_, it)| *it == ip));
-    let family = Family::of(config.node_ip);
+    let family = IpFamily::of(config.node_ip);
     let source = if has_two_sources { family.unspecified() } else { config.node_ip };
     [
         (ID, VNI.to_ne_bytes().into()),

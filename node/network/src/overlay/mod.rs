@@ -46,7 +46,7 @@ use self::wireguard::Wireguard;
 use crate::netlink::Socket;
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
-use crate::{Config, Family};
+use crate::{Config, IpFamily};
 
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 
@@ -174,8 +174,8 @@ pub(crate) fn purge() -> io::Result<()> {
     link::remove(&socket, &Overlay::ALL)?;
     routes::write(
         &socket,
-        &routes::read(&socket, &crate::routing::all_routes(&socket, Family::BOTH)?, None, &[])?,
+        &routes::read(&socket, &crate::routing::all_routes(&socket, &IpFamily::ALL)?, None, &[])?,
         &[].into(),
     )?;
-    remove_tables(Family::BOTH)
+    remove_tables(&IpFamily::ALL)
 }

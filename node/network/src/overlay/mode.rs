@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Family;
+use crate::IpFamily;
 
 /// The IANA port of VXLAN. WireGuard uses it too, so that a change of the mode needs none of firewalls.
 pub const VXLAN_PORT: u16 = 4789;
@@ -41,7 +41,7 @@ impl Overlay {
     }
 
     /// The number of bytes that are added to a packet between node IPs of this family.
-    pub(crate) fn overhead(self, underlay: Family) -> u32 {
+    pub(crate) fn overhead(self, underlay: IpFamily) -> u32 {
         match self {
             Self::Vxlan => underlay.select(20, 40) + 8 + 8 + 14, // IP, UDP, VXLAN and the inner Ethernet header
             Self::HostGw => 0,

@@ -12,7 +12,7 @@ use super::cut_off::MAX_REPORTED;
 use super::paths::{Location, Path};
 use super::wireguard::PublicKey;
 use crate::family::parse_range;
-use crate::{Family, Range, ipam};
+use crate::{IpFamily, Range, ipam};
 
 /// The nodes of the cluster.
 #[derive(Default)]
@@ -96,8 +96,8 @@ impl Nodes {
 
 fn local(node: &Node) -> Option<Local> {
     Some(Local {
-        range: pod_range(node, Family::V4)?,
-        ipv6_range: pod_range(node, Family::V6),
+        range: pod_range(node, IpFamily::V4)?,
+        ipv6_range: pod_range(node, IpFamily::V6),
         kubelet_port: kubelet_port(node),
         created: created(node),
         location: location(node),
@@ -117,8 +117,8 @@ fn peer(name: &str, node: &Node) -> Option<Peer> {
     Some(Peer {
         name: name.to_owned(),
         address,
-        range: pod_range(node, Family::V4)?,
-        ipv6_range: pod_range(node, Family::V6),
+        range: pod_range(node, IpFamily::V4)?,
+        ipv6_range: pod_range(node, IpFamily::V6),
         kubelet_port: kubelet_port(node),
         is_ready: status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True"),
         created: created(node),
@@ -143,7 +143,7 @@ fn location(node: &Node) -> Location {
     let mut endpoints = Vec::from_iter(node_network::public_ip(node).filter(|it| is_unicast(*it)));
     // Every worker reaches the servers, so one without a public address is reached at its private one.
     for address in addresses.iter().filter(|_| is_relay) {
-        if Family::of(*address).find(endpoints.clone()).is_none() {
+        if IpFamily::of(*address).find(endpoints.clone()).is_none() {
             endpoints.push(*address);
         }
     }
@@ -151,7 +151,7 @@ fn location(node: &Node) -> Location {
 }
 
 /// The pod CIDR of a family, without host bits. `None` also if it is too small to hold a pod.
-pub(crate) fn pod_range(node: &Node, family: Family) -> Option<Range> {
+pub(crate) fn pod_range(node: &Node, family: IpFamily) -> Option<Range> {
     let spec = node.spec.as_ref()?;
     let ranges = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).filter_map(|cidr| parse_range(cidr));
     family.find_range(ranges.filter(|range| ipam::gateway(*range).is_some()))

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use super::Overlay;
 use super::nodes::Peer;
 use super::wireguard::PublicKey;
-use crate::Family;
+use crate::IpFamily;
 
 /// A node's place in the network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,25 +23,25 @@ pub(super) struct Location {
 }
 
 impl Location {
-    fn has(&self, family: Family) -> bool {
+    fn has(&self, family: IpFamily) -> bool {
         family.find(self.addresses.iter().copied()).is_some()
     }
 
     /// Its address for another node of the same site: its node IP if theirs have one family, and otherwise IPv6 before
     /// IPv4, so that both choose alike.
     fn internal_address(&self, from: &Self) -> Option<IpAddr> {
-        let preferred = from.addresses.first().map(|it| Family::of(*it)).filter(|it| self.is_node_ip(*it));
-        let common = preferred.into_iter().chain([Family::V6, Family::V4]).filter(|family| from.has(*family));
+        let preferred = from.addresses.first().map(|it| IpFamily::of(*it)).filter(|it| self.is_node_ip(*it));
+        let common = preferred.into_iter().chain([IpFamily::V6, IpFamily::V4]).filter(|family| from.has(*family));
         common.filter_map(|family| family.find(self.addresses.iter().copied())).next()
     }
 
-    fn is_node_ip(&self, family: Family) -> bool {
+    fn is_node_ip(&self, family: IpFamily) -> bool {
         self.addresses.first().is_some_and(|address| family.contains(*address))
     }
 
     /// Its address for a node of another site.
     fn endpoint(&self, from: &Self) -> Option<IpAddr> {
-        self.endpoints.iter().copied().find(|address| from.has(Family::of(*address)))
+        self.endpoints.iter().copied().find(|address| from.has(IpFamily::of(*address)))
     }
 
     /// The way from another node to this one that needs no third.
@@ -107,7 +107,7 @@ pub(super) fn assign(
     let mut keys = BTreeSet::from_iter(local_key);
     for peer in peers {
         let location = &peer.location;
-        let has_same_family = local.is_node_ip(Family::of(peer.address));
+        let has_same_family = local.is_node_ip(IpFamily::of(peer.address));
         let connects = |relay: &&Peer| [local, location].iter().all(|end| relay.location.direct_path(end).is_some());
         peer.path = match (mode, location.direct_path(local)) {
             (Overlay::HostGw, _) => Path::Internal(location.internal_address(local).unwrap_or(peer.address)),
@@ -120,7 +120,7 @@ pub(super) fn assign(
             }
             (Overlay::Vxlan, Some(path @ Path::Internal(_))) | (Overlay::Wireguard, Some(path)) => path,
             (Overlay::Vxlan, Some(Path::External(address)))
-                if local.is_node_ip(Family::of(address)) && local.endpoint(location).is_some() =>
+                if local.is_node_ip(IpFamily::of(address)) && local.endpoint(location).is_some() =>
             {
                 Path::External(address)
             }

@@ -10,7 +10,7 @@ use super::paths::{self, Location};
 use super::{Overlay, problems};
 use crate::family::{ipv4, last_address};
 use crate::firewall::{NodePort, PeerAccess};
-use crate::{Config, Family, Problem, Protocol, Range, in_range, ipam};
+use crate::{Config, IpFamily, Problem, Protocol, Range, in_range, ipam};
 
 pub(super) struct Plan {
     pub(super) desired: Desired,
@@ -66,13 +66,14 @@ pub(super) fn plan(config: &Config, nodes: &Nodes, silent: &[String]) -> Plan {
     if others.is_empty() {
         return alone(Vec::new());
     }
-    if !is_unicast(config.node_ip) || !config.families().contains(&Family::of(config.node_ip)) {
+    if !is_unicast(config.node_ip) || !config.families().contains(&IpFamily::of(config.node_ip)) {
         return alone(vec![problems::local_address(config.node_ip)]);
     }
     let Some(local) = &nodes.local else {
         return Plan { desired: Desired::Unknown, access: None, ready: Vec::new(), problems: Vec::new() };
     };
-    let (mut peers, mut problems) = select(config.cluster_range(Family::V4), (&config.node_name, local.range), &others);
+    let (mut peers, mut problems) =
+        select(config.cluster_range(IpFamily::V4), (&config.node_name, local.range), &others);
     let ipv6_range = select_ipv6(config, local, &mut peers, &mut problems);
     // The Node may not have this process's addresses yet.
     let location = Location { addresses: config.addresses().collect(), ..local.location.clone() };
@@ -100,7 +101,7 @@ fn select(cluster: Range, local: (&str, Range), others: &[&Peer]) -> (Vec<Peer>,
         return (peers, Vec::from_iter(problems::outside_cluster(cluster, &[local])));
     }
     for peer in others {
-        let Some(range) = Family::of(cluster.0).find_range(peer.ranges()) else { continue };
+        let Some(range) = IpFamily::of(cluster.0).find_range(peer.ranges()) else { continue };
         let this = (peer.name.as_str(), range);
         // The taken ranges are disjoint, so only the last one that starts before the end of this one can overlap it.
         let previous = taken.range(..=last_address(range)).next_back().map(|(_, owner)| *owner);
@@ -126,7 +127,8 @@ fn select(cluster: Range, local: (&str, Range), others: &[&Peer]) -> (Vec<Peer>,
 /// Takes the IPv6 ranges that cannot be routed from the peers, which keep IPv4. Returns this node's.
 fn select_ipv6(config: &Config, local: &Local, peers: &mut [Peer], problems: &mut Vec<Problem>) -> Option<Range> {
     let range = local.ipv6_range.filter(|_| config.is_dual_stack());
-    let select = |range| select(config.cluster_range(Family::V6), (&config.node_name, range), &Vec::from_iter(&*peers));
+    let select =
+        |range| select(config.cluster_range(IpFamily::V6), (&config.node_name, range), &Vec::from_iter(&*peers));
     let (routed, found) = range.map(select).unwrap_or_default();
     let routed = BTreeSet::from_iter(routed.into_iter().map(|peer| peer.name));
     peers.iter_mut().filter(|peer| !routed.contains(&peer.name)).for_each(|peer| peer.ipv6_range = None);
@@ -139,11 +141,11 @@ fn access(config: &Config, local: &Local, others: &[&Peer], routed: &[Peer]) -> 
     let site = &local.location.site;
     let tunnelled = routed.iter().filter(|_| config.overlay.is_tunnel());
     let ports = |peer: &Peer, port: Option<u16>| {
-        let usable = peer.addresses_from(site).iter().filter(|it| config.families().contains(&Family::of(**it)));
+        let usable = peer.addresses_from(site).iter().filter(|it| config.families().contains(&IpFamily::of(**it)));
         Vec::from_iter(usable.filter_map(|address| Some((*address, port?))))
     };
     let overlay = tunnelled.flat_map(|peer| ports(peer, Some(config.overlay_port))).collect();
-    let any_address = config.addresses().map(|address| (Family::of(address).unspecified(), config.overlay_port));
+    let any_address = config.addresses().map(|address| (IpFamily::of(address).unspecified(), config.overlay_port));
     let anywhere = accepts_any_source(config.overlay, routed).then(|| any_address.collect());
     let with_kubelet = |overlay: &BTreeSet<_>, port: &dyn Fn(&Peer) -> Option<u16>| {
         let kubelet: BTreeSet<_> = others.iter().flat_map(|peer| ports(peer, port(peer))).collect();

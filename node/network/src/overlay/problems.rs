@@ -10,7 +10,7 @@ use super::check::Target;
 use super::nodes::Peer;
 use super::paths::Path;
 use crate::family::cidr;
-use crate::{Config, Family, Problem, Range};
+use crate::{Config, IpFamily, Problem, Range};
 
 const UNENCRYPTED: &str = "OverlayUnencrypted";
 const ADDRESS_OVERLAP: &str = "NodeAddressOverlap";
@@ -126,7 +126,7 @@ pub(super) fn unreachable(config: &Config, targets: &[&Target]) -> Option<Proble
         Overlay::HostGw => format!(
             "allow packets from and to {} between the nodes, in host firewalls and in the network's source address \
              checks, or restart the server with --overlay vxlan",
-            cidr(config.cluster_range(Family::V4))
+            cidr(config.cluster_range(IpFamily::V4))
         ),
     };
     let remedy = format!("if those machines are running, {remedy}");

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use crate::family::octets;
 use crate::netlink::{Batch, Message, Socket, attribute, first_error, u16_at, u32_at};
 use crate::routing::{self, ACK, METRIC_MTU, Mac, REPLACE, ROUTE_PROTOCOL, Route};
-use crate::{Family, Range, in_range};
+use crate::{IpFamily, Range, in_range};
 
 /// The routing table for packets with [`super::NODE_MARK`].
 pub(crate) const NODE_TABLE: u8 = 67;
@@ -53,7 +53,7 @@ pub(super) fn read(
     socket: &Socket,
     routes: &[Route],
     tunnel: Option<u32>,
-    families: &[Family],
+    families: &[IpFamily],
 ) -> io::Result<BTreeSet<Entry>> {
     let ours = routes.iter().filter(|route| route.protocol == ROUTE_PROTOCOL);
     let mut entries: BTreeSet<Entry> = ours
@@ -141,7 +141,7 @@ impl Entry {
         };
         match self {
             Self::Forwarding { link, mac, node } => neighbour(libc::AF_BRIDGE, link, node, mac),
-            Self::Neighbour { link, gateway, mac } => neighbour(Family::of(gateway) as i32, link, gateway, mac),
+            Self::Neighbour { link, gateway, mac } => neighbour(IpFamily::of(gateway) as i32, link, gateway, mac),
             Self::Blackhole { to } => {
                 let header = routing::route_header(to, libc::RT_SCOPE_UNIVERSE, libc::RTN_BLACKHOLE);
                 batch.push(if add { libc::RTM_NEWROUTE } else { libc::RTM_DELROUTE }, flags, &header, |a| {

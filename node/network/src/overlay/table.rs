@@ -15,7 +15,7 @@ use crate::netlink::{Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, Field, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
 use crate::services::{MASQUERADE_MARK, interface_name};
-use crate::{Config, Family, Protocol, Range};
+use crate::{Config, IpFamily, Protocol, Range};
 
 const TABLE: &str = "corten-overlay";
 /// The bit of the packet mark that selects [`super::NODE_TABLE`].
@@ -41,7 +41,7 @@ const NAT_PRIORITY: i32 = 90;
 /// The contents of the table.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Contents {
-    family: Family,
+    family: IpFamily,
     cluster: Range,
     /// `None` until the node has its IPv6 pod CIDR.
     local: Option<Range>,
@@ -62,7 +62,7 @@ pub(super) struct Contents {
 impl Contents {
     pub(super) fn new(
         config: &Config,
-        family: Family,
+        family: IpFamily,
         mesh: &Mesh,
         nodes: &Addresses,
         confinement: &Confinement,
@@ -232,7 +232,7 @@ impl Contents {
                 a.number_be(2, libc::NFT_PAYLOAD_NETWORK_HEADER as u32);
                 a.number_be(3, self.family.select(12, 8)); // the offset and the length of the source address
                 a.number_be(4, self.family.bytes());
-                if self.family == Family::V4 {
+                if self.family == IpFamily::V4 {
                     a.number_be(6, libc::NFT_PAYLOAD_CSUM_INET as u32);
                     a.number_be(7, 10); // the offset of the IP checksum
                 }
@@ -319,7 +319,7 @@ fn snat(rule: &mut Rule<'_, '_>, address: IpAddr) {
     rule.load_address(address);
     rule.expression("nat", |a| {
         a.number_be(1, libc::NFT_NAT_SNAT as u32);
-        a.number_be(2, Family::of(address) as u32);
+        a.number_be(2, IpFamily::of(address) as u32);
         a.number_be(3, REGISTER);
     });
 }
@@ -330,6 +330,6 @@ pub(super) fn is_about_table(message: &Message) -> bool {
 }
 
 /// Removes the tables that exist. Blocks.
-pub(crate) fn remove_tables(families: &[Family]) -> io::Result<()> {
+pub(crate) fn remove_tables(families: &[IpFamily]) -> io::Result<()> {
     nftables::delete_tables(families, &[TABLE])
 }

@@ -9,7 +9,7 @@ use super::nodes::Peer;
 use super::plan::Mesh;
 use crate::netlink::Socket;
 use crate::routing::{self, Route};
-use crate::{Config, Family};
+use crate::{Config, IpFamily};
 
 /// The node's network, as last seen.
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Underlay {
         let mut confined = BTreeSet::new();
         let mut diverted = Vec::new();
         for (peer, address) in mesh.peers.iter().filter_map(|peer| Some((peer, peer.internal_endpoint()?))) {
-            let source = held(config.address(Family::of(address))).map(|(_, source)| source);
+            let source = held(config.address(IpFamily::of(address))).map(|(_, source)| source);
             let route = routing::find_route(socket, source, address);
             let elsewhere = route.as_ref().filter(|route| Some(route.link) != index);
             // A specific route, or one with several next hops, is the operator's choice.

@@ -14,7 +14,7 @@ use corten_client::Key;
 
 use super::spec::Policy;
 use crate::overlay::nodes::pod_range;
-use crate::{Family, Protocol, dns, ipam};
+use crate::{IpFamily, Protocol, dns, ipam};
 
 /// Annotation of a mirror pod with the UID of its static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
@@ -144,7 +144,7 @@ pub(super) struct Cache {
 /// A snapshot of everything that the rules of one family depend on.
 #[derive(Default)]
 pub(super) struct View {
-    pub(super) family: Family,
+    pub(super) family: IpFamily,
     pub(super) policies: Policies,
     /// The UIDs of this node's pods.
     pub(super) local: BTreeMap<IpAddr, String>,
@@ -211,8 +211,8 @@ impl Cache {
     }
 
     /// Takes a snapshot. Every local pod has IPv4, so that one also forgets the deleted pods that are not `local`.
-    pub(super) fn view(&mut self, family: Family, policies: Policies, local: BTreeMap<IpAddr, String>) -> View {
-        self.deleted.retain(|uid, _| family != Family::V4 || local.values().any(|local| *local == **uid));
+    pub(super) fn view(&mut self, family: IpFamily, policies: Policies, local: BTreeMap<IpAddr, String>) -> View {
+        self.deleted.retain(|uid, _| family != IpFamily::V4 || local.values().any(|local| *local == **uid));
         // A status can outlast its address. A pod that is not terminating takes precedence, and a tie has no winner.
         let mut claims = HashMap::with_capacity(self.pods.len());
         for pod in self.pods.values() {
@@ -255,7 +255,7 @@ impl View {
 /// Describes the ingress proxy of another node as a pod. This node's own always reaches its pods.
 fn read_ingress_proxy(node: &Node, local_node: &str) -> Option<Pod> {
     let name = node.metadata.name.as_deref().filter(|name| *name != local_node && ingress_ports(node).count() > 0)?;
-    let gateways = Family::BOTH.iter().filter_map(|family| ipam::gateway(pod_range(node, *family)?));
+    let gateways = IpFamily::ALL.iter().filter_map(|family| ipam::gateway(pod_range(node, *family)?));
     Some(Pod {
         uid: format!("{INGRESS_PROXY}/{name}").into(),
         namespace: "kube-system".into(),
@@ -278,7 +278,7 @@ fn read_pod(pod: &ApiPod, node: &str) -> Option<Pod> {
             pod.status.as_ref().filter(|status| !matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))?;
         let listed = status.pod_ip.iter().chain(status.pod_ips.iter().flatten().map(|entry| &entry.ip));
         let listed = listed.filter_map(|text| text.parse().ok());
-        let addresses: Box<[IpAddr]> = Family::BOTH.iter().filter_map(|family| family.find(listed.clone())).collect();
+        let addresses: Box<[IpAddr]> = IpFamily::ALL.iter().filter_map(|family| family.find(listed.clone())).collect();
         addresses.first()?;
         Location::Remote { addresses, is_terminating: metadata.deletion_timestamp.is_some() }
     };

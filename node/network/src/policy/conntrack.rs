@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use crate::family::from_octets;
 use crate::netlink::{Batch, Socket, attribute, first_error};
-use crate::{Family, nftables};
+use crate::{IpFamily, nftables};
 
 /// Deletions per request; their acknowledgements have to fit the socket's buffer.
 const BATCH_SIZE: usize = 128;
@@ -17,7 +17,7 @@ const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 
 /// Deletes the entries whose client or real server has one of these addresses.
-pub(super) fn delete(socket: &Socket, family: Family, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
+pub(super) fn delete(socket: &Socket, family: IpFamily, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
     if addresses.is_empty() {
         return Ok(());
     }

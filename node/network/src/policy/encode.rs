@@ -20,7 +20,7 @@ use crate::nftables::{
     self, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE,
     NEW_SET, NEW_TABLE,
 };
-use crate::{Config, Family, Protocol, Range, dns, links};
+use crate::{Config, IpFamily, Protocol, Range, dns, links};
 
 /// The main table.
 pub(super) const TABLE: &str = "corten-policy";
@@ -51,7 +51,7 @@ enum Set {
 
 /// A transaction on one table.
 pub(super) struct Transaction {
-    family: Family,
+    family: IpFamily,
     table: &'static str,
     batch: Batch,
     /// The number of rules that it adds.
@@ -67,7 +67,7 @@ pub(super) struct Skeleton {
 }
 
 impl Skeleton {
-    pub(super) fn new(config: &Config, family: Family) -> Self {
+    pub(super) fn new(config: &Config, family: IpFamily) -> Self {
         Self {
             dns_address: family.find([config.dns_address.into()]),
             service_range: config.service_range(family),
@@ -75,8 +75,8 @@ impl Skeleton {
         }
     }
 
-    pub(super) fn family(self) -> Family {
-        Family::of(self.service_range.0)
+    pub(super) fn family(self) -> IpFamily {
+        IpFamily::of(self.service_range.0)
     }
 }
 
@@ -89,7 +89,7 @@ pub(super) fn rule_count(skeleton: Skeleton, profiles: impl Iterator<Item = BTre
 }
 
 impl Transaction {
-    pub(super) fn new(family: Family, table: &'static str) -> Self {
+    pub(super) fn new(family: IpFamily, table: &'static str) -> Self {
         Self { family, table, batch: nftables::begin(), rules: 0 }
     }
 

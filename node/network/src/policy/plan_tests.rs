@@ -6,7 +6,7 @@ use proptest::sample::select;
 use serde_json::{Value, from_value, json};
 
 use super::*;
-use crate::Family;
+use crate::IpFamily;
 use crate::family::{first_address, parse_range};
 use crate::policy::blocks::port_mask;
 use crate::policy::cache::{Cache, Policies};
@@ -98,7 +98,7 @@ impl Node {
     }
 
     fn sync(&mut self) -> Changes {
-        let changes = self.plan.update(self.cache.view(Family::V4, self.policies.clone(), self.local.clone()));
+        let changes = self.plan.update(self.cache.view(IpFamily::V4, self.policies.clone(), self.local.clone()));
         self.kernel.apply(&changes);
         changes
     }
@@ -410,7 +410,8 @@ fn lookups_do_not_grow_with_the_number_of_policies() {
 fn oversized_profile_allows_nothing() {
     let mut node = guarded();
     node.apply(pod(3, &friend()));
-    let peers = (0..1001_u32).map(|n| json!({ "ipBlock": { "cidr": format!("{}/32", Family::V4.address(n.into())) } }));
+    let peers =
+        (0..1001_u32).map(|n| json!({ "ipBlock": { "cidr": format!("{}/32", IpFamily::V4.address(n.into())) } }));
     let ports = (1..=1000).map(|port| json!({ "port": port }));
     let ingress = json!([{ "from": peers.collect::<Vec<_>>(), "ports": ports.collect::<Vec<_>>() }]);
     let large = policy("large", &json!({ "policyTypes": ["Ingress"], "ingress": ingress }));

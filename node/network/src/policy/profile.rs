@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::blocks;
 use super::cache::{NamedPort, Peer};
 use super::spec::{Direction, Policy, Rule};
-use crate::{Family, Protocol, dns};
+use crate::{IpFamily, Protocol, dns};
 
 /// A new profile with more grants than this allows nothing, so that one namespace cannot exhaust the node's memory.
 pub(super) const MAX_GRANTS: usize = 1_000_000;
@@ -87,7 +87,7 @@ impl Selection {
 
 /// The connections that the pods of one [`Selection`] may accept or open.
 pub(super) struct Profile {
-    family: Family,
+    family: IpFamily,
     selection: Selection,
     /// Each rule with those of its ports that do not depend on the peer.
     rules: Vec<(Arc<Rule>, Vec<Ports>)>,
@@ -96,7 +96,7 @@ pub(super) struct Profile {
 }
 
 impl Profile {
-    pub(super) fn new(family: Family, selection: Selection, peers: &HashMap<IpAddr, Peer>) -> Self {
+    pub(super) fn new(family: IpFamily, selection: Selection, peers: &HashMap<IpAddr, Peer>) -> Self {
         let (mut rules, mut size) = (Vec::new(), 0_usize);
         for rule in selection.rules() {
             let mut ports: Vec<_> = rule.resolve(&selection.ports).map(Ports::named).collect();
@@ -181,7 +181,7 @@ impl Profile {
     }
 }
 
-fn networks(rule: &Rule, family: Family) -> impl Iterator<Item = (IpAddr, u8)> {
+fn networks(rule: &Rule, family: IpFamily) -> impl Iterator<Item = (IpAddr, u8)> {
     let ranges = rule.addresses.iter().filter(move |(found, _)| *found == family);
     let blocks = ranges.flat_map(move |(_, range)| blocks::split(range, family.bits()));
     blocks.map(move |(first, prefix)| (family.address(first), prefix))

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::Status;
 use super::cache::{Cache, Policies, UnknownPods};
 use super::table::{self, KernelState, Table};
-use crate::Family;
+use crate::IpFamily;
 use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
@@ -61,7 +61,7 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result
 async fn idle(state: &State, inputs: &Inputs) {
     while inputs.policies.lock().is_empty() {
         let problem =
-            try_blocking(|| table::remove_tables(Family::BOTH)).await.err().map(|error| table::problem(&error));
+            try_blocking(|| table::remove_tables(&IpFamily::ALL)).await.err().map(|error| table::problem(&error));
         let failed = problem.is_some();
         state.problems.report(Source::Policy, problem);
         if failed {
@@ -157,7 +157,7 @@ fn feed<K: Kind>(
 /// Writes the table, and returns the local pods whose policies are not known. Blocks.
 fn sync(state: &State, table: &mut Table, cache: &Mutex<Cache>, policies: &Policies) -> io::Result<UnknownPods> {
     let addresses = state.addresses.lock();
-    let local = |family: &Family| {
+    let local = |family: &IpFamily| {
         let local = addresses.pods().filter_map(|uid| Some((addresses.get(uid)?.get(*family)?, uid.to_owned())));
         (*family, local.collect())
     };

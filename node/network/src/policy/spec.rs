@@ -13,7 +13,7 @@ use corten_api::selector::Labels;
 use super::blocks;
 use super::cache::{NamedPort, Peer};
 use crate::family::{last_address, parse_range, to_number};
-use crate::{Family, Protocol, Range};
+use crate::{IpFamily, Protocol, Range};
 
 /// The direction of a connection, seen from the selected pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,7 +53,7 @@ pub(super) struct Policy {
 pub(super) struct Rule {
     pub(super) selectors: Vec<PeerSelector>,
     /// The `ipBlock`s without their exceptions; every address if the rule lists no peer.
-    pub(super) addresses: Vec<(Family, RangeInclusive<u128>)>,
+    pub(super) addresses: Vec<(IpFamily, RangeInclusive<u128>)>,
     /// Whether the rule lists no port, and so allows every protocol.
     pub(super) all_ports: bool,
     pub(super) ports: Vec<(Protocol, RangeInclusive<u16>)>,
@@ -105,7 +105,7 @@ impl Rule {
     fn parse(namespace: &str, peers: &[NetworkPolicyPeer], ports: &[NetworkPolicyPort]) -> Self {
         let mut rule = Self { all_ports: ports.is_empty(), ..Self::default() };
         if peers.is_empty() {
-            rule.addresses.extend(Family::BOTH.iter().map(|family| (*family, numbers((family.unspecified(), 0)))));
+            rule.addresses.extend(IpFamily::ALL.iter().map(|family| (*family, numbers((family.unspecified(), 0)))));
         }
         let parse = |selector: &LabelSelector| Labels::from_selector(selector).unwrap_or_else(|_| Labels::nothing());
         for peer in peers {
@@ -160,9 +160,9 @@ impl Rule {
     }
 }
 
-fn parse_block(block: &IPBlock) -> Option<Vec<(Family, RangeInclusive<u128>)>> {
+fn parse_block(block: &IPBlock) -> Option<Vec<(IpFamily, RangeInclusive<u128>)>> {
     let range = parse_range(&block.cidr)?;
-    let family = Family::of(range.0);
+    let family = IpFamily::of(range.0);
     let hole = |cidr: &String| parse_range(cidr).filter(|hole| family.contains(hole.0)).map(numbers);
     let holes = block.except.iter().flatten().map(hole).collect::<Option<_>>()?;
     Some(blocks::subtract(&numbers(range), holes).into_iter().map(|part| (family, part)).collect())

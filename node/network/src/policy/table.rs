@@ -9,7 +9,7 @@ use super::plan::{Changes, Plan};
 use super::profile::MAX_GRANTS;
 use crate::netlink::{Message, Socket};
 use crate::nftables::{self, GET_RULE};
-use crate::{Config, Family, Problem};
+use crate::{Config, IpFamily, Problem};
 
 /// Keeps the nftables tables in sync with snapshots of the cluster.
 pub(super) struct Table {
@@ -89,7 +89,7 @@ impl Table {
     }
 }
 
-fn commit(socket: &Socket, family: Family, changes: &Changes) -> io::Result<()> {
+fn commit(socket: &Socket, family: IpFamily, changes: &Changes) -> io::Result<()> {
     if *changes == Changes::default() {
         return Ok(());
     }
@@ -130,6 +130,6 @@ pub(super) fn problem(error: &io::Error) -> Problem {
 }
 
 /// Removes the tables, and any stand-in left by a killed process.
-pub(crate) fn remove_tables(families: &[Family]) -> io::Result<()> {
+pub(crate) fn remove_tables(families: &[IpFamily]) -> io::Result<()> {
     nftables::delete_tables(families, &[STAND_IN, TABLE])
 }

@@ -16,7 +16,7 @@ use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::State;
 use crate::service_cache::ServiceCache;
-use crate::{Config, Family, Overlay, Problem, firewall};
+use crate::{Config, IpFamily, Overlay, Problem, firewall};
 use corten_base::{blocking, try_blocking};
 use parking_lot::RwLock;
 
@@ -68,14 +68,14 @@ async fn check(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<O
 /// The address of the `kubernetes` Service, if it has an endpoint.
 fn api_service(config: &Config, cache: &ServiceCache) -> Option<SocketAddr> {
     let (key, service) = cache.service("default", "kubernetes")?;
-    let endpoints = || cache.endpoints(key, Family::V4).into_iter().map(|(endpoint, _)| endpoint);
+    let endpoints = || cache.endpoints(key, IpFamily::V4).into_iter().map(|(endpoint, _)| endpoint);
     endpoints().find(|endpoint| endpoint.ready)?;
     // The connection would test the tunnel, whose own checks name the cause of a failure.
     let takes_tunnel = config.overlay == Overlay::Wireguard || config.node_ip.is_ipv6();
     if takes_tunnel && endpoints().any(|endpoint| endpoint.address != config.node_ip) {
         return None;
     }
-    Some((service.cluster_ip(Family::V4)?, service.ports.first()?.port).into())
+    Some((service.cluster_ip(IpFamily::V4)?, service.ports.first()?.port).into())
 }
 
 fn describe(failure: Failure, tables: &[String]) -> Problem {

@@ -13,7 +13,7 @@ use crate::host::Uplink;
 use crate::ipam::PodAddresses;
 use crate::links::{self, in_namespace};
 use crate::netlink::Socket;
-use crate::{Config, Family, dns, routing, sys};
+use crate::{Config, IpFamily, dns, routing, sys};
 
 /// These names match the firewall rules for pod links, but are not mistaken for the links of real pods.
 const LINKS: [&str; 2] = ["corten-probe0", "corten-probe1"];
@@ -95,7 +95,7 @@ fn try_connections(
             .map_err(failed(&format!("from a pod to the kubernetes Service ({api})"), true))?;
     }
     for address in server.addresses.all() {
-        let (pod, family) = (SocketAddr::from((address, PORT)), Family::of(address));
+        let (pod, family) = (SocketAddr::from((address, PORT)), IpFamily::of(address));
         let over = family.select("", " over IPv6");
         // The kernel completes the handshakes; nothing needs to accept them.
         let _listener = in_namespace(&server.namespace, || TcpListener::bind(pod)).map_err(Failure::Setup)?;

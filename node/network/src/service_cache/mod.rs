@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::overlay::nodes::pod_range;
 use crate::services::forwarded;
 use crate::services::listeners::Ports;
-use crate::{Family, Range, ipam};
+use crate::{IpFamily, Range, ipam};
 pub use objects::Protocol;
 pub(crate) use objects::{Endpoint, Port, Service, Slice};
 
@@ -337,7 +337,7 @@ impl ServiceCache {
     /// The endpoints of a Service that have one family, each with the ports of its slice.
     ///
     /// The `kubernetes` Service is always IPv4, so a server whose node IP is not has its gateway address here.
-    pub(crate) fn endpoints(&self, service: &Key, family: Family) -> Vec<(Cow<'_, Endpoint>, &[Port])> {
+    pub(crate) fn endpoints(&self, service: &Key, family: IpFamily) -> Vec<(Cow<'_, Endpoint>, &[Port])> {
         let is_api = !self.gateways.is_empty() && *service == api_service();
         let mut found = Vec::new();
         for slice in self.slices(service) {
@@ -376,7 +376,7 @@ fn node_addresses(node: Option<&Node>) -> Vec<IpAddr> {
 
 /// The node IP, if it is IPv6, with the IPv4 gateway address.
 fn ipv4_gateway(node: &Node) -> Option<(IpAddr, IpAddr)> {
-    Some((internal_ip(node).filter(IpAddr::is_ipv6)?, ipam::gateway(pod_range(node, Family::V4)?)?))
+    Some((internal_ip(node).filter(IpAddr::is_ipv6)?, ipam::gateway(pod_range(node, IpFamily::V4)?)?))
 }
 
 fn api_service() -> Key {

@@ -12,7 +12,7 @@ use corten_api::well_known::{
 use serde::{Deserialize, Serialize};
 
 use crate::family::{in_any, parse_range};
-use crate::{Family, Range};
+use crate::{IpFamily, Range};
 
 /// Label that assigns a Service to another service proxy.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
@@ -209,13 +209,13 @@ impl Service {
         self.cluster_ips.is_empty() && self.external_name.is_none()
     }
 
-    pub(crate) fn cluster_ip(&self, family: Family) -> Option<IpAddr> {
+    pub(crate) fn cluster_ip(&self, family: IpFamily) -> Option<IpAddr> {
         family.find(self.cluster_ips.iter().copied())
     }
 
     /// The source ranges of a family that may reach its load balancer; `None` if all may. A list that has only ranges
     /// of the other family allows no client.
-    pub(crate) fn clients(&self, family: Family) -> Option<Vec<Range>> {
+    pub(crate) fn clients(&self, family: IpFamily) -> Option<Vec<Range>> {
         let ranges = Vec::from_iter(self.clients.as_ref()?.iter().copied().filter(|range| family.contains(range.0)));
         ranges.iter().all(|(_, prefix)| *prefix > 0).then_some(ranges)
     }

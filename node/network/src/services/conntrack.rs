@@ -15,7 +15,7 @@ use super::tables::{Element, Frontend, SetId, Tables, Target};
 use crate::family::{from_octets, in_any, ipv4};
 use crate::netlink::{Batch, Socket, attribute, first_error};
 use crate::service_cache::Protocol;
-use crate::{Family, Range, in_range};
+use crate::{IpFamily, Range, in_range};
 
 /// Deletions per request; their acknowledgements have to fit the socket's buffer.
 const BATCH_SIZE: usize = 128;
@@ -99,8 +99,8 @@ pub(super) fn delete_stale(
 /// Deletes the TCP entries of outside clients of load balancer addresses that return to this node. Their connections
 /// ended elsewhere, and a client that uses its port again would get an endpoint that may be long gone.
 pub(super) fn delete_outside_clients(addresses: &BTreeSet<Ipv4Addr>, cluster: Range) -> io::Result<()> {
-    let local = super::local_addresses(Family::V4)?;
-    delete_entries(&Socket::netfilter()?, Family::V4, Protocol::Tcp, |Tuple { source, destination, .. }, _| {
+    let local = super::local_addresses(IpFamily::V4)?;
+    delete_entries(&Socket::netfilter()?, IpFamily::V4, Protocol::Tcp, |Tuple { source, destination, .. }, _| {
         ipv4(destination.0).is_some_and(|it| addresses.contains(&it))
             && !in_range(cluster, source.0)
             && !local.contains(&source.0)
@@ -110,7 +110,7 @@ pub(super) fn delete_outside_clients(addresses: &BTreeSet<Ipv4Addr>, cluster: Ra
 /// Deletes the entries of a protocol for whose original and reply directions `is_stale` holds.
 pub(crate) fn delete_entries(
     socket: &Socket,
-    family: Family,
+    family: IpFamily,
     protocol: Protocol,
     is_stale: impl Fn(&Tuple, &Tuple) -> bool,
 ) -> io::Result<()> {

@@ -12,7 +12,7 @@ use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, REGISTER, Rule,
 use crate::nftables::{
     self, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE,
 };
-use crate::{Family, Range};
+use crate::{IpFamily, Range};
 
 /// An nftables table.
 #[derive(Clone, Copy, Debug)]
@@ -65,8 +65,8 @@ pub(crate) struct RuleConfig {
 }
 
 impl RuleConfig {
-    pub(super) fn family(&self) -> Family {
-        Family::of(self.cluster.0)
+    pub(super) fn family(&self) -> IpFamily {
+        IpFamily::of(self.cluster.0)
     }
 
     /// Ends the rule if the destination is the DNS server.
@@ -77,14 +77,14 @@ impl RuleConfig {
 
 /// A transaction on one table.
 pub(crate) struct Transaction {
-    family: Family,
+    family: IpFamily,
     table: Table,
     batch: Batch,
 }
 
 impl Transaction {
     /// Starts an empty transaction.
-    pub(crate) fn new(family: Family, table: Table) -> Self {
+    pub(crate) fn new(family: IpFamily, table: Table) -> Self {
         Self { family, table, batch: nftables::begin() }
     }
 
@@ -235,7 +235,7 @@ impl Transaction {
         self.rule(SERVICES, |rule| {
             ranges.skip_dns(rule);
             // IPv6 has no `route_localnet`. A client of localhost is refused, and tries IPv4.
-            if ranges.family() == Family::V6 {
+            if ranges.family() == IpFamily::V6 {
                 rule.destination_in(loopback, false);
             }
             rule.destination_is_local();

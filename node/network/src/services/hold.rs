@@ -12,7 +12,7 @@ use std::time::Duration;
 use corten_client::Key;
 use tokio::time::Instant;
 
-use crate::Family;
+use crate::IpFamily;
 use crate::family::single;
 use crate::netlink::{Batch, Socket, first_error};
 use crate::nftables::expressions::{Meta, REGISTER, Rule};
@@ -63,7 +63,7 @@ impl Holds {
 }
 
 fn of_service(service: &Service) -> Destinations {
-    let mut all = Destinations::from_iter(service.cluster_ip(Family::V4).map(|address| (Some(address), None)));
+    let mut all = Destinations::from_iter(service.cluster_ip(IpFamily::V4).map(|address| (Some(address), None)));
     for port in service.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
         all.extend(port.node_port.map(|number| (None, Some(number))));
         // Another node holds the connections to its own address.

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use super::claim::{Claim, Kind};
 use super::tables::{Frontend, Target};
-use crate::Family;
+use crate::IpFamily;
 use crate::ipam::PodAddresses;
 use crate::service_cache::Protocol;
 
@@ -30,7 +30,7 @@ pub(crate) type HostPorts = BTreeMap<String, (PodAddresses, Vec<HostPort>)>;
 
 /// Returns the claims of a pod in the family of one address. A node port or load balancer on the same port takes precedence.
 pub(super) fn claims(pod: IpAddr, ports: &[HostPort]) -> Vec<(Frontend, Claim)> {
-    let family = Family::of(pod);
+    let family = IpFamily::of(pod);
     let claim = |port: &HostPort| {
         let targets = vec![Target { address: pod, port: port.target }];
         let address = port.address.unwrap_or(family.unspecified());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::claim::{Claim, Kind};
 use super::tables::Frontend;
-use crate::Family;
+use crate::IpFamily;
 
 /// The claims that can apply to one port on every address of the node.
 pub(super) struct LocalPort<'a> {
@@ -45,7 +45,7 @@ impl<'a> LocalPort<'a> {
         let is_only_remote = claim.is_some_and(|claim| claim.loopback.as_ref().is_some_and(Vec::is_empty));
         match frontend.address {
             address if address.is_unspecified() => false,
-            address if address == Family::V4.localhost() && is_only_remote => true,
+            address if address == IpFamily::V4.localhost() && is_only_remote => true,
             // The primary address has its own entry; a packet that passed it is meant for a host program.
             address if extended_from == Some(address) => true,
             _ => claim.is_some() && listeners.contains(&frontend),

@@ -38,7 +38,7 @@ use self::tables::Tables;
 use crate::host::SERVICE_LINK;
 use crate::netlink::{Batch, Message, Socket};
 use crate::service_cache::ServiceCache;
-use crate::{Config, Family, Problem, Range, nftables, routing};
+use crate::{Config, IpFamily, Problem, Range, nftables, routing};
 
 const TABLES: [&str; 2] = [STAND_IN.name, TABLE.name];
 
@@ -60,7 +60,7 @@ pub(crate) struct ServiceProxy {
 impl ServiceProxy {
     /// Changes nothing yet: the rules of an earlier process stay until the first update replaces them.
     pub(crate) fn new(config: &Config) -> io::Result<Self> {
-        let table = |family: &Family| FamilyTable {
+        let table = |family: &IpFamily| FamilyTable {
             node: Node::new(config, *family),
             planner: Planner::new(config.address(*family)),
             ranges: ranges(config, *family),
@@ -82,7 +82,7 @@ impl ServiceProxy {
     }
 
     /// The planner of a family that the cluster has.
-    fn planner(&mut self, family: Family) -> &mut Planner {
+    fn planner(&mut self, family: IpFamily) -> &mut Planner {
         &mut self.tables[family.select(0, 1)].planner
     }
 
@@ -115,7 +115,7 @@ impl ServiceProxy {
     fn set_dns_port(&mut self, port: Option<u16>) {
         if std::mem::replace(&mut self.dns_port, port) != port {
             let claims = port.map(|port| plan::dns_claims(self.tables[0].node.dns_address, port));
-            self.planner(Family::V4).set_claims(Owner::Dns, claims.unwrap_or_default());
+            self.planner(IpFamily::V4).set_claims(Owner::Dns, claims.unwrap_or_default());
         }
     }
 
@@ -191,7 +191,7 @@ impl FamilyTable {
     }
 }
 
-fn local_addresses(family: Family) -> io::Result<BTreeSet<IpAddr>> {
+fn local_addresses(family: IpFamily) -> io::Result<BTreeSet<IpAddr>> {
     Ok(routing::addresses(&Socket::route()?, &[family])?.into_iter().map(|(_, address)| address).collect())
 }
 
@@ -231,7 +231,7 @@ pub(crate) fn problem(error: &io::Error) -> Problem {
     Problem { reason: "ServiceRulesRefused", message, remedy: remedy.to_owned() }
 }
 
-fn ranges(config: &Config, family: Family) -> RuleConfig {
+fn ranges(config: &Config, family: IpFamily) -> RuleConfig {
     RuleConfig {
         cluster: config.cluster_range(family),
         services: config.service_range(family),
@@ -304,12 +304,12 @@ fn commit_all(socket: &Socket, ranges: &mut RuleConfig, table: impl Fn(&RuleConf
     }
 }
 
-pub(crate) fn has_table(family: Family) -> io::Result<bool> {
+pub(crate) fn has_table(family: IpFamily) -> io::Result<bool> {
     Ok(!nftables::find_tables(&[family], &TABLES)?.is_empty())
 }
 
 /// Removes the table, and any stand-in table left by a killed process.
-pub(crate) fn remove_tables(families: &[Family]) -> io::Result<()> {
+pub(crate) fn remove_tables(families: &[IpFamily]) -> io::Result<()> {
     nftables::delete_tables(families, &TABLES)
 }
 
@@ -317,5 +317,5 @@ pub(crate) fn remove_tables(families: &[Family]) -> io::Result<()> {
 pub(crate) fn purge() -> io::Result<()> {
     announce::purge()?;
     hold::delete(&Socket::netfilter()?)?;
-    remove_tables(Family::BOTH)
+    remove_tables(&IpFamily::ALL)
 }

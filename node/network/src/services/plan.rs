@@ -11,13 +11,13 @@ use super::claim::{Claim, Kind};
 use super::tables::{Frontend, Target};
 use crate::family::in_any;
 use crate::service_cache::{Endpoint, Port, Protocol, Service, ServiceCache};
-use crate::{Config, Family, Range};
+use crate::{Config, IpFamily, Range};
 
 /// The node properties that the plan of one family depends on.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
-    pub(crate) family: Family,
+    pub(crate) family: IpFamily,
     pub(crate) address: Option<IpAddr>,
     /// NAT delivers the packets for this address to `address`.
     pub(crate) external_address: Option<IpAddr>,
@@ -28,7 +28,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(config: &Config, family: Family) -> Self {
+    pub(super) fn new(config: &Config, family: IpFamily) -> Self {
         Self {
             name: config.node_name.clone(),
             family,
@@ -64,7 +64,7 @@ impl Node {
     pub(super) fn for_tests(address: IpAddr) -> Self {
         Self {
             name: "here".to_owned(),
-            family: Family::V4,
+            family: IpFamily::V4,
             address: Some(address),
             external_address: None,
             dns_address: [10, 43, 0, 10].into(),

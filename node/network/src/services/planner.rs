@@ -14,7 +14,7 @@ use super::claim::{Claim, Kind};
 use super::listeners::Ports;
 use super::local::LocalPort;
 use super::tables::{Element, Frontend, SetId, Tables, Target};
-use crate::{Family, Protocol};
+use crate::{IpFamily, Protocol};
 
 /// The source of a claim.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -220,7 +220,7 @@ impl Planner {
         for frontend in changed {
             let claimed = self.local_claims.get(&(frontend.protocol, frontend.port)).into_iter().flatten().copied();
             let addresses =
-                claimed.chain([frontend.address, Family::of(frontend.address).localhost()]).chain(self.address);
+                claimed.chain([frontend.address, IpFamily::of(frontend.address).localhost()]).chain(self.address);
             self.dirty.extend(addresses.map(|address| Frontend { address, ..frontend }));
         }
         self.listeners = listeners;

@@ -60,7 +60,7 @@ fn slice() -> impl Strategy<Value = Value> {
 
 fn change() -> impl Strategy<Value = Change> {
     let frontend = || {
-        let addresses = vec![Family::V4.unspecified(), Family::V4.localhost(), NODE, IpAddr::from([192, 0, 2, 9])];
+        let addresses = vec![IpFamily::V4.unspecified(), IpFamily::V4.localhost(), NODE, IpAddr::from([192, 0, 2, 9])];
         (prop::sample::select(addresses), port()).prop_map(|(address, (protocol, port))| Frontend {
             address,
             protocol,
@@ -178,7 +178,7 @@ proptest! {
 
 #[test]
 fn an_update_contains_only_the_changed_frontend() {
-    let frontend = |port| Frontend { address: Family::V4.unspecified(), protocol: Protocol::Tcp, port };
+    let frontend = |port| Frontend { address: IpFamily::V4.unspecified(), protocol: Protocol::Tcp, port };
     let set = |planner: &mut Planner, port: u16, pod| {
         let claim = Claim::new(Kind::NodePort, vec![Target { address: IpAddr::from([10, 42, 0, pod]), port: 80 }]);
         planner.set_claims(Owner::Service(Key::new("a", port.to_string())), vec![(frontend(port), claim)]);

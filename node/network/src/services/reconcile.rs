@@ -24,7 +24,7 @@ use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
 use crate::service_cache::ServiceCache;
 use crate::services::{self, ServiceProxy};
-use crate::{Family, dns, resolvers};
+use crate::{IpFamily, dns, resolvers};
 
 /// Fills `cache` from the API, and reconciles the rules and the DNS server once it is complete.
 pub(crate) async fn run(
@@ -154,7 +154,7 @@ fn sync_rules(
     // After the table, which has the rules that make `route_localnet` safe.
     if result.is_ok() {
         update_loopback_targets(state, table);
-        let family = if state.config.is_dual_stack() { Family::of(state.config.node_ip) } else { Family::V4 };
+        let family = if state.config.is_dual_stack() { IpFamily::of(state.config.node_ip) } else { IpFamily::V4 };
         state.annotate(BALANCER_PORTS_ANNOTATION, forwarded::encode(table.planner(family).local_balancer_ports()));
     }
     (changed, result)
@@ -162,7 +162,7 @@ fn sync_rules(
 
 fn update_loopback_targets(state: &State, table: &mut ServiceProxy) {
     let is_first = !std::mem::replace(&mut table.has_set_loopback_targets, true);
-    let changes = table.planner(Family::V4).take_loopback_changes();
+    let changes = table.planner(IpFamily::V4).take_loopback_changes();
     if changes.is_empty() && !is_first {
         return;
     }

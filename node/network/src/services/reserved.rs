@@ -9,7 +9,7 @@ use super::encode::{RuleConfig, Transaction, load_frontend};
 use super::tables::SetId;
 use crate::family::single;
 use crate::nftables::expressions::Verdict;
-use crate::{Config, Family, Protocol, dns};
+use crate::{Config, IpFamily, Protocol, dns};
 
 pub(super) const CHAIN: &str = "reserved";
 
@@ -32,7 +32,7 @@ pub(crate) struct Reserved {
 }
 
 impl Reserved {
-    pub(super) fn new(config: &Config, family: Family) -> Self {
+    pub(super) fn new(config: &Config, family: IpFamily) -> Self {
         let components = config.reserved_ports.iter().map(|port| (Protocol::Tcp, *port));
         let servers = config.servers.iter().filter(|server| server.address.is_none_or(|it| family.contains(it)));
         let servers = servers.map(|server| (server.address, Protocol::Tcp, server.port));

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::family::to_number;
 use crate::service_cache::Protocol;
-use crate::{Family, Range};
+use crate::{IpFamily, Range};
 
 /// Identifies an nftables set or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -84,7 +84,7 @@ impl Frontend {
 
     /// The same port on any address of this node.
     pub(crate) fn on_any_address(self) -> Self {
-        Self { address: Family::of(self.address).unspecified(), ..self }
+        Self { address: IpFamily::of(self.address).unspecified(), ..self }
     }
 }
 

@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use corten_api::ip_family::{IpFamily, in_range};
+
 use super::Worker;
 use crate::pods::admission::host_ports;
 use crate::pods::model::{Sandbox, final_phase};
@@ -63,11 +65,6 @@ impl Worker {
 }
 
 /// Whether the address is of the range's family, but not in it.
-fn is_outside(address: IpAddr, (network, prefix): PodRange) -> bool {
-    let common_bits = match (address, network) {
-        (IpAddr::V4(address), IpAddr::V4(network)) => (address.to_bits() ^ network.to_bits()).leading_zeros(),
-        (IpAddr::V6(address), IpAddr::V6(network)) => (address.to_bits() ^ network.to_bits()).leading_zeros(),
-        _ => return false,
-    };
-    common_bits < u32::from(prefix)
+fn is_outside(address: IpAddr, range: PodRange) -> bool {
+    IpFamily::of(range.0).contains(address) && !in_range(range, address)
 }

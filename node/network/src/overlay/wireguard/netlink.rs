@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use super::device::{Device, Peer};
 use super::keys::Secret;
 use super::{LINK, PublicKey};
-use crate::Family;
+use crate::IpFamily;
 use crate::family::{from_octets, octets};
 use crate::netlink::{Attributes, Batch, Socket, attribute, attributes, first_error, u16_at};
 use crate::routing::ACK;
@@ -65,12 +65,12 @@ fn read_peer(fields: &[u8], peer: &mut Peer) {
 
 /// Decodes a `sockaddr_in` or a `sockaddr_in6`.
 fn read_endpoint(bytes: &[u8]) -> Option<SocketAddr> {
-    let family = Family::from_number(u16_at(bytes, 0) as u8)?;
+    let family = IpFamily::from_number(u16_at(bytes, 0) as u8)?;
     Some(SocketAddr::new(from_octets(bytes.get(family.select(4..8, 8..24))?)?, u16::from_be(u16_at(bytes, 2))))
 }
 
 fn endpoint_bytes(endpoint: SocketAddr) -> Vec<u8> {
-    let family = Family::of(endpoint.ip());
+    let family = IpFamily::of(endpoint.ip());
     let (before, after) = family.select((0, 8), (4, 4));
     let header = [(family as u16).to_ne_bytes(), endpoint.port().to_be_bytes()].concat();
     [header, vec![0; before], octets(endpoint.ip()), vec![0; after]].concat()
@@ -128,7 +128,7 @@ fn write_peer(a: &mut Attributes<'_>, peer: &Peer, ranges: &[crate::Range]) {
     a.nest(PEER_ALLOWED, |a| {
         for (network, length) in ranges {
             a.nest(0, |a| {
-                a.put(RANGE_FAMILY, &(Family::of(*network) as u16).to_ne_bytes());
+                a.put(RANGE_FAMILY, &(IpFamily::of(*network) as u16).to_ne_bytes());
                 a.put(RANGE_ADDRESS, &octets(*network));
                 a.put(RANGE_LENGTH, &[*length]);
             });

@@ -14,7 +14,7 @@ use crate::family::{ipv4, single};
 use crate::netlink::{Batch, Message, Socket, attribute, first_error, text, u16_at, u32_at};
 use crate::routing::{self, ACK, Mac, ROUTE_PROTOCOL, Via};
 use crate::services::SERVICE_LINK;
-use crate::{Config, Family, in_range};
+use crate::{Config, IpFamily, in_range};
 
 const NEIGHBOUR_PROTOCOL: u16 = 12; // NDA_PROTOCOL
 
@@ -57,7 +57,7 @@ impl Host {
         if self.addresses.iter().any(|(_, own, _)| *own == address) {
             return Err("it is an address of this node".to_owned());
         }
-        let is_primary = |own: Ipv4Addr| Some(IpAddr::V4(own)) == config.address(Family::V4);
+        let is_primary = |own: Ipv4Addr| Some(IpAddr::V4(own)) == config.address(IpFamily::V4);
         let on_link = self.addresses.iter().filter(|(_, own, length)| in_range((*own, *length), address));
         let on_link = on_link.max_by_key(|(_, own, length)| (*length, is_primary(*own)));
         let Some(&(index, own, _)) = on_link.or_else(|| self.addresses.iter().find(|(_, own, _)| is_primary(*own)))
@@ -77,7 +77,7 @@ impl Host {
 /// Returns the addresses that have a route to the service link.
 pub(super) fn routed(socket: &Socket) -> io::Result<BTreeSet<Ipv4Addr>> {
     let Some(link) = routing::find_link(socket, SERVICE_LINK)? else { return Ok(BTreeSet::new()) };
-    let routes = routing::routes(socket, Family::ONLY_V4)?.into_iter();
+    let routes = routing::routes(socket, &[IpFamily::V4])?.into_iter();
     let ours = routes.filter(|route| (route.link, route.to.1, route.protocol) == (link.index, 32, ROUTE_PROTOCOL));
     Ok(ours.filter_map(|route| ipv4(route.to.0)).collect())
 }

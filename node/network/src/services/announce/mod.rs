@@ -22,7 +22,7 @@ use self::candidates::Addresses;
 pub(super) use self::candidates::Candidacies;
 use self::election::{Election, Event, Signal};
 use self::kernel::{Announced, Host, Uplink};
-use crate::Family;
+use crate::IpFamily;
 use crate::family::ipv4;
 use crate::netlink::{Events, Message, Socket};
 use crate::problems::Source;
@@ -100,7 +100,7 @@ async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
 }
 
 async fn delete_old_connections(addresses: BTreeSet<Ipv4Addr>, config: &Config) {
-    let cluster = config.cluster_range(Family::V4);
+    let cluster = config.cluster_range(IpFamily::V4);
     if !addresses.is_empty()
         && let Err(error) = try_blocking(move || super::conntrack::delete_outside_clients(&addresses, cluster)).await
     {
