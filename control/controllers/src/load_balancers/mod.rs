@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::{
-    Outcome, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_targets, plan,
+    Outcome, Plan, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_targets, plan,
     pod_ports,
 };
 pub use self::pool::parse_address_range;
@@ -47,15 +47,14 @@ struct Caches {
     slices: Informer<EndpointSlice>,
     /// Host ports by pod; few pods have any.
     pod_ports: Arc<Mutex<PodPorts>>,
-    /// The conflicts of external IPs that have an event.
-    conflicts: Arc<Mutex<BTreeMap<Key, String>>>,
+    warnings: Arc<Mutex<Warnings>>,
 }
 
 pub(crate) async fn run(cx: Context) {
     let informers = &cx.informers;
     let (services, nodes, slices) = (informers.get(), informers.get(), informers.get());
     let (caches, pods) = (
-        Caches { services, nodes, slices, pod_ports: Arc::default(), conflicts: Arc::default() },
+        Caches { services, nodes, slices, pod_ports: Arc::default(), warnings: Arc::default() },
         informers.get::<Pod>(),
     );
     caches.add_event_handlers(&cx, &pods);
@@ -237,10 +236,10 @@ fn status(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Tim
 
 async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
     let view = caches.view(&cx.config);
-    report_conflicts(&cx, &view, &mut caches.conflicts.lock());
     let ranges = &cx.config.load_balancer_pool;
     let pooled = if ranges.is_empty() { BTreeMap::new() } else { pool::plan(&view, ranges) };
-    let outcomes = plan(&view, &pooled);
+    let Plan { outcomes, omissions } = plan(&view, &pooled);
+    warn(&cx, &view, omissions, &mut caches.warnings.lock());
     let (mut writes, mut failed) = (Writes::default(), None);
     for service in &view.services {
         let outcome = outcomes.get(&Key::from_object(&**service));
@@ -254,15 +253,19 @@ async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
     failed.map_or(Ok(Next::Wait), Err)
 }
 
-/// Records an event for each conflict of an external IP that is not among those `reported` last time.
-fn report_conflicts(cx: &Context, view: &View, reported: &mut BTreeMap<Key, String>) {
+/// The messages that have an event, by Service and reason.
+type Warnings = BTreeMap<(Key, &'static str), String>;
+
+/// Records an event for each omitted family and each conflict of an external IP that was not `reported` last time.
+fn warn<'a>(cx: &Context, view: &'a View, omissions: Vec<(&'a Service, String)>, reported: &mut Warnings) {
     let known = std::mem::take(reported);
     let pods = cx.config.cluster_cidrs.iter().map(|cluster| cluster.cidr);
     let ranges: Vec<_> = pods.chain(cx.config.service_cidrs.iter().copied()).collect();
-    for (service, why) in plan::external_ip_conflicts(view, &ranges) {
-        let key = Key::from_object(service);
+    let conflicts = plan::external_ip_conflicts(view, &ranges).into_iter().map(|it| ("ExternalIPConflict", it));
+    for (reason, (service, why)) in conflicts.chain(omissions.into_iter().map(|it| ("IPFamilyUnavailable", it))) {
+        let key = (Key::from_object(service), reason);
         if known.get(&key) != Some(&why) {
-            cx.recorder.warning(&cx.config.clock, reference(service), "ExternalIPConflict", &*why);
+            cx.recorder.warning(&cx.config.clock, reference(service), reason, &*why);
         }
         reported.insert(key, why);
     }

@@ -44,6 +44,14 @@ pub(super) struct View {
 /// The addresses of a service, or why it has none.
 pub(super) type Outcome = Result<Vec<String>, PendingReason>;
 
+/// The result of [`plan`].
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    pub(super) outcomes: BTreeMap<Key, Outcome>,
+    /// The Services that get addresses of only one of their two families, and why.
+    pub(super) omissions: Vec<(&'a Service, String)>,
+}
+
 /// Why a Service has no address, as an event reason and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PendingReason {
@@ -82,17 +90,19 @@ pub(super) fn is_local(service: &Service) -> bool {
 /// Plans the addresses of every Service that needs a load balancer: those that have one first, then the oldest.
 ///
 /// `pooled` has the IPv4 addresses, if those are from a pool.
-pub(super) fn plan(view: &View, pooled: &BTreeMap<Key, Outcome>) -> BTreeMap<Key, Outcome> {
+pub(super) fn plan<'a>(view: &'a View, pooled: &BTreeMap<Key, Outcome>) -> Plan<'a> {
     let targets: Vec<NodeTarget<'_>> = view.nodes.iter().flat_map(|node| node_targets(node)).collect();
     let mut taken = UsedPorts::initial(view, &targets);
-    let assign_one = |service| {
-        let key = Key::from_object(service);
-        let outcome = assign_families(service, view, &targets, pooled.get(&key), &mut taken);
-        (key, outcome)
-    };
+    let mut plan = Plan::default();
     let mut services = oldest_first(view);
     services.sort_by_key(|service| held_ports(service).next().is_none());
-    services.into_iter().map(assign_one).collect()
+    for service in services {
+        let key = Key::from_object(service);
+        let (outcome, omission) = assign_families(service, view, &targets, pooled.get(&key), &mut taken);
+        plan.outcomes.insert(key, outcome);
+        plan.omissions.extend(omission.map(|why| (service, why)));
+    }
+    plan
 }
 
 /// Returns the ports for a Service's status, which tell those that it was assigned from those that it asks for later.
@@ -155,14 +165,15 @@ pub(super) fn requested_ip(service: &Service, family: IpFamily) -> Option<&str> 
 }
 
 /// Assigns the addresses of each of the Service's families. The first family in which a node has an address decides
-/// whether the Service is pending, so that one which gains a family never loses its addresses.
+/// whether the Service is pending, so that one which gains a family never loses its addresses. Also returns why
+/// the second family has none, although nodes have it.
 fn assign_families<'a>(
     service: &'a Service,
     view: &'a View,
     targets: &[NodeTarget<'a>],
     pooled: Option<&Outcome>,
     taken: &mut UsedPorts<'a>,
-) -> Outcome {
+) -> (Outcome, Option<String>) {
     let families = IpFamily::of_service(service);
     let mut addresses = Vec::new();
     for &family in families {
@@ -173,14 +184,15 @@ fn assign_families<'a>(
             _ => assign(service, family, view, targets, taken),
         };
         match outcome {
-            Err(reason) if addresses.is_empty() => return Err(reason),
-            outcome => addresses.extend(outcome.unwrap_or_default()),
+            Ok(assigned) => addresses.extend(assigned),
+            Err(reason) if addresses.is_empty() => return (Err(reason), None),
+            Err(reason) => return (Ok(addresses), Some(format!("No {family} address: {}", reason.message))),
         }
     }
     if addresses.is_empty() {
-        return Err(PendingReason::no_nodes(&format!("no eligible node has an {} address", families[0].name())));
+        return (Err(PendingReason::no_nodes(&format!("no eligible node has an {} address", families[0]))), None);
     }
-    Ok(addresses)
+    (Ok(addresses), None)
 }
 
 /// Assigns the addresses of the eligible nodes on which all of the Service's ports are free.

@@ -67,12 +67,13 @@ fn view(objects: &[Value]) -> View {
     view
 }
 
-fn describe(outcomes: BTreeMap<Key, Outcome>) -> String {
+fn describe(plan: Plan<'_>) -> String {
     let line = |(key, outcome): (Key, Outcome)| match outcome {
         Ok(addresses) => format!("{key} {}\n", addresses.join(",")),
         Err(pending) => format!("{key} {}: {}\n", pending.reason, pending.message),
     };
-    outcomes.into_iter().map(line).collect()
+    let omissions = plan.omissions.into_iter().map(|(service, why)| format!("{} {why}\n", Key::from_object(service)));
+    plan.outcomes.into_iter().map(line).chain(omissions).collect()
 }
 
 #[test]
@@ -456,6 +457,14 @@ fn each_family_of_a_service_gets_addresses() {
             a/four 10.0.0.3
             a/host-port 10.0.0.3
             a/six UnAvailableLoadBalancer: There are no available nodes for LoadBalancer: no eligible node has an IPv6 address
+        "#]],
+    );
+    check(
+        &[objects[0].clone(), objects[5].clone(), service("late", 5, 80, families(&["IPv4", "IPv6"]))],
+        expect![[r#"
+            a/late 10.0.0.1
+            a/six 2001:db8::1
+            a/late No IPv6 address: Error syncing load balancer: failed to ensure load balancer: no node has port 80/TCP free: at 2001:db8::1 it is taken by Service a/six
         "#]],
     );
 }
