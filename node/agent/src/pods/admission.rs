@@ -40,8 +40,8 @@ struct Port<'a> {
 
 impl Port<'_> {
     fn conflicts_with(&self, other: &Port<'_>) -> bool {
-        const ANY: &str = "0.0.0.0";
-        let address = self.address == other.address || self.address == ANY || other.address == ANY;
+        let is_any = |port: &Port<'_>| ["", "0.0.0.0", "::"].contains(&port.address);
+        let address = self.address == other.address || is_any(self) || is_any(other);
         address && self.protocol == other.protocol && self.number == other.number
     }
 }
@@ -53,7 +53,7 @@ fn ports(pod: &Pod) -> impl Iterator<Item = (Port<'_>, i32)> {
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
     ports.filter_map(|port| {
         let number = port.host_port.filter(|&number| number > 0)?;
-        let address = port.host_ip.as_deref().filter(|address| !address.is_empty()).unwrap_or("0.0.0.0");
+        let address = port.host_ip.as_deref().unwrap_or_default();
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         Some((Port { protocol, address, number }, port.container_port))
     })
@@ -63,7 +63,9 @@ fn ports(pod: &Pod) -> impl Iterator<Item = (Port<'_>, i32)> {
 pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let number = |number: i32| u16::try_from(number).ok().filter(|number| *number > 0);
     let open = ports(pod).filter_map(|(port, target)| {
-        let address = port.address.parse::<IpAddr>().ok().filter(|address| !address.is_unspecified());
+        // As for a socket, 0.0.0.0 stands for every IPv4 address, and :: for both families.
+        let address =
+            port.address.parse::<IpAddr>().ok().filter(|address| address.is_ipv4() || !address.is_unspecified());
         let (protocol, port) = (port.protocol.to_owned(), number(port.number)?);
         Some(HostPort { protocol, address, port, target: number(target)? })
     });

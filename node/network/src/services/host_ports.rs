@@ -15,7 +15,7 @@ use crate::service_cache::Protocol;
 /// A host port that is forwarded to a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostPort {
-    /// Host IP to bind to; `None` for all addresses.
+    /// Host IP to bind to; `None` for all addresses, and 0.0.0.0 for those of IPv4.
     pub address: Option<IpAddr>,
     /// Transport protocol.
     pub protocol: Protocol,
