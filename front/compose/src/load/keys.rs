@@ -41,7 +41,7 @@ pub(super) enum Rule {
 }
 
 const NO_POD_SETTING: &str = "pods have no such setting";
-const IPV4_ONLY: &str = "the pod network is IPv4 only";
+const IPV4_ONLY: &str = "a project's Services have only IPv4";
 const NO_SWAP: &str = "the node decides whether pods swap";
 const SPREAD: &str = "replicas spread evenly over the nodes";
 const ONE_INTERFACE: &str = "a pod has one interface, on the cluster's network";
