@@ -73,11 +73,16 @@ fn a_running_cluster_adds_ipv6() {
         let mut on_host = pod("host", "node-2", "host");
         on_host["spec"]["hostNetwork"] = json!(true);
         let mut later = pod("later", "node-3", "later");
-        later["spec"]["containers"][0]["ports"][0]["hostPort"] = json!(8081);
+        later["spec"]["containers"][0]["ports"] = json!([
+            {"name": "http", "containerPort": 8080, "hostPort": 8081},
+            {"containerPort": 8080, "hostPort": 8082, "hostIP": "0.0.0.0"},
+        ]);
         run_pods(server, [on_host, later])?;
         wait_for_field(server, "pod/host", ".status.podIPs[*].ip", "172.30.0.2 fd30::2")?;
         assert_eq!(client_address(&exec(server, "p1", &["get", "http://[fd30::2]:8080/client"])?), "fd30::1");
         assert_eq!(client_address(&lan.outside.testbox(["get", "http://[fd30::3]:8081/client"]).run()?), "fd30::fe");
+        lan.outside.testbox(["get", "http://172.30.0.3:8082/client"]).run()?;
+        lan.outside.testbox(["get", "http://[fd30::3]:8082/client"]).fail()?;
         ensure!(exec(server, "later", &["cat", "/etc/hosts"])?.contains("fd00:42:"));
         wait_for_problems(server, &[])?;
 
@@ -115,13 +120,9 @@ fn three_servers_add_ipv6_while_one_is_down_and_restore_a_snapshot_from_before()
         eventually("the restored server runs its pod", TIMEOUT * 2, || {
             exec(server, "p1", &["get", &format!("http://{}:8080/hostname", addresses[0])])
         })?;
-        let output = "-ojsonpath={.spec.podCIDRs[*]}";
-        let cidrs = kubectl(server, &["get", "node/node-1", output])?.split(' ').count();
-        eventually("the pod has an address in each of its node's ranges", TIMEOUT, || {
-            let ips = kubectl(server, &["get", "pod/p1", "-ojsonpath={.status.podIPs[*].ip}"])?;
-            ensure!(ips.split(' ').count() == cidrs, "{ips}");
-            Ok(())
-        })
+        wait_for_field(server, "node/node-1", ".spec.podCIDRs[*]", "10.42.0.0/24")?;
+        wait_for_field(server, "servicecidr/kubernetes", ".spec.cidrs[*]", "10.43.0.0/16")?;
+        wait_for_field(server, "pod/p1", ".status.podIPs[*].ip", &addresses[0])
     });
 }
 
