@@ -464,7 +464,7 @@ fn each_family_of_a_service_gets_addresses() {
         expect![[r#"
             a/late 10.0.0.1
             a/six 2001:db8::1
-            a/late No IPv6 address: Error syncing load balancer: failed to ensure load balancer: no node has port 80/TCP free: at 2001:db8::1 it is taken by Service a/six
+            a/late No IPv6 address: Error syncing load balancer: failed to ensure load balancer: no node has port 80/TCP free: at 2001:db8::1 it is taken by service a/six
         "#]],
     );
 }
