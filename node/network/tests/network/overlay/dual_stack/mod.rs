@@ -4,6 +4,7 @@ mod hosts;
 mod rules;
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use corten_network::Overlay;
 use serde_json::{Value, json};
@@ -144,6 +145,38 @@ fn both_families_reach_remote_pods_and_leave_with_the_address_of_the_node(lan: &
     a.purge();
     let left = a.sh("ip -6 address; ip -6 route show table all; ip -6 rule; nft list tables");
     assert!(!["corten", "fd00:4", "lookup 67"].iter().any(|it| left.contains(it)), "{left}");
+}
+
+// Only the sender may fragment an IPv6 packet, yet the nodes reassemble it to translate its addresses.
+in_every_mode!(fragments_pass_a_service_in_both_directions);
+fn fragments_pass_a_service_in_both_directions(lan: &Lan) {
+    let [a, b] = [1, 2].map(|number| join(lan, number, "46"));
+    let server = b.pods[0].namespace.run(|| UdpSocket::bind("[::]:7001")).expect("bind");
+    std::thread::spawn(move || {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok((length, from)) = server.recv_from(&mut buffer) {
+            let _ = server.send_to(&buffer[..length], from);
+        }
+    });
+    let ports = json!([{ "port": 80, "protocol": "UDP", "nodePort": NODE_PORT }]);
+    lan.api.apply(service("echo", WEB[1], 80, json!({ "type": "NodePort", "ports": ports })));
+    let mut slice = slice("echo", "UDP", 7001, &[(&addresses(&b, 2)[1].to_string(), true)]);
+    slice["addressType"] = json!("IPv6");
+    lan.api.apply(slice);
+    let (cluster_ip, node_port) = ((ip(WEB[1]), 80), (ip("fd77::1"), NODE_PORT));
+    let pod = &a.pods[0].namespace;
+    let paths = [(pod, cluster_ip), (pod, node_port), (a.namespace(), cluster_ip), (&lan.switch, node_port)];
+    for (number, (client, target)) in paths.into_iter().enumerate() {
+        let socket = client.run(|| UdpSocket::bind("[::]:0")).expect("bind");
+        socket.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
+        for size in [1, 1452, 2000, 20_000] {
+            // The datagram that causes an ICMP error is lost.
+            wait(&format!("{size} bytes return on path {number}"), || {
+                socket.send_to(&vec![0; size], target).is_ok()
+                    && socket.recv(&mut vec![0; 1 << 16]).is_ok_and(|length| length == size)
+            });
+        }
+    }
 }
 
 in_every_mode!(nodes_with_only_ipv6_carry_both_families);
