@@ -91,6 +91,7 @@ pub(crate) const CLIENTS: &[Client] = &[
         description: "iptables, ufw and firewalld of Debian 13",
         tests: &[
             (NETWORK, "firewalls::"),
+            (NETWORK, "overlay::dual_stack::firewalls::"),
             (NETWORK, "overlay::firewalls::"),
             (NETWORK, "bridges::lifecycle::traffic_passes"),
         ],

@@ -218,6 +218,11 @@ mod tests {
             let source = fs::read_to_string(file).unwrap();
             let tests = marked(&source, "#[test]").into_iter().chain(marked(&source, "#[tokio::test"));
             names.extend(tests.map(|test| format!("{module}::{test}")));
+            // These macros turn a function into a module with a test for each overlay.
+            for call in ["in_every_mode!(", "super::with_every_overlay!("] {
+                let tests = source.lines().filter_map(|line| line.strip_prefix(call)?.split_once(')'));
+                names.extend(tests.map(|(test, _)| format!("{module}::{test}::")));
+            }
         }
         names
     }

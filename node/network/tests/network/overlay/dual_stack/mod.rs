@@ -1,5 +1,6 @@
 //! Clusters with IPv4 and IPv6. Host N can have `fd77::N`.
 
+mod firewalls;
 mod hosts;
 mod rules;
 
