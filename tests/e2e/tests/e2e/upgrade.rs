@@ -310,6 +310,23 @@ fn the_proxy_of_a_released_worker_follows_the_routes_of_an_upgraded_server() {
         create("basic", "corten", &["auth-type=basic", "auth-secret=users"])?;
         responds("basic", ["401", "503"])?;
         responds("sticky", ["200", "200"])?;
-        responds("other", ["404", "404"])
+        responds("other", ["404", "404"])?;
+
+        // Only that worker keeps the pods of the release from gaining IPv6.
+        let ranges = "set cluster-cidr 10.42.0.0/16,fd00:42::/56 service-cidr 10.53.0.0/16,fd00:43::/112";
+        let add_ipv6 = || {
+            let command = server.inside([server.program()]).args(["config"]).args(ranges.split(' '));
+            command.args(["--data-dir".into(), server.data_dir()])
+        };
+        let refusal = add_ipv6().fail()?;
+        ensure!(refusal.contains("node edge runs a release without dual stack"), "{refusal}");
+        kubectl(server, &["delete", "node/edge"])?;
+        add_ipv6().run()?;
+        eventually("a pod of the release responds over IPv6", TIMEOUT, || {
+            let output = "-ojsonpath={.items[0].status.podIPs[1].ip}";
+            let address = kubectl(server, &["get", "pods", "-lapp=web", output])?;
+            server.testbox(["get", &format!("http://[{address}]:8080/hostname")]).run()
+        })
+        .map(drop)
     });
 }
