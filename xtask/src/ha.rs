@@ -38,7 +38,12 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_POSTGRES_IMAGE",
         description: "PostgreSQL",
-        tests: &[(HA, "recovery::"), (HA, "cluster_backup::application::"), (HA, "maintenance::application::")],
+        tests: &[
+            (HA, "recovery::"),
+            (HA, "cluster_backup::application::"),
+            (HA, "cluster_backup::images::application::"),
+            (HA, "maintenance::application::"),
+        ],
         fetch: base_images::postgres,
     },
     Client {

@@ -156,7 +156,7 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     if let ("bench", Some(&"ingress")) = (program, words.first()) {
         command.envs(ingress::peers()?);
     }
-    if let ("bench", Some(&"backup")) = (program, words.first()) {
+    if let ("bench", Some(&("backup" | "volumes"))) = (program, words.first()) {
         command.env("CORTEN_RESTIC", ha::restic()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
     }
     if program == "chaos" {

@@ -24,7 +24,8 @@ pub(crate) const BUILDS: &str = "corten-build::builds";
 pub(crate) const NETWORK: &str = "corten-network::network";
 
 /// Test binaries whose tests create namespaces.
-const ROOT_BINARIES: &[&str] = &[BUILDS, DOCKER, E2E, HA, NETWORK, "corten-runtime::containers"];
+const ROOT_BINARIES: &[&str] =
+    &[BUILDS, DOCKER, E2E, HA, NETWORK, "corten-runtime::containers", "corten-volume::images"];
 /// The tests of the packages and of install.sh, which create mount namespaces.
 const INSTALLATION_TESTS: Tests = ("xtask::bin/xtask", "dist::tests::installation::");
 /// Unit tests that need root, for example to mount.

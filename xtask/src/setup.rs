@@ -10,7 +10,8 @@ use crate::requirements::is_root;
 use crate::run::{is_on_path, output, run, step};
 
 /// Programs that the tests run, and the packages that provide them.
-const PROGRAMS: [(&str, &str); 12] = [
+const PROGRAMS: [(&str, &str); 13] = [
+    ("btrfs", "btrfs-progs"),
     ("curl", "curl"),
     ("gcc", "gcc"),
     ("git", "git"),

@@ -202,6 +202,7 @@ impl StoppedCluster {
         if !mounts::unmount_below(&dirs, Some(&settings.paths.volumes_dir()))? {
             mounts::undo_make_shared(&settings.paths.agent_dir())?;
         }
+        corten_volume::remove_unused_devices();
         stop_auxiliary_processes(settings)?;
         docker_link::remove(&settings.paths);
         if self.namespace.is_some() {

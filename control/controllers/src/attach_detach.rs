@@ -308,7 +308,9 @@ impl Caches {
                 let Some(volume) = claim.and_then(|claim| self.volumes.get("", volume_of(&claim))) else { continue };
                 let Some((driver, handle)) = csi_of(&volume) else { continue };
                 let csi_driver = self.drivers.get("", driver);
-                if csi_driver.is_some_and(|csi_driver| csi_driver.spec.attach_required == Some(false)) {
+                if driver == corten_api::local_volume::DRIVER
+                    || csi_driver.is_some_and(|csi_driver| csi_driver.spec.attach_required == Some(false))
+                {
                     continue;
                 }
                 let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.clone()).unwrap_or_default();

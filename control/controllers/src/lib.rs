@@ -31,7 +31,6 @@ mod ip_address_repair;
 mod job;
 mod legacy_token_cleaner;
 mod load_balancers;
-mod local_path;
 mod managed_slices;
 mod namespaces;
 mod node_ipam;
@@ -42,6 +41,7 @@ mod persistent_volumes;
 mod pod_control;
 mod pod_gc;
 mod pods;
+mod provisioner;
 mod replicas;
 mod root_ca;
 mod service_account_tokens;
@@ -55,6 +55,7 @@ mod taint_eviction;
 mod terminated_pod_gc;
 mod ttl_after_finished;
 mod volume_expansion;
+mod volume_snapshots;
 
 use corten_base::{Clock, Random, Tasks};
 use corten_client::{Client, Informers};
@@ -160,10 +161,11 @@ const CONTROLLERS: &[(&str, Controller)] = &[
     ("persistentvolume-protection", |cx| storage_protection::run_pv_protection(cx).boxed()),
     ("volumeattributesclass-protection", |cx| storage_protection::run_vac_protection(cx).boxed()),
     ("persistentvolume", |cx| persistent_volumes::run(cx).boxed()),
-    ("local-path", |cx| local_path::run(cx).boxed()),
+    ("local-path", |cx| provisioner::run(cx).boxed()),
     ("ephemeral-volume", |cx| ephemeral_volumes::run(cx).boxed()),
     ("attachdetach", |cx| attach_detach::run(cx).boxed()),
     ("volume-expand", |cx| volume_expansion::run(cx).boxed()),
+    ("volume-snapshot", |cx| volume_snapshots::run(cx).boxed()),
     ("bootstrap-token-cleaner", |cx| bootstrap_tokens::run(cx).boxed()),
     ("horizontal-pod-autoscaler", |cx| horizontal_pod_autoscaler::run(cx).boxed()),
     ("certificatesigningrequest", |cx| certificate_requests::run(cx).boxed()),

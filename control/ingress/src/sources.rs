@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use corten_api::api::core::v1 as core;
-use corten_api::k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use corten_client::{Api, Events, Informers, Key, partial_events};
+use corten_client::{Api, Events, Informers, Key, definition_states, partial_events};
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt, OptionFuture, join_all};
 use kube::core::ApiResource;
@@ -14,13 +13,12 @@ use kube::runtime::watcher::{self, Config, Event};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::NAMESPACE;
 use crate::inputs::{Cluster, Inputs, host_ports};
-use crate::object::{Fields, Kind, Metadata, Object, Objects};
+use crate::object::{Kind, Metadata, Object, Objects};
 use crate::plan::OWNERS_CONFIG_MAP;
 use crate::secret::{CONFIG_MAP_PREFIX, Secret};
 
@@ -163,33 +161,14 @@ impl Sources {
 
     /// Watches a custom resource while its definition is established, and the `dependents` likewise.
     fn watch_while_defined(self: &Arc<Self>, kind: Kind, dependents: &'static [Kind]) -> Task {
-        #[derive(Deserialize)]
-        struct Definition {
-            #[serde(default)]
-            status: Value,
-        }
-        let is_established = |Definition { status }| {
-            status.list("conditions").iter().any(|it| it["type"] == "Established" && it["status"] == "True")
-        };
-        let ((sources, mut unsynced), ApiResource { plural, group, .. }) = (self.begin(), kind.resource());
-        let config = Config::default().fields(&format!("metadata.name={plural}.{group}"));
-        let mut events = self.events(&ApiResource::erase::<CustomResourceDefinition>(&()), config);
+        let (sources, mut unsynced) = self.begin();
+        let mut states = definition_states(self.informers.client().clone(), &kind.resource());
         Box::pin(async move {
-            let (mut watches, mut is_listed) = (None, false);
+            let mut watches = None;
             loop {
-                let event = tokio::select! {
-                    Some(event) = events.next() => event,
+                let is_defined = tokio::select! {
+                    Some(is_defined) = states.next() => is_defined,
                     Some(_) = OptionFuture::from(watches.as_mut()) => return,
-                };
-                let is_defined = match event {
-                    Ok(Event::InitApply(definition)) => {
-                        is_listed = is_established(definition);
-                        continue;
-                    }
-                    Ok(Event::InitDone) => std::mem::take(&mut is_listed),
-                    Ok(Event::Apply(definition)) => is_established(definition),
-                    Ok(Event::Delete(_)) => false,
-                    Ok(Event::Init) | Err(_) => continue,
                 };
                 if is_defined && watches.is_none() {
                     let others = dependents.iter().map(|other| sources.watch_while_defined(*other, &[]));

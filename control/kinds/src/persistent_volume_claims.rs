@@ -5,6 +5,7 @@ use corten_api::api::core::v1::{
     TypedObjectReference,
 };
 use corten_api::field::FieldErrors;
+use corten_api::local_volume::CONVERTED_ANNOTATION;
 use corten_api::names::Names;
 use corten_api::quantity::Quantity;
 use corten_api::selector::Labels;
@@ -247,6 +248,11 @@ fn validate_update(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, e
     let beta = old.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(CLASS_ANNOTATION));
     if before.storage_class_name.is_none() && !beta {
         allowed.storage_class_name = None;
+    }
+    // Admission checks that the claim's volume has been converted.
+    let converted = claim.metadata.annotations.as_ref().and_then(|all| all.get(CONVERTED_ANNOTATION));
+    if bound && converted.is_some() && converted == spec.storage_class_name.as_ref() {
+        allowed.storage_class_name.clone_from(&before.storage_class_name);
     }
     if bound {
         let requests = allowed.resources.get_or_insert_default().requests.get_or_insert_default();

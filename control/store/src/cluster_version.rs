@@ -21,6 +21,8 @@ pub const CA_ROTATION: u32 = 3;
 pub const HISTORY_COPIES: u32 = 3;
 /// The cluster can have IPv6 ranges.
 pub const DUAL_STACK: u32 = 3;
+/// Volumes can be images.
+pub const VOLUME_IMAGES: u32 = 3;
 /// The highest version that this release supports.
 pub const SUPPORTED: u32 = IMAGE_COPIES;
 

@@ -13,6 +13,7 @@ pub mod field;
 pub mod ip_family;
 pub mod json;
 pub mod label;
+pub mod local_volume;
 pub mod names;
 pub mod networks;
 pub mod node_network;

@@ -68,14 +68,16 @@ pub fn ingress_ports(node: &crate::api::core::v1::Node) -> impl Iterator<Item = 
     let list = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(INGRESS_PORTS_ANNOTATION));
     list.into_iter().flat_map(|list| list.split(',')).filter_map(|port| port.parse().ok())
 }
-/// The built-in provisioner. Also its finalizer, and the Node annotation with the parent directory of its volumes.
+/// The provisioner of directories. Also the finalizer of directories and images, and the Node annotation with their parent.
 pub const LOCAL_PATH: &str = "corten.dev/local-path";
-/// Annotation of a local-path volume: `pending` permits its node to create the directory, and the node changes it to
-/// `created`. On a Node, it says that the node does so.
+/// Annotation of a built-in volume: `pending` permits its node to create the directory or image, and the node changes it
+/// to `created`. On a Node, it says that the node does so.
 pub const LOCAL_PATH_STATE_ANNOTATION: &str = "corten.dev/local-path-state";
-/// Label of a local-path volume: the node that has its directory.
+/// Annotation of a volume: its provisioner.
+pub const PROVISIONED_BY_ANNOTATION: &str = "pv.kubernetes.io/provisioned-by";
+/// Label of a built-in volume: the node that has its data.
 pub const VOLUME_NODE_LABEL: &str = "corten.dev/node";
-/// Annotation of a local-path volume whose data is still on this other node.
+/// Annotation of a built-in volume whose data is still on this other node.
 pub const MOVING_FROM_ANNOTATION: &str = "corten.dev/moving-from";
 /// The value of `Upgrade` in a request for a node's data.
 pub const TRANSFER_PROTOCOL: &str = "corten-transfer";

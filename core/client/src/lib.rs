@@ -11,6 +11,7 @@
 //! Architecture invariant: nothing here polls; everything waits for a watch, a timer or a write.
 
 mod api;
+mod definition;
 mod discovery;
 mod election;
 mod error;
@@ -31,6 +32,7 @@ mod trim;
 mod writes;
 
 pub use api::{Api, Changes, changes};
+pub use definition::definition_states;
 pub use discovery::{Resource, discover};
 pub use election::Candidate;
 pub use error::error_message;

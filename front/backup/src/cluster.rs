@@ -112,6 +112,13 @@ impl Cluster {
         })
     }
 
+    /// Fails if the API server would refuse to store this version of an object.
+    pub(crate) fn check_update(&self, object: &Value) -> anyhow::Result<()> {
+        let mut object = object.clone();
+        crate::json::remove(&mut object, "/metadata", &["resourceVersion"]);
+        self.send(Method::PUT, &format!("{}?dryRun=All", self.path(&object)?), Some(&object)).map(drop)
+    }
+
     /// Deletes this very object, with its grace period or with none.
     pub(crate) fn delete(&self, object: &Value, at_once: bool) -> anyhow::Result<()> {
         let options = serde_json::json!({

@@ -2,8 +2,12 @@
 
 use corten_api::json::condition;
 pub(crate) use corten_api::json::{annotation, is_terminating, items, label, name, namespace, text};
+use corten_api::local_volume::{
+    self, DRIVER, REPORT_ANNOTATION, REQUESTS_ANNOTATION, RESERVE_PARAMETER, SIZE_ANNOTATION,
+};
 use corten_api::well_known::{
-    COMPOSE_MANAGER, HOSTNAME_LABEL, LOCAL_PATH, MANAGED_BY_LABEL, MOVING_FROM_ANNOTATION, VOLUME_NODE_LABEL,
+    COMPOSE_MANAGER, HOSTNAME_LABEL, LOCAL_PATH, MANAGED_BY_LABEL, MOVING_FROM_ANNOTATION, PROVISIONED_BY_ANNOTATION,
+    VOLUME_NODE_LABEL,
 };
 use serde_json::{Value, json};
 
@@ -48,19 +52,36 @@ pub(crate) fn claim_names(pod: &Value) -> impl Iterator<Item = String> {
     items(&pod["spec"]["volumes"]).iter().filter_map(|volume| claim_name(pod, volume))
 }
 
-/// Returns the node that has the data of a local-path volume; `None` for another volume.
+/// Returns the node that has the data of a built-in volume; `None` for another volume.
 pub(crate) fn data_node(volume: &Value) -> Option<&str> {
     let nodes = [annotation(volume, MOVING_FROM_ANNOTATION), label(volume, VOLUME_NODE_LABEL)];
-    let is_local = annotation(volume, "pv.kubernetes.io/provisioned-by") == LOCAL_PATH;
+    let is_local = [LOCAL_PATH, DRIVER].contains(&annotation(volume, PROVISIONED_BY_ANNOTATION));
     nodes.into_iter().find(|node| is_local && !node.is_empty())
 }
 
-/// Assigns a local-path volume to a node.
+/// Returns the size of a volume's image; `None` if it is not one.
+pub(crate) fn image_bytes(volume: &Value) -> Option<u64> {
+    let csi = Some(&volume["spec"]["csi"]).filter(|csi| csi["driver"] == DRIVER)?;
+    let reserve = local_volume::reserve_percent(csi["volumeAttributes"][RESERVE_PARAMETER].as_str()).unwrap_or(0);
+    Some(local_volume::image_bytes(capacity(volume), reserve))
+}
+
+pub(crate) fn capacity(volume: &Value) -> u64 {
+    local_volume::bytes(text(&volume["spec"]["capacity"]["storage"]))
+}
+
+/// Removes what a volume records about its previous image.
+pub(crate) fn forget_image(volume: &mut Value) {
+    remove(volume, "/metadata/annotations", &[REPORT_ANNOTATION, REQUESTS_ANNOTATION, SIZE_ANNOTATION]);
+}
+
+/// Assigns a built-in volume to a node.
 pub(crate) fn assign(volume: &mut Value, node: &str, hostname: &str) {
     volume["metadata"]["labels"][VOLUME_NODE_LABEL] = json!(node);
     let requirement = json!({"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]});
     volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [requirement]}]}});
     remove(volume, "/metadata/annotations", &[MOVING_FROM_ANNOTATION]);
+    forget_image(volume);
 }
 
 /// Removes what the cluster has added to an object, so that it can be created again.

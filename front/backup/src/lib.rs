@@ -21,16 +21,19 @@ mod repository;
 mod cluster;
 mod workloads;
 
+mod convert;
 mod create;
 mod maintain;
+mod move_volumes;
 mod restore;
 mod volumes;
 
 pub use cluster::{Cluster, TlsPort};
 pub use create::create;
 pub use maintain::{list, prune, record_attempt, run_scheduled, verify};
+pub use move_volumes::move_volumes;
 pub use objects::Edit;
 pub use repository::{Access, Repository};
 pub use restore::{MachineRestore, Selection, restore};
 pub use retention::Retention;
-pub use volumes::{list_volumes, move_volumes};
+pub use volumes::list_volumes;

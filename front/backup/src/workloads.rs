@@ -55,19 +55,24 @@ pub(crate) fn assign(cluster: &Cluster, volume: &str, node: &Value, change: impl
     cluster.update(&volume, |volume| {
         if json::label(volume, corten_api::well_known::VOLUME_NODE_LABEL) == name(node) {
             json::remove(volume, "/metadata/annotations", &[corten_api::well_known::MOVING_FROM_ANNOTATION]);
+            json::forget_image(volume);
         } else {
             json::assign(volume, name(node), json::hostname(node));
         }
         change(volume);
     })?;
-    let reference = &volume["spec"]["claimRef"];
-    let metadata = json!({"name": reference["name"], "namespace": reference["namespace"]});
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
-    if reference.is_object()
-        && cluster.current(&claim)?.is_some_and(|claim| claim["spec"]["volumeName"] == name(&volume))
-    {
+    if let Some(claim) = claim_of(cluster, &volume)? {
         cluster
             .update(&claim, |claim| claim["metadata"]["annotations"][SELECTED_NODE_ANNOTATION] = json!(name(node)))?;
     }
     Ok(())
+}
+
+/// Reads the claim that is bound to a volume.
+pub(crate) fn claim_of(cluster: &Cluster, volume: &Value) -> anyhow::Result<Option<Value>> {
+    let reference = &volume["spec"]["claimRef"];
+    let metadata = json!({"name": reference["name"], "namespace": reference["namespace"]});
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
+    let claim = reference.is_object().then(|| cluster.current(&claim)).transpose()?.flatten();
+    Ok(claim.filter(|claim| claim["spec"]["volumeName"] == name(volume)))
 }

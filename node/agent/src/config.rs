@@ -78,6 +78,8 @@ pub struct Config {
     pub plugins: bool,
     /// Whether volumes with Secrets and tokens are on tmpfs, which needs the privilege to mount.
     pub secrets_in_memory: bool,
+    /// The images of the class `local-volume`, if the node can have any.
+    pub volume_images: Option<corten_volume::Images>,
     /// Whether a deleted Node is recreated at once. Otherwise only the next start registers it again.
     pub recreate_node: bool,
     /// Pod grace periods for graceful node shutdown; see [`Agent::shut_down`](crate::Agent::shut_down).

@@ -80,7 +80,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{Node, Pod};
 use corten_client::{Informers, Recorder};
 use corten_log_search::Catalog;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -111,7 +111,7 @@ use sources::Sources;
 use static_pods::{Mirrors, StaticPods};
 use stats::Stats;
 use suspend::Suspension;
-use volumes::{LocalPathCleaner, Volumes};
+use volumes::{LocalVolumeManager, Volumes};
 use warnings::Warnings;
 
 /// One node's agent.
@@ -183,6 +183,7 @@ impl Agent {
             let volumes =
                 Volumes::new(&config.data_dir, node_info, Arc::clone(&sources), volume_recorder, clock, random)
                     .with_secrets_in_memory(config.secrets_in_memory)
+                    .with_images(config.volume_images.clone())
                     .with_docker_socket(config.docker_socket.clone())
                     .with_plugins(config.plugins);
             // One handler per plugin type.
@@ -227,14 +228,20 @@ impl Agent {
             let logs = Arc::clone(&self.log_catalog);
             let eviction_manager =
                 EvictionManager::new(Arc::clone(config), self.lookup(), stats, eviction_recorder, logs);
-            let janitor = LocalPathCleaner::new(config.client.clone(), name, volumes::local_path_dir(&config.data_dir));
+            let volumes_dir = volumes::local_path_dir(&config.data_dir);
+            let local_volumes =
+                LocalVolumeManager::new(config.client.clone(), name, volumes_dir, config.volume_images.clone());
+            let image_support = config.volume_images.as_ref().map(|images| {
+                let (passes, bound) = (eviction_manager.node_fs(), local_volumes.bound_volumes());
+                volumes::publish_image_support(images, &config.client, nodes.clone(), name, passes, bound)
+            });
             let disk_monitor = DiskMonitor {
                 config,
                 lookup: &self.lookup,
                 stats: &self.stats,
                 warnings: &self.warnings,
                 nodes: nodes.clone(),
-                volumes: janitor.bound_volumes(),
+                volumes: local_volumes.bound_volumes(),
             };
             let disk_filling = watch::Sender::default();
             let changes = StatusInputs {
@@ -248,7 +255,8 @@ impl Agent {
                 () = cancel.cancelled() => {}
                 () = node_status.run(&self.ready) => {}
                 () = PodManager::run(shared) => {}
-                () = janitor.run() => {}
+                () = local_volumes.run(&self.warnings) => {}
+                Some(()) = OptionFuture::from(image_support) => {}
                 () = metrics_history::record(config, &self.lookup, &self.stats) => {}
                 () = disk_monitor.run(eviction_manager.node_fs(), &disk_filling) => {}
                 () = self.warnings.run() => {}

@@ -173,6 +173,7 @@ impl Machine {
             plugins: false,
             recreate_node: true,
             secrets_in_memory: false,
+            volume_images: None,
             shutdown: SHUTDOWN
                 .map(|(priority, seconds)| ShutdownGracePeriod { priority, time: Duration::from_secs(seconds) })
                 .into(),

@@ -4,6 +4,9 @@
 //! again, and stages a copy of every file that is not known as settled. A round that finds nothing new, or that runs
 //! while the writers are frozen, has a consistent state. So only the files that change need disk space.
 //!
+//! An image takes a snapshot in each round instead. Its writers are frozen only if they also write to other places, or
+//! if the snapshot fails.
+//!
 //! A file is settled if any later write would change its timestamp: its last change is not recent, and no writer has it
 //! mapped into memory.
 
@@ -21,6 +24,7 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use corten_base::Timestamp;
 use corten_runtime::Freezer;
+use corten_volume::{TemporarySnapshot, Volume};
 
 use crate::layout::Layout;
 use crate::pause::Pause;
@@ -57,6 +61,26 @@ struct Source {
     differs: bool,
     /// The device and inode of the files whose captured content is staged.
     staged: HashSet<(u64, u64)>,
+    image: Option<Volume>,
+    /// The state of the image in the last round.
+    snapshot: Option<Snapshot>,
+}
+
+struct Snapshot {
+    root: Arc<Root>,
+    round: Round,
+    _subvolume: TemporarySnapshot,
+}
+
+impl Source {
+    /// Returns false if it is not an image, or is one that cannot take a snapshot, for example because it is full.
+    fn take_snapshot(&mut self, round: &Round) -> bool {
+        self.snapshot = self.image.as_ref().and_then(|image| {
+            let subvolume = image.temporary_snapshot().ok()?;
+            Some(Snapshot { root: Root::at(&subvolume.path, false).ok()?, round: round.clone(), _subvolume: subvolume })
+        });
+        self.snapshot.is_some()
+    }
 }
 
 struct Listing {
@@ -69,6 +93,7 @@ struct Listing {
 }
 
 /// The writers and their mappings at the start of a walk.
+#[derive(Clone)]
 struct Round {
     start: Timestamp,
     writers: BTreeSet<PathBuf>,
@@ -93,7 +118,15 @@ impl<'a> Capture<'a> {
     pub(crate) fn open(layout: &'a Layout, places: &[Place]) -> anyhow::Result<Self> {
         let source = |place| {
             let root = Root::open(layout, place)?;
-            anyhow::Ok(Source { root, settled: HashMap::new(), differs: false, staged: HashSet::new() })
+            let image = layout.open_image(place)?;
+            anyhow::Ok(Source {
+                root,
+                settled: HashMap::new(),
+                differs: false,
+                staged: HashSet::new(),
+                image,
+                snapshot: None,
+            })
         };
         let sources = places.iter().map(source).collect::<anyhow::Result<_>>()?;
         let freezer = Freezer::open(&layout.cgroup_root)?;
@@ -110,9 +143,17 @@ impl<'a> Capture<'a> {
 
     /// Starts a listing. It has the content of small files that have changed since the second `since`.
     pub(crate) fn list(&mut self, index: usize, pass: Pass, since: i64) -> anyhow::Result<()> {
-        let round = self.start_round();
-        let source = self.sources.get(index).context("no such place")?;
-        let items: Box<dyn Iterator<Item = _>> = if pass == Pass::Captured {
+        let mut round = self.start_round();
+        let source = self.sources.get_mut(index).context("no such place")?;
+        if pass == Pass::Live {
+            source.take_snapshot(&round);
+        }
+        let snapshot = source.snapshot.as_ref().filter(|_| pass != Pass::First);
+        let pass = if snapshot.is_some() { Pass::Live } else { pass };
+        let items: Box<dyn Iterator<Item = _>> = if let Some(snapshot) = snapshot {
+            round = snapshot.round.clone();
+            Box::new(snapshot.root.walk()?.map(|found| Ok(found.item)))
+        } else if pass == Pass::Captured {
             let staging = self.staging.as_ref().context("nothing was captured")?;
             let mut input = BufReader::new(File::open(staging.path.join(index.to_string()))?);
             Box::new(std::iter::from_fn(move || protocol::read(&mut input).transpose()))
@@ -175,9 +216,10 @@ impl<'a> Capture<'a> {
         let Listing { index, pass, .. } = *self.listing.as_ref().context("no listing has started")?;
         let source = &self.sources[index];
         let is_staged = pass == Pass::Captured && source.staged.contains(&(entry.device, entry.inode));
-        let file = match self.staging.as_ref().filter(|_| is_staged) {
-            Some(staging) => File::open(copy_path(staging, index, entry))?,
-            None => source.root.open_file(entry)?,
+        let file = match (&self.staging, &source.snapshot) {
+            (Some(staging), _) if is_staged => File::open(copy_path(staging, index, entry))?,
+            (_, Some(snapshot)) if pass == Pass::Live => snapshot.root.open_file(entry)?,
+            _ => source.root.open_file(entry)?,
         };
         let mut bytes = vec![0; usize::try_from(entry.size.saturating_sub(offset))?.min(CHUNK_BYTES)];
         file.read_exact_at(&mut bytes, offset)?;
@@ -251,6 +293,11 @@ impl<'a> Capture<'a> {
     fn stage(&mut self, round: &Round, deadline: Option<Instant>) -> anyhow::Result<bool> {
         let mut has_changes = false;
         for index in 0..self.sources.len() {
+            if self.sources[index].take_snapshot(round) {
+                self.sources[index].differs = true;
+                has_changes |= self.sources.len() > 1 && !round.writers.is_empty();
+                continue;
+            }
             let mut listing = self.create_listing(index).context(NO_SPACE)?;
             let mut settled = HashMap::with_capacity(self.sources[index].settled.len());
             let mut staged = HashSet::new();

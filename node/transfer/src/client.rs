@@ -121,6 +121,11 @@ impl Client {
         self.call(&Request::Receive { place: place.clone(), disk_bytes })
     }
 
+    /// Starts to write a tree into a new image of this size, for a volume.
+    pub fn receive_image(&self, name: &str, image_bytes: u64) -> anyhow::Result<()> {
+        self.call(&Request::ReceiveImage { name: name.to_owned(), image_bytes })
+    }
+
     /// Continues the tree.
     pub fn write(&self, items: Vec<Item>) -> anyhow::Result<()> {
         self.call(&Request::Write(items))

@@ -7,6 +7,7 @@ use std::{fs, io};
 use anyhow::{Context, ensure};
 use corten_base::Timestamp;
 use corten_image::ImageStore;
+use corten_volume::{EXTENSION, Images, Volume};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::{Inventory, Place};
@@ -21,7 +22,7 @@ const REPLACED_DOCKER_VOLUMES: &str = "replaced-volumes";
 pub struct Layout {
     /// The data directory.
     pub data_dir: PathBuf,
-    /// The parent of local-path volumes.
+    /// The parent of the directories and images of built-in volumes.
     pub volumes_dir: PathBuf,
     /// The Docker API's directory.
     pub docker_dir: PathBuf,
@@ -40,12 +41,15 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Returns the path of a place.
+    /// Returns the path of a place. That of an image is its file.
     pub fn path(&self, place: &Place) -> anyhow::Result<PathBuf> {
         let child = |parent: PathBuf, name: &str| {
             ensure!(is_name(Path::new(name)) && !name.starts_with('.'), "{name:?} is not the name of a volume");
             Ok(parent.join(name))
         };
+        if let Some(name) = self.image_name(place)? {
+            return Ok(self.volume_images().path(name));
+        }
         match place {
             Place::Volume(name) => child(self.volumes_dir.clone(), name),
             Place::DockerVolume(name) => child(self.docker_dir.join("volumes"), name),
@@ -61,6 +65,21 @@ impl Layout {
             Place::Manifests => Ok(self.manifests_dir.clone()),
             Place::ConfigFile => Ok(self.config_file.clone()),
         }
+    }
+
+    pub(crate) fn volume_images(&self) -> Images {
+        Images::new(&self.volumes_dir, self.reserved_bytes)
+    }
+
+    /// Returns the name of a place that is an image.
+    pub(crate) fn image_name<'a>(&self, place: &'a Place) -> anyhow::Result<Option<&'a str>> {
+        let Place::Volume(name) = place else { return Ok(None) };
+        Ok(self.volume_images().exists(name)?.then_some(name))
+    }
+
+    /// Mounts a place that is an image.
+    pub(crate) fn open_image(&self, place: &Place) -> anyhow::Result<Option<Volume>> {
+        Ok(self.image_name(place)?.map(|name| self.volume_images().open(name)).transpose()?)
     }
 
     pub(crate) fn inventory(&self) -> anyhow::Result<Inventory> {
@@ -104,19 +123,26 @@ impl Layout {
         if path.symlink_metadata().is_err() {
             return Ok(None);
         }
+        let image = self.image_name(place)?;
         let mut base = match place {
+            Place::Volume(name) => self.volumes_dir.join(name),
             Place::DockerVolume(name) => self.docker_dir.join(REPLACED_DOCKER_VOLUMES).join(name),
             _ => path.clone(),
         };
         let parent = base.parent().context("the root directory cannot be replaced")?.to_owned();
         fs::create_dir_all(&parent)?;
         base.as_mut_os_string().push(format!("{SET_ASIDE}{}", Timestamp::now().strftime("%Y%m%dT%H%M%SZ")));
-        let mut aside = base.clone();
-        while aside.symlink_metadata().is_ok() {
-            aside.as_mut_os_string().push("+");
-        }
+        let aside = loop {
+            let mut aside = base.clone();
+            aside.as_mut_os_string().push(if image.is_some() { EXTENSION } else { "" });
+            if aside.symlink_metadata().is_err() {
+                break aside;
+            }
+            base.as_mut_os_string().push("+");
+        };
         fs::rename(&path, &aside).with_context(|| format!("cannot rename {}", path.display()))?;
         corten_base::sync_dir(&parent)?;
+        image.map(|name| self.volume_images().close(name)).transpose()?;
         Ok(Some(aside))
     }
 }

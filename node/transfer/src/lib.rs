@@ -27,6 +27,7 @@ mod client;
 mod tests;
 
 pub use client::{Client, Remote};
+pub use corten_volume::EXTENSION as IMAGE_EXTENSION;
 pub use layout::{Layout, SET_ASIDE};
 pub use pause::{GUARD_PROGRAM, guard_main, thaw_leftovers};
 pub use protocol::{

@@ -22,7 +22,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Place {
-    /// The directory of a local-path PersistentVolume, by its name.
+    /// The directory or image of a built-in PersistentVolume, by its name.
     Volume(String),
     /// A Docker volume and its record.
     DockerVolume(String),
@@ -56,7 +56,7 @@ pub struct Usage {
     pub bytes: u64,
 }
 
-/// A directory among a node's local volumes.
+/// A directory or image among a node's local volumes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct VolumeDirectory {
     /// Its file name.
@@ -190,6 +190,7 @@ pub(crate) enum Request {
     Finish,
     Commit { with_registry: bool },
     SetAside(Place),
+    ReceiveImage { name: String, image_bytes: u64 },
 }
 
 pub(crate) fn encode(message: &impl Serialize, capacity: usize) -> io::Result<Vec<u8>> {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use corten_image::ImageStore;
+use corten_volume::Staged;
 use rustix::fs::{Advice, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
@@ -19,8 +20,8 @@ use crate::protocol::{Entry, Item, Kind, Place};
 use crate::staging::{self, StagingDir};
 use crate::walk::{open_beneath, proc_path};
 
-/// The name of the tree in its staging directory.
-const TREE: &str = "tree";
+/// The name of the tree in its staging directory or image.
+const TREE: &str = corten_volume::DATA;
 /// After this much of a file, its writeback starts. So the disk works meanwhile, and the applications keep their cache.
 const WRITEBACK_BYTES: u64 = 16 << 20;
 
@@ -28,7 +29,6 @@ const WRITEBACK_BYTES: u64 = 16 << 20;
 pub(crate) struct Receiver<'a> {
     layout: &'a Layout,
     place: Place,
-    staging: StagingDir,
     top: OwnedFd,
     /// The directories that lead to the current entry. Their metadata is set when they are complete.
     parents: Vec<(OwnedFd, Entry)>,
@@ -37,7 +37,26 @@ pub(crate) struct Receiver<'a> {
     links: HashMap<(u64, u64), PathBuf>,
     /// An extended attribute that the file system does not support.
     unsupported: Option<String>,
+    has_root: bool,
     is_finished: bool,
+    /// Last, so that nothing in it is open when it is removed.
+    staging: Staging,
+}
+
+enum Staging {
+    Directory(StagingDir),
+    /// With the name of its volume.
+    Image(Staged, String),
+}
+
+impl Staging {
+    /// Returns the parent of the tree.
+    fn path(&self) -> &Path {
+        match self {
+            Self::Directory(directory) => &directory.path,
+            Self::Image(image, _) => image.volume().root(),
+        }
+    }
 }
 
 struct OpenFile {
@@ -68,15 +87,36 @@ impl<'a> Receiver<'a> {
             let is_mount = open_beneath(File::open(parent)?, Path::new(name), OFlags::PATH).err() == Some(Errno::XDEV);
             ensure!(!is_mount, "{} is a mount point, and cannot be replaced: unmount it", path.display());
         }
-        let top = File::open(&staging.path)?.into();
+        Self::new(layout, place, Staging::Directory(staging))
+    }
+
+    pub(crate) fn start_image(layout: &'a Layout, name: String, image_bytes: u64) -> anyhow::Result<Self> {
+        let place = Place::Volume(name.clone());
+        layout.path(&place)?;
+        Self::new(layout, place, Staging::Image(layout.volume_images().stage(image_bytes)?, name))
+    }
+
+    fn new(layout: &'a Layout, place: Place, staging: Staging) -> anyhow::Result<Self> {
+        let top = File::open(staging.path())?.into();
         // Otherwise the tree would inherit the parent's default ACL.
         let _ = rustix::fs::fremovexattr(&top, "system.posix_acl_default");
         let (parents, links) = Default::default();
-        Ok(Self { layout, place, staging, top, parents, file: None, links, unsupported: None, is_finished: false })
+        Ok(Self {
+            layout,
+            place,
+            staging,
+            top,
+            parents,
+            file: None,
+            links,
+            unsupported: None,
+            has_root: false,
+            is_finished: false,
+        })
     }
 
     pub(crate) fn write(&mut self, items: Vec<Item>) -> anyhow::Result<()> {
-        self.layout.check_space(&self.staging.path, 1)?;
+        self.layout.check_space(self.staging.path(), 1)?;
         for item in items {
             match item {
                 Item::Entry(entry) => {
@@ -99,7 +139,7 @@ impl<'a> Receiver<'a> {
         while !self.parents.is_empty() {
             self.leave_directory()?;
         }
-        ensure!(self.staging.path.join(TREE).symlink_metadata().is_ok(), "nothing was received");
+        ensure!(self.has_root, "nothing was received");
         rustix::fs::syncfs(&self.top).context("cannot write to the disk")?;
         self.is_finished = true;
         Ok(self.unsupported.take().map(|name| format!("the file system refuses extended attributes such as {name}")))
@@ -108,14 +148,19 @@ impl<'a> Receiver<'a> {
     /// Puts the tree in its place. Returns where the previous data is.
     pub(crate) fn commit(self, with_registry: bool) -> anyhow::Result<Option<PathBuf>> {
         ensure!(self.is_finished, "the data is incomplete");
-        let tree = self.staging.path.join(TREE);
-        let path = self.layout.path(&self.place)?;
+        let tree = self.staging.path().join(TREE);
         if self.place == Place::Images {
-            ImageStore::open(path)?.adopt(&tree, with_registry)?;
+            ImageStore::open(self.layout.path(&self.place)?)?.adopt(&tree, with_registry)?;
             return Ok(None);
         }
         // While the place is missing, pods wait for it.
         let aside = self.layout.set_aside(&self.place)?;
+        drop(self.top);
+        if let Staging::Image(image, name) = self.staging {
+            image.commit(&name)?;
+            return Ok(aside);
+        }
+        let path = self.layout.path(&self.place)?;
         fs::rename(&tree, &path).with_context(|| format!("cannot create {}", path.display()))?;
         corten_base::sync_dir(path.parent().unwrap_or(&path))?;
         Ok(aside)
@@ -131,13 +176,17 @@ impl<'a> Receiver<'a> {
                 self.leave_directory()?;
             }
         }
+        // A new image has its tree's directory already.
+        let exists = !std::mem::replace(&mut self.has_root, true) && matches!(self.staging, Staging::Image(..));
         let dir = self.current_dir();
         let private = Mode::from_raw_mode(0o700);
         let node = |kind, device| rustix::fs::mknodat(dir, name, kind, private, device);
         match &entry.kind {
             Kind::File => return self.create_file(entry),
             Kind::Directory => {
-                rustix::fs::mkdirat(dir, name, private)?;
+                if !exists {
+                    rustix::fs::mkdirat(dir, name, private)?;
+                }
                 let fd = open_beneath(dir, Path::new(name), OFlags::DIRECTORY)?;
                 self.parents.push((fd, entry));
                 return Ok(());

@@ -83,6 +83,10 @@ impl<'a> Session<'a> {
                 self.receivers.push(Receiver::start(layout, place, disk_bytes)?);
                 respond(())
             }
+            Request::ReceiveImage { name, image_bytes } => {
+                self.receivers.push(Receiver::start_image(layout, name, image_bytes)?);
+                respond(())
+            }
             Request::Write(items) => respond(self.receiver()?.write(items)?),
             Request::Finish => respond(self.receiver()?.finish()?),
             Request::Commit { with_registry } => {
@@ -113,15 +117,30 @@ fn usage(layout: &Layout, place: &Place) -> anyhow::Result<Option<Usage>> {
 fn volume_directories(layout: &Layout) -> anyhow::Result<Vec<VolumeDirectory>> {
     let mut found = Vec::new();
     for name in names(&layout.volumes_dir)?.into_iter().filter(|name| !name.starts_with('.')) {
-        found.extend(usage(layout, &Place::Volume(name.clone()))?.map(|usage| VolumeDirectory { name, usage }));
+        let usage = match name.strip_suffix(corten_volume::EXTENSION) {
+            Some(image) => image_usage(layout, image),
+            None => usage(layout, &Place::Volume(name.clone()))?,
+        };
+        found.extend(usage.map(|usage| VolumeDirectory { name, usage }));
     }
     Ok(found)
+}
+
+/// Returns the space that is used in an image, or its whole size if it is not mounted.
+fn image_usage(layout: &Layout, name: &str) -> Option<Usage> {
+    let images = layout.volume_images();
+    let bytes = images.path(name).metadata().ok()?.len();
+    let used = images.mounted(name).and_then(|volume| volume.used_bytes().ok());
+    Some(Usage { disk_bytes: used.unwrap_or(bytes), bytes })
 }
 
 /// Returns the writers of each place.
 fn writers(layout: &Layout, places: &[Place]) -> anyhow::Result<Vec<BTreeSet<PathBuf>>> {
     let containers = Containers::find(&Freezer::open(&layout.cgroup_root)?);
-    let real_path = |place| layout.path(place).ok()?.canonicalize().ok();
+    let real_path = |place| {
+        let image = layout.image_name(place).ok()?.and_then(|name| layout.volume_images().mounted(name));
+        image.map_or_else(|| layout.path(place).ok(), |volume| Some(volume.data()))?.canonicalize().ok()
+    };
     Ok(places.iter().map(|place| real_path(place).map(|path| containers.writers(&path)).unwrap_or_default()).collect())
 }
 

@@ -35,11 +35,15 @@ pub(crate) struct Root {
 
 impl Root {
     pub(crate) fn open(layout: &Layout, place: &Place) -> anyhow::Result<Arc<Self>> {
-        let path = layout.path(place)?;
+        let path = layout.open_image(place)?.map_or_else(|| layout.path(place), |volume| Ok(volume.data()))?;
+        Self::at(&path, *place == Place::Images)
+    }
+
+    pub(crate) fn at(path: &Path, is_image_store: bool) -> anyhow::Result<Arc<Self>> {
         let failed = || format!("cannot open {}", path.display());
         let path = path.canonicalize().with_context(failed)?;
         let fd = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        let images = (*place == Place::Images).then(|| ImageStore::open(&path)).transpose()?;
+        let images = is_image_store.then(|| ImageStore::open(&path)).transpose()?;
         Ok(Arc::new(Self { path, fd, images }))
     }
 

@@ -79,7 +79,7 @@ Architecture: {architecture}
 Maintainer: The Corten project
 Installed-Size: {}
 Depends: libc6 (>= {glibc}){libraries}
-Recommends: ca-certificates
+Recommends: btrfs-progs, ca-certificates
 Suggests: kubectl | kubernetes-client, apparmor, nfs-common
 Section: admin
 Priority: optional
@@ -118,7 +118,7 @@ Summary: {SUMMARY}
 License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= {glibc}{libraries}
-Recommends: ca-certificates
+Recommends: btrfs-progs, ca-certificates
 
 %description
 {DESCRIPTION}

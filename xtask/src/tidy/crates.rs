@@ -22,6 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-shim", &["corten-spec"]),
     ("corten-streams", &[]),
     ("corten-supervisor", &[]),
+    ("corten-volume", &[]),
     ("corten-upgrade", &["corten-release"]),
     ("corten-log-query", &["corten-api"]),
     ("corten-log-search", &["corten-log-query", "corten-streams"]),
@@ -80,6 +81,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corten-revocation",
             "corten-spec",
             "corten-streams",
+            "corten-volume",
         ],
     ),
     ("corten-join", &["corten-admin-api", "corten-api", "corten-client", "corten-http", "corten-pki"]),
@@ -118,7 +120,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corten-why",
         ],
     ),
-    ("corten-transfer", &["corten-api", "corten-image", "corten-runtime"]),
+    ("corten-transfer", &["corten-api", "corten-image", "corten-runtime", "corten-volume"]),
     (
         "corten-cluster-backup",
         &[

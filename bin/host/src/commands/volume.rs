@@ -19,7 +19,7 @@ pub(super) enum Volume {
         #[arg(short, long, value_enum, default_value_t)]
         output: Output,
     },
-    /// Move claims to another node; their pods stop while the data is copied
+    /// Move claims to another node or storage class; their pods stop while the data is copied
     Move {
         /// The claims
         #[arg(value_name = "NAMESPACE/CLAIM", required_unless_present = "from", conflicts_with = "from")]
@@ -27,9 +27,12 @@ pub(super) enum Volume {
         /// Move all local volumes of this node
         #[arg(long, value_name = "NODE")]
         from: Option<String>,
-        /// The node that receives them
-        #[arg(long, value_name = "NODE")]
-        to: String,
+        /// The node that receives them [default with --class: their own]
+        #[arg(long, value_name = "NODE", required_unless_present = "class")]
+        to: Option<String>,
+        /// Convert them to this class of a built-in provisioner, such as local-volume
+        #[arg(long)]
+        class: Option<String>,
         #[command(flatten)]
         server: ServerArguments,
     },
@@ -40,8 +43,8 @@ pub(super) fn run(command: &Volume) -> anyhow::Result<ExitCode> {
     let cluster = Server::load(server, &Values::default())?.cluster()?;
     match command {
         Volume::Ls { output, .. } => corten_cluster_backup::list_volumes(&cluster, *output)?,
-        Volume::Move { claims, from, to, .. } => {
-            corten_cluster_backup::move_volumes(&cluster, claims, from.as_deref(), to)?;
+        Volume::Move { claims, from, to, class, .. } => {
+            corten_cluster_backup::move_volumes(&cluster, claims, from.as_deref(), to.as_deref(), class.as_deref())?;
         }
     }
     Ok(ExitCode::SUCCESS)

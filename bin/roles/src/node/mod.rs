@@ -86,6 +86,7 @@ impl OpeningNode {
                 docker::serve(config, store, cluster, network, informers.clone(), Arc::clone(&pods), tasks)
             });
             let reserve = crate::disk_reserve::for_pushes(config.options().node_settings()?.eviction);
+            let (_, reserved) = reserve.measure(&config.paths().data_dir)?;
             let builder = docker.clone().zip(containers.engine.clone());
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),
@@ -123,6 +124,7 @@ impl OpeningNode {
                 manifests: Some(config.manifests()),
                 plugins: true,
                 secrets_in_memory: true,
+                volume_images: Some(corten_volume::Images::new(&config.paths().volumes_dir(), reserved.bytes)),
                 recreate_node,
                 shutdown: config.shutdown(),
             });

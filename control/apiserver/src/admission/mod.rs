@@ -14,6 +14,7 @@ mod images;
 mod ingress_class;
 mod legacy_tokens;
 mod limit_ranger;
+mod local_volumes;
 mod namespace_lifecycle;
 mod node_restriction;
 mod node_taints;
@@ -55,6 +56,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &storage_class::DefaultStorageClass,
     &storage_protection::StorageObjectInUseProtection,
     &volume_resize::PersistentVolumeClaimResize,
+    &local_volumes::LocalVolumes,
     &runtime_class::RuntimeClass,
     &ingress_class::DefaultIngressClass,
     &external_ips::DenyServiceExternalIps,

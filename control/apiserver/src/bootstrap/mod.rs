@@ -8,8 +8,9 @@ pub(crate) mod system_objects;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use corten_api::local_volume;
 use corten_api::status::Status;
-use corten_api::well_known::{INGRESS_CLASS, INGRESS_CONTROLLER};
+use corten_api::well_known::{self, INGRESS_CLASS, INGRESS_CONTROLLER};
 use corten_kinds::{KINDS, SYSTEM_CLASSES};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -72,6 +73,8 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Po
         ensure(pipeline, "PriorityClass", None, name, class, false).await?;
     }
     ensure(pipeline, "StorageClass", None, LOCAL_PATH, local_path(), false).await?;
+    let images = storage_class(local_volume::CLASS, local_volume::DRIVER);
+    ensure(pipeline, "StorageClass", None, local_volume::CLASS, images, false).await?;
     let class = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
         "metadata": {"name": INGRESS_CLASS}, "spec": {"controller": INGRESS_CONTROLLER},
@@ -102,14 +105,18 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Po
     ensure(pipeline, "Service", Some("kube-system"), "kube-dns", dns_service(address), false).await
 }
 
-/// The StorageClass of the built-in provisioner, which uses directories on the node of a claim's first consumer.
+/// The default StorageClass, whose volumes are directories.
 fn local_path() -> Value {
+    let mut class = storage_class(LOCAL_PATH, well_known::LOCAL_PATH);
+    class["metadata"]["annotations"] = json!({"storageclass.kubernetes.io/is-default-class": "true"});
+    class
+}
+
+/// The StorageClass of a built-in provisioner, which uses the node of a claim's first consumer.
+fn storage_class(name: &str, provisioner: &str) -> Value {
     json!({
-        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
-        "metadata": {
-            "name": LOCAL_PATH, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"},
-        },
-        "provisioner": "corten.dev/local-path", "reclaimPolicy": "Delete",
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
+        "provisioner": provisioner, "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
     })
 }

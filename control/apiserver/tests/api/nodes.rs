@@ -182,7 +182,7 @@ async fn claim_naming_another_claims_volume_grants_no_access() {
 }
 
 #[tokio::test]
-async fn node_may_only_mark_its_volumes_as_created_and_remove_their_finalizer() {
+async fn node_may_only_report_on_its_volumes_and_remove_their_finalizer() {
     const PROTECTION: &str = "kubernetes.io/pv-protection";
     let api = seeded_api().await;
     let volumes = "/api/v1/persistentvolumes";
@@ -209,6 +209,11 @@ async fn node_may_only_mark_its_volumes_as_created_and_remove_their_finalizer() 
         let body = json!({"metadata": {"annotations": {"corten.dev/local-path-state": state}}});
         let response = send(&api, node, Method::PATCH, &path, &body).await;
         assert!(response.starts_with(code), "{node} {state}: {response}");
+    }
+    for (node, other, code) in [("m", None, "403"), ("n", None, "200"), ("n", Some("{}"), "403")] {
+        let annotations = json!({"corten.dev/volume-report": "{}", "corten.dev/snapshot-requests": other});
+        let response = send(&api, node, Method::PATCH, &path, &json!({"metadata": {"annotations": annotations}})).await;
+        assert!(response.starts_with(code), "{node} {other:?}: {response}");
     }
     for (node, body) in [
         ("m", finalizers(&["example.com/hold", PROTECTION])),

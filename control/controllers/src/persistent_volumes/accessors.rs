@@ -13,7 +13,7 @@ pub(crate) const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Marks a binding that the controller made and may therefore undo.
 pub(crate) const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// The provisioner that created a volume.
-pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+pub(crate) const PROVISIONED_BY: &str = corten_api::well_known::PROVISIONED_BY_ANNOTATION;
 /// The provisioner that should create a claim's volume.
 pub(crate) const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The same annotation, for older provisioners.
@@ -55,7 +55,7 @@ pub(super) fn default_class<'a>(classes: impl Iterator<Item = &'a StorageClass>)
 }
 
 /// Whether the binding mode is `WaitForFirstConsumer`.
-pub(super) fn waits_for_consumer(class: &StorageClass) -> bool {
+pub(crate) fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use corten_api::local_volume;
 use corten_api::selector::{Labels, selects_node};
 use kube::ResourceExt;
 
@@ -29,7 +30,9 @@ pub(super) fn find_best_match<'a>(
     node: Option<SelectedNode<'_>>,
 ) -> Option<&'a Arc<PersistentVolume>> {
     let is_usable = |volume: &&Arc<PersistentVolume>| {
-        volume.metadata.deletion_timestamp.is_none() && spec_mismatch(volume, claim).is_none()
+        volume.metadata.deletion_timestamp.is_none()
+            && !local_volume::is_pending(volume)
+            && spec_mismatch(volume, claim).is_none()
     };
     if let Some(pre_bound) = volumes.iter().filter(|volume| is_bound_to(volume, claim)).find(is_usable) {
         return Some(pre_bound);

@@ -18,7 +18,7 @@ use super::accessors::{
     volume_of, waits_for_consumer,
 };
 use super::matching::{SelectedNode, binding_mismatch, find_best_match};
-use crate::local_path;
+use crate::provisioner::is_built_in;
 
 /// Provisioner of classes whose volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
@@ -182,7 +182,7 @@ fn provision(claim: &PersistentVolumeClaim, class: &StorageClass) -> Vec<Step> {
         let annotations = json!({PROVISIONER: provisioner, BETA_PROVISIONER: provisioner});
         steps.push(Step::Claim { patch: json!({"metadata": {"annotations": annotations}}) });
     }
-    if provisioner != local_path::PROVISIONER {
+    if !is_built_in(provisioner) {
         let message = format!(
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the \
              system administrator. If volume creation is delayed, please verify that the provisioner is running and \

@@ -4,6 +4,7 @@ mod sources;
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeSpec, PersistentVolumeStatus};
 use corten_api::field::FieldErrors;
+use corten_api::local_volume::CONVERTED_ANNOTATION;
 use corten_api::meta::Time;
 use corten_api::names::{Names, Scope};
 use corten_api::status::Status;
@@ -113,6 +114,9 @@ impl Kind for PersistentVolumes {
         let Some(spec) = &volume.spec else { return };
         validate_spec(spec, "spec", errs);
         if let Some((old, before)) = old.and_then(|old| Some((old, old.spec.as_ref()?))) {
+            if !is_converted(volume, before) {
+                validate_source_update(spec, before, errs);
+            }
             validate_update(spec, before, is_moved(volume, old), errs);
         }
     }
@@ -233,7 +237,14 @@ fn is_moved(new: &PersistentVolume, old: &PersistentVolume) -> bool {
     node(new).zip(node(old)).is_some_and(|(new, old)| new != old)
 }
 
-fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, is_moved: bool, errs: &mut FieldErrors) {
+/// Whether `corten volume move` gives a volume another class. Its source then changes too.
+fn is_converted(new: &PersistentVolume, before: &PersistentVolumeSpec) -> bool {
+    let class = new.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+    let marked = new.metadata.annotations.as_ref().and_then(|all| all.get(CONVERTED_ANNOTATION));
+    marked.is_some() && marked == class && class != before.storage_class_name.as_ref()
+}
+
+fn validate_source_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, errs: &mut FieldErrors) {
     let mut source = sources::source_only(spec);
     let old_source = sources::source_only(before);
     // `controllerExpandSecretRef` may be set after creation.
@@ -245,6 +256,9 @@ fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, i
     if source != old_source {
         errs.forbidden("spec.persistentvolumesource", "spec.persistentvolumesource is immutable after creation");
     }
+}
+
+fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, is_moved: bool, errs: &mut FieldErrors) {
     text::unchanged(&spec.volume_mode, &before.volume_mode, "volumeMode", errs);
     if before.node_affinity.is_some() && !is_moved {
         text::unchanged(&spec.node_affinity, &before.node_affinity, "nodeAffinity", errs);

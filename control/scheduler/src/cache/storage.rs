@@ -6,6 +6,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
+use corten_api::local_volume;
 use corten_api::quantity::Quantity;
 use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use corten_client::Key;
@@ -37,6 +38,8 @@ pub(crate) struct ClaimInfo {
     pub(crate) mode: String,
     pub(crate) size: i64,
     pub(crate) selector: Option<Selector>,
+    /// Whether it starts as a copy of a claim or a snapshot.
+    pub(crate) has_source: bool,
 }
 
 /// A PersistentVolume.
@@ -66,6 +69,8 @@ pub(crate) struct ClassInfo {
     pub(crate) provisioner: String,
     /// `allowedTopologies`: a node must match one of the terms. Empty allows all nodes.
     pub(crate) nodes: Vec<Vec<(u64, Vec<u64>)>>,
+    /// Set if its volumes are images of the built-in provisioner.
+    pub(crate) reserve_percent: Option<u64>,
 }
 
 /// A CSIStorageCapacity: the largest volume that a class can provision in a topology segment.
@@ -120,6 +125,7 @@ impl ClaimInfo {
             mode: spec.volume_mode.unwrap_or_else(|| "Filesystem".to_owned()),
             size: size(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref())),
             selector: spec.selector.as_ref().map(|selector| Selector::from_api(Some(selector))),
+            has_source: spec.data_source.is_some() || spec.data_source_ref.is_some(),
         }
     }
 
@@ -181,7 +187,11 @@ impl ClassInfo {
                 .collect()
         });
         let provisioner = class.provisioner.clone();
+        let reserve = class.parameters.as_ref().and_then(|all| all.get(local_volume::RESERVE_PARAMETER));
+        // The provisioner reports an invalid value.
+        let reserve = local_volume::reserve_percent(reserve.map(String::as_str)).unwrap_or(0);
         Self {
+            reserve_percent: (provisioner == local_volume::DRIVER).then_some(reserve),
             waits_for_consumer: class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
             provisioner: if provisioner == "kubernetes.io/no-provisioner" { String::new() } else { provisioner },
             nodes: nodes.collect(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, Taint};
+use corten_api::local_volume::Support;
 use kube::ResourceExt;
 
 use super::{HostPort, Labels, PodInfo, Resources, hashed};
@@ -23,6 +24,8 @@ pub(crate) struct NodeAttributes {
     pub(crate) zone: u64,
     /// Images by the hash of their names, with their size.
     pub(crate) images: Vec<(u64, i64)>,
+    /// Whether it can create volumes of the class `local-volume`.
+    pub(crate) local_volumes: Option<Support>,
 }
 
 impl NodeAttributes {
@@ -52,6 +55,7 @@ impl NodeAttributes {
             allocatable: allocatable_amounts,
             zone: hashed(&format!("{region}\n{zone}")),
             images: images.collect(),
+            local_volumes: Support::of(node),
         }
     }
 
@@ -61,6 +65,7 @@ impl NodeAttributes {
             && self.taints == other.taints
             && self.unschedulable == other.unschedulable
             && self.allocatable == other.allocatable
+            && self.local_volumes == other.local_volumes
     }
 }
 

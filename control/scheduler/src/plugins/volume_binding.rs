@@ -6,11 +6,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use corten_api::local_volume::{self, Support};
 use corten_client::Key;
 
 use crate::cache::{Cache, ClaimInfo, VolumeInfo};
 use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
+
+const NO_CAPACITY: &str = "node(s) did not have enough free storage";
 
 pub(crate) struct VolumeBinding;
 
@@ -47,6 +50,7 @@ pub(crate) fn claim_names(plans: &[ClaimPlan]) -> String {
 pub(crate) fn plan(cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> Result<Vec<ClaimPlan>, Rejection> {
     let storage = &cycle.cache.storage;
     let (mut plans, mut taken) = (Vec::new(), BTreeSet::new());
+    let mut image_bytes = 0_u64;
     for (key, claim, volumes) in &state.volumes.unbound {
         let selected_other_node = claim.selected_node.as_ref().is_some_and(|selected| **selected != *node.attrs.name);
         let is_accessible = |volume: &VolumeInfo| volume.nodes.as_ref().is_none_or(|nodes| nodes.matches(&node.attrs));
@@ -61,11 +65,28 @@ pub(crate) fn plan(cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> Re
             return Err(Rejection::unresolvable("node(s) didn't find available persistent volumes to bind"));
         };
         if !storage.has_capacity(&class.provisioner, claim, &node.attrs.labels) {
-            return Err(Rejection::unresolvable("node(s) did not have enough free storage"));
+            return Err(Rejection::unresolvable(NO_CAPACITY));
+        }
+        // Once a node is selected, its free space may already lack the image.
+        if let Some(reserve) = class.reserve_percent.filter(|_| claim.selected_node.is_none()) {
+            image_bytes = image_bytes.saturating_add(local_volume::image_bytes(claim.size.unsigned_abs(), reserve));
+            check_image(claim, node, image_bytes)?;
         }
         plans.push(ClaimPlan::Provision { claim: key.clone() });
     }
     Ok(plans)
+}
+
+/// Checks that a node can create a claim's image. `bytes` includes the pod's other new images.
+fn check_image(claim: &ClaimInfo, node: &NodeInfo, bytes: u64) -> Result<(), Rejection> {
+    Err(match &node.attrs.local_volumes {
+        // The provisioner selects the node that has the source.
+        _ if claim.has_source => Rejection::unresolvable("node(s) wait for the data source of a claim"),
+        Some(Support::Available(available)) if bytes <= *available => return Ok(()),
+        Some(Support::Available(_)) => Rejection::unresolvable(NO_CAPACITY),
+        Some(Support::Unsupported(why)) => Rejection::unresolvable(format!("node(s) cannot create the volume ({why})")),
+        None => Rejection::unresolvable("node(s) cannot create the volume (upgrade corten on the node)"),
+    })
 }
 
 impl Plugin for VolumeBinding {

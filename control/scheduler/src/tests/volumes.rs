@@ -191,3 +191,32 @@ fn pod_is_requeued_only_by_its_claim() {
     world.claim(claim("wait", json!({})));
     assert!(world.decide_all().starts_with("waiting -> "));
 }
+
+#[test]
+fn images_need_a_node_with_room_for_all_of_them() {
+    let mut world = world();
+    let class = json!({"metadata": {"name": "image"}, "provisioner": "local-volume.corten.dev", "volumeBindingMode": "WaitForFirstConsumer"});
+    world.class(class);
+    let report = |world: &mut World, support: Value| {
+        let mut node = node_in("y", "b", "4");
+        node["metadata"]["annotations"] = json!({"corten.dev/local-volume": support.to_string()});
+        world.node(&node);
+        world.advance(60);
+        world.decide_all()
+    };
+    let mut second = claim("image", json!({}));
+    second["metadata"]["name"] = json!("second");
+    world.claim(second);
+    world.claim(claim("image", json!({})));
+    let volumes = ["data", "second"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    world.pod(&pod("waiting", json!({"volumes": volumes})));
+    let line = report(&mut world, json!({"unsupported": "install it"}));
+    assert!(
+        line.contains("1 node(s) cannot create the volume (install it)") && line.contains("(upgrade corten"),
+        "{line}"
+    );
+    let line = report(&mut world, json!({"available": 20_u64 << 30}));
+    assert!(line.contains("1 node(s) did not have enough free storage"), "{line}");
+    let line = report(&mut world, json!({"available": 21_u64 << 30}));
+    assert!(!line.contains("node(s)") && line.contains(" b"), "{line}");
+}

@@ -185,13 +185,17 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
         }
         if let Some(path) = text::between(&event.message, "the volume's data is missing: path \"", "\"") {
             let path = text::word(path);
-            let is_lost = |claim: &&Object| path.rsplit('/').next() == claim.spec["volumeName"].as_str();
+            let image = path.strip_suffix(".img");
+            let is_lost =
+                |claim: &&Object| image.unwrap_or(path).rsplit('/').next() == claim.spec["volumeName"].as_str();
             let mut claims = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
             let claim = claims.find(is_lost).map_or("CLAIM", |claim| text::word(&claim.name));
-            let restore = format!("corten backup restore latest --namespace {} --claim {claim}", text::word(&pod.namespace));
+            let restore =
+                format!("corten backup restore latest --namespace {} --claim {claim}", text::word(&pod.namespace));
+            let create = image.map_or_else(|| format!("run `mkdir -p -m 777 {path}` there, or "), |_| String::new());
             return Finding::new(Cause::VolumeMountFailed, pod, format!("A volume's data is missing on node {node}."))
                 .next(format!("Restore it with `{restore}` on a server, or put a copy at {path} on that node."))
-                .next(format!("Or accept the loss and start empty: run `mkdir -p -m 777 {path}` there, or delete the claim and the pod."));
+                .next(format!("Or accept the loss and start empty: {create}delete the claim and the pod."));
         }
         let volume = text::between(&event.message, "for volume \"", "\"");
         let volume = volume.map_or_else(|| "A volume".to_owned(), |name| format!("Volume {name:?}"));

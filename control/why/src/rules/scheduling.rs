@@ -89,6 +89,14 @@ fn rejected<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
         let ports = text::list(ports.filter_map(|port| port.get("hostPort")).map(text::plain));
         let summary = format!("Host port {ports} is in use on every suitable node.");
         finding(Cause::HostPortConflict, &summary, "Use a Service instead of hostPort, or one replica per node").into()
+    } else if has("enough free storage") {
+        Finding::new(Cause::Unschedulable, pod, "No node has enough free storage for the pod's new volumes.")
+            .next("Free disk space, add a node, or recreate the claim with a smaller size.")
+            .next("A volume of the class local-volume takes twice its size, unless its class sets reservePercent.")
+            .into()
+    } else if let Some(remedy) = text::between(message, "cannot create the volume (", ")") {
+        let finding = Finding::new(Cause::Unschedulable, pod, "No node can create the pod's new volumes.");
+        finding.next(format!("Prepare a node: {remedy}.")).into()
     } else if !has("olume") && (has("affinity/selector") || has("taint") || has("were unschedulable")) {
         placement(cx, pod, message)
     } else if let Some(finding) = has("volumes to bind").then(|| unbound_claim(cx, pod)).flatten() {

@@ -87,6 +87,21 @@ fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
             )
             .next("Have the application delete data that it no longer needs, or enlarge the volume.")
             .next("If its StorageClass allows expansion, raise the claim's spec.resources.requests.storage."),
+            "VolumeUnavailable" | "VolumeReadOnly" => {
+                let summary = format!("The volume of claim {:?} cannot be written.", claim.name);
+                let finding = Finding::new(Cause::VolumeMountFailed, claim, summary)
+                    .next("Check the node's disk with `dmesg`. After a repair, reboot the node or restore the claim.");
+                diagnosis.add(finding.with_event(Some(event)));
+                continue;
+            }
+            "SnapshotFailed" => {
+                Finding::new(Cause::ConditionFailed, claim, format!("A snapshot of claim {:?} has failed.", claim.name))
+                    .next(format!("Remove the cause, and check {}.", kubectl(claim, "get volumesnapshots")))
+            }
+            "VolumeResizeFailed" if is_expanding && event.message.starts_with("on node ") => {
+                Finding::new(Cause::ConditionFailed, claim, format!("Claim {:?} cannot be expanded.", claim.name))
+                    .next("Free space on that node, or lower the request. The volume keeps working at its old size.")
+            }
             // These are from before it was bound, or expanded.
             "ProvisioningFailed" | "FailedBinding" | "VolumeMismatch" | "ExternalExpanding" => continue,
             "VolumeResizeFailed" | "FileSystemResizeFailed" if !is_expanding => continue,
@@ -148,6 +163,12 @@ pub(super) fn unprovisioned(cx: &Context<'_>, claim: &Object) -> Finding {
         _ => format!("Provisioner {provisioner} of StorageClass {name:?} has not responded, and may not be running."),
     };
     let step = match provisioner {
+        _ if event.is_some_and(|event| {
+            event.message.contains(": the data source ") || event.message.contains(": on node ")
+        }) =>
+        {
+            "Remove the cause that the event names. The claim is retried.".to_owned()
+        }
         _ if event.is_some() => {
             "Recreate the claim with a request that the class supports, or use another class.".to_owned()
         }

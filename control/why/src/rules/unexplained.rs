@@ -8,7 +8,7 @@ use crate::object::{Event, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};
 
 /// Warnings of built-in kinds whose problem a rule finds for as long as it lasts.
-const COVERED: [&str; 23] = [
+const COVERED: [&str; 25] = [
     "BackOff",
     "ErrImageNeverPull",
     "Failed",
@@ -32,6 +32,8 @@ const COVERED: [&str; 23] = [
     "Unhealthy",
     "VolumeAlmostFull",
     "VolumeOverClaim",
+    "VolumeReadOnly",
+    "VolumeUnavailable",
 ];
 /// Warnings of built-in kinds about something that works, or is repaired at once.
 const HARMLESS: [&str; 9] = [

@@ -57,7 +57,7 @@ impl Plan {
             let source =
                 ["csi", "nfs", "hostPath", "local"].into_iter().find(|source| volume["spec"][source].is_object());
             self.omitted
-                .insert(format!("{what}: its {} volume is not of the class local-path", source.unwrap_or("external")));
+                .insert(format!("{what}: its {} volume is not of a built-in class", source.unwrap_or("external")));
             return;
         };
         let is_discarded = claim.is_none() && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
@@ -250,7 +250,7 @@ mod tests {
             &[
                 "claim demo/cache: it is excluded",
                 "claim demo/labelled: it is excluded",
-                "claim demo/nfs: its nfs volume is not of the class local-path",
+                "claim demo/nfs: its nfs volume is not of a built-in class",
             ],
         );
     }

@@ -46,6 +46,8 @@ struct Target {
     place: Place,
     /// The volume to create, unless an existing one gets the data.
     new_volume: Option<Value>,
+    /// Set for a volume that is an image.
+    image_bytes: Option<u64>,
     /// The namespace and name of the claim that gets it.
     claim: Option<(String, String)>,
 }
@@ -90,7 +92,7 @@ pub fn restore(
     let stores = sources(&reader, &backups, id, all)?;
     for source in images::take(&reader, &stores, &mut keys)? {
         let node = restore.node(&source.part.node, true)?;
-        targets.push(Target { source, node, place: Place::Images, new_volume: None, claim: None });
+        targets.push(Target { source, node, place: Place::Images, new_volume: None, image_bytes: None, claim: None });
     }
     let registry = SavedRegistry { reader: &reader, objects: saved, stores: &stores };
     let namespaces = restore.namespaces().unwrap_or_default();
@@ -113,8 +115,10 @@ pub fn restore(
     restore.warn_of_unconfirmed_deletions(&targets)?;
     confirm(&replaced)?;
 
-    for Target { source, node, place, .. } in targets.iter().filter(|target| target.source.part.has_files()) {
-        source.stage(&reader, &clients[name(node)], place)?;
+    for Target { source, node, place, image_bytes, .. } in
+        targets.iter().filter(|target| target.source.part.has_files())
+    {
+        source.stage(&reader, &clients[name(node)], place, *image_bytes)?;
     }
     registry.push().context("no object or volume was changed")?;
     // Until they are replaced, pods write to the data that is set aside.
@@ -188,7 +192,14 @@ impl Restore<'_> {
         let part = &source.part;
         let Place::Volume(saved_name) = &part.place else {
             let node = self.node(&part.node, false)?;
-            return Ok(Some(Target { place: part.place.clone(), source, node, new_volume: None, claim: None }));
+            return Ok(Some(Target {
+                place: part.place.clone(),
+                source,
+                node,
+                new_volume: None,
+                image_bytes: None,
+                claim: None,
+            }));
         };
         let Some((from, claim)) =
             part.namespace.as_deref().zip(part.claim.clone()).filter(|_| part.state != State::Unused)
@@ -205,7 +216,7 @@ impl Restore<'_> {
         let volume = bound.map(|name| self.cluster.get(&format!("{VOLUMES}/{name}"))).transpose()?.flatten();
         let holder = volume.as_ref().map(|volume| {
             json::data_node(volume)
-                .with_context(|| format!("the claim {to}/{claim} is not of the class local-path: restore with --into"))
+                .with_context(|| format!("the claim {to}/{claim} is not of a built-in class: restore with --into"))
         });
         let holder = holder.transpose()?;
         // Of a node's claims, those that were deleted or have moved on stay as they are.
@@ -215,8 +226,10 @@ impl Restore<'_> {
         let node = self.node(holder.unwrap_or(&part.node), volume.is_none())?;
         let name = bound.map_or_else(|| format!("pvc-{}", uuid::Uuid::new_v4()), str::to_owned);
         let saved = self.saved.get(objects::VOLUMES, saved_name).context("the backup lacks a volume's object")?;
+        let image_bytes = json::image_bytes(volume.as_ref().unwrap_or(&saved));
+        image_bytes.map(|_| crate::convert::check_support(&node)).transpose()?;
         let new_volume = volume.is_none().then(|| new_volume(saved, &name, &node, &to, &claim));
-        Ok(Some(Target { source, node, place: Place::Volume(name), new_volume, claim: Some((to, claim)) }))
+        Ok(Some(Target { source, node, place: Place::Volume(name), new_volume, image_bytes, claim: Some((to, claim)) }))
     }
 
     /// Names the pods that will be replaced although their node cannot confirm that they have stopped.
@@ -275,7 +288,13 @@ impl Restore<'_> {
         for saved in all.iter().filter(is_chosen) {
             let mut claim = Prepared::new(saved, from, to);
             match targets.iter().find(|target| target.source.part.claim.as_deref() == Some(name(saved))) {
-                Some(Target { place: Place::Volume(volume), .. }) => claim.object["spec"]["volumeName"] = json!(volume),
+                Some(Target { place: Place::Volume(volume), new_volume, .. }) => {
+                    claim.object["spec"]["volumeName"] = json!(volume);
+                    // An expansion may not have finished.
+                    if let Some(image) = new_volume.as_ref().filter(|volume| json::image_bytes(volume).is_some()) {
+                        claim.object["spec"]["resources"]["requests"] = image["spec"]["capacity"].clone();
+                    }
+                }
                 _ => notes.push(format!(
                     "the data of the claim {}: the backup has none, so a new claim starts empty",
                     name(saved)
@@ -419,7 +438,11 @@ fn new_volume(mut volume: Value, name: &str, node: &Value, namespace: &str, clai
     volume["metadata"]["name"] = json!(name);
     volume["metadata"]["finalizers"] = json!([LOCAL_PATH]);
     volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
-    volume["spec"]["local"]["path"] = json!(Path::new(annotation(node, LOCAL_PATH)).join(name));
+    if json::image_bytes(&volume).is_some() {
+        volume["spec"]["csi"]["volumeHandle"] = json!(name);
+    } else {
+        volume["spec"]["local"]["path"] = json!(Path::new(annotation(node, LOCAL_PATH)).join(name));
+    }
     volume["spec"]["claimRef"] =
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": claim});
     volume

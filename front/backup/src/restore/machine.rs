@@ -1,6 +1,6 @@
 //! Restores a whole cluster on one machine, whose node is not running.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use corten_admin_api::backups::{self, Attempt, Record};
@@ -13,9 +13,9 @@ use corten_transfer::{Client, Layout, Place};
 use serde_json::json;
 
 use super::{Source, choose, commit, reassign, report, sources};
-use crate::json::{items, name, namespace};
+use crate::json::{image_bytes, items, name, namespace};
 use crate::manifest::{Part, State};
-use crate::objects::{Edit, NODES, Objects};
+use crate::objects::{Edit, NODES, Objects, VOLUMES};
 use crate::repository::{Lock, Reader, Repository};
 
 /// A restore that has changed nothing yet.
@@ -27,6 +27,8 @@ pub struct MachineRestore {
     node: String,
     reader: Reader,
     sources: Vec<Source>,
+    /// The sizes of the volumes that are images.
+    images: BTreeMap<Place, u64>,
     notes: Vec<String>,
     _lock: Option<Lock>,
 }
@@ -81,7 +83,9 @@ impl MachineRestore {
         if !gone.is_empty() {
             notes.extend(needs_several_nodes(&objects));
         }
-        Ok(Self { snapshot, edits, node: node.to_owned(), reader, sources, notes, _lock })
+        let image = |volume| Some((Place::Volume(name(&volume).to_owned()), image_bytes(&volume)?));
+        let images = objects.list(VOLUMES).filter_map(image).collect();
+        Ok(Self { snapshot, edits, node: node.to_owned(), reader, sources, images, notes, _lock })
     }
 
     /// Keeps the restored cluster from writing to the repository by itself.
@@ -113,7 +117,10 @@ impl MachineRestore {
     /// Writes all data, and sets what it replaces aside.
     pub fn write_data(&self, layout: &Layout) -> anyhow::Result<()> {
         let client = Client::local(layout.clone())?;
-        self.with_files().try_for_each(|source| source.stage(&self.reader, &client, &source.part.place))?;
+        for source in self.with_files() {
+            let place = &source.part.place;
+            source.stage(&self.reader, &client, place, self.images.get(place).copied())?;
+        }
         commit(&client, &self.node, true)
     }
 

@@ -96,13 +96,17 @@ fn sources(reader: &Reader, backups: &[Stored], id: &str, parts: Vec<Part>) -> a
 }
 
 impl Source {
-    /// Writes the files next to a place. The client's next commit puts them there.
-    fn stage(&self, reader: &Reader, client: &Client, place: &Place) -> anyhow::Result<()> {
+    /// Writes the files next to a place. The client's next commit puts them there. A volume with `image_bytes` gets a new
+    /// image.
+    fn stage(&self, reader: &Reader, client: &Client, place: &Place, image_bytes: Option<u64>) -> anyhow::Result<()> {
         let what = self.part.to_string();
         let stage = || {
             let backup = self.backup.as_ref().context("no backup has it")?;
             let progress = Progress::start(&what, self.part.bytes);
-            client.receive(place, 0)?;
+            match (place, image_bytes) {
+                (Place::Volume(name), Some(bytes)) => client.receive_image(name, bytes)?,
+                _ => client.receive(place, 0)?,
+            }
             reader.extract(backup, &self.part.path, self.only.as_ref(), client, &progress)?;
             client.finish()
         };

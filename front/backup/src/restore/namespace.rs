@@ -49,6 +49,11 @@ pub(super) fn prepare(objects: &[Value], from: &str, to: &str) -> (Vec<Prepared>
     let mut notes = Vec::new();
     for object in objects.iter().filter(|object| !is_derived(object, objects)) {
         match conflict(object).filter(|_| from != to) {
+            _ if object["kind"] == "VolumeSnapshot"
+                && text(&object["apiVersion"]).starts_with("snapshot.storage.k8s.io/") =>
+            {
+                notes.push(format!("VolumeSnapshot {}: a new one would have other data", name(object)));
+            }
             Some(why) => notes.push(format!("{} {}: {why}", text(&object["kind"]), name(object))),
             None => {
                 let mut new = Prepared::new(object, from, to);

@@ -64,6 +64,8 @@ pub(super) async fn restore(
     });
     manifests.workloads.retain(|workload| !(jobs == Jobs::Skip && workload.is_job() && workload.must_complete));
     check_mounts(cluster, &manifests).await?;
+    // Volumes keep their class and size.
+    super::up::claims::align(cluster, &mut manifests).await?;
     preflight::check_ports(cluster, &manifests, &removed, connection.node.is_some()).await?;
 
     let has_secret =

@@ -322,6 +322,7 @@ const VOLUME: Keys = &[
     ("external", Boolean),
     ("labels", Dictionary),
     ("name", Text),
+    ("x-corten-storage", Text),
 ];
 
 const SECRET: Keys = &[

@@ -31,7 +31,7 @@ use crate::images::LocalImage;
 use crate::json::{annotation, clean, name};
 use crate::load::{Node, Project};
 pub(crate) use docker_socket::DockerSocket;
-pub(crate) use mounts::{claim_name, claim_spec};
+pub(crate) use mounts::{STORAGE_KEY, claim_name, claim_spec};
 pub(crate) use placement::{Placement, VolumeGroup, required_architecture};
 pub(crate) use ports::published_address;
 pub(crate) use resolver::Network;

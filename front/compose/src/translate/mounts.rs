@@ -9,8 +9,11 @@ use super::{External, Scope, Service, Translator, files, names};
 use crate::cluster::Kind;
 use crate::load::{IS_VOLUME, MOUNT_OWNER, Node, parse_bytes, volume_sources};
 
-/// Requested size of a claim. The local-path provisioner does not enforce it.
+/// The key of a volume that has its claim's `CLASS:SIZE`.
+pub(crate) const STORAGE_KEY: &str = "x-corten-storage";
+/// Requested size of a claim without that key. The local-path provisioner does not enforce it.
 const CLAIM_SIZE: &str = "1Gi";
+const MIN_CLAIM_BYTES: u64 = 1 << 20;
 const DEFAULT_FILE_MODE: u32 = 0o444;
 
 #[derive(Default)]
@@ -40,6 +43,26 @@ pub(crate) fn claim_name(scope: &Scope, key: &str, definition: &Node) -> String 
 
 pub(crate) fn claim_spec() -> Value {
     json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}})
+}
+
+/// Returns the spec of the claim for an entry of the top-level `volumes`.
+fn defined_claim_spec(definition: &Node) -> anyhow::Result<Value> {
+    let mut spec = claim_spec();
+    let Some(storage) = definition.get(STORAGE_KEY) else { return Ok(spec) };
+    let text = storage.text("").unwrap_or_default();
+    // `10m` is ten mebibytes in a compose file, but a hundredth of a byte in Kubernetes.
+    let size = |size: &str| {
+        let binary = size.strip_suffix('i').or(size.strip_suffix("iB")).unwrap_or(size);
+        parse_bytes(binary).filter(|bytes| *bytes >= MIN_CLAIM_BYTES)
+    };
+    let is_class = |class: &str| class.split('.').all(|label| names::dns_label(label) == label);
+    let parsed = text.split_once(':').and_then(|(class, text)| Some((class, size(text.trim())?)));
+    let (class, bytes) = parsed.filter(|(class, _)| is_class(class)).ok_or_else(|| {
+        storage.error(format!("`{text}` is not CLASS:SIZE with at least 1Mi, such as local-volume:10Gi"))
+    })?;
+    spec["storageClassName"] = json!(class);
+    spec["resources"]["requests"]["storage"] = json!(quantity(bytes));
+    Ok(spec)
 }
 
 fn volume_name<'a>(key: &'a str, definition: &'a Node) -> &'a str {
@@ -139,6 +162,12 @@ impl Translator<'_> {
         let is_filled = !entry.flag("volume.nocopy") && entry.get("volume.subpath").is_none();
         let project = self.project;
         let named = entry.text("source").and_then(|key| Some((key, project.resource("volumes", key)?)));
+        if let Some((key, definition)) = named
+            && let Some(storage) = definition.get(STORAGE_KEY)
+            && (definition.flag("external") || !definition.entries("driver_opts").is_empty())
+        {
+            return Err(storage.error(format!("volumes.{key} has `external` or `driver_opts`: remove {STORAGE_KEY}")));
+        }
         match (entry.require("type")?, named) {
             ("tmpfs", _) => {
                 let size = entry.bytes("tmpfs.size").map(|size| format!("size={size}"));
@@ -256,7 +285,7 @@ impl Translator<'_> {
                 definition: definition.clone(),
             });
         } else {
-            let spec = claim_spec();
+            let spec = defined_claim_spec(definition)?;
             let object = self.object(Kind::Claim, &claim, None, definition.pairs("labels"), json!({"spec": spec}));
             self.manifests.shared.push(object);
         }
@@ -301,5 +330,34 @@ impl Translator<'_> {
             json!({"mountPath": path, "subPath": source, "readOnly": true}),
         );
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::translate::tests::convert;
+
+    #[test]
+    fn one_key_chooses_the_class_and_size_of_a_volume() {
+        for (keys, expected) in [
+            ("x-corten-storage: local-volume:10Gi", r#""local-volume" "10Gi""#),
+            ("x-corten-storage: fast.ssd:500m", r#""fast.ssd" "500Mi""#),
+            ("x-corten-storage: local-volume:2GB", r#""local-volume" "2Gi""#),
+            ("x-corten-storage: local-volume:2GiB", r#""local-volume" "2Gi""#),
+            ("labels: {}", r#"null "1Gi""#),
+            ("x-corten-storage: local-volume", "is not CLASS:SIZE"),
+            ("x-corten-storage: local-volume:10", "is not CLASS:SIZE"),
+            ("x-corten-storage: 'Local Volume:1g'", "is not CLASS:SIZE"),
+            ("x-corten-storage: ':1g'", "is not CLASS:SIZE"),
+            ("x-corten-storage: a:1g, external: true", "remove x-corten-storage"),
+        ] {
+            let file = format!("{{services: {{a: {{image: i, volumes: ['v:/v']}}}}, volumes: {{v: {{{keys}}}}}}}");
+            let found = convert(&file).map(|manifests| {
+                let spec = &manifests.objects().find(|it| it["kind"] == "PersistentVolumeClaim").unwrap()["spec"];
+                format!("{} {}", spec["storageClassName"], spec["resources"]["requests"]["storage"])
+            });
+            let (Ok(found) | Err(found)) = found;
+            assert!(found.contains(expected), "{keys}: {found}");
+        }
     }
 }

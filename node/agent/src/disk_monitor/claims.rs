@@ -20,6 +20,7 @@ use crate::volumes::LocalVolume;
 use crate::warnings::Warning;
 
 const COMPONENT: &str = "kubelet";
+const READ_ONLY: &str = "VolumeReadOnly";
 /// The approximate cost of measuring one file.
 const FILE_COST: Duration = Duration::from_micros(5);
 /// Measurements are this many times their cost apart: as a routine, and when the disk suggests a change.
@@ -80,6 +81,7 @@ impl<'a> ClaimMonitor<'a> {
             self.check_file_system(claim, disk).await;
         }
         *self.monitor.stats.claim_bytes.lock() = bytes.into_iter().collect();
+        local.extend(self.check_images().await);
         self.warnings.retain(|_, (_, confirmed)| confirmed.elapsed() < UNMEASURED_TIMEOUT);
         self.monitor.warnings.set(COMPONENT, self.warnings.values().map(|(warning, _)| warning.clone()).collect());
         local
@@ -90,7 +92,7 @@ impl<'a> ClaimMonitor<'a> {
         let previous = std::mem::take(&mut self.measurements);
         let files = previous.values().map(|last| last.used.inodes).sum();
         let mut all = Vec::new();
-        for (name, volume) in volumes {
+        for (name, volume) in volumes.into_iter().filter(|(_, volume)| volume.image_bytes.is_none()) {
             let valid = previous.get(&name).filter(|last| {
                 let moved = available.abs_diff(last.available);
                 !is_forced && last.at.elapsed() < interval(last.used, volume.capacity, moved, files)
@@ -100,6 +102,26 @@ impl<'a> ClaimMonitor<'a> {
             let (at, available) = valid.map_or((Instant::now(), available), |last| (last.at, last.available));
             self.measurements.insert(name, Measurement { at, available, used: used.unwrap_or_default() });
             all.extend(used.map(|used| (volume, used)));
+        }
+        all
+    }
+
+    /// Warns of images that the kernel has made read-only. Returns the disk space of all images.
+    async fn check_images(&mut self) -> Vec<(Key, DiskUsage)> {
+        let Some(images) = &self.monitor.config.volume_images else { return Vec::new() };
+        let volumes = self.monitor.volumes.borrow().clone();
+        let mut all = Vec::new();
+        for (name, volume) in volumes {
+            let Some(bytes) = volume.image_bytes else { continue };
+            let claim = key(&volume.claim);
+            let images = images.clone();
+            let check = corten_base::blocking(move || images.mounted(&name).is_some_and(|it| it.is_read_only()));
+            if matches!(check.await, Ok(true)) {
+                self.warn(volume.claim, READ_ONLY, "the volume has become read-only after an error");
+            } else if self.warnings.get(&claim).is_some_and(|(warning, _)| warning.reason == READ_ONLY) {
+                self.warnings.remove(&claim);
+            }
+            all.push((claim, DiskUsage { bytes, inodes: 1 }));
         }
         all
     }

@@ -47,6 +47,9 @@ impl Volumes {
             .any(|device| device.name == volume.name);
         let read_only = volume.persistent_volume_claim.as_ref().and_then(|source| source.read_only) == Some(true);
         check_volume_mode(&found, used_as_block).map_err(set_up)?;
+        if corten_api::local_volume::is_image(&found) {
+            return self.plan_image(&found, read_only).await.map_err(set_up);
+        }
         self.ensure_provisioned_dir(&found).await?;
         self.plan_persistent_volume(pod, &found, read_only).map_err(set_up)
     }

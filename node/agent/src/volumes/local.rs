@@ -1,4 +1,4 @@
-//! Node side of the built-in local-path provisioner: finds a volume's directory, and creates it at the first mount.
+//! Finds the directory of a built-in volume: mounts an image, or creates a local-path directory at the first mount.
 //!
 //! Invariant: the PersistentVolume records that its directory was created before any container can write to it. A
 //! directory that is missing after that has been lost, and only the operator replaces it.
@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::{ObjectReference, PersistentVolume};
+use corten_api::local_volume;
 use corten_api::quantity::Quantity;
 use corten_api::well_known;
 use corten_base::{Timestamp, chain, try_blocking};
@@ -20,10 +21,11 @@ use parking_lot::Mutex;
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use serde_json::json;
 
-use super::{VolumeError, Volumes, ownership, tree};
+use super::render::VolumePlan;
+use super::{VolumeError, Volumes, images, ownership, tree};
 
 /// Annotation that names the provisioner of a volume.
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+const PROVISIONED_BY: &str = well_known::PROVISIONED_BY_ANNOTATION;
 /// The built-in provisioner.
 const LOCAL_PATH: &str = well_known::LOCAL_PATH;
 /// Volume annotation with the state of its directory: `pending` or `created`.
@@ -61,15 +63,18 @@ enum DirectoryError {
     Io(PathBuf, #[source] io::Error),
 }
 
-/// The bound local-path volumes of the node, by name.
+/// The bound built-in volumes of the node, by name.
 pub(crate) type LocalVolumes = BTreeMap<String, LocalVolume>;
 
-/// A bound local-path volume, which need not be mounted.
+/// A bound built-in volume, which need not be mounted.
 #[derive(Clone)]
 pub(crate) struct LocalVolume {
     pub(crate) claim: ObjectReference,
     pub(crate) capacity: u64,
+    /// Unused for an image.
     pub(crate) dir: PathBuf,
+    /// The size of its image, if it is one.
+    pub(crate) image_bytes: Option<u64>,
 }
 
 impl LocalVolume {
@@ -77,7 +82,9 @@ impl LocalVolume {
         let is_bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
         let spec = volume.spec.as_ref().filter(|_| is_bound)?;
         let capacity = Quantity::from_api(spec.capacity.as_ref()?.get("storage")?).ok()?.units().try_into().ok()?;
-        Some(Self { claim: spec.claim_ref.clone()?, capacity, dir: directory(volume, root)? })
+        let image_bytes = local_volume::is_image(volume).then(|| images::image_bytes(volume, capacity));
+        let dir = if image_bytes.is_some() { PathBuf::new() } else { directory(volume, root)? };
+        Some(Self { claim: spec.claim_ref.clone()?, capacity, dir, image_bytes })
     }
 }
 
@@ -124,6 +131,24 @@ pub(super) fn expose(path: &Path, target: &Path) {
 }
 
 impl Volumes {
+    /// Mounts the image of a volume, unless it is mounted.
+    pub(super) async fn plan_image(&self, volume: &PersistentVolume, read_only: bool) -> Result<VolumePlan, String> {
+        check_not_moving(volume)?;
+        let images = self.images.clone().ok_or("this node does not support images")?;
+        let name = volume.name_any();
+        if local_volume::is_pending(volume) {
+            return Err("its image is being created".to_owned());
+        }
+        if volume.spec.iter().flat_map(|spec| &spec.csi).any(|csi| csi.volume_handle != name) {
+            return Err("its volumeHandle must be its name".to_owned());
+        }
+        // Backup tools look for the data of a CSI volume in this directory.
+        let exposed = format!("{name}/mount");
+        let opened = corten_base::blocking(move || images.open(&name)).await.map_err(|error| error.to_string())?;
+        let path = opened.map_err(|error| chain(&error))?.data();
+        Ok(VolumePlan::Local { name: exposed, path, is_provisioned: false, read_only })
+    }
+
     /// Returns the directory of a volume of the built-in provisioner.
     pub(super) fn provisioned_dir(&self, volume: &PersistentVolume) -> Option<PathBuf> {
         let is_provisioned = volume.annotations().get(PROVISIONED_BY).is_some_and(|name| name == LOCAL_PATH);
@@ -133,11 +158,7 @@ impl Volumes {
     /// Creates the directory of a new local-path volume, and checks that of an existing one. Ignores other volumes.
     pub(super) async fn ensure_provisioned_dir(&self, volume: &PersistentVolume) -> Result<(), VolumeError> {
         let Some(path) = self.provisioned_dir(volume) else { return Ok(()) };
-        if let Some(node) = volume.annotations().get(well_known::MOVING_FROM_ANNOTATION) {
-            let message =
-                format!("its data is being moved here from {node}; if that has stopped, repeat `corten volume move`");
-            return Err(VolumeError::SetUp { volume: volume.name_any(), message });
-        }
+        check_not_moving(volume).map_err(|message| VolumeError::SetUp { volume: volume.name_any(), message })?;
         let state = state(volume, self.started, self.clock.now());
         let previous = recorded_path(volume).filter(|recorded| *recorded != path).map(Path::to_owned);
         let name = volume.name_any();
@@ -160,6 +181,12 @@ impl Volumes {
         tracing::warn!(volume = name, "{message}");
         Ok(())
     }
+}
+
+fn check_not_moving(volume: &PersistentVolume) -> Result<(), String> {
+    volume.annotations().get(well_known::MOVING_FROM_ANNOTATION).map_or(Ok(()), |node| {
+        Err(format!("its data is being moved here from {node}; if that has stopped, repeat `corten volume move`"))
+    })
 }
 
 fn recorded_path(volume: &PersistentVolume) -> Option<&Path> {

@@ -18,8 +18,10 @@ mod devices;
 mod error;
 mod fs_stats;
 mod host_path;
+mod image_support;
+mod images;
 mod local;
-mod local_cleanup;
+mod local_manager;
 mod mounts;
 mod nfs;
 mod operations;
@@ -58,8 +60,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use csi::Csi;
 pub(crate) use error::VolumeError;
+pub(crate) use image_support::publish as publish_image_support;
 pub(crate) use local::{LocalVolume, LocalVolumes, root_dir as local_path_dir};
-pub(crate) use local_cleanup::LocalPathCleaner;
+pub(crate) use local_manager::LocalVolumeManager;
 pub(crate) use mounts::is_recursive;
 
 use crate::api_pod::{containers, is_static_pod};
@@ -83,6 +86,7 @@ pub(crate) struct Volumes {
     pods_dir: PathBuf,
     /// Contains one directory per local-path volume provisioned on this node.
     local_dir: PathBuf,
+    images: Option<corten_volume::Images>,
     node: Arc<NodeInfo>,
     sources: Arc<Sources>,
     csi: Arc<Csi>,
@@ -133,6 +137,7 @@ impl Volumes {
             data_dir,
             pods_dir,
             local_dir,
+            images: None,
             node,
             sources,
             csi,
@@ -156,6 +161,11 @@ impl Volumes {
     /// Sets whether other programs may look for volumes in the pods' directories.
     pub(crate) fn with_plugins(self, has_plugins: bool) -> Self {
         Self { has_plugins, ..self }
+    }
+
+    /// Sets the images of the class `local-volume`.
+    pub(crate) fn with_images(self, images: Option<corten_volume::Images>) -> Self {
+        Self { images, ..self }
     }
 
     /// Sets the Docker API that pods can mount.

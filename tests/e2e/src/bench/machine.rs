@@ -16,6 +16,11 @@ pub(super) fn memory(pid: u32, field: &str) -> Result<f64> {
     mebibytes(&format!("/proc/{pid}/status"), field)
 }
 
+/// Returns the memory of the whole kernel, without the page cache, in MiB.
+pub(super) fn kernel_memory() -> Result<f64> {
+    ["Slab", "Percpu", "VmallocUsed"].iter().map(|field| mebibytes("/proc/meminfo", field)).sum()
+}
+
 fn mebibytes(path: &str, field: &str) -> Result<f64> {
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
     let value = |line: &str| line.strip_prefix(field)?.strip_prefix(':')?.trim_end_matches(" kB").trim().parse().ok();

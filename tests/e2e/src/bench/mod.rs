@@ -30,6 +30,7 @@ mod store;
 mod traffic;
 mod tunnel;
 mod upgrade;
+mod volumes;
 mod watch;
 mod workloads;
 
@@ -53,4 +54,5 @@ pub use scheduler::{SchedulerArgs, scheduler};
 pub use soak::soak;
 pub use store::{StoreArgs, store};
 pub use upgrade::upgrade;
+pub use volumes::volumes;
 pub use workloads::{WorkloadsArgs, workloads};

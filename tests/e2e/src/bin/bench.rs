@@ -32,6 +32,12 @@ enum Benchmark {
         #[arg(value_enum, default_values_t = <BackupPart as clap::ValueEnum>::value_variants().to_vec())]
         parts: Vec<BackupPart>,
     },
+    /// PostgreSQL on a local-volume beside a directory, snapshots, and the memory of idle volumes
+    Volumes {
+        /// Number of runs; medians are printed
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=20))]
+        runs: u8,
+    },
     /// Scheduling throughput and latency, beside upstream
     Scheduler(SchedulerArgs),
     /// A large Deployment and garbage collection, beside upstream
@@ -135,6 +141,7 @@ fn main() -> ExitCode {
         Benchmark::Deploy { runs } => bench::deploy(runs),
         Benchmark::Api(args) => bench::api(&args),
         Benchmark::Backup { parts } => bench::backup(&parts),
+        Benchmark::Volumes { runs } => bench::volumes(runs.into()),
         Benchmark::Scheduler(args) => bench::scheduler(&args),
         Benchmark::Workloads(args) => bench::workloads(&args),
         Benchmark::Growth(args) => bench::growth(&args),

@@ -16,13 +16,17 @@ pub(super) fn print(settings: &Settings) {
     // A reset only unmounts a disk that is mounted there.
     let disks = mounts::list_below(&settings.paths.agent_dir()).unwrap_or_default();
     let mut local = subdirectories(&settings.paths.volumes_dir());
+    local.extend(images(&settings.paths.volumes_dir()));
     local.retain(|_, path| !path.canonicalize().is_ok_and(|path| disks.iter().any(|disk| path.starts_with(disk))));
     let docker = subdirectories(&settings.paths.docker_dir().join("volumes"));
     if local.is_empty() && docker.is_empty() {
         return;
     }
     let claims = claims(settings).unwrap_or_default();
-    let size = |path: &Path| format_size(corten_agent::disk_usage(path));
+    let size = |path: &Path| match path.metadata() {
+        Ok(image) if image.is_file() => format_size(image.len()),
+        _ => format_size(corten_agent::disk_usage(path)),
+    };
     say!("A reset deletes these volumes, whatever their reclaim policy. Snapshots do not contain them.");
     for (name, path) in local {
         let claim = claims.get(&name).map_or_else(String::new, |claim| format!(" (claim {claim})"));
@@ -39,6 +43,14 @@ fn subdirectories(dir: &Path) -> BTreeMap<String, PathBuf> {
     let entries = fs::read_dir(dir).into_iter().filter(|_| !dir.is_symlink()).flatten().flatten();
     let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
     directories.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path())).collect()
+}
+
+/// Returns the images by the name of their volume.
+fn images(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
+    let entries = fs::read_dir(dir).into_iter().filter(|_| !dir.is_symlink()).flatten().flatten();
+    entries.filter_map(|entry| {
+        Some((entry.file_name().to_str()?.strip_suffix(corten_volume::EXTENSION)?.to_owned(), entry.path()))
+    })
 }
 
 /// Returns `NAMESPACE/CLAIM` by volume name. Only a running server knows them.

@@ -8,6 +8,7 @@ mod nodes;
 mod pods;
 mod tokens;
 
+use corten_api::local_volume::REPORT_ANNOTATION;
 use corten_api::status::Status;
 use corten_api::well_known;
 use corten_kinds::Subresource;
@@ -84,7 +85,7 @@ impl NodeRequest<'_> {
         self.require(self.new["spec"]["nodeName"] == *self.node, why)
     }
 
-    /// A node may only mark the directory as created or remove the local-path finalizer, and only on a volume that it hosts.
+    /// A node may only mark the data as created, report on it or remove its finalizer, and only on a volume that it hosts.
     fn check_volume(&self) -> Result<(), Status> {
         let (old, new) = (self.old(), self.new);
         let node = self.node;
@@ -92,6 +93,14 @@ impl NodeRequest<'_> {
         self.require(is_hosted, format!("node {node:?} does not host this volume"))?;
         let mut created = old.clone();
         created["metadata"]["annotations"][LOCAL_PATH_STATE] = "created".into();
+        if let Some(report) = new["metadata"]["annotations"].get(REPORT_ANNOTATION) {
+            created["metadata"]["annotations"][REPORT_ANNOTATION] = report.clone();
+            let mut reported = old.clone();
+            reported["metadata"]["annotations"][REPORT_ANNOTATION] = report.clone();
+            if *new == reported {
+                return Ok(());
+            }
+        }
         if *new == created {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, Kind};
 use crate::json::{annotation, name, text};
 use crate::load::Project;
-use crate::translate::{Manifests, Target, claim_name, claim_spec};
+use crate::translate::{Manifests, STORAGE_KEY, Target, claim_name, claim_spec};
 
 /// Annotation of a claim: the directory that is still to be copied to it.
 const SOURCE: &str = "compose.corten.dev/copying-from";
@@ -97,6 +97,11 @@ pub(super) async fn choose(
                 continue;
             }
         };
+        ensure!(
+            definition.text(STORAGE_KEY).is_none_or(|storage| storage.starts_with("local-path:")),
+            "{volume} can be copied only to the class local-path: run `up` without {STORAGE_KEY}, then \
+             `corten volume move --class`"
+        );
         ensure!(!is_mounted(&source), "a container uses the volume {volume}: run `docker compose down` first");
         copies.push(Copy { claim, source });
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod binds;
 pub(super) mod build;
+pub(super) mod claims;
 pub(super) mod credentials;
 pub(super) mod docker_volumes;
 mod dry_run;

@@ -132,6 +132,9 @@ impl Plan {
             result => result?,
         };
         copies.iter().for_each(|copy| copy.provide(&mut manifests));
+        if let Some(conflict) = super::claims::align(&cluster, &mut manifests).await?.pop() {
+            anyhow::bail!(conflict);
+        }
         manifests.warnings.retain(|warning| !draft.warnings.contains(warning));
         warn(&manifests.warnings);
         manifests.workloads.iter_mut().for_each(|workload| images[&workload.name].pin(workload));

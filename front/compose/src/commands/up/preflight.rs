@@ -61,7 +61,8 @@ pub(super) async fn check_volume_nodes(
 ) -> anyhow::Result<()> {
     let (mut claims, _) = cluster.search(Kind::Claim, Some(&cluster.namespace), &ListParams::default()).await?;
     claims.retain(|claim| {
-        claim["spec"]["storageClassName"] == "local-path" && !annotation(claim, SELECTED_NODE_ANNOTATION).is_empty()
+        matches!(text(&claim["spec"]["storageClassName"]), "local-path" | corten_api::local_volume::CLASS)
+            && !annotation(claim, SELECTED_NODE_ANNOTATION).is_empty()
     });
     for workload in &manifests.workloads {
         let template = &workload.object["spec"]["template"];

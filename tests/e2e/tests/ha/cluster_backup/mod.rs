@@ -5,6 +5,7 @@ mod compose;
 mod deploy;
 mod faults;
 mod findings;
+mod images;
 mod manual;
 mod rotation;
 mod s3;

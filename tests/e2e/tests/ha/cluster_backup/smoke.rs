@@ -2,7 +2,7 @@
 
 use super::*;
 
-const FILES: &str =
+pub(super) const FILES: &str =
     "mkdir -p /b/files/empty; cd /b/files; echo text > file; chown 12:34 file; chmod 4750 file; ln file link
     ln -s /etc/passwd outside; mkfifo fifo; echo x > \"$(printf 'odd\\n\\377\\\\')\"; chmod 1777 .
     dd if=/dev/urandom of=sparse bs=1k count=200 seek=2048";

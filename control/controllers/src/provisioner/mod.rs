@@ -1,0 +1,257 @@
+//! The built-in provisioners: back a claim with a directory (`local-path`) or an image (`local-volume`) on one node.
+//!
+//! This controller creates the PersistentVolume and deletes it once it is released. The node's agent creates the
+//! data, and removes it before removing the volume's finalizer, so an offline node cleans up when it returns.
+//!
+//! Invariant: only the node that holds a volume's data removes it.
+
+mod plan;
+mod source;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::Typed;
+use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use corten_api::api::storage::v1::StorageClass;
+use corten_api::local_volume::{DRIVER, SOURCE_ATTRIBUTE, SUPPORT_ANNOTATION, attribute};
+use corten_api::well_known::{LOCAL_PATH, SELECTED_NODE_ANNOTATION};
+use corten_client::{Api, Informer, Key, Next, Writes, error_message, reference};
+use kube::ResourceExt;
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use serde_json::json;
+
+use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
+use crate::persistent_volumes::accessors::{
+    PROVISIONED_BY, PROVISIONER, annotation, claim_of, class_of_claim, volume_of, waits_for_consumer,
+};
+use plan::{FINALIZER, NODE_LABEL, VolumeAction, provision, root_dir, volume_action};
+pub(crate) use source::data_source;
+
+/// How often a claim looks at a data source that it cannot use yet.
+const SOURCE_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Whether this controller provisions the volumes of a provisioner.
+pub(crate) fn is_built_in(provisioner: &str) -> bool {
+    [LOCAL_PATH, DRIVER].contains(&provisioner)
+}
+
+pub(crate) async fn run(cx: Context) {
+    let (claims, volumes) = (cx.informers.get::<PersistentVolumeClaim>(), cx.informers.get::<PersistentVolume>());
+    let (classes, nodes) = (cx.informers.get::<StorageClass>(), cx.informers.get::<Node>());
+    let queue = cx.queue.clone();
+    claims.on_change(move |_, new| {
+        new.filter(|claim| needs_provisioning(claim)).into_iter().for_each(|claim| queue.add(Key::from_object(claim)));
+    });
+    let queue = cx.queue.clone();
+    volumes.on_change(move |old, new| match new.or(old).filter(|volume| is_provisioned(volume)) {
+        Some(volume) if new.is_some() => queue.add(Key::from_object(volume)),
+        // Its claim may wait for another attempt.
+        Some(volume) => claim_key(volume).into_iter().for_each(|claim| queue.add(claim)),
+        None => {}
+    });
+    let (queue, claim_cache) = (cx.queue.clone(), claims.clone());
+    classes.on_change(move |_, new| {
+        if new.is_some_and(|class| class.provisioner == DRIVER) {
+            let waiting = claim_cache.list().into_iter().filter(|claim| needs_provisioning(claim));
+            waiting.for_each(|claim| queue.add(Key::from_object(&*claim)));
+        }
+    });
+    let (queue, volume_cache, claim_cache) = (cx.queue.clone(), volumes.clone(), claims.clone());
+    nodes.on_change(move |old, new| {
+        let Some(node) = new.or(old).map(ResourceExt::name_any) else { return };
+        if new.is_none() {
+            let on_node = |volume: &&Arc<PersistentVolume>| volume.labels().get(NODE_LABEL) == Some(&node);
+            volume_cache.list().iter().filter(on_node).for_each(|volume| queue.add(Key::from_object(&**volume)));
+        } else if old.map(abilities) != new.map(abilities) {
+            let is_waiting = |claim: &&Arc<PersistentVolumeClaim>| {
+                needs_provisioning(claim) && annotation(&claim.metadata, SELECTED_NODE_ANNOTATION) == Some(&node)
+            };
+            claim_cache.list().iter().filter(is_waiting).for_each(|claim| queue.add(Key::from_object(&**claim)));
+        }
+    });
+    tokio::join!(claims.synced(), volumes.synced(), classes.synced(), nodes.synced());
+    let caches = Caches { claims, volumes, classes, nodes };
+    cx.run_workers(2, move |cx, key| {
+        let caches = caches.clone();
+        async move {
+            let mut writes = Writes::default();
+            let result = caches.sync(&cx, &key, &mut writes).await;
+            writes.wait_for_caches().await;
+            result
+        }
+    })
+    .await;
+}
+
+#[derive(Clone)]
+struct Caches {
+    claims: Informer<PersistentVolumeClaim>,
+    volumes: Informer<PersistentVolume>,
+    classes: Informer<StorageClass>,
+    nodes: Informer<Node>,
+}
+
+/// Whether a claim is unbound, and may be for this controller. One with a data source waits for no pod.
+fn needs_provisioning(claim: &PersistentVolumeClaim) -> bool {
+    (annotation(&claim.metadata, PROVISIONER).is_some_and(is_built_in) || data_source(claim).is_some())
+        && volume_of(claim).is_empty()
+        && claim.metadata.deletion_timestamp.is_none()
+}
+
+fn is_provisioned(volume: &PersistentVolume) -> bool {
+    annotation(&volume.metadata, PROVISIONED_BY).is_some_and(is_built_in)
+}
+
+fn abilities(node: &Node) -> (Option<&str>, bool) {
+    (root_dir(node), node.annotations().contains_key(SUPPORT_ANNOTATION))
+}
+
+fn claim_key(volume: &PersistentVolume) -> Option<Key> {
+    let claim = claim_of(volume)?;
+    Some(Key::new(claim.namespace.clone()?, claim.name.clone()?))
+}
+
+fn warn(cx: &Context, claim: &PersistentVolumeClaim, reason: &str) {
+    let message = format!("failed to provision volume with StorageClass {:?}: {reason}", class_of_claim(claim));
+    cx.recorder.warning(&cx.config.clock, reference(claim), "ProvisioningFailed", message);
+}
+
+impl Caches {
+    async fn sync(&self, cx: &Context, key: &Key, writes: &mut Writes) -> Result<Next, Error> {
+        if key.namespace.is_empty() {
+            match self.volumes.by_key(key).filter(|volume| is_provisioned(volume)) {
+                Some(volume) => self.sync_volume(cx, &volume, writes).await,
+                None => Ok(Next::Wait),
+            }
+        } else {
+            match self.claims.by_key(key).filter(|claim| needs_provisioning(claim)) {
+                Some(claim) => self.sync_claim(cx, &claim, writes).await,
+                None => Ok(Next::Wait),
+            }
+        }
+    }
+
+    async fn sync_claim(
+        &self,
+        cx: &Context,
+        claim: &PersistentVolumeClaim,
+        writes: &mut Writes,
+    ) -> Result<Next, Error> {
+        let class = self.classes.get("", class_of_claim(claim));
+        let selected = annotation(&claim.metadata, SELECTED_NODE_ANNOTATION).unwrap_or_default();
+        let mut source = None;
+        match &class {
+            Some(class) if class.provisioner == DRIVER => {
+                if self.volumes.get("", &format!("pvc-{}", claim.uid().unwrap_or_default())).is_some() {
+                    return Ok(Next::Wait);
+                }
+                source = match source::find(cx, self, claim).await? {
+                    Ok(source) => source,
+                    Err(why) => {
+                        warn(cx, claim, &why);
+                        return Ok(Next::RequeueAfter(SOURCE_INTERVAL));
+                    }
+                };
+                if let Some(source) = source.as_ref().filter(|source| source.node != selected) {
+                    return self.select_node(cx, claim, Some(&source.node), writes).await.map(|()| Next::Wait);
+                }
+                if selected.is_empty() {
+                    if !waits_for_consumer(class) {
+                        warn(cx, claim, "the class needs volumeBindingMode: WaitForFirstConsumer");
+                    }
+                    return Ok(Next::Wait);
+                }
+            }
+            Some(class) if !is_built_in(&class.provisioner) => return Ok(Next::Wait),
+            _ if !annotation(&claim.metadata, PROVISIONER).is_some_and(is_built_in) => return Ok(Next::Wait),
+            _ => {}
+        }
+        let node = self.nodes.get("", selected);
+        let source = source.as_ref().map(|source| source.name.as_str());
+        let volume = match provision(claim, class.as_deref(), node.as_deref().ok_or(selected), source) {
+            Ok(volume) => PersistentVolume::from_value(volume)?,
+            Err(reason) => {
+                warn(cx, claim, &reason);
+                return Ok(Next::Wait);
+            }
+        };
+        let api: Api<PersistentVolume> = Api::all(cx.client.clone());
+        let created = ignore_already_exists(api.create(&PostParams::default(), &volume).await);
+        if let Some(created) = created.inspect_err(|error| warn(cx, claim, &error_message(error)))? {
+            writes.record(&self.volumes, &created);
+            let (reason, message) = match corten_api::local_volume::is_image(&created) {
+                true => {
+                    ("Provisioning", format!("Waiting for node {selected} to create volume {}", created.name_any()))
+                }
+                false => ("ProvisioningSucceeded", format!("Successfully provisioned volume {}", created.name_any())),
+            };
+            cx.recorder.normal(&cx.config.clock, reference(claim), reason, message);
+        }
+        Ok(Next::Wait)
+    }
+
+    /// Without a node, the scheduler selects one again.
+    async fn select_node(
+        &self,
+        cx: &Context,
+        claim: &PersistentVolumeClaim,
+        node: Option<&str>,
+        writes: &mut Writes,
+    ) -> Result<(), Error> {
+        let metadata =
+            json!({"resourceVersion": claim.resource_version(), "annotations": {SELECTED_NODE_ANNOTATION: node}});
+        let api = Api::<PersistentVolumeClaim>::namespaced(cx.client.clone(), &claim.namespace().unwrap_or_default());
+        let patch = Patch::Merge(json!({"metadata": metadata}));
+        writes.record(&self.claims, &api.patch(&claim.name_any(), &PatchParams::default(), &patch).await?);
+        Ok(())
+    }
+
+    async fn sync_volume(&self, cx: &Context, volume: &PersistentVolume, writes: &mut Writes) -> Result<Next, Error> {
+        let node = volume.labels().get(NODE_LABEL).cloned().unwrap_or_default();
+        match volume_action(volume, self.nodes.get("", &node).is_some(), cx.config.clock.now()) {
+            VolumeAction::Nothing => {}
+            VolumeAction::Delete => self.delete(cx, volume, writes).await?,
+            VolumeAction::Retry { why, delay } => {
+                let claim = claim_key(volume).and_then(|key| self.claims.by_key(&key));
+                let claim = claim.filter(|claim| volume_of(claim).is_empty());
+                claim.iter().for_each(|claim| warn(cx, claim, &format!("on node {node}, {why}")));
+                if !delay.is_zero() {
+                    return Ok(Next::RequeueAfter(delay));
+                }
+                if let Some(claim) = claim.filter(|_| attribute(volume, SOURCE_ATTRIBUTE).is_none()) {
+                    self.select_node(cx, &claim, None, writes).await?;
+                }
+                self.delete(cx, volume, writes).await?;
+            }
+            VolumeAction::RemoveFinalizer => remove_finalizer(cx, volume, &node).await?,
+        }
+        Ok(Next::Wait)
+    }
+
+    async fn delete(&self, cx: &Context, volume: &PersistentVolume, writes: &mut Writes) -> Result<(), Error> {
+        let api: Api<PersistentVolume> = Api::all(cx.client.clone());
+        let preconditions = Preconditions { uid: volume.uid(), resource_version: volume.resource_version() };
+        let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
+        let terminating = ignore_not_found(api.delete(&volume.name_any(), &params).await)?.flatten();
+        terminating.iter().for_each(|volume| writes.record(&self.volumes, volume));
+        Ok(())
+    }
+}
+
+async fn remove_finalizer(cx: &Context, volume: &PersistentVolume, node: &str) -> Result<(), Error> {
+    if Api::<Node>::all(cx.client.clone()).get_opt(node).await?.is_some() {
+        return Ok(());
+    }
+    let name = volume.name_any();
+    let remaining: Vec<&String> = volume.finalizers().iter().filter(|finalizer| *finalizer != FINALIZER).collect();
+    let patch = json!({"metadata": {"finalizers": remaining, "resourceVersion": volume.resource_version()}});
+    let api: Api<PersistentVolume> = Api::all(cx.client.clone());
+    ignore_not_found(api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await)?;
+    tracing::info!(
+        volume = name,
+        node,
+        "node was deleted; removed the volume's finalizer without cleaning up its data"
+    );
+    Ok(())
+}

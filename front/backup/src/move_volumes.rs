@@ -1,0 +1,320 @@
+//! `corten volume move`.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use corten_api::well_known::{HOSTNAME_LABEL, MOVING_FROM_ANNOTATION};
+use corten_cli::{format_size, printable};
+use corten_transfer::{CHUNK_BYTES, Client, Item, Listed, Pass, Place, Usage};
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, NODES, VOLUMES};
+use crate::convert::{self, Class};
+use crate::json::{self, annotation, has_condition, label, name, namespace, text};
+use crate::progress::Progress;
+use crate::volumes::{claim_of, report};
+use crate::workloads;
+
+/// Time after its pods are gone in which a volume's last writer must exit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Moves claims, each given as `NAMESPACE/NAME`, or all those of the node `from`, to a node or a class or both. Their
+/// pods stop meanwhile.
+pub fn move_volumes(
+    cluster: &Cluster,
+    claims: &[String],
+    from: Option<&str>,
+    to: Option<&str>,
+    class: Option<&str>,
+) -> anyhow::Result<()> {
+    let nodes = cluster.list(NODES)?;
+    let node = |wanted: &str| {
+        nodes.iter().find(|node| name(node) == wanted).with_context(|| format!("there is no node {wanted:?}"))
+    };
+    [to, from].into_iter().flatten().try_for_each(|wanted| node(wanted).map(drop))?;
+    let class = class.map(|class| Class::find(cluster, class)).transpose()?;
+    let mut all = cluster.list(VOLUMES)?;
+    all.retain(|volume| json::data_node(volume).is_some() && !json::is_terminating(volume));
+    let named = choose(&all, claims, from)?;
+    let holders: BTreeSet<&str> = named.iter().filter_map(|volume| json::data_node(volume)).chain(from).collect();
+    let to = to.or(holders.first().copied().filter(|_| holders.len() == 1));
+    let to = to.context("the claims are on several nodes: convert those of one node at a time, or add --to")?;
+    let target = node(to)?;
+    ensure!(has_condition(target, "Ready"), "the node {to} is not Ready");
+    let mut mover = Mover { cluster, volumes: Vec::new(), target, class };
+    let is_needed =
+        |volume: &&Value| mover.needs_copy(volume) || !annotation(volume, MOVING_FROM_ANNOTATION).is_empty();
+    mover.volumes = named.iter().copied().filter(is_needed).collect();
+    if mover.volumes.is_empty() {
+        mover.convert_claims(&named)?;
+        say!("There is nothing to move to {to}.");
+        return Ok(());
+    }
+    mover.pods()?.iter().try_for_each(|pod| check_pod(pod, &all, &mover.volumes, target))?;
+    let copies = mover.copies()?;
+    let destination = cluster.connect(to)?;
+    if let Some(first) = copies.first() {
+        let bytes = copies.iter().map(|copy| copy.image_bytes.unwrap_or(copy.disk_bytes)).sum();
+        cluster.connect(to)?.receive(&first.place, bytes)?;
+    }
+
+    // A commit on the same node replaces the data, so its failure has no way back.
+    let is_in_place = copies.iter().any(|copy| copy.node == to);
+    let commit = || destination.commit(false);
+    let replaced = match mover.copy(&copies, &destination).and_then(|()| (!is_in_place).then(commit).transpose()) {
+        Ok(replaced) => replaced.map_or_else(commit, Ok).context("the move is incomplete: run this command again")?,
+        Err(error) => {
+            let back = |volume: &&Value| {
+                workloads::assign(cluster, name(volume), node(json::data_node(volume).unwrap_or_default())?, |_| ())
+            };
+            let returned = mover.volumes.iter().try_for_each(back).and_then(|()| mover.restart(&[]));
+            let outcome = if returned.is_ok() { "the volumes stay where they were" } else { "run this command again" };
+            return Err(error.context(format!("the move failed, and {outcome}")));
+        }
+    };
+    for volume in &mover.volumes {
+        workloads::assign(cluster, name(volume), target, |volume| mover.convert(volume))
+            .context("the move is incomplete: run this command again")?;
+    }
+    mover.convert_claims(&named)?;
+    mover.restart(&[])?;
+    for (copy, replaced) in copies.iter().zip(replaced) {
+        let path = if copy.node == to { replaced } else { copy.client.set_aside(&copy.place)? };
+        say!(
+            "The previous data is in {} on {}; delete it when you no longer need it.",
+            printable(&path.unwrap_or_default().to_string_lossy()),
+            copy.node
+        );
+    }
+    say!("Moved {} volumes to {to}.", mover.volumes.len());
+    Ok(())
+}
+
+/// Returns the volumes of these claims, and those on the node `from`.
+fn choose<'a>(all: &'a [Value], claims: &[String], from: Option<&str>) -> anyhow::Result<Vec<&'a Value>> {
+    let find = |claim: &String| {
+        let found =
+            all.iter().find(|volume| volume["status"]["phase"] == "Bound" && claim_of(volume).as_ref() == Some(claim));
+        found.with_context(|| {
+            format!("{claim:?} is not a claim with a local volume: pass NAMESPACE/NAME from `corten volume ls`")
+        })
+    };
+    let mut chosen = BTreeSet::from_iter(claims).into_iter().map(find).collect::<anyhow::Result<Vec<_>>>()?;
+    // An image without a claim exists only for its snapshots, which do not move.
+    let is_discarded = |volume: &Value| {
+        json::image_bytes(volume).is_some()
+            && volume["status"]["phase"] != "Bound"
+            && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+    };
+    chosen
+        .extend(all.iter().filter(|volume| from.is_some() && json::data_node(volume) == from && !is_discarded(volume)));
+    Ok(chosen)
+}
+
+/// Fails if a pod could not run on the target.
+fn check_pod(pod: &Value, all: &[Value], moved: &[&Value], target: &Value) -> anyhow::Result<()> {
+    let what = format!("the pod {}/{}", namespace(pod), name(pod));
+    let pinned = text(&pod["spec"]["nodeSelector"][HOSTNAME_LABEL]);
+    ensure!(
+        pinned.is_empty() || pinned == json::hostname(target),
+        "{what} is tied to {pinned}, by its nodeSelector or a bind mount: change that first"
+    );
+    for volume in all.iter().filter(|volume| uses(pod, volume) && json::data_node(volume) != Some(name(target))) {
+        ensure!(
+            moved.contains(&volume),
+            "{what} also uses {}: move both claims together",
+            claim_of(volume).unwrap_or_default()
+        );
+    }
+    Ok(())
+}
+
+fn uses(pod: &Value, volume: &Value) -> bool {
+    let claim = &volume["spec"]["claimRef"];
+    volume["status"]["phase"] == "Bound"
+        && claim["namespace"] == namespace(pod)
+        && json::claim_names(pod).any(|name| claim["name"] == name)
+}
+
+struct Mover<'a> {
+    cluster: &'a Cluster,
+    /// As they were before the move.
+    volumes: Vec<&'a Value>,
+    target: &'a Value,
+    class: Option<Class>,
+}
+
+/// A volume to copy.
+struct Copy {
+    node: String,
+    client: Client,
+    place: Place,
+    label: String,
+    bytes: u64,
+    disk_bytes: u64,
+    /// Set if the copy is an image.
+    image_bytes: Option<u64>,
+}
+
+impl Mover<'_> {
+    fn pods(&self) -> anyhow::Result<Vec<Value>> {
+        let mut pods = workloads::active_pods(self.cluster)?;
+        pods.retain(|pod| self.volumes.iter().any(|volume| uses(pod, volume)));
+        Ok(pods)
+    }
+
+    fn needs_copy(&self, volume: &Value) -> bool {
+        json::data_node(volume) != Some(name(self.target))
+            || self.class.as_ref().is_some_and(|class| volume["spec"]["storageClassName"] != class.name)
+    }
+
+    fn convert(&self, volume: &mut Value) {
+        self.class.iter().for_each(|class| class.convert_volume(volume, self.target));
+    }
+
+    fn convert_claims(&self, volumes: &[&Value]) -> anyhow::Result<()> {
+        let Some(class) = &self.class else { return Ok(()) };
+        for volume in volumes {
+            let claim = workloads::claim_of(self.cluster, volume)?;
+            if let Some(claim) = claim.filter(|claim| claim["spec"]["storageClassName"] != class.name) {
+                let converted = self.cluster.update(&claim, |claim| class.convert_claim(claim));
+                converted.context("a claim still names its previous class: run this command again")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn copies(&self) -> anyhow::Result<Vec<Copy>> {
+        let mut copies: Vec<Copy> = Vec::new();
+        for volume in self.volumes.iter().filter(|volume| self.needs_copy(volume)) {
+            let node = json::data_node(volume).unwrap_or_default();
+            let connected = copies.iter().find(|copy| copy.node == node).map(|copy| Ok(copy.client.clone()));
+            let client = connected.unwrap_or_else(|| self.cluster.connect(node))?;
+            let place = Place::Volume(name(volume).to_owned());
+            let label = claim_of(volume).unwrap_or_else(|| name(volume).to_owned());
+            let Some(Usage { bytes, disk_bytes }) = client.usage(&place)? else {
+                bail!("{node} has no data of {label}: use `corten backup restore`, or delete the claim");
+            };
+            let image_bytes = self.check(volume, &label, disk_bytes)?;
+            copies.push(Copy { node: node.to_owned(), client, place, label, bytes, disk_bytes, image_bytes });
+        }
+        Ok(copies)
+    }
+
+    /// Checks that a volume can be copied. Returns the size of its copy, if that is an image.
+    fn check(&self, volume: &Value, label: &str, disk_bytes: u64) -> anyhow::Result<Option<u64>> {
+        let mut converted = volume.clone();
+        self.convert(&mut converted);
+        let image_bytes = json::image_bytes(&converted);
+        if converted != *volume {
+            self.cluster.check_update(&converted)?;
+        }
+        if image_bytes.is_some() {
+            convert::check_support(self.target)?;
+            ensure!(
+                json::image_bytes(volume).is_some() || disk_bytes <= json::capacity(volume),
+                "{label} holds {}, which is more than it claims: raise its spec.resources.requests.storage first",
+                format_size(disk_bytes)
+            );
+        }
+        let snapshots = report(volume).map_or(0, |report| report.snapshot_count());
+        if snapshots > 0 {
+            eprintln!(
+                "warning: the {snapshots} snapshots of {label} stay in its previous image, and cannot be restored"
+            );
+        }
+        Ok(image_bytes)
+    }
+
+    /// Sends new pods to the target, where they wait, stops the others, and copies the data.
+    fn copy(&self, copies: &[Copy], destination: &Client) -> anyhow::Result<()> {
+        for volume in &self.volumes {
+            let hold = |new: &mut Value| {
+                new["metadata"]["annotations"][MOVING_FROM_ANNOTATION] = json!(json::data_node(volume));
+            };
+            workloads::assign(self.cluster, name(volume), self.target, hold)?;
+        }
+        let is_in_place =
+            |volume: &&Value| self.needs_copy(volume) && json::data_node(volume) == Some(name(self.target));
+        self.restart(&self.volumes.iter().copied().filter(is_in_place).collect::<Vec<_>>())?;
+        let start = Instant::now();
+        for copy in copies {
+            while copy.client.is_written(&copy.place)? {
+                ensure!(start.elapsed() < STOP_TIMEOUT, "a container on {} still uses {}", copy.node, copy.label);
+                std::thread::sleep(Duration::from_millis(200));
+            }
+        }
+        for copy in copies {
+            copy.send(destination).with_context(|| format!("cannot copy {}", copy.label))?;
+            say!("{:>12}  {}", format_size(copy.bytes), copy.label);
+        }
+        for copy in copies {
+            ensure!(
+                !copy.client.is_written(&copy.place)?,
+                "a container on {} has started to use {}",
+                copy.node,
+                copy.label
+            );
+        }
+        Ok(())
+    }
+
+    /// Replaces the pods that are on another node than their volume, and those that use one of `in_place`.
+    fn restart(&self, in_place: &[&Value]) -> anyhow::Result<()> {
+        let volumes = self.cluster.list(VOLUMES)?;
+        let is_misplaced = |pod: &Value| {
+            let is_elsewhere =
+                |volume: &Value| pod["spec"]["nodeName"] != label(volume, corten_api::well_known::VOLUME_NODE_LABEL);
+            let mut local = volumes.iter().filter(|volume| json::data_node(volume).is_some());
+            pod["spec"]["nodeName"].is_string()
+                && (local.any(|volume| uses(pod, volume) && is_elsewhere(volume))
+                    || in_place.iter().any(|it| uses(pod, it)))
+        };
+        // A pod without a controller exists only here until it is created again.
+        let _deferred = self.cluster.defer_signals()?;
+        workloads::restart(self.cluster, &self.pods()?.into_iter().filter(is_misplaced).collect::<Vec<_>>())
+    }
+}
+
+impl Copy {
+    fn send(&self, destination: &Client) -> anyhow::Result<()> {
+        let progress = Progress::start(&self.label, self.bytes);
+        self.client.open(vec![self.place.clone()])?;
+        self.client.list(0, Pass::Live, i64::MIN)?;
+        match (&self.place, self.image_bytes) {
+            (Place::Volume(name), Some(bytes)) => destination.receive_image(name, bytes)?,
+            _ => destination.receive(&self.place, self.disk_bytes)?,
+        }
+        loop {
+            let batch = self.client.next()?;
+            let mut items = Vec::new();
+            let mut pending = 0;
+            for item in batch.items {
+                let (entry, mut content) = match item {
+                    Listed::Entry(entry, content) => (entry, content),
+                    Listed::Unreadable(why) => bail!("cannot read {}", printable(&why)),
+                    Listed::Mount(path) => bail!("another file system is mounted at {}", printable(&path)),
+                };
+                items.push(Item::Entry(entry.clone()));
+                let mut offset = 0;
+                while offset < entry.size {
+                    let chunk = content.take().map_or_else(|| self.client.read(&entry, offset), Ok)?;
+                    offset += chunk.len() as u64;
+                    pending += chunk.len();
+                    progress.add(chunk.len() as u64);
+                    items.push(Item::Content(chunk));
+                    if pending >= CHUNK_BYTES {
+                        destination.write(std::mem::take(&mut items))?;
+                        pending = 0;
+                    }
+                }
+            }
+            destination.write(items)?;
+            if batch.is_last {
+                destination.finish()?.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+                return Ok(());
+            }
+        }
+    }
+}
