@@ -63,6 +63,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   upgrade [FILTER]
                   build the releases from the git history, and test the upgrade of their clusters to this checkout
   bench NAME      run a benchmark with a release build and print its medians; `bench --help` lists them
+  vm storage      test images and DRBD in the virtual machine, without a release build
   vm bench        measure the overlay with the kernel's WireGuard, in the virtual machine
   soak [--minutes N]
                   churn pods, Services, custom resources and builds with corten limited to 256 MiB, and check that its

@@ -23,6 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-streams", &[]),
     ("corten-supervisor", &[]),
     ("corten-volume", &[]),
+    ("corten-replication", &[]),
     ("corten-upgrade", &["corten-release"]),
     ("corten-log-query", &["corten-api"]),
     ("corten-log-search", &["corten-log-query", "corten-streams"]),

@@ -16,7 +16,7 @@ use anyhow::{Result, bail};
 use self::system::System;
 use crate::setup;
 
-/// `cargo xtask vm [install [SYSTEM [RELEASE]] | node | bench | FILTER...]`.
+/// `cargo xtask vm [install [SYSTEM [RELEASE]] | node | storage | bench | FILTER...]`.
 pub(crate) fn test(arguments: &[&str]) -> Result<()> {
     if let [install_test::ISOLATED, system] = arguments {
         return install_test::run_isolated(System::named(system)?);
@@ -29,6 +29,7 @@ pub(crate) fn test(arguments: &[&str]) -> Result<()> {
         ["install", system, release] => install_test::run(System::named(system)?, Some(release)),
         ["install", ..] => bail!("usage: cargo xtask vm install [SYSTEM [RELEASE]]"),
         ["node"] => node_tests::test(&[]),
+        ["storage"] => node_tests::storage(),
         ["bench"] => node_tests::bench(),
         filters => node_tests::test(filters),
     }

@@ -12,28 +12,32 @@ use crate::{clients, dashboard, docker, download, ha, native, requirements, test
 const KERNEL_OPTIONS: &str =
     "quiet loglevel=3 hugepages=8 systemd.wants=tests.service systemd.mask=serial-getty@ttyS0.service";
 
+const NEXTEST: &str = "cargo-nextest nextest run --profile vm --show-progress counter \
+    --binaries-metadata /mnt/binaries.json --cargo-metadata /mnt/cargo.json";
+
 /// Runs the tests of nextest's profile `vm`; with filters, those whose names contain one.
 pub(super) fn test(filters: &[&str]) -> Result<()> {
-    run_in_guest(&format!(
-        "cargo-nextest nextest run --profile vm --show-progress counter \
-         --binaries-metadata /mnt/binaries.json --cargo-metadata /mnt/cargo.json {}",
-        filters.join(" ")
-    ))
+    run_in_guest(&format!("{NEXTEST} {}", filters.join(" ")), true)
+}
+
+/// Runs those of them that test images and DRBD. They need no release build of the server.
+pub(super) fn storage() -> Result<()> {
+    run_in_guest(&format!("{NEXTEST} -E 'package(corten-volume) or package(corten-replication)'"), false)
 }
 
 /// Compares the overlay with a tunnel that is set up by hand, both with the kernel's WireGuard.
 pub(super) fn bench() -> Result<()> {
     // The program is built with the tests, and spends its time in system calls.
-    run_in_guest(&format!("'{}/debug/bench' network --overlay wireguard --throughput-only", target().display()))
+    run_in_guest(&format!("'{}/debug/bench' network --overlay wireguard --throughput-only", target().display()), true)
 }
 
-fn run_in_guest(command: &str) -> Result<()> {
+fn run_in_guest(command: &str, needs_server: bool) -> Result<()> {
     system::DEFAULT.prepare()?;
     download::cargo::install("cargo-nextest")?;
     let exchange = target().join("vm/exchange");
     let _ = fs::remove_dir_all(&exchange);
     fs::create_dir_all(&exchange)?;
-    prepare_exchange(&exchange, command)?;
+    prepare_exchange(&exchange, command, needs_server)?;
 
     let mut qemu = system::DEFAULT.qemu("4G", KERNEL_OPTIONS);
     qemu.args(["-no-reboot", "-nic", "none", "-serial", "stdio"]);
@@ -48,10 +52,13 @@ fn run_in_guest(command: &str) -> Result<()> {
 }
 
 /// Builds the tests and writes their runner to the exchange directory, which the guest mounts at `/mnt`.
-fn prepare_exchange(exchange: &Path, command: &str) -> Result<()> {
+fn prepare_exchange(exchange: &Path, command: &str, needs_server: bool) -> Result<()> {
     testbox::build()?;
     // Emulation is ten times slower, and so is a debug build.
-    native::server()?;
+    if needs_server {
+        native::server()?;
+        fs::copy(target().join("release/corten"), exchange.join("corten"))?;
+    }
     step("build the tests");
     let list = dashboard::cargo("nextest")?.args([
         "list",
@@ -76,7 +83,8 @@ fn prepare_exchange(exchange: &Path, command: &str) -> Result<()> {
         "mount --mkdir -t 9p -o ro,cache=loose,msize=512000 root '{root}'
          mount --mkdir -t 9p -o ro,cache=loose,msize=512000 target '{target}'
          mount -t tmpfs reports '{root}/target/nextest'
-         cp /mnt/cargo-nextest /mnt/kubectl '{target}/release/corten' /usr/local/bin/
+         cp /mnt/cargo-nextest /mnt/kubectl /usr/local/bin/
+         test ! -e /mnt/corten || cp /mnt/corten /usr/local/bin/
          test -e '{kubectl}' || install -D /mnt/kubectl '{kubectl}'
          export CORTEN_BIN=/usr/local/bin/corten CORTEN_KUBECTL=kubectl CORTEN_TESTBOX='{target}/testbox'
          export HOME=/root TERM=dumb CORTEN_VM=1 {must_run}=1 {variables}

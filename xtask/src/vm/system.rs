@@ -16,7 +16,8 @@ pub(super) const DEFAULT: System = System {
     name: "debian-12",
     suite: "bookworm",
     architecture: Architecture::X86_64,
-    packages: "linux-image-amd64,ifupdown,isc-dhcp-client,nfs-kernel-server,xfsprogs,btrfs-progs,wireguard-tools",
+    packages: "linux-image-amd64,ifupdown,isc-dhcp-client,nfs-kernel-server,xfsprogs,btrfs-progs,wireguard-tools,\
+               drbd-utils,dmsetup",
     network_manager: None,
     files: &[
         ("etc/network/interfaces.d/eth0", "allow-hotplug eth0\niface eth0 inet dhcp\n"),

@@ -1,0 +1,82 @@
+//! Parses `/proc/drbd`, where each line has the state of a device at one instant.
+
+use crate::device::{Disk, LinkState};
+
+/// What the kernel says about a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct State {
+    /// The state of its image.
+    pub disk: Disk,
+    /// Whether it can be written.
+    pub is_primary: bool,
+    /// Whether it holds back writes.
+    pub is_suspended: bool,
+    /// `None` if it does not try to connect. Only the transport knows whether `Connecting` follows a lost connection.
+    pub link: Option<LinkState>,
+}
+
+impl State {
+    /// Returns `None` if there is no such device. An unknown state is an error.
+    pub(crate) fn parse(text: &str, minor: u32) -> Result<Option<Self>, String> {
+        let prefix = format!("{minor}: cs:");
+        let Some(line) = text.lines().find_map(|line| line.trim_start().strip_prefix(&prefix)) else { return Ok(None) };
+        parse_line(line).map(Some).ok_or_else(|| format!("DRBD has the unknown state {line:?}"))
+    }
+}
+
+fn parse_line(line: &str) -> Option<State> {
+    let fields = Vec::from_iter(line.split_whitespace());
+    let (connection, roles, disks, flags) = match fields[..] {
+        ["Unconfigured"] => {
+            return Some(State { disk: Disk::Detached, is_primary: false, is_suspended: false, link: None });
+        }
+        // The protocol is blank without a connection.
+        [connection, roles, disks, .., flags] => (connection, roles, disks, flags),
+        _ => return None,
+    };
+    let (own, peer) = disks.strip_prefix("ds:")?.split_once('/')?;
+    let link = match connection {
+        "StandAlone" => None,
+        "Connected" | "SyncSource" | "SyncTarget" | "PausedSyncS" | "PausedSyncT" | "VerifyS" | "VerifyT" => {
+            Some(LinkState::Connected(disk(peer)?))
+        }
+        _ => Some(LinkState::Connecting),
+    };
+    Some(State {
+        disk: disk(own)?,
+        is_primary: roles.starts_with("ro:Primary"),
+        is_suspended: flags.starts_with('s'),
+        link,
+    })
+}
+
+fn disk(name: &str) -> Option<Disk> {
+    Some(match name {
+        "Diskless" | "Failed" => Disk::Detached,
+        "Inconsistent" => Disk::Inconsistent,
+        "Consistent" | "Outdated" => Disk::Consistent,
+        "UpToDate" => Disk::UpToDate,
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_finished_handshake_is_a_connection() {
+        let text = "version: 8.4.11 (api:1/proto:86-101)
+ 0: cs:SyncSource ro:Primary/Secondary ds:UpToDate/Inconsistent C r-----
+    ns:0 nr:0 dw:0 dr:0 al:8 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:0
+ 1: cs:WFBitMapT ro:Secondary/Primary ds:Outdated/UpToDate C r-----
+ 2: cs:Connected ro:Secondary/Primary ds:Attaching/UpToDate C r-----
+10: cs:StandAlone ro:Primary/Unknown ds:Diskless/DUnknown   s-----";
+        let parse = |minor| State::parse(text, minor).map(|state| state.map(|it| (it.disk, it.link, it.is_suspended)));
+        assert_eq!(parse(0), Ok(Some((Disk::UpToDate, Some(LinkState::Connected(Disk::Inconsistent)), false))));
+        assert_eq!(parse(1), Ok(Some((Disk::Consistent, Some(LinkState::Connecting), false))));
+        assert_eq!(parse(10), Ok(Some((Disk::Detached, None, true))));
+        assert_eq!(parse(3), Ok(None));
+        assert!(parse(2).is_err());
+    }
+}
