@@ -26,6 +26,7 @@ pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
         (HA, "recovery::upgrade::"),
         (HA, "revocation::upgrade::"),
         (HA, "ca_rotation::upgrade::"),
+        (HA, "cluster_backup::images::upgrade::"),
     ],
     fetch: releases,
 }];

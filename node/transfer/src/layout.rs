@@ -74,7 +74,14 @@ impl Layout {
     /// Returns the name of a place that is an image.
     pub(crate) fn image_name<'a>(&self, place: &'a Place) -> anyhow::Result<Option<&'a str>> {
         let Place::Volume(name) = place else { return Ok(None) };
-        Ok(self.volume_images().exists(name)?.then_some(name))
+        let is_image = self.volume_images().exists(name)?;
+        let dir = self.volumes_dir.join(name);
+        ensure!(
+            !is_image || !dir.exists(),
+            "{} exists both with and without {EXTENSION}: rename the unused one",
+            dir.display()
+        );
+        Ok(is_image.then_some(name))
     }
 
     /// Mounts a place that is an image.

@@ -119,3 +119,12 @@ fn no_path_leads_outside_a_volume() {
         assert!(client.read(&Entry { size: 6, inode, ..entry(path, Kind::File) }, 0).is_err(), "{path}");
     }
 }
+
+#[test]
+fn a_volume_with_both_a_directory_and_an_image_is_not_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = Client::local(layout(dir.path())).unwrap();
+    fs::write(dir.path().join("volumes/a.img"), "").unwrap();
+    let error = client.open(vec![volume("a")]).unwrap_err().to_string();
+    assert!(error.ends_with("exists both with and without .img: rename the unused one"), "{error}");
+}

@@ -123,6 +123,9 @@ impl Cache {
         let key = (kind, api::key(&object));
         if self.objects.get(&key).is_none_or(|cached| version(cached) <= version(&object)) {
             object["metadata"]["managedFields"].take();
+            if kind != Kind::Class {
+                object["metadata"]["annotations"].take();
+            }
             self.objects.insert(key, object);
         }
     }
@@ -180,7 +183,7 @@ impl Controller<'_> {
         }
         let view = self.view(&volumes);
         let plan = plan::plan(&view);
-        let View { claims, volumes: by_name, now, .. } = view;
+        let View { claims, volumes: by_name, .. } = view;
         for (key, why) in plan.warnings.iter().filter(|(key, why)| self.warnings.get(key) != Some(why)) {
             self.cx.recorder.warning(&self.cx.config.clock, reference(&*claims[key]), "SnapshotFailed", why.clone());
         }
@@ -199,8 +202,11 @@ impl Controller<'_> {
             failure = failure.or(unexpected(self.send(write).await));
         }
         writes.wait_for_caches().await;
-        pace(volumes).await;
-        let delay = plan.next.map(|next| next.duration_since(now).unsigned_abs());
+        let read = claims.len() + by_name.len() + self.cache.objects.len();
+        drop((claims, by_name, volumes));
+        pace(vec![(); read]).await;
+        let delay =
+            plan.next.map(|next| next.duration_since(self.cx.config.clock.now()).try_into().unwrap_or_default());
         failure.map_or(Ok(delay), Err)
     }
 

@@ -7,7 +7,7 @@ use crate::cluster::{Cluster, Kind};
 use crate::json::{name, text};
 use crate::translate::{Manifests, STORAGE_KEY};
 
-/// Returns a message for each claim that has another class than its file asks for.
+/// Returns a message for each claim that cannot become what its file asks for.
 pub(in crate::commands) async fn align(cluster: &Cluster, manifests: &mut Manifests) -> anyhow::Result<Vec<String>> {
     let mut claims = manifests.shared.iter_mut().filter(|object| Kind::of(object) == Kind::Claim).peekable();
     if claims.peek().is_none() {
@@ -24,14 +24,25 @@ pub(in crate::commands) async fn align(cluster: &Cluster, manifests: &mut Manife
 fn fit(claim: &mut Value, live: &Value, namespace: &str) -> Option<String> {
     let size = |amounts: &Value| bytes(text(&amounts["storage"]));
     let spec = &mut claim["spec"];
+    let claim = name(live);
+    let wanted = size(&spec["resources"]["requests"]);
+    let is_bound = live["status"]["phase"] == "Bound";
+    let is_stuck =
+        !is_bound && spec["storageClassName"].is_string() && wanted != size(&live["spec"]["resources"]["requests"]);
     // A request that could not be met may be lowered again.
-    if size(&spec["resources"]["requests"]) <= size(&live["status"]["capacity"]) || live["status"]["phase"] != "Bound" {
+    if !is_bound || wanted <= size(&live["status"]["capacity"]) {
         spec["resources"] = live["spec"]["resources"].clone();
     }
     let class = live["spec"]["storageClassName"].as_str()?;
     let wanted = std::mem::replace(&mut spec["storageClassName"], class.into());
-    let claim = name(live);
-    wanted.as_str().filter(|wanted| *wanted != class).map(|wanted| {
+    let other_class = wanted.as_str().filter(|wanted| *wanted != class);
+    if is_stuck || (!is_bound && other_class.is_some()) {
+        return Some(format!(
+            "the volume {claim} is still waiting for other storage than {STORAGE_KEY} asks for: run `down`, and \
+             `kubectl delete pvc {claim} -n {namespace}`"
+        ));
+    }
+    other_class.map(|wanted| {
         format!(
             "the volume {claim} has the class {class}, but {STORAGE_KEY} asks for {wanted}: convert it with \
              `corten volume move {namespace}/{claim} --class {wanted}` on a server"
@@ -61,5 +72,9 @@ mod tests {
             assert_eq!(claim["spec"], spec(Some("a"), expected));
             assert_eq!(message.is_some_and(|text| text.contains("move p/db --class b")), differs);
         }
+        let mut pending = live("9Ti");
+        pending["status"] = json!({"phase": "Pending"});
+        let message = |size| fit(&mut json!({"spec": spec(Some("a"), size)}), &pending, "p").unwrap_or_default();
+        assert!(message("9Ti").is_empty() && message("1Gi").contains("delete pvc db -n p"));
     }
 }

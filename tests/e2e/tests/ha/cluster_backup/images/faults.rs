@@ -122,7 +122,7 @@ fn data_survives_restarts_and_is_never_replaced_silently() {
         assert_eq!(run(server, "copy", "cat file")?, "second");
 
         server.corten("down", [""; 0]).run()?;
-        let aside = server.dir().join("aside");
+        let aside = image.with_extension("aside");
         fs::rename(&image, &aside)?;
         server.resume()?;
         expect_why(server, "pod/data", "corten backup restore latest --namespace demo --claim data")?;

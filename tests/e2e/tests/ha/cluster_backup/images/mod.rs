@@ -5,6 +5,7 @@ mod compose;
 mod faults;
 mod moves;
 mod smoke;
+mod upgrade;
 
 use corten_e2e::cluster::{create_pod, get};
 
