@@ -65,7 +65,7 @@ pub(super) fn restore_in_place(application: &mut Application) -> Result<()> {
 /// As with the systemd service: the pods keep running.
 pub(super) fn replace_a_damaged_store(application: &mut Application) -> Result<()> {
     let (server, damaged) = (application.lan.server(), &application.lan.hosts[BUILDER]);
-    let databases = || damaged.leftovers().into_iter().filter(|line| line.contains("postgres -h")).collect::<Vec<_>>();
+    let databases = || damaged.leftovers().into_iter().filter(|line| is_postmaster(line)).collect::<Vec<_>>();
     let before = databases();
     damaged.terminate()?;
     store_files(damaged, "ckp")?.iter().try_for_each(|file| flip(file))?;
@@ -74,6 +74,17 @@ pub(super) fn replace_a_damaged_store(application: &mut Application) -> Result<(
     damaged.join_as_server(server)?.run()?;
     ensure!(before.len() == 1 && databases() == before, "{before:?} became {:?}", databases());
     verify(application, "the replacement of a damaged store")
+}
+
+/// A backend has its parent's command line for a moment, as after each readiness probe.
+fn is_postmaster(leftover: &str) -> bool {
+    let parent = || {
+        let pid = leftover.strip_prefix("process ")?.split(':').next()?;
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim();
+        std::fs::read_to_string(format!("/proc/{parent}/comm")).ok()
+    };
+    leftover.contains("postgres -h") && parent().is_some_and(|name| name.trim() != "postgres")
 }
 
 pub(super) fn remove_and_add_a_server(application: &mut Application) -> Result<()> {
