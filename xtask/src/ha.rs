@@ -43,6 +43,7 @@ pub(crate) const CLIENTS: &[Client] = &[
             (HA, "cluster_backup::application::"),
             (HA, "cluster_backup::images::application::"),
             (HA, "maintenance::application::"),
+            (HA, "replicated::"),
         ],
         fetch: base_images::postgres,
     },

@@ -47,7 +47,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test [--no-skip] [FILTER]
                   install missing tools, run the checks, the unit tests, and the main path of every feature end to end;
                   with --no-skip, fail if root, a client or the reference data is unavailable
-  test --all      also run every other suite but vm and soak, and print one summary
+  test --all      also run every other suite but vm, replicated and soak, and print one summary
   vm [install [SYSTEM [RELEASE]] | node | FILTER]
                   in emulated Debian servers: install a release, follow the README and add a worker, then run the node's
                   tests; SYSTEM is debian-12 (the default), debian-13 or debian-13-arm64, and RELEASE a directory
@@ -63,7 +63,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   upgrade [FILTER]
                   build the releases from the git history, and test the upgrade of their clusters to this checkout
   bench NAME      run a benchmark with a release build and print its medians; `bench --help` lists them
-  vm storage      test images and DRBD in the virtual machine, without a release build
+  vm storage      test the images of volumes in the virtual machine, without a release build
+  replicated      test replicated volumes, through faults of emulated machines
   vm bench        measure the overlay with the kernel's WireGuard, in the virtual machine
   soak [--minutes N]
                   churn pods, Services, custom resources and builds with corten limited to 256 MiB, and check that its
@@ -159,6 +160,10 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     }
     if let ("bench", Some(&("backup" | "volumes"))) = (program, words.first()) {
         command.env("CORTEN_RESTIC", ha::restic()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
+    }
+    if program == "bench" && words.contains(&"--replicated") {
+        setup::packages(&["postgresql"])?;
+        command.env("CORTEN_VM_SYSTEM", vm::workers()?);
     }
     if program == "chaos" {
         command.env("CORTEN_DOCKER", docker::client_tools()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);

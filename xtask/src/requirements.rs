@@ -73,7 +73,6 @@ const MANUAL_TESTS: &[Test] = &[
     ("corten-apiserver", "watch_throughput"),
     ("corten-e2e", "long_the_windows_client_deploys_under_wine"),
     ("corten-e2e", "write_format_1_fixture"),
-    ("corten-replication", "write_blocks_until_killed"),
     ("corten-scheduler", "decisions_per_second"),
     ("corten-store", "write_until_killed"),
 ];

@@ -27,6 +27,7 @@ const NAMED: &[Suite] = &[
     Suite("ingress", &[ingress::LONG_CLIENTS]),
     Suite("long", &[]),
     Suite("monitoring", &[monitoring::LONG_CLIENTS]),
+    Suite("replicated", &[crate::vm::CLIENTS]),
     Suite("upgrade", &[upgrade::LONG_CLIENTS]),
 ];
 

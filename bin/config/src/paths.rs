@@ -102,6 +102,12 @@ impl Paths {
         self.run_dir.join("agent")
     }
 
+    /// Returns the directory with the state of the DRBD devices.
+    #[must_use]
+    pub fn replicas_run_dir(&self) -> PathBuf {
+        self.agent_run_dir().join("replicas")
+    }
+
     /// Returns the file in which a backup records the containers that it has frozen.
     #[must_use]
     pub fn pause_file(&self) -> PathBuf {

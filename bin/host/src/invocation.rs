@@ -26,6 +26,7 @@ pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
             Some(Ok(corten_ingress::proxy_main()))
         }
         Some(name) if name == corten_supervisor::KEEPER_PROGRAM => Some(Ok(corten_supervisor::keeper_main())),
+        Some(name) if name == corten_drbd::RELAY_PROGRAM => Some(Ok(corten_drbd::relay_main())),
         Some(name) if name == corten_transfer::PROGRAM => {
             descriptors::raise_limit();
             Some(corten_transfer::server_main().map(|()| ExitCode::SUCCESS))

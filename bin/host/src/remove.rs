@@ -195,8 +195,12 @@ impl StoppedCluster {
         if let Some(namespace) = &self.namespace {
             network_namespace::enter(namespace)?;
         }
-        purge_runtime(&self.settings)?;
         let settings = &self.settings;
+        // First, because a process cannot exit while DRBD holds back its writes.
+        let images = corten_volume::Images::new(&settings.paths.volumes_dir(), 0);
+        corten_drbd::stop_all(&images, &settings.paths.replicas_run_dir())
+            .context("cannot stop a replicated volume")?;
+        purge_runtime(settings)?;
         let dirs = [settings.paths.engine().data_dir, settings.paths.agent_dir(), settings.paths.run_dir.clone()];
         // The operator may have mounted a disk for the volumes, which the next start needs.
         if !mounts::unmount_below(&dirs, Some(&settings.paths.volumes_dir()))? {

@@ -43,6 +43,7 @@ mod pod_gc;
 mod pods;
 mod provisioner;
 mod replicas;
+mod replicated_volumes;
 mod root_ca;
 mod service_account_tokens;
 mod service_accounts;
@@ -165,6 +166,7 @@ const CONTROLLERS: &[(&str, Controller)] = &[
     ("ephemeral-volume", |cx| ephemeral_volumes::run(cx).boxed()),
     ("attachdetach", |cx| attach_detach::run(cx).boxed()),
     ("volume-expand", |cx| volume_expansion::run(cx).boxed()),
+    ("replicated-volume", |cx| replicated_volumes::run(cx).boxed()),
     ("volume-snapshot", |cx| volume_snapshots::run(cx).boxed()),
     ("bootstrap-token-cleaner", |cx| bootstrap_tokens::run(cx).boxed()),
     ("horizontal-pod-autoscaler", |cx| horizontal_pod_autoscaler::run(cx).boxed()),

@@ -126,7 +126,8 @@ mod tests {
     #[test]
     fn an_image_has_its_new_capacity_only_once_its_node_has_expanded_it() {
         let image = |annotations: Value| {
-            let spec = json!({"capacity": {"storage": "1Gi"}, "csi": local_volume::csi_source("v", 0)});
+            let spec =
+                json!({"capacity": {"storage": "1Gi"}, "csi": local_volume::csi_source("v", &[].into()).unwrap()});
             from_json(json!({"metadata": {"annotations": annotations}, "spec": spec}))
         };
         let claim = claim("Bound", "2Gi", "1Gi");

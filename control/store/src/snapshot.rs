@@ -5,6 +5,7 @@ use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 
+use crate::machine::EPOCH_KEY;
 use crate::model::{Entry, Keys, Revision};
 
 /// The state at one revision; immutable, cheap to clone, never blocks writers.
@@ -23,6 +24,12 @@ impl Snapshot {
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// See [`Store::epoch`](crate::Store::epoch).
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.get(EPOCH_KEY).and_then(|entry| str::from_utf8(&entry.value).ok()?.parse().ok()).unwrap_or(0)
     }
 
     /// Entry of a key.

@@ -239,6 +239,7 @@ pub enum Cause {
     VolumeMountFailed,
     VolumeOverClaim,
     VolumeAlmostFull,
+    VolumeDegraded,
     DataNotPersistent,
 
     NoMatchingPods,

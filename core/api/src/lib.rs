@@ -23,6 +23,7 @@ pub mod placement;
 pub mod pod_options;
 pub mod protobuf;
 pub mod quantity;
+pub mod replication;
 pub mod scan;
 pub mod schema;
 pub mod selector;

@@ -12,6 +12,7 @@ use crate::api::core::v1::{Node, PersistentVolume};
 use crate::cron::Schedule;
 use crate::meta::ObjectMeta;
 use crate::quantity::Quantity;
+use crate::replication::{self, REBUILD_PARAMETER, REPLICAS_PARAMETER};
 use crate::well_known::LOCAL_PATH_STATE_ANNOTATION;
 
 /// The name of the provisioner, and of the CSI driver in its volumes and snapshots.
@@ -157,11 +158,20 @@ pub fn attribute<'a>(volume: &'a PersistentVolume, name: &str) -> Option<&'a str
     volume.spec.as_ref()?.csi.as_ref()?.volume_attributes.as_ref()?.get(name).map(String::as_str)
 }
 
-/// Returns the `spec.csi` of a new volume.
-#[must_use]
-pub fn csi_source(name: &str, reserve_percent: u64) -> Value {
-    let attributes = json!({RESERVE_PARAMETER: reserve_percent.to_string()});
-    json!({"driver": DRIVER, "volumeHandle": name, "fsType": "btrfs", "volumeAttributes": attributes})
+/// Returns the `spec.csi` of a new volume of a class with these parameters.
+pub fn csi_source(name: &str, parameters: &BTreeMap<String, String>) -> Result<Value, String> {
+    const KNOWN: [&str; 3] = [RESERVE_PARAMETER, REPLICAS_PARAMETER, REBUILD_PARAMETER];
+    if let Some(unknown) = parameters.keys().find(|key| !KNOWN.contains(&key.as_str())) {
+        return Err(format!("the parameter {unknown:?} is not supported, only {}", KNOWN.join(", ")));
+    }
+    let [reserve, replicas, rebuild] = KNOWN.map(|key| parameters.get(key).map(String::as_str));
+    if !replication::is_requested(replicas)? && rebuild.is_some() {
+        return Err(format!("the parameter {REBUILD_PARAMETER} needs {REPLICAS_PARAMETER}: \"2\""));
+    }
+    replication::rebuild_delay(rebuild)?;
+    let mut attributes = json!(parameters);
+    attributes[RESERVE_PARAMETER] = reserve_percent(reserve)?.to_string().into();
+    Ok(json!({"driver": DRIVER, "volumeHandle": name, "fsType": "btrfs", "volumeAttributes": attributes}))
 }
 
 /// Parses the value of [`RESERVE_PARAMETER`].
@@ -176,6 +186,12 @@ pub fn reserve_percent(value: Option<&str>) -> Result<u64, String> {
 pub fn image_bytes(capacity: u64, reserve_percent: u64) -> u64 {
     let bytes = u128::from(capacity) * u128::from(100 + reserve_percent) / 100 + u128::from(OVERHEAD_BYTES);
     u64::try_from(bytes.next_multiple_of(1 << 20)).unwrap_or(u64::MAX)
+}
+
+/// Returns the size of a volume's image for a capacity.
+#[must_use]
+pub fn size_of_image(volume: &PersistentVolume, capacity: u64) -> u64 {
+    image_bytes(capacity, reserve_percent(attribute(volume, RESERVE_PARAMETER)).unwrap_or(0))
 }
 
 /// Parses a quantity of storage; 0 if it is invalid.

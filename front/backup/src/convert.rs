@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use corten_api::local_volume::{self, CONVERTED_ANNOTATION, DRIVER, RESERVE_PARAMETER, SUPPORT_ANNOTATION, Support};
+use corten_api::local_volume::{self, CONVERTED_ANNOTATION, DRIVER, SUPPORT_ANNOTATION, Support};
+use corten_api::replication::{self, REPLICAS_PARAMETER, SUPPORTED};
 use corten_api::well_known::{LOCAL_PATH, LOCAL_PATH_STATE_ANNOTATION, PROVISIONED_BY_ANNOTATION};
 use serde_json::{Value, json};
 
@@ -14,7 +15,7 @@ use crate::json::{self, annotation, name, text};
 pub(crate) struct Class {
     pub(crate) name: String,
     /// Set if its volumes are images.
-    reserve_percent: Option<u64>,
+    csi: Option<Value>,
 }
 
 impl Class {
@@ -24,9 +25,9 @@ impl Class {
         let class = class.with_context(|| format!("there is no class {wanted:?}: see `kubectl get storageclass`"))?;
         let provisioner = text(&class["provisioner"]);
         ensure!([DRIVER, LOCAL_PATH].contains(&provisioner), "the class {wanted} has no built-in provisioner");
-        let reserve = local_volume::reserve_percent(class["parameters"][RESERVE_PARAMETER].as_str());
-        let reserve_percent = (provisioner == DRIVER).then_some(reserve).transpose().map_err(anyhow::Error::msg)?;
-        Ok(Self { name: wanted.to_owned(), reserve_percent })
+        let parameters = serde_json::from_value(class["parameters"].clone()).unwrap_or_default();
+        let csi = (provisioner == DRIVER).then(|| local_volume::csi_source("", &parameters));
+        Ok(Self { name: wanted.to_owned(), csi: csi.transpose().map_err(anyhow::Error::msg)? })
     }
 
     /// Changes a volume whose data is on `node`.
@@ -37,9 +38,10 @@ impl Class {
         let own_name = name(volume).to_owned();
         json::remove(volume, "/spec", &["csi", "local"]);
         json::forget_image(volume);
-        let provisioner = match self.reserve_percent {
-            Some(reserve) => {
-                volume["spec"]["csi"] = local_volume::csi_source(&own_name, reserve);
+        let provisioner = match &self.csi {
+            Some(csi) => {
+                volume["spec"]["csi"] = csi.clone();
+                volume["spec"]["csi"]["volumeHandle"] = json!(own_name);
                 DRIVER
             }
             None => {
@@ -67,4 +69,16 @@ pub(crate) fn check_support(node: &Value) -> anyhow::Result<()> {
         Err(_) => "upgrade corten on it".to_owned(),
     };
     anyhow::bail!("{} cannot have volumes of the class {}: {why}", name(node), local_volume::CLASS)
+}
+
+/// Fails if a volume is replicated, and the node cannot have its first copy.
+pub(crate) fn check_replication(volume: &Value, node: &Value) -> anyhow::Result<()> {
+    let replicas = volume["spec"]["csi"]["volumeAttributes"][REPLICAS_PARAMETER].as_str();
+    let support = annotation(node, replication::SUPPORT_ANNOTATION);
+    ensure!(
+        replication::is_requested(replicas) != Ok(true) || support == SUPPORTED,
+        "{} cannot have replicated volumes: {support}",
+        name(node)
+    );
+    Ok(())
 }

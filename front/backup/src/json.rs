@@ -5,6 +5,7 @@ pub(crate) use corten_api::json::{annotation, is_terminating, items, label, name
 use corten_api::local_volume::{
     self, DRIVER, REPORT_ANNOTATION, REQUESTS_ANNOTATION, RESERVE_PARAMETER, SIZE_ANNOTATION,
 };
+use corten_api::replication::{self, Replication};
 use corten_api::well_known::{
     COMPOSE_MANAGER, HOSTNAME_LABEL, LOCAL_PATH, MANAGED_BY_LABEL, MOVING_FROM_ANNOTATION, PROVISIONED_BY_ANNOTATION,
     VOLUME_NODE_LABEL,
@@ -73,6 +74,18 @@ pub(crate) fn capacity(volume: &Value) -> u64 {
 /// Removes what a volume records about its previous image.
 pub(crate) fn forget_image(volume: &mut Value) {
     remove(volume, "/metadata/annotations", &[REPORT_ANNOTATION, REQUESTS_ANNOTATION, SIZE_ANNOTATION]);
+}
+
+pub(crate) fn replication(volume: &Value) -> Option<Replication> {
+    Replication::parse(annotation(volume, replication::ANNOTATION))
+}
+
+/// Makes a replicated volume start anew from the image on its node. Its previous copies stay on their disks.
+pub(crate) fn forget_copies(volume: &mut Value) {
+    let Some(old) = replication(volume) else { return };
+    let new = Replication { revision: old.revision, ..Replication::default() };
+    volume["metadata"]["annotations"][replication::ANNOTATION] = json!(new.next());
+    remove(volume, "/metadata/labels", &Vec::from_iter(old.labels().keys().map(String::as_str)));
 }
 
 /// Assigns a built-in volume to a node.

@@ -18,6 +18,7 @@ mod retention;
 mod objects;
 mod repository;
 
+mod accept;
 mod cluster;
 mod workloads;
 
@@ -28,6 +29,7 @@ mod move_volumes;
 mod restore;
 mod volumes;
 
+pub use accept::accept_copy;
 pub use cluster::{Cluster, TlsPort};
 pub use create::create;
 pub use maintain::{list, prune, record_attempt, run_scheduled, verify};

@@ -74,16 +74,28 @@ pub fn move_volumes(
         }
     };
     for volume in &mover.volumes {
-        workloads::assign(cluster, name(volume), target, |volume| mover.convert(volume))
+        let is_copied = mover.needs_copy(volume);
+        let change = |volume: &mut Value| {
+            mover.convert(volume);
+            is_copied.then(|| json::forget_copies(volume));
+        };
+        workloads::assign(cluster, name(volume), target, change)
             .context("the move is incomplete: run this command again")?;
     }
     mover.convert_claims(&named)?;
     mover.restart(&[])?;
     for (copy, replaced) in copies.iter().zip(replaced) {
         let path = if copy.node == to { replaced } else { copy.client.set_aside(&copy.place)? };
+        let Some(path) = path else {
+            say!(
+                "`corten volume ls` lists the previous copies of {} as Orphaned; delete them when you no longer need them.",
+                copy.label
+            );
+            continue;
+        };
         say!(
             "The previous data is in {} on {}; delete it when you no longer need it.",
-            printable(&path.unwrap_or_default().to_string_lossy()),
+            printable(&path.to_string_lossy()),
             copy.node
         );
     }
@@ -212,6 +224,7 @@ impl Mover<'_> {
         }
         if image_bytes.is_some() {
             convert::check_support(self.target)?;
+            convert::check_replication(&converted, self.target)?;
             ensure!(
                 json::image_bytes(volume).is_some() || disk_bytes <= json::capacity(volume),
                 "{label} holds {}, which is more than it claims: raise its spec.resources.requests.storage first",

@@ -1,8 +1,9 @@
 //! `corten volume ls`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::local_volume::{REPORT_ANNOTATION, Report};
+use corten_api::replication::{Replication, State};
 use corten_api::well_known::{HOLLOW_NODE_LABEL, LOCAL_PATH_STATE_ANNOTATION, MOVING_FROM_ANNOTATION};
 use corten_base::Timestamp;
 use corten_cli::{Output, format_size, printable};
@@ -27,6 +28,9 @@ struct Row {
     class: Option<String>,
     /// The number of snapshots of an image.
     snapshots: Option<usize>,
+    /// The nodes with copies of a replicated volume.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    replicas: Vec<String>,
     /// The time of its latest complete copy on another machine.
     backup: Option<Timestamp>,
 }
@@ -44,18 +48,28 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
             Err(error) => eprintln!("warning: {}", printable(&format!("{error:#}"))),
         }
     }
+    let up = BTreeSet::from_iter(used.keys().cloned());
     let mut rows = Vec::new();
     for volume in cluster.list(VOLUMES)? {
         let Some(node) = json::data_node(&volume) else { continue };
         let file = format!("{}{}", name(&volume), json::image_bytes(&volume).map_or("", |_| IMAGE_EXTENSION));
-        let found = used.get_mut(node).map(|directories| directories.remove(&file));
+        let copies = json::replication(&volume).filter(|record| record.copies().next().is_some());
+        let mut found = copies.is_none().then(|| used.get_mut(node).map(|files| files.remove(&file))).flatten();
+        for copy in copies.iter().flat_map(|record| record.copies().chain(&record.retired)) {
+            let bytes = used.get_mut(&copy.node).map(|files| files.remove(&copy.file_name(name(&volume))));
+            found = found.or(bytes.filter(|_| copy.node == node));
+        }
+        let replication = copies.as_ref().map(|record| record.state(|node| up.contains(node)));
         let report = report(&volume);
         let state = match found {
             None => "Unreachable",
             _ if !annotation(&volume, MOVING_FROM_ANNOTATION).is_empty() => "Moving",
             Some(None) if annotation(&volume, LOCAL_PATH_STATE_ANNOTATION) != "pending" => "Lost",
             Some(Some(_)) if report.as_ref().is_some_and(|report| report.capacity == 0) => "Unavailable",
-            _ => text(&volume["status"]["phase"]),
+            _ => match replication {
+                None | Some(State::Replicated) => text(&volume["status"]["phase"]),
+                Some(state) => state.name(),
+            },
         };
         rows.push(Row {
             claim: claim_of(&volume),
@@ -66,6 +80,7 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
             capacity: volume["spec"]["capacity"]["storage"].as_str().map(str::to_owned),
             class: volume["spec"]["storageClassName"].as_str().map(str::to_owned),
             snapshots: report.map(|report| report.snapshot_count()),
+            replicas: copies.iter().flat_map(Replication::copies).map(|copy| copy.node.clone()).collect(),
             backup: record.off_machine.get(name(&volume)).copied(),
         });
     }
@@ -82,6 +97,7 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
             capacity: None,
             class: None,
             snapshots: None,
+            replicas: Vec::new(),
             backup: None,
         });
     }
@@ -106,11 +122,12 @@ fn print(rows: Vec<Row>) {
             Some(row.volume),
             row.class,
             row.snapshots.map(|count| count.to_string()),
+            Some(row.replicas.join(",")).filter(|nodes| !nodes.is_empty()),
         ];
         cells.map(|cell| printable(cell.as_deref().unwrap_or("-")).into_owned())
     };
-    let header =
-        ["CLAIM", "NODE", "USED", "CAPACITY", "STATE", "BACKUP", "VOLUME", "CLASS", "SNAPSHOTS"].map(str::to_owned);
+    let header = ["CLAIM", "NODE", "USED", "CAPACITY", "STATE", "BACKUP", "VOLUME", "CLASS", "SNAPSHOTS", "REPLICAS"]
+        .map(str::to_owned);
     let lines: Vec<_> = [header].into_iter().chain(rows.into_iter().map(cells)).collect();
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or_default();
     let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();

@@ -53,7 +53,10 @@ pub(crate) fn assign(cluster: &Cluster, volume: &str, node: &Value, change: impl
     let volume =
         cluster.get(&format!("{VOLUMES}/{volume}"))?.with_context(|| format!("the volume {volume} is gone"))?;
     cluster.update(&volume, |volume| {
-        if json::label(volume, corten_api::well_known::VOLUME_NODE_LABEL) == name(node) {
+        // The affinity of a replicated volume may also name its other copy.
+        if json::label(volume, corten_api::well_known::VOLUME_NODE_LABEL) == name(node)
+            && json::replication(volume).is_none()
+        {
             json::remove(volume, "/metadata/annotations", &[corten_api::well_known::MOVING_FROM_ANNOTATION]);
             json::forget_image(volume);
         } else {

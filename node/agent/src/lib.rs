@@ -111,7 +111,7 @@ use sources::Sources;
 use static_pods::{Mirrors, StaticPods};
 use stats::Stats;
 use suspend::Suspension;
-use volumes::{LocalVolumeManager, Volumes};
+use volumes::{LocalVolumeManager, ReplicaManager, Replicas, Volumes};
 use warnings::Warnings;
 
 /// One node's agent.
@@ -127,6 +127,7 @@ pub struct Agent {
     ready: watch::Sender<bool>,
     shutdown: NodeShutdown,
     suspension: Suspension,
+    replicas: Option<Replicas>,
 }
 
 impl Agent {
@@ -142,6 +143,7 @@ impl Agent {
         let log_catalog = Arc::new(Catalog::open(live, archive, config.node.log_archive_size));
         Arc::new(Self {
             warnings: Warnings::new(Arc::clone(&config)),
+            replicas: config.replicas.clone().map(Replicas::new),
             config,
             lookup,
             stats,
@@ -235,6 +237,21 @@ impl Agent {
                 let (passes, bound) = (eviction_manager.node_fs(), local_volumes.bound_volumes());
                 volumes::publish_image_support(images, &config.client, nodes.clone(), name, passes, bound)
             });
+            let (sources, woken) = (Arc::clone(&shared.sources), Arc::clone(&local_volumes));
+            let on_change = move |volume: &str| {
+                woken.wake(volume);
+                sources.notify_volumes(None);
+            };
+            let replicas = self.replicas.as_ref().map(|replicas| ReplicaManager {
+                replicas,
+                client: &config.client,
+                node: name,
+                nodes: nodes.clone(),
+                warnings: &self.warnings,
+                on_change: &on_change,
+                problems: parking_lot::Mutex::default(),
+            });
+            let replicas = replicas.as_ref().map(|manager| manager.run(eviction_manager.node_fs()));
             let disk_monitor = DiskMonitor {
                 config,
                 lookup: &self.lookup,
@@ -257,6 +274,7 @@ impl Agent {
                 () = PodManager::run(shared) => {}
                 () = local_volumes.run(&self.warnings) => {}
                 Some(()) = OptionFuture::from(image_support) => {}
+                Some(()) = OptionFuture::from(replicas) => {}
                 () = metrics_history::record(config, &self.lookup, &self.stats) => {}
                 () = disk_monitor.run(eviction_manager.node_fs(), &disk_filling) => {}
                 () = self.warnings.run() => {}
@@ -276,6 +294,7 @@ impl Agent {
     /// pods have terminated and their status is written, or their grace period has expired.
     pub async fn shut_down(&self) {
         self.shutdown.run(&self.config.shutdown, &self.lookup).await;
+        OptionFuture::from(self.replicas.as_ref().map(Replicas::stop)).await;
     }
 
     /// Stops all containers gracefully without failing their pods. The caller then stops the agent and removes the

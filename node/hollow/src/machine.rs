@@ -174,6 +174,7 @@ impl Machine {
             recreate_node: true,
             secrets_in_memory: false,
             volume_images: None,
+            replicas: None,
             shutdown: SHUTDOWN
                 .map(|(priority, seconds)| ShutdownGracePeriod { priority, time: Duration::from_secs(seconds) })
                 .into(),

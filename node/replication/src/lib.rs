@@ -10,11 +10,6 @@ mod device;
 mod plan;
 mod record;
 
-mod drbd;
-mod state;
-
 pub use device::{Device, Disk, Link, LinkState, Local};
-pub use drbd::{Resource, load_module};
-pub use plan::{Hints, Status, Step, plan};
+pub use plan::{Hints, Status, Step, plan, tear_down};
 pub use record::{AttachmentId, Record, Replica, Side};
-pub use state::State;

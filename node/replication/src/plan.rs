@@ -107,8 +107,9 @@ fn is_allowed(side: Side, record: &Record, link: Link) -> bool {
     link.state != LinkState::Lost && record.holder.is_none() && record[side.other()].attachment == Some(link.peer)
 }
 
-/// The writers die first, so that none learns of a write that only this copy has.
-fn tear_down(device: &Device) -> Step {
+/// Plans the removal of a device. The writers die first, so that none learns of a write that only this copy has.
+#[must_use]
+pub fn tear_down(device: &Device) -> Step {
     match device {
         Device { has_writers: true, .. } => Step::KillWriters,
         Device { link: Some(_), .. } => Step::Disconnect,

@@ -86,7 +86,14 @@ impl Layout {
 
     /// Mounts a place that is an image.
     pub(crate) fn open_image(&self, place: &Place) -> anyhow::Result<Option<Volume>> {
-        Ok(self.image_name(place)?.map(|name| self.volume_images().open(name)).transpose()?)
+        let open = || Ok(self.image_name(place)?.map(|name| self.volume_images().open(name)).transpose()?);
+        self.mounted_image(place).map_or_else(open, |volume| Ok(Some(volume)))
+    }
+
+    /// Returns a place that is a mounted image, or the primary copy of a replicated volume.
+    pub(crate) fn mounted_image(&self, place: &Place) -> Option<Volume> {
+        let Place::Volume(name) = place else { return None };
+        self.image_name(place).ok().and_then(|_| self.volume_images().in_use(name))
     }
 
     pub(crate) fn inventory(&self) -> anyhow::Result<Inventory> {

@@ -111,14 +111,19 @@ fn respond(value: impl Serialize) -> anyhow::Result<Vec<u8>> {
 }
 
 fn usage(layout: &Layout, place: &Place) -> anyhow::Result<Option<Usage>> {
-    layout.path(place)?.try_exists()?.then(|| Root::open(layout, place)?.usage()).transpose()
+    let exists = layout.mounted_image(place).is_some() || layout.path(place)?.try_exists()?;
+    exists.then(|| Root::open(layout, place)?.usage()).transpose()
 }
 
 fn volume_directories(layout: &Layout) -> anyhow::Result<Vec<VolumeDirectory>> {
-    let mut found = Vec::new();
+    let (images, mut found) = (layout.volume_images(), Vec::new());
     for name in names(&layout.volumes_dir)?.into_iter().filter(|name| !name.starts_with('.')) {
         let usage = match name.strip_suffix(corten_volume::EXTENSION) {
-            Some(image) => image_usage(layout, image),
+            Some(image) => image_usage(layout, &name, images.mounted(image)),
+            None if name.ends_with(corten_api::replication::EXTENSION) => {
+                let mount = name.rsplitn(3, '.').nth(2).and_then(|volume| images.replica_mount(volume).ok());
+                image_usage(layout, &name, mount.and_then(|mount| mount.mounted()))
+            }
             None => usage(layout, &Place::Volume(name.clone()))?,
         };
         found.extend(usage.map(|usage| VolumeDirectory { name, usage }));
@@ -127,10 +132,9 @@ fn volume_directories(layout: &Layout) -> anyhow::Result<Vec<VolumeDirectory>> {
 }
 
 /// Returns the space that is used in an image, or its whole size if it is not mounted.
-fn image_usage(layout: &Layout, name: &str) -> Option<Usage> {
-    let images = layout.volume_images();
-    let bytes = images.path(name).metadata().ok()?.len();
-    let used = images.mounted(name).and_then(|volume| volume.used_bytes().ok());
+fn image_usage(layout: &Layout, file: &str, mounted: Option<corten_volume::Volume>) -> Option<Usage> {
+    let bytes = layout.volumes_dir.join(file).metadata().ok()?.len();
+    let used = mounted.and_then(|volume| volume.used_bytes().ok());
     Some(Usage { disk_bytes: used.unwrap_or(bytes), bytes })
 }
 
@@ -138,8 +142,11 @@ fn image_usage(layout: &Layout, name: &str) -> Option<Usage> {
 fn writers(layout: &Layout, places: &[Place]) -> anyhow::Result<Vec<BTreeSet<PathBuf>>> {
     let containers = Containers::find(&Freezer::open(&layout.cgroup_root)?);
     let real_path = |place| {
-        let image = layout.image_name(place).ok()?.and_then(|name| layout.volume_images().mounted(name));
-        image.map_or_else(|| layout.path(place).ok(), |volume| Some(volume.data()))?.canonicalize().ok()
+        layout
+            .mounted_image(place)
+            .map_or_else(|| layout.path(place).ok(), |volume| Some(volume.data()))?
+            .canonicalize()
+            .ok()
     };
     Ok(places.iter().map(|place| real_path(place).map(|path| containers.writers(&path)).unwrap_or_default()).collect())
 }

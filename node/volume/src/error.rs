@@ -19,6 +19,12 @@ pub enum Error {
     /// The machine lacks something. The text has the remedy.
     #[error("{0}")]
     Unsupported(&'static str),
+    /// The volume is replicated, and its copy on this node is not the primary.
+    #[error("waiting for the copy on this node to become the primary")]
+    NotPrimary,
+    /// The volume is replicated, and only one of its copies has grown.
+    #[error("both copies must be current, and both nodes must have room")]
+    PeerTooSmall,
     /// The name could not be that of a file.
     #[error("{0:?} is not the name of a volume or snapshot")]
     InvalidName(String),

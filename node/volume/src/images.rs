@@ -2,10 +2,10 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{FallocateFlags, IFlags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -131,17 +131,7 @@ impl Images {
         // It may have the file that had this name before.
         let _ = unmount(&root, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
         let device = LoopDevice::attach(&path)?;
-        create_private_dir(&root)?;
-        // Databases then overwrite in place, also on a full volume.
-        match mount(&device.path, &root, "btrfs", MountFlags::NOATIME, c"nodiscard,nodatacow") {
-            Ok(()) => Ok(Volume { root }),
-            Err(Errno::NODEV) => Err(Error::Unsupported("the kernel has no Btrfs: install its module on the node")),
-            Err(Errno::INVAL | Errno::UCLEAN | Errno::IO) => {
-                let why = "it is damaged: see `dmesg` and `btrfs check`, or restore it with `corten backup restore`";
-                Err(io::Error::other(why)).context("mount", &path)
-            }
-            Err(error) => Err(error).context("mount", &path),
-        }
+        mount_device(&device.path, root, &path)
     }
 
     /// The caller has the lock.
@@ -161,16 +151,43 @@ impl Images {
     /// The caller has the lock.
     pub(crate) fn delete(&self, name: &str) -> Result<(), Error> {
         self.unmount(name)?;
-        let path = self.path(name);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result.and_then(|()| corten_base::sync_dir(&self.dir)).context("remove", &path),
-        }
+        remove_file(&self.path(name))
     }
 
     fn device(&self, name: &str) -> Option<LoopDevice> {
         let device = btrfs::device(&self.mounts_dir.join(check_name(name).ok()?)).ok()?;
         LoopDevice::open_if_of(&device.path, &self.path(name))
+    }
+}
+
+/// Mounts the block device of the image at `path`.
+pub(crate) fn mount_device(device: &Path, root: PathBuf, path: &Path) -> Result<Volume, Error> {
+    create_private_dir(&root)?;
+    // Databases then overwrite in place, also on a full volume.
+    match mount(device, &root, "btrfs", MountFlags::NOATIME, c"nodiscard,nodatacow") {
+        Ok(()) => Ok(Volume { root }),
+        Err(Errno::NODEV) => Err(Error::Unsupported("the kernel has no Btrfs: install its module on the node")),
+        Err(Errno::INVAL | Errno::UCLEAN | Errno::IO) => {
+            let why = "it is damaged: see `dmesg` and `btrfs check`, or restore it with `corten backup restore`";
+            Err(io::Error::other(why)).context("mount", path)
+        }
+        Err(error) => Err(error).context("mount", path),
+    }
+}
+
+/// Creates a file that is overwritten in place.
+pub(crate) fn create_file(path: &Path) -> Result<File, Error> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path).context("create", path)?;
+    // On Btrfs, an overwrite would otherwise need new space. Other file systems refuse the flag.
+    let _ =
+        rustix::fs::ioctl_getflags(&file).and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
+    Ok(file)
+}
+
+pub(crate) fn remove_file(path: &Path) -> Result<(), Error> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result.and_then(|()| corten_base::sync_dir(path.parent().unwrap_or(path))).context("remove", path),
     }
 }
 

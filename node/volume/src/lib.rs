@@ -5,6 +5,9 @@
 //! volume-mounts/NAME/data          the subvolume that pods mount
 //! volume-mounts/NAME/snapshots/*   read-only snapshots of it
 //! volume-mounts/NAME/temporary/*   those of backups and clones, which last as long as their lock
+//! volumes/NAME.ID.replica          an image that is one copy of a replicated volume
+//! volumes/.NAME.ID.replica         its DRBD metadata
+//! volume-mounts/NAME.replica       the mount of its DRBD device
 //! ```
 //!
 //! The kernel has all the state, so the node, its transfer sessions and commands can use the same images.
@@ -24,11 +27,13 @@ mod volume;
 
 mod images;
 
+mod replica;
 mod staged;
 
 pub use error::Error;
 pub use images::{EXTENSION, Images};
 pub use loop_device::remove_unused as remove_unused_devices;
 pub use programs::check_support;
+pub use replica::{Devices, Replica, ReplicaMount};
 pub use staged::Staged;
 pub use volume::{DATA, TemporarySnapshot, Volume};

@@ -39,12 +39,22 @@ impl LoopDevice {
                 Err(TryLockError::WouldBlock) => {}
                 Err(TryLockError::Error(error)) => return Err(error).context("lock", image),
             }
-            if let Some(device) = existing().find_map(|number| Self::open_if_of(&device_path(number), image)) {
+            if let Some(device) = Self::find(image) {
                 return Ok(device);
             }
             std::thread::sleep(DETACH_POLL_INTERVAL);
         }
         Err(io::Error::other("another program has locked it")).context("attach", image)
+    }
+
+    /// Attaches an image that nothing else uses.
+    pub(crate) fn attach_unused(image: &Path) -> Result<Self, Error> {
+        Self::attach_locked(&lock_unused(image)?, image)
+    }
+
+    /// Returns the device of an image, if it has one.
+    pub(crate) fn find(image: &Path) -> Option<Self> {
+        existing().find_map(|number| Self::open_if_of(&device_path(number), image))
     }
 
     /// Opens a device if it is attached to this image.
@@ -93,6 +103,19 @@ impl LoopDevice {
         }
         Err(io::Error::other("no loop device is free")).context("attach", image)
     }
+}
+
+/// Opens and locks an image that has no device.
+pub(crate) fn lock_unused(image: &Path) -> Result<File, Error> {
+    let file = File::options().read(true).write(true).open(image).context("open", image)?;
+    for _ in 0..DETACH_POLLS {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(DETACH_POLL_INTERVAL),
+            Err(TryLockError::Error(error)) => return Err(error).context("lock", image),
+        }
+    }
+    Err(io::Error::other("it is still in use")).context("attach", image)
 }
 
 /// Removes the devices of images that are no longer mounted. The kernel refuses to remove the others.

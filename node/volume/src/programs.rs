@@ -43,6 +43,13 @@ pub(crate) fn copy_snapshot(snapshot: &Path, directory: &Path) -> Result<(), Err
     check("btrfs send", &sent)
 }
 
+/// Makes the kernel forget a device that udev has scanned. It would refuse to mount an older state of that file system.
+pub(crate) fn forget(device: &Path) {
+    let forget = |btrfs| Command::new(btrfs).args(["device", "scan", "--forget"]).arg(device).output();
+    // It fails if the device is not known.
+    let _ = find("btrfs").map(forget);
+}
+
 fn find(program: &str) -> Result<PathBuf, Error> {
     let found = DIRECTORIES.iter().map(|directory| Path::new(directory).join(program)).find(|path| path.is_file());
     found.ok_or(Error::Unsupported("btrfs-progs is not installed: install that package on the node"))

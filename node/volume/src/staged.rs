@@ -2,13 +2,10 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use rustix::fs::IFlags;
-
 use crate::error::{Context, Error, check_name};
-use crate::images::{EXTENSION, Images, create_private_dir};
+use crate::images::{EXTENSION, Images, create_file, create_private_dir};
 use crate::programs;
 use crate::volume::{Volume, lock, random_name};
 
@@ -50,11 +47,7 @@ impl Images {
 
     fn create(&self, name: &str, bytes: u64) -> Result<(Volume, File), Error> {
         let path = self.path(name);
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&path).context("create", &path)?;
-        // On Btrfs, an overwrite would otherwise need new space. Other file systems refuse the flag.
-        let _ = rustix::fs::ioctl_getflags(&file)
-            .and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
-        self.allocate(&file, &path, bytes)?;
+        self.allocate(&create_file(&path)?, &path, bytes)?;
         programs::format(&path, bytes)?;
         let volume = self.mount(name)?;
         volume.initialize().context("initialize", &path)?;

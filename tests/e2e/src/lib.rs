@@ -23,6 +23,7 @@ pub mod memory_limit;
 pub mod publisher;
 pub mod reference;
 pub mod releases;
+pub mod replicated;
 pub mod servers;
 pub mod storm;
 pub mod story;

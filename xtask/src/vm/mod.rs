@@ -11,10 +11,36 @@ mod node_tests;
 mod release;
 mod system;
 
+use std::path::PathBuf;
+
 use anyhow::{Result, bail};
 
 use self::system::System;
-use crate::setup;
+use crate::clients::Client;
+use crate::requirements::HA;
+use crate::{native, setup};
+
+/// What the tests of replicated volumes need for their emulated workers. An unoptimized build would be too slow there.
+pub(crate) const CLIENTS: &[Client] = &[
+    Client {
+        variable: "CORTEN_VM_SYSTEM",
+        description: "an emulated Debian server",
+        tests: &[(HA, "replicated::")],
+        fetch: workers,
+    },
+    Client {
+        variable: "CORTEN_BIN",
+        description: "a release build",
+        tests: &[(HA, "replicated::")],
+        fetch: native::server,
+    },
+];
+
+/// Returns the directory of the system that the emulated workers boot.
+pub(crate) fn workers() -> Result<PathBuf> {
+    setup::programs(&[("psql", "postgresql-client"), ("strip", "binutils")])?;
+    system::DEFAULT.prepare().map(|()| system::DEFAULT.directory())
+}
 
 /// `cargo xtask vm [install [SYSTEM [RELEASE]] | node | storage | bench | FILTER...]`.
 pub(crate) fn test(arguments: &[&str]) -> Result<()> {

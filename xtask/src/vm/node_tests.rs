@@ -20,9 +20,9 @@ pub(super) fn test(filters: &[&str]) -> Result<()> {
     run_in_guest(&format!("{NEXTEST} {}", filters.join(" ")), true)
 }
 
-/// Runs those of them that test images and DRBD. They need no release build of the server.
+/// Runs those of them that test the images of volumes. They need no release build of the server.
 pub(super) fn storage() -> Result<()> {
-    run_in_guest(&format!("{NEXTEST} -E 'package(corten-volume) or package(corten-replication)'"), false)
+    run_in_guest(&format!("{NEXTEST} -E 'package(corten-volume)'"), false)
 }
 
 /// Compares the overlay with a tunnel that is set up by hand, both with the kernel's WireGuard.

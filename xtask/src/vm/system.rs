@@ -122,7 +122,7 @@ impl System {
         qemu
     }
 
-    fn directory(&self) -> PathBuf {
+    pub(super) fn directory(&self) -> PathBuf {
         target().join("vm").join(self.name)
     }
 

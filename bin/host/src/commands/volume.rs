@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use corten_cli::Output;
+use anyhow::ensure;
+use corten_cli::{Output, printable};
 use corten_config::Values;
 
 use super::backup::access::Server;
@@ -36,15 +37,39 @@ pub(super) enum Volume {
         #[command(flatten)]
         server: ServerArguments,
     },
+    /// Continue a replicated claim from a copy that may be outdated, when the node with the current one is gone for good
+    Accept {
+        /// The claim
+        #[arg(value_name = "NAMESPACE/CLAIM")]
+        claim: String,
+        /// The node whose copy becomes the current one; the other copy is overwritten
+        #[arg(long)]
+        node: String,
+        /// Accept it even if it was catching up, or if the node with the current copy is Ready
+        #[arg(long)]
+        force: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        server: ServerArguments,
+    },
 }
 
 pub(super) fn run(command: &Volume) -> anyhow::Result<ExitCode> {
-    let (Volume::Ls { server, .. } | Volume::Move { server, .. }) = command;
+    let (Volume::Ls { server, .. } | Volume::Move { server, .. } | Volume::Accept { server, .. }) = command;
     let cluster = Server::load(server, &Values::default())?.cluster()?;
     match command {
         Volume::Ls { output, .. } => corten_cluster_backup::list_volumes(&cluster, *output)?,
         Volume::Move { claims, from, to, class, .. } => {
             corten_cluster_backup::move_volumes(&cluster, claims, from.as_deref(), to.as_deref(), class.as_deref())?;
+        }
+        Volume::Accept { claim, node, force, yes, .. } => {
+            corten_cluster_backup::accept_copy(&cluster, claim, node, *force, |consequence| {
+                say!("{}", printable(consequence));
+                ensure!(*yes || corten_cli::confirm("nothing was changed; confirm with --yes")?, "nothing was changed");
+                Ok(())
+            })?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -87,6 +87,7 @@ impl OpeningNode {
             });
             let reserve = crate::disk_reserve::for_pushes(config.options().node_settings()?.eviction);
             let (_, reserved) = reserve.measure(&config.paths().data_dir)?;
+            let images = corten_volume::Images::new(&config.paths().volumes_dir(), reserved.bytes);
             let builder = docker.clone().zip(containers.engine.clone());
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),
@@ -124,7 +125,13 @@ impl OpeningNode {
                 manifests: Some(config.manifests()),
                 plugins: true,
                 secrets_in_memory: true,
-                volume_images: Some(corten_volume::Images::new(&config.paths().volumes_dir(), reserved.bytes)),
+                volume_images: Some(images.clone()),
+                replicas: Some(corten_drbd::Host {
+                    images,
+                    run_dir: config.paths().replicas_run_dir(),
+                    program: config.network.processes.program.clone(),
+                    move_to_cgroup: Arc::clone(&config.network.processes.move_to_cgroup),
+                }),
                 recreate_node,
                 shutdown: config.shutdown(),
             });

@@ -22,6 +22,7 @@ mod pod_resources;
 mod pod_security;
 mod priority;
 pub(crate) mod quota;
+pub(crate) mod replicated_volumes;
 mod request;
 mod runtime_class;
 mod service_account;
@@ -57,6 +58,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &storage_protection::StorageObjectInUseProtection,
     &volume_resize::PersistentVolumeClaimResize,
     &local_volumes::LocalVolumes,
+    &replicated_volumes::ReplicatedVolumes,
     &runtime_class::RuntimeClass,
     &ingress_class::DefaultIngressClass,
     &external_ips::DenyServiceExternalIps,

@@ -43,6 +43,12 @@ pub(crate) struct Resource<'a> {
 
 /// PersistentVolume label that names the node hosting the volume's data.
 pub(crate) const VOLUME_NODE_LABEL: &str = well_known::VOLUME_NODE_LABEL;
+
+/// Returns the node to whose volumes, or copies of volumes, a selector is restricted.
+pub(crate) fn volume_node(selector: &Labels) -> Option<&str> {
+    let with_copy = || selector.required().find_map(|(key, _)| key.strip_prefix(corten_api::replication::LABEL_PREFIX));
+    selector.exact(VOLUME_NODE_LABEL).or_else(with_copy)
+}
 /// The field by which objects of one node are selected.
 pub(crate) const NODE_FIELD: &str = "spec.nodeName";
 
@@ -100,7 +106,7 @@ impl<'a> Attributes<'a> {
             }
             resource.node = if (group, resource.resource) == ("", "persistentvolumes") {
                 let labels = query.get("labelSelector").and_then(|text| Labels::parse(text).ok());
-                labels.and_then(|labels| labels.exact(VOLUME_NODE_LABEL).map(|node| node.to_owned().into()))
+                labels.and_then(|labels| volume_node(&labels).map(|node| node.to_owned().into()))
             } else {
                 selected.exact(NODE_FIELD).map(|node| node.to_owned().into())
             };

@@ -22,7 +22,7 @@ use serde_json::{Map, Value, json};
 use crate::http::route::Target;
 use crate::identity::Identity;
 
-pub(crate) use attributes::{Attributes, AuthzTarget, NODE_FIELD, Resource, VOLUME_NODE_LABEL};
+pub(crate) use attributes::{Attributes, AuthzTarget, NODE_FIELD, Resource, VOLUME_NODE_LABEL, volume_node};
 pub(crate) use node::{MIRROR_ANNOTATION, Node, References};
 pub(crate) use policy::{Decision, Policy, RoleRef};
 

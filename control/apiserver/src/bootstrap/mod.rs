@@ -8,9 +8,9 @@ pub(crate) mod system_objects;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use corten_api::local_volume;
 use corten_api::status::Status;
 use corten_api::well_known::{self, INGRESS_CLASS, INGRESS_CONTROLLER};
+use corten_api::{local_volume, replication};
 use corten_kinds::{KINDS, SYSTEM_CLASSES};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -75,6 +75,9 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Po
     ensure(pipeline, "StorageClass", None, LOCAL_PATH, local_path(), false).await?;
     let images = storage_class(local_volume::CLASS, local_volume::DRIVER);
     ensure(pipeline, "StorageClass", None, local_volume::CLASS, images, false).await?;
+    let mut replicated = storage_class(replication::CLASS, local_volume::DRIVER);
+    replicated["parameters"] = json!({replication::REPLICAS_PARAMETER: "2"});
+    ensure(pipeline, "StorageClass", None, replication::CLASS, replicated, false).await?;
     let class = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
         "metadata": {"name": INGRESS_CLASS}, "spec": {"controller": INGRESS_CONTROLLER},

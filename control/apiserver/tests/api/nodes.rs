@@ -182,6 +182,37 @@ async fn claim_naming_another_claims_volume_grants_no_access() {
 }
 
 #[tokio::test]
+async fn node_may_change_the_record_of_its_copies_but_place_none() {
+    let api = seeded_api().await;
+    let volumes = "/api/v1/persistentvolumes";
+    let csi = json!({"driver": "local-volume.corten.dev", "volumeHandle": "pv", "volumeAttributes": {"replicas": "2"}});
+    let record = |revision: u64, second: &str| {
+        let record = json!({"revision": revision, "replicas": [{"node": "m"}, {"node": second}]});
+        json!({"corten.dev/replication": record.to_string()})
+    };
+    let volume = json!({"metadata": {"name": "pv", "labels": {"corten.dev/node": "m"}, "annotations": record(1, "n")},
+        "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "csi": csi}});
+    create(&api, volumes, &volume).await;
+    for (node, code) in [("n", "200"), ("o", "403")] {
+        let path = format!("{volumes}?labelSelector=replica.corten.dev/n%3Dtrue");
+        assert!(send(&api, node, Method::GET, &path, &Value::Null).await.starts_with(code), "{node}");
+    }
+    for (node, metadata, code) in [
+        ("n", json!({}), "200"),
+        ("o", json!({}), "403"),
+        ("o", json!({"annotations": record(2, "o")}), "403"),
+        ("n", json!({"annotations": record(2, "o")}), "403"),
+        ("n", json!({"annotations": record(2, "n"), "labels": {"corten.dev/node": "n"}}), "403"),
+        ("n", json!({"annotations": {"corten.dev/volume-report": "{}"}}), "403"),
+        ("n", json!({"annotations": record(2, "n")}), "200"),
+        ("m", json!({"annotations": record(1, "n")}), "403"),
+    ] {
+        let response = send(&api, node, Method::PATCH, &format!("{volumes}/pv"), &json!({"metadata": metadata})).await;
+        assert!(response.starts_with(code), "{node} {metadata}: {response}");
+    }
+}
+
+#[tokio::test]
 async fn node_may_only_report_on_its_volumes_and_remove_their_finalizer() {
     const PROTECTION: &str = "kubernetes.io/pv-protection";
     let api = seeded_api().await;

@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::Typed;
-use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::local_volume::{DRIVER, SOURCE_ATTRIBUTE, SUPPORT_ANNOTATION, attribute};
+use corten_api::replication::{self, Replication};
 use corten_api::well_known::{LOCAL_PATH, SELECTED_NODE_ANNOTATION};
 use corten_client::{Api, Informer, Key, Next, Writes, error_message, reference};
 use kube::ResourceExt;
@@ -25,11 +26,14 @@ use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 use crate::persistent_volumes::accessors::{
     PROVISIONED_BY, PROVISIONER, annotation, claim_of, class_of_claim, volume_of, waits_for_consumer,
 };
+use crate::pods::PODS_BY_CLAIM;
 use plan::{FINALIZER, NODE_LABEL, VolumeAction, provision, root_dir, volume_action};
 pub(crate) use source::data_source;
 
 /// How often a claim looks at a data source that it cannot use yet.
 const SOURCE_INTERVAL: Duration = Duration::from_secs(3);
+/// How often a replicated claim looks whether the cluster has the nodes for it.
+const REPLICATION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether this controller provisions the volumes of a provisioner.
 pub(crate) fn is_built_in(provisioner: &str) -> bool {
@@ -176,6 +180,14 @@ impl Caches {
                 return Ok(Next::Wait);
             }
         };
+        if replication::is_replicated(&volume) {
+            let key = format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name_any());
+            let pods = cx.informers.get::<Pod>().indexed(&PODS_BY_CLAIM, &key);
+            if let Err(reason) = plan::check_replication(&volume, &self.nodes.list(), &pods) {
+                warn(cx, claim, &reason);
+                return Ok(Next::RequeueAfter(REPLICATION_INTERVAL));
+            }
+        }
         let api: Api<PersistentVolume> = Api::all(cx.client.clone());
         let created = ignore_already_exists(api.create(&PostParams::default(), &volume).await);
         if let Some(created) = created.inspect_err(|error| warn(cx, claim, &error_message(error)))? {
@@ -209,7 +221,9 @@ impl Caches {
 
     async fn sync_volume(&self, cx: &Context, volume: &PersistentVolume, writes: &mut Writes) -> Result<Next, Error> {
         let node = volume.labels().get(NODE_LABEL).cloned().unwrap_or_default();
-        match volume_action(volume, self.nodes.get("", &node).is_some(), cx.config.clock.now()) {
+        let record = Replication::of(volume).unwrap_or_default();
+        let node_exists = record.nodes().chain([&*node]).any(|node| self.nodes.get("", node).is_some());
+        match volume_action(volume, node_exists, cx.config.clock.now()) {
             VolumeAction::Nothing => {}
             VolumeAction::Delete => self.delete(cx, volume, writes).await?,
             VolumeAction::Retry { why, delay } => {

@@ -1,16 +1,19 @@
 //! Decides which volume a claim gets, and when a volume is deleted. Pure.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::StorageClass;
-use corten_api::local_volume::{self, DRIVER, RESERVE_PARAMETER, Report, Request, SOURCE_ATTRIBUTE, Snapshot, Support};
+use corten_api::local_volume::{self, DRIVER, Report, Request, SOURCE_ATTRIBUTE, Snapshot, Support};
+use corten_api::replication::{self, MIN_SERVERS};
 use corten_api::well_known::{self, HOSTNAME_LABEL};
 use corten_base::Timestamp;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use crate::persistent_volumes::accessors::{PROVISIONED_BY, annotation, class_of_claim, phase_of_volume};
+use crate::replicated_volumes::{Wanted, choose};
 
 /// Node annotation with the root directory for volumes.
 const ROOT_DIR_ANNOTATION: &str = well_known::LOCAL_PATH;
@@ -108,16 +111,33 @@ fn image(name: &str, class: &StorageClass, node: &Node, source: Option<&str>) ->
     if class.mount_options.as_ref().is_some_and(|options| !options.is_empty()) {
         return Err("mountOptions are not supported".to_owned());
     }
-    let mut parameters = class.parameters.clone().unwrap_or_default();
-    let reserve = local_volume::reserve_percent(parameters.remove(RESERVE_PARAMETER).as_deref())?;
-    if let Some(unknown) = parameters.keys().next() {
-        return Err(format!("the parameter {unknown:?} is not supported, only {RESERVE_PARAMETER}"));
-    }
-    let mut csi = local_volume::csi_source(name, reserve);
+    let mut csi = local_volume::csi_source(name, &class.parameters.clone().unwrap_or_default())?;
     if let Some(source) = source {
         csi["volumeAttributes"][SOURCE_ATTRIBUTE] = json!(source);
     }
     Ok(csi)
+}
+
+/// Checks that a new replicated volume would survive the loss of its node. `pods` use its claim.
+pub(super) fn check_replication(
+    volume: &PersistentVolume,
+    nodes: &[Arc<Node>],
+    pods: &[Arc<Pod>],
+) -> Result<(), String> {
+    let servers = nodes.iter().filter(|node| node.labels().contains_key(well_known::SERVER_LABEL)).count();
+    if servers < MIN_SERVERS {
+        return Err(format!(
+            "a replicated volume needs {MIN_SERVERS} servers, and the cluster has {servers}: add servers with `corten join \
+             --server`, or use the class {}",
+            local_volume::CLASS
+        ));
+    }
+    let own = volume.labels().get(NODE_LABEL).map_or("", String::as_str);
+    for node in nodes.iter().filter(|node| node.name_any() == own) {
+        replication::check_support(node).map_err(|why| format!("on node {own}, {why}"))?;
+    }
+    let image_bytes = local_volume::size_of_image(volume, local_volume::capacity(volume));
+    choose(nodes, &Wanted { taken: &[own], image_bytes, pods, preferred: &[] }).map(drop)
 }
 
 /// Action to take on a provisioned volume.
@@ -281,7 +301,7 @@ mod tests {
             annotations[local_volume::REPORT_ANNOTATION] = json!(report.unwrap_or_default().to_string());
             let volume = from_json(json!({
                 "metadata": {"annotations": annotations, "creationTimestamp": Timestamp::UNIX_EPOCH},
-                "spec": {"persistentVolumeReclaimPolicy": "Delete", "csi": local_volume::csi_source("v", 0)},
+                "spec": {"persistentVolumeReclaimPolicy": "Delete", "csi": local_volume::csi_source("v", &[].into()).unwrap()},
                 "status": {"phase": phase},
             }));
             volume_action(&volume, true, Timestamp::UNIX_EPOCH + Duration::from_secs(4))

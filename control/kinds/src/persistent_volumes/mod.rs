@@ -231,10 +231,10 @@ fn clean_path(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// Whether a volume of the built-in provisioner is assigned to another node. Its node affinity then changes too.
+/// Whether a volume of the built-in provisioner is assigned to another node, or is replicated. Its node affinity can then change.
 fn is_moved(new: &PersistentVolume, old: &PersistentVolume) -> bool {
     let node = |volume: &PersistentVolume| volume.metadata.labels.as_ref()?.get(VOLUME_NODE_LABEL).cloned();
-    node(new).zip(node(old)).is_some_and(|(new, old)| new != old)
+    node(new).zip(node(old)).is_some_and(|(new, old)| new != old) || corten_api::replication::is_replicated(old)
 }
 
 /// Whether `corten volume move` gives a volume another class. Its source then changes too.

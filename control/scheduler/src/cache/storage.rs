@@ -6,9 +6,9 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use corten_api::local_volume;
 use corten_api::quantity::Quantity;
 use corten_api::well_known::SELECTED_NODE_ANNOTATION;
+use corten_api::{local_volume, replication};
 use corten_client::Key;
 use kube::ResourceExt;
 
@@ -71,6 +71,8 @@ pub(crate) struct ClassInfo {
     pub(crate) nodes: Vec<Vec<(u64, Vec<u64>)>>,
     /// Set if its volumes are images of the built-in provisioner.
     pub(crate) reserve_percent: Option<u64>,
+    /// Whether those images have two copies.
+    pub(crate) is_replicated: bool,
 }
 
 /// A CSIStorageCapacity: the largest volume that a class can provision in a topology segment.
@@ -187,11 +189,12 @@ impl ClassInfo {
                 .collect()
         });
         let provisioner = class.provisioner.clone();
-        let reserve = class.parameters.as_ref().and_then(|all| all.get(local_volume::RESERVE_PARAMETER));
+        let parameter = |name| Some(class.parameters.as_ref()?.get(name)?.as_str());
         // The provisioner reports an invalid value.
-        let reserve = local_volume::reserve_percent(reserve.map(String::as_str)).unwrap_or(0);
+        let reserve = local_volume::reserve_percent(parameter(local_volume::RESERVE_PARAMETER)).unwrap_or(0);
         Self {
             reserve_percent: (provisioner == local_volume::DRIVER).then_some(reserve),
+            is_replicated: replication::is_requested(parameter(replication::REPLICAS_PARAMETER)) == Ok(true),
             waits_for_consumer: class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
             provisioner: if provisioner == "kubernetes.io/no-provisioner" { String::new() } else { provisioner },
             nodes: nodes.collect(),

@@ -26,6 +26,8 @@ pub(crate) struct NodeAttributes {
     pub(crate) images: Vec<(u64, i64)>,
     /// Whether it can create volumes of the class `local-volume`.
     pub(crate) local_volumes: Option<Support>,
+    /// Why it cannot have those of the class `replicated`.
+    pub(crate) lacks_drbd: Option<Box<str>>,
 }
 
 impl NodeAttributes {
@@ -56,6 +58,7 @@ impl NodeAttributes {
             zone: hashed(&format!("{region}\n{zone}")),
             images: images.collect(),
             local_volumes: Support::of(node),
+            lacks_drbd: corten_api::replication::check_support(node).err().map(Into::into),
         }
     }
 

@@ -71,6 +71,9 @@ pub(crate) fn plan(cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> Re
         if let Some(reserve) = class.reserve_percent.filter(|_| claim.selected_node.is_none()) {
             image_bytes = image_bytes.saturating_add(local_volume::image_bytes(claim.size.unsigned_abs(), reserve));
             check_image(claim, node, image_bytes)?;
+            if let Some(why) = node.attrs.lacks_drbd.as_ref().filter(|_| class.is_replicated) {
+                return Err(Rejection::unresolvable(format!("node(s) cannot create the volume ({why})")));
+            }
         }
         plans.push(ClaimPlan::Provision { claim: key.clone() });
     }

@@ -18,7 +18,7 @@ use crate::script::ScriptResult;
 const MIN_REVISION_JUMP: Revision = 1_000_000_000;
 
 /// Holds the [epoch](StateMachine::epoch) in decimal. As a key, it is replicated and imported into etcd like all data.
-const EPOCH_KEY: &[u8] = b"/registry/corten/epoch";
+pub(crate) const EPOCH_KEY: &[u8] = b"/registry/corten/epoch";
 
 /// The whole state. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]

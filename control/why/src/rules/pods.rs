@@ -58,7 +58,7 @@ pub(super) fn claims<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
                     .with(Source::Spec, format!("a volume uses claim {name}"))
                     .next("Create the claim again when its deletion has finished."),
             ),
-            Lookup::Found(claim) if claim.status["phase"] == "Bound" => {}
+            Lookup::Found(claim) if claim.status["phase"] == "Bound" && !super::storage::is_unavailable(claim) => {}
             Lookup::Found(claim) => diagnosis.merge(cx.examine(claim)),
             Lookup::Missing if cx.since(pod.created) >= super::SETTLE_SECONDS => diagnosis.add(
                 Finding::new(Cause::MissingClaim, pod, format!("PersistentVolumeClaim {name:?} does not exist."))

@@ -1,6 +1,7 @@
 //! PersistentVolumeClaims and PersistentVolumes.
 
 use corten_api::quantity::Quantity;
+use corten_api::replication::{self, State};
 use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 
 use super::finding::Diagnosis;
@@ -75,7 +76,7 @@ pub(super) fn full_claims(cx: &Context<'_>, pod: &Object) -> Vec<Finding> {
 fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
     let size = claim.spec["resources"]["requests"]["storage"].text();
     let is_expanding = bytes(size) > bytes(claim.status["capacity"]["storage"].text());
-    let mut diagnosis = Diagnosis::default();
+    let mut diagnosis = replication(cx, claim);
     for event in cx.warnings(claim).iter().filter(|event| cx.since(event.time()) < NODE_WARNING_SECONDS) {
         let finding = match event.reason.as_str() {
             "VolumeOverClaim" if size == COMPOSE_SIZE && claim.labels.contains_key(COMPOSE_PROJECT_LABEL) => continue,
@@ -93,6 +94,10 @@ fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
                     .next("Check the node's disk with `dmesg`. After a repair, reboot the node or restore the claim.");
                 diagnosis.add(finding.with_event(Some(event)));
                 continue;
+            }
+            "ReplicaFailed" => {
+                Finding::new(Cause::VolumeDegraded, claim, format!("A copy of claim {:?} has failed.", claim.name))
+                    .next("Remove the cause that the event names. If it lasts, another node with room gets the copy.")
             }
             "SnapshotFailed" => {
                 Finding::new(Cause::ConditionFailed, claim, format!("A snapshot of claim {:?} has failed.", claim.name))
@@ -112,6 +117,39 @@ fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
         diagnosis.add(finding.warning().with_event(Some(event)).with(Source::Spec, request(claim)));
     }
     diagnosis
+}
+
+/// Whether a claim is replicated, and waits for a current copy.
+pub(super) fn is_unavailable(claim: &Object) -> bool {
+    claim.condition(replication::CONDITION)["reason"] == State::Unavailable.name()
+}
+
+fn replication(cx: &Context<'_>, claim: &Object) -> Diagnosis {
+    let (condition, name) = (claim.condition(replication::CONDITION), &claim.name);
+    if condition["status"] != "False" {
+        return Diagnosis::default();
+    }
+    if cx.since(condition["lastTransitionTime"].time()) < SETTLE_SECONDS {
+        return Diagnosis::progressing();
+    }
+    let degraded = || {
+        Finding::new(Cause::VolumeDegraded, claim, format!("Claim {name:?} would not survive the loss of its node."))
+    };
+    let finding = match condition["reason"].text() {
+        _ if is_unavailable(claim) => {
+            let accept = format!("corten volume accept {}/{} --node NODE", word(&claim.namespace), word(name));
+            Finding::new(Cause::VolumeMountFailed, claim, format!("No copy of claim {name:?} is known to be current."))
+                .next("Start the node that it waits for. The volume then continues by itself.")
+                .next(format!(
+                    "If that node is gone for good, restore a backup, or give up its latest writes: `{accept}`."
+                ))
+        }
+        reason if reason == State::Synchronizing.name() => {
+            degraded().warning().next("Keep both nodes running. `cat /proc/drbd` on either shows the progress.")
+        }
+        _ => degraded().warning().next("Start the node of the other copy, or add one that has drbd-utils and room."),
+    };
+    finding.with_condition(condition).into()
 }
 
 fn over_claim(claim: &Object, event: &Event) -> Finding {

@@ -8,7 +8,7 @@ use crate::object::{Event, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};
 
 /// Warnings of built-in kinds whose problem a rule finds for as long as it lasts.
-const COVERED: [&str; 25] = [
+const COVERED: [&str; 27] = [
     "BackOff",
     "ErrImageNeverPull",
     "Failed",
@@ -29,8 +29,10 @@ const COVERED: [&str; 25] = [
     "NotReplaced",
     "ProvisioningFailed",
     "Replacing",
+    "ReplicaFailed",
     "Unhealthy",
     "VolumeAlmostFull",
+    "VolumeFailover",
     "VolumeOverClaim",
     "VolumeReadOnly",
     "VolumeUnavailable",

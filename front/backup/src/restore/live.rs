@@ -228,6 +228,7 @@ impl Restore<'_> {
         let saved = self.saved.get(objects::VOLUMES, saved_name).context("the backup lacks a volume's object")?;
         let image_bytes = json::image_bytes(volume.as_ref().unwrap_or(&saved));
         image_bytes.map(|_| crate::convert::check_support(&node)).transpose()?;
+        crate::convert::check_replication(volume.as_ref().unwrap_or(&saved), &node)?;
         let new_volume = volume.is_none().then(|| new_volume(saved, &name, &node, &to, &claim));
         Ok(Some(Target { source, node, place: Place::Volume(name), new_volume, image_bytes, claim: Some((to, claim)) }))
     }
@@ -341,6 +342,7 @@ impl Restore<'_> {
             _ if !part.has_files() => Ok(()),
             (Place::Volume(volume), None) => workloads::assign(self.cluster, volume, node, |volume| {
                 volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+                json::forget_copies(volume);
             }),
             (Place::Bind(_), None) if part.node != name(node) => {
                 let hostnames = self.hostnames(&part.node);
@@ -435,6 +437,7 @@ impl Target {
 fn new_volume(mut volume: Value, name: &str, node: &Value, namespace: &str, claim: &str) -> Value {
     json::renew(&mut volume);
     json::assign(&mut volume, json::name(node), json::hostname(node));
+    json::forget_copies(&mut volume);
     volume["metadata"]["name"] = json!(name);
     volume["metadata"]["finalizers"] = json!([LOCAL_PATH]);
     volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");

@@ -32,6 +32,7 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
         let holder = json::data_node(volume).unwrap_or_default();
         if (holder == node || gone.contains(holder)) && !lost.contains(name(volume)) {
             json::assign(volume, node, &hostname);
+            json::forget_copies(volume);
         }
         true
     });

@@ -115,7 +115,7 @@ impl<'a> ClaimMonitor<'a> {
             let Some(bytes) = volume.image_bytes else { continue };
             let claim = key(&volume.claim);
             let images = images.clone();
-            let check = corten_base::blocking(move || images.mounted(&name).is_some_and(|it| it.is_read_only()));
+            let check = corten_base::blocking(move || images.in_use(&name).is_some_and(|it| it.is_read_only()));
             if matches!(check.await, Ok(true)) {
                 self.warn(volume.claim, READ_ONLY, "the volume has become read-only after an error");
             } else if self.warnings.get(&claim).is_some_and(|(warning, _)| warning.reason == READ_ONLY) {

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 
 use corten_api::api::core::v1::PersistentVolume;
 use corten_api::local_volume::{
-    self, MAX_SNAPSHOTS, RESERVE_PARAMETER, Report, Request, SIZE_ANNOTATION, SOURCE_ATTRIBUTE, Snapshot,
+    self, MAX_SNAPSHOTS, Report, Request, SIZE_ANNOTATION, SOURCE_ATTRIBUTE, Snapshot, size_of_image,
 };
-use corten_base::chain;
+use corten_api::replication::{self, Replica, Replication};
+use corten_base::{Random, chain};
 use corten_volume::{Error, Images, Volume};
 use kube::ResourceExt;
 
@@ -17,26 +18,63 @@ use crate::warnings::Warning;
 /// Bounds a report, which has up to one error for each snapshot.
 const MAX_ERROR_BYTES: usize = 400;
 
-/// Returns the new report, and whether the image exists.
-pub(super) fn reconcile(images: &Images, volume: &PersistentVolume) -> (Report, bool) {
+/// Returns the new report, and whether the image exists. A replicated volume has none until it is mounted here.
+pub(super) fn reconcile(images: &Images, volume: &PersistentVolume) -> (Option<Report>, bool) {
     let name = volume.name_any();
     let previous = Report::of(volume).unwrap_or_default();
     if local_volume::is_pending(volume) && !images.exists(&name).unwrap_or(true) {
         // After a failure, the provisioner replaces the volume.
         if previous.error.is_some() {
-            return (previous, false);
+            return (Some(previous), false);
         }
         if let Err(error) = create(images, volume) {
-            return (Report { error: Some(describe(&error)), ..Report::default() }, false);
+            return (Some(Report { error: Some(describe(&error)), ..Report::default() }), false);
         }
     }
-    (update(images, volume).unwrap_or_else(|error| unavailable(volume, previous, &error)), true)
+    match update(images, volume) {
+        Err(Error::NotPrimary) => (None, true),
+        report => (Some(report.unwrap_or_else(|error| unavailable(volume, previous, &error))), true),
+    }
 }
 
-/// Returns the size of a volume's image for a capacity.
-pub(super) fn image_bytes(volume: &PersistentVolume, capacity: u64) -> u64 {
-    let reserve = local_volume::reserve_percent(local_volume::attribute(volume, RESERVE_PARAMETER));
-    local_volume::image_bytes(capacity, reserve.unwrap_or(0))
+/// Returns a volume's file system. That of an image is mounted if necessary.
+pub(super) fn open(images: &Images, volume: &PersistentVolume) -> Result<Volume, Error> {
+    let name = volume.name_any();
+    if !replication::is_replicated(volume) {
+        return images.open(&name);
+    }
+    // Otherwise what is mounted is about to be replaced.
+    let has_copy = Replication::of(volume).is_some_and(|record| record.copies().any(|replica| replica.complete));
+    images.replica_mount(&name)?.mounted().filter(|_| has_copy).ok_or(Error::NotPrimary)
+}
+
+/// Returns the record that makes the image of a replicated volume its first copy, unless it has one.
+pub(super) fn first_record(
+    images: &Images,
+    volume: &PersistentVolume,
+    node: &str,
+) -> Result<Option<Replication>, String> {
+    let mut record = Replication::of(volume).unwrap_or_default();
+    if !replication::is_replicated(volume) || local_volume::is_pending(volume) || record.copies().next().is_some() {
+        return Ok(None);
+    }
+    let name = volume.name_any();
+    if !images.exists(&name).map_err(|error| describe(&error))? {
+        return Err(describe(&Error::Missing(images.path(&name))));
+    }
+    corten_drbd::check_support().map_err(|why| {
+        format!("{why}, or convert the claim with `corten volume move --class {}`", local_volume::CLASS)
+    })?;
+    let id = u32::from_le_bytes(std::array::from_fn(|index| Random::system().bytes16()[index]));
+    record.replicas[0] = Some(Replica { current: true, ..Replica::new(node, id) });
+    (record.holder, record.source) = (Some(0), Some(0));
+    Ok(Some(record))
+}
+
+/// Returns the capacity that a volume is to have.
+pub(super) fn requested_capacity(volume: &PersistentVolume) -> u64 {
+    let requested = volume.annotations().get(SIZE_ANNOTATION).map_or(0, |size| local_volume::bytes(size));
+    requested.max(local_volume::capacity(volume))
 }
 
 /// Returns the warnings of a volume's claim.
@@ -58,11 +96,12 @@ pub(super) fn warnings(volume: &PersistentVolume, node: &str) -> Vec<Warning> {
 }
 
 fn create(images: &Images, volume: &PersistentVolume) -> Result<(), Error> {
-    let staged = images.stage(image_bytes(volume, local_volume::capacity(volume)))?;
+    let staged = images.stage(size_of_image(volume, local_volume::capacity(volume)))?;
     if let Some(source) = local_volume::attribute(volume, SOURCE_ATTRIBUTE) {
+        let open = |name| images.in_use(name).map_or_else(|| images.open(name), Ok);
         match source.split_once('/') {
-            Some((source, snapshot)) => staged.fill(&images.open(source)?.snapshot_path(snapshot)?)?,
-            None => staged.fill(&images.open(source)?.temporary_snapshot()?.path)?,
+            Some((source, snapshot)) => staged.fill(&open(source)?.snapshot_path(snapshot)?)?,
+            None => staged.fill(&open(source)?.temporary_snapshot()?.path)?,
         }
     }
     staged.commit(&volume.name_any())
@@ -70,11 +109,13 @@ fn create(images: &Images, volume: &PersistentVolume) -> Result<(), Error> {
 
 fn update(images: &Images, volume: &PersistentVolume) -> Result<Report, Error> {
     let name = volume.name_any();
-    let mounted = images.open(&name)?;
+    let mounted = open(images, volume)?;
     mounted.remove_abandoned()?;
-    let capacity = local_volume::capacity(volume);
-    let requested = volume.annotations().get(SIZE_ANNOTATION).map_or(0, |size| local_volume::bytes(size)).max(capacity);
-    let error = images.grow(&name, image_bytes(volume, requested)).err();
+    let (capacity, requested) = (local_volume::capacity(volume), requested_capacity(volume));
+    let error = match size_of_image(volume, requested) {
+        bytes if replication::is_replicated(volume) => images.replica_mount(&name)?.grow(bytes).err(),
+        bytes => images.grow(&name, bytes).err(),
+    };
     Ok(Report {
         capacity: if error.is_some() { capacity } else { requested },
         error: error.as_ref().map(describe),

@@ -82,7 +82,7 @@ impl LocalVolume {
         let is_bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
         let spec = volume.spec.as_ref().filter(|_| is_bound)?;
         let capacity = Quantity::from_api(spec.capacity.as_ref()?.get("storage")?).ok()?.units().try_into().ok()?;
-        let image_bytes = local_volume::is_image(volume).then(|| images::image_bytes(volume, capacity));
+        let image_bytes = local_volume::is_image(volume).then(|| local_volume::size_of_image(volume, capacity));
         let dir = if image_bytes.is_some() { PathBuf::new() } else { directory(volume, root)? };
         Some(Self { claim: spec.claim_ref.clone()?, capacity, dir, image_bytes })
     }
@@ -144,7 +144,9 @@ impl Volumes {
         }
         // Backup tools look for the data of a CSI volume in this directory.
         let exposed = format!("{name}/mount");
-        let opened = corten_base::blocking(move || images.open(&name)).await.map_err(|error| error.to_string())?;
+        let volume = volume.clone();
+        let opened = corten_base::blocking(move || images::open(&images, &volume)).await;
+        let opened = opened.map_err(|error| error.to_string())?;
         let path = opened.map_err(|error| chain(&error))?.data();
         Ok(VolumePlan::Local { name: exposed, path, is_provisioned: false, read_only })
     }

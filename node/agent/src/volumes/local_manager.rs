@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::PersistentVolume;
 use corten_api::local_volume::{self, REPORT_ANNOTATION, Report, Snapshot};
+use corten_api::replication::{self, Replication};
 use corten_api::well_known::{self, LOCAL_PATH_STATE_ANNOTATION, MOVING_FROM_ANNOTATION};
 use corten_base::{blocking, chain};
 use corten_client::{Api, Client, Key, Next, Queue, error_message, run_controller};
@@ -21,7 +22,7 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher::{self, Event};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -48,6 +49,7 @@ pub(crate) struct LocalVolumeManager {
     /// The images, and the deleted volumes that await cleanup.
     managed: Mutex<BTreeMap<String, PersistentVolume>>,
     bound: watch::Sender<LocalVolumes>,
+    queue: Queue,
 }
 
 impl LocalVolumeManager {
@@ -60,6 +62,7 @@ impl LocalVolumeManager {
             images,
             managed: Mutex::default(),
             bound: watch::Sender::default(),
+            queue: Queue::default(),
         })
     }
 
@@ -68,13 +71,17 @@ impl LocalVolumeManager {
         self.bound.subscribe()
     }
 
+    /// Looks at a volume again.
+    pub(crate) fn wake(&self, volume: &str) {
+        self.queue.add_now(Key::new("", volume));
+    }
+
     /// Runs until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>, warnings: &Warnings) {
         if let Some(images) = self.images.clone() {
             // The next new image tries again.
             let _ = blocking(move || images.remove_abandoned()).await;
         }
-        let queue = Queue::default();
         let work = {
             let manager = Arc::clone(&self);
             move |key: Key| {
@@ -82,11 +89,11 @@ impl LocalVolumeManager {
                 async move { manager.reconcile(&key.name).await }
             }
         };
-        let working = run_controller("local-path", queue.clone(), WORKERS, CancellationToken::new(), work);
-        tokio::join!(self.watch_volumes(&queue, warnings), working);
+        let working = run_controller("local-path", self.queue.clone(), WORKERS, CancellationToken::new(), work);
+        tokio::join!(self.watch_volumes(warnings), working);
     }
 
-    async fn watch_volumes(&self, queue: &Queue, warnings: &Warnings) {
+    async fn watch_volumes(&self, warnings: &Warnings) {
         let config = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", self.node));
         let mut events = corten_client::events::<PersistentVolume>(self.client.clone(), config);
         while let Some(event) = events.next().await {
@@ -102,7 +109,7 @@ impl LocalVolumeManager {
                 Event::InitApply(volume) | Event::Apply(volume)
                     if needs_cleanup(&volume) || has_image_here(&volume) =>
                 {
-                    queue.add_now(Key::new("", volume.name_any()));
+                    self.wake(&volume.name_any());
                     managed.insert(volume.name_any(), volume);
                 }
                 Event::InitApply(volume) | Event::Apply(volume) | Event::Delete(volume) => {
@@ -124,6 +131,10 @@ impl LocalVolumeManager {
     async fn reconcile(&self, name: &str) -> Result<Next, String> {
         let Some(volume) = self.managed.lock().get(name).cloned() else { return Ok(Next::Wait) };
         match self.images.clone() {
+            // The nodes remove their copies first.
+            _ if needs_cleanup(&volume) && Replication::of(&volume).is_some_and(|it| it.nodes().next().is_some()) => {
+                Ok(Next::Wait)
+            }
             _ if needs_cleanup(&volume) => self.clean(&volume).await.map(|()| Next::Wait),
             Some(images) => self.maintain(images, volume).await,
             None => Ok(Next::Wait),
@@ -131,18 +142,31 @@ impl LocalVolumeManager {
     }
 
     async fn maintain(&self, images: Images, volume: PersistentVolume) -> Result<Next, String> {
-        let done = blocking(move || (images::reconcile(&images, &volume), volume)).await;
-        let ((report, exists), volume) = done.map_err(|error| error.to_string())?;
-        let is_new = exists && local_volume::is_pending(&volume);
-        if is_new || Report::of(&volume).as_ref() != Some(&report) {
-            let mut annotations = json!({REPORT_ANNOTATION: json!(report).to_string()});
-            if is_new {
-                annotations[LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+        let node = self.node.clone();
+        let work = move || (images::first_record(&images, &volume, &node), images::reconcile(&images, &volume), volume);
+        let (record, (mut report, exists), volume) = blocking(work).await.map_err(|error| error.to_string())?;
+        match record {
+            Ok(Some(record)) => {
+                let annotations = json!({replication::ANNOTATION: record.next()});
+                let metadata = json!({"resourceVersion": volume.resource_version(), "annotations": annotations});
+                return self.patch(&volume, metadata).await.map(|()| Next::Wait);
             }
+            Ok(None) => {}
+            Err(error) => report = Some(Report { error: Some(error), ..Report::default() }),
+        }
+        let mut annotations = Map::new();
+        if let Some(report) = report.as_ref().filter(|report| Report::of(&volume).as_ref() != Some(report)) {
+            annotations.insert(REPORT_ANNOTATION.to_owned(), json!(report).to_string().into());
+        }
+        if exists && local_volume::is_pending(&volume) {
+            annotations.insert(LOCAL_PATH_STATE_ANNOTATION.to_owned(), "created".into());
+        }
+        if !annotations.is_empty() {
             self.patch(&volume, json!({"uid": volume.uid(), "annotations": annotations})).await?;
         }
-        let has_failed =
-            report.error.is_some() || report.snapshots.values().any(|state| matches!(state, Snapshot::Failed(_)));
+        let has_failed = report.is_some_and(|report| {
+            report.error.is_some() || report.snapshots.values().any(|state| matches!(state, Snapshot::Failed(_)))
+        });
         Ok(if exists && has_failed { Next::RequeueAfter(RETRY_INTERVAL) } else { Next::Wait })
     }
 
@@ -193,12 +217,12 @@ fn is_image_deleted(volume: &PersistentVolume) -> bool {
     has_delete_policy(volume) && !local_volume::is_pending(volume)
 }
 
-fn has_delete_policy(volume: &PersistentVolume) -> bool {
+pub(super) fn has_delete_policy(volume: &PersistentVolume) -> bool {
     volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()) == Some("Delete")
 }
 
 /// Returns whether a volume is being deleted and waits only for this node. Data is kept while a claim is bound to it.
-fn needs_cleanup(volume: &PersistentVolume) -> bool {
+pub(super) fn needs_cleanup(volume: &PersistentVolume) -> bool {
     let has = |name: &str| volume.finalizers().iter().any(|finalizer| finalizer == name);
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     volume.metadata.deletion_timestamp.is_some() && has(FINALIZER) && !has(PV_PROTECTION) && phase != Some("Bound")
@@ -236,7 +260,7 @@ mod tests {
     #[test]
     fn only_a_created_image_with_delete_policy_is_removed() {
         let is_deleted = |(state, policy): (&str, &str)| {
-            let spec = json!({"csi": local_volume::csi_source("pv", 0), "persistentVolumeReclaimPolicy": policy});
+            let spec = json!({"csi": local_volume::csi_source("pv", &[].into()).unwrap(), "persistentVolumeReclaimPolicy": policy});
             let volume = json!({"metadata": {"annotations": {LOCAL_PATH_STATE_ANNOTATION: state}}, "spec": spec});
             is_image_deleted(&serde_json::from_value(volume).expect("a volume"))
         };

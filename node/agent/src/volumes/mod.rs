@@ -28,6 +28,7 @@ mod operations;
 mod ownership;
 mod payload;
 mod render;
+mod replicas;
 mod sub_path;
 mod tokens;
 mod tree;
@@ -64,6 +65,7 @@ pub(crate) use image_support::publish as publish_image_support;
 pub(crate) use local::{LocalVolume, LocalVolumes, root_dir as local_path_dir};
 pub(crate) use local_manager::LocalVolumeManager;
 pub(crate) use mounts::is_recursive;
+pub(crate) use replicas::{ReplicaManager, Replicas};
 
 use crate::api_pod::{containers, is_static_pod};
 use crate::env::config_error;

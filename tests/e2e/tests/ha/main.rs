@@ -17,6 +17,7 @@ mod manual;
 mod objects;
 mod recovery;
 mod repair;
+mod replicated;
 mod revocation;
 mod servers;
 mod upgrade;

@@ -73,6 +73,12 @@ impl Lan {
         host.join_as_server(self.server())?.run()
     }
 
+    /// Hands a machine's address and port to a virtual machine in its namespace, which connects to the device `tap`.
+    pub fn attach_tap(&self, host: usize) -> Result<()> {
+        let bridge = "link add guest up type bridge\ntuntap add tap mode tap\nlink set tap master guest up";
+        ip(&self.hosts[host], &format!("addr flush dev eth0\n{bridge}\nlink set eth0 master guest"))
+    }
+
     /// Gives a machine another address of the network.
     pub fn renumber(&mut self, host: usize, address: &'static str) -> Result<()> {
         let old = std::mem::replace(&mut self.hosts[host].address, address);

@@ -49,7 +49,9 @@ fn subdirectories(dir: &Path) -> BTreeMap<String, PathBuf> {
 fn images(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let entries = fs::read_dir(dir).into_iter().filter(|_| !dir.is_symlink()).flatten().flatten();
     entries.filter_map(|entry| {
-        Some((entry.file_name().to_str()?.strip_suffix(corten_volume::EXTENSION)?.to_owned(), entry.path()))
+        let file = entry.file_name().into_string().ok()?;
+        let is_copy = file.ends_with(corten_api::replication::EXTENSION) && !file.starts_with('.');
+        Some((file.strip_suffix(corten_volume::EXTENSION).or(is_copy.then_some(&file))?.to_owned(), entry.path()))
     })
 }
 

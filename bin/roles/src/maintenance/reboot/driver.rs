@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use corten_admin_api::reboots::Step;
-use corten_api::api::core::v1::{Node, Pod};
+use corten_api::api::core::v1::{Node, PersistentVolume, Pod};
 use corten_api::meta::ObjectMeta;
+use corten_api::replication::LABEL_PREFIX;
 use corten_api::status::Status;
 use corten_apiserver::Identity;
 use corten_client::Api;
@@ -12,7 +13,7 @@ use corten_store::Role;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
-use super::plan::{Observed, is_drained};
+use super::plan::{Observed, is_drained, only_copy};
 use crate::config::is_restarting_for_options;
 use crate::maintenance::{Maintenance, Record};
 
@@ -58,9 +59,13 @@ async fn reconcile(maintenance: &Maintenance) -> Result<bool, Status> {
     let mut undrained = None;
     if let Some(node) = series.node_in(&[Step::Draining]).and_then(|name| maintenance.nodes.get("", name)) {
         let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
-        undrained = match is_cordoned {
-            true => evict(&client, node.metadata.name.as_deref().unwrap_or_default()).await?,
-            false => set_cordon(&client, &node, true).await.map(|()| Some("it is being cordoned".to_owned()))?,
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let with_copy = ListParams::default().labels(&format!("{LABEL_PREFIX}{name}"));
+        let volumes = Api::<PersistentVolume>::all(client.clone()).list(&with_copy).await.map_err(Status::internal)?;
+        undrained = match (is_cordoned, volumes.iter().find_map(|volume| only_copy(volume, name))) {
+            (true, Some(obstacle)) => Some(obstacle),
+            (true, None) => evict(&client, name).await?,
+            (false, _) => set_cordon(&client, &node, true).await.map(|()| Some("it is being cordoned".to_owned()))?,
         };
     }
     let advance = |record: &mut Record, machines: &[_]| {

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use corten_admin_api::reboots::{Order, Reboots, Request, Step, Turn};
-use corten_api::api::core::v1::Pod;
+use corten_api::api::core::v1::{PersistentVolume, Pod};
+use corten_api::replication::Replication;
 use corten_base::Timestamp;
 use corten_why::Redundancy;
+use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use crate::maintenance::machines::Machine;
@@ -131,6 +133,13 @@ fn endangered(machine: &Machine, observed: &Observed<'_>) -> Option<String> {
     fault.map(|fault| format!("the quorum needs it, because {fault}"))
 }
 
+/// Returns why a replicated volume cannot do without a node now.
+pub(super) fn only_copy(volume: &PersistentVolume, node: &str) -> Option<String> {
+    let record = Replication::of(volume)?;
+    let is_only = record.copies().filter(|copy| copy.current).map(|copy| &*copy.node).eq([node]);
+    is_only.then(|| format!("it has the only current copy of the volume {}", volume.name_any()))
+}
+
 /// Whether a drain moves a pod. The others have nothing that would replace them elsewhere, and restart with their node.
 pub(super) fn is_drained(pod: &Pod) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
@@ -204,5 +213,16 @@ mod tests {
             assert_eq!(advance(&mut series, &machines, Some("a budget"), 59), "Draining a budget");
             assert_eq!(advance(&mut series, &machines, Some("a budget"), 60), end);
         }
+    }
+
+    #[test]
+    fn a_node_is_needed_for_the_only_current_copy_of_a_volume() {
+        let needed = |is_replicated: bool| {
+            let replicas = serde_json::json!([{"node": "a", "current": true}, {"node": "b", "current": is_replicated}]);
+            let annotations = serde_json::json!({"corten.dev/replication": format!(r#"{{"replicas": {replicas}}}"#)});
+            let volume = serde_json::from_value(serde_json::json!({"metadata": {"annotations": annotations}})).unwrap();
+            ["a", "b"].map(|node| only_copy(&volume, node).is_some())
+        };
+        assert_eq!([false, true].map(needed), [[true, false], [false, false]]);
     }
 }

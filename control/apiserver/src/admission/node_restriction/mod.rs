@@ -14,7 +14,7 @@ use corten_api::well_known;
 use corten_kinds::Subresource;
 use serde_json::Value;
 
-use super::{AdmissionOperation, Attempt, is, list};
+use super::{AdmissionOperation, Attempt, is, list, replicated_volumes};
 use crate::authz::{Node, VOLUME_NODE_LABEL};
 
 /// Finalizer that holds a local-path volume until its node has removed the directory.
@@ -86,10 +86,20 @@ impl NodeRequest<'_> {
     }
 
     /// A node may only mark the data as created, report on it or remove its finalizer, and only on a volume that it hosts.
+    /// One that has a copy of a volume may change the record of its copies.
     fn check_volume(&self) -> Result<(), Status> {
         let (old, new) = (self.old(), self.new);
         let node = self.node;
         let is_hosted = old["metadata"]["labels"][VOLUME_NODE_LABEL] == *node;
+        if let Some(record) = replicated_volumes::record(new) {
+            let mut recorded = old.clone();
+            replicated_volumes::set_record(&mut recorded, Some(&record));
+            let before = replicated_volumes::record(old).unwrap_or_default();
+            let is_member = |name: &str| before.nodes().any(|other| other == name) || (is_hosted && name == node);
+            if *new == recorded && is_member(node) {
+                return self.require(record.nodes().all(is_member), format!("node {node:?} may not place a copy"));
+            }
+        }
         self.require(is_hosted, format!("node {node:?} does not host this volume"))?;
         let mut created = old.clone();
         created["metadata"]["annotations"][LOCAL_PATH_STATE] = "created".into();

@@ -227,7 +227,11 @@ impl NodeAuthorizer<'_> {
 
     fn hosts_volume(&self, volume: &str) -> bool {
         let volume = self.find("persistentvolumes", None, volume);
-        volume.is_some_and(|volume| volume["metadata"]["labels"][VOLUME_NODE_LABEL] == *self.node.name)
+        let with_copy = format!("{}{}", corten_api::replication::LABEL_PREFIX, self.node.name);
+        volume.is_some_and(|volume| {
+            let labels = &volume["metadata"]["labels"];
+            labels[VOLUME_NODE_LABEL] == *self.node.name || labels[&with_copy].is_string()
+        })
     }
 
     fn authorize_node(&self, verb: &str, resource: &Resource<'_>) -> Verdict {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::authn::jwt::ISSUER;
 use crate::authn::{Authenticator, Bearer};
 use crate::authz::rules::Rule;
-use crate::authz::{Attributes, Authorizer, AuthzTarget, NODE_FIELD, Node, Resource, VOLUME_NODE_LABEL};
+use crate::authz::{Attributes, Authorizer, AuthzTarget, NODE_FIELD, Node, Resource, VOLUME_NODE_LABEL, volume_node};
 use crate::handlers::Handlers;
 use crate::identity::Identity;
 use crate::meta;
@@ -121,7 +121,7 @@ fn selected_node(attributes: &Value) -> Option<String> {
     }
     let raw = text(&selector["rawSelector"]);
     if of_volumes {
-        Labels::parse(raw).ok()?.exact(key).map(str::to_owned)
+        volume_node(&Labels::parse(raw).ok()?).map(str::to_owned)
     } else {
         Fields::parse(raw).ok()?.exact(key).map(str::to_owned)
     }

@@ -2,11 +2,13 @@
 
 use corten_admin_api::users::NodeRemoval;
 use corten_api::bootstrap_token;
+use corten_api::replication::Replication;
 use corten_api::status::Status;
 use corten_api::well_known::VOLUME_NODE_LABEL;
 use corten_revocation::node_user;
 
 use super::{Operation, conflict, name_of, names, not_found, objects};
+use crate::admission::replicated_volumes::record;
 
 const REQUESTS: (&str, &str) = ("certificates.k8s.io", "certificatesigningrequests");
 
@@ -90,7 +92,8 @@ impl Operation {
 
     fn warn_of_volumes(&mut self, node: &str) {
         let volumes = objects(&self.snapshot, "persistentvolumes", None, |volume| {
-            volume["metadata"]["labels"][VOLUME_NODE_LABEL] == *node
+            let has_other_copy = |record: Replication| record.copies().any(|copy| copy.current && copy.node != node);
+            volume["metadata"]["labels"][VOLUME_NODE_LABEL] == *node && !record(volume).is_some_and(has_other_copy)
         });
         let claims = volumes.iter().filter_map(|volume| {
             let claim = &volume["spec"]["claimRef"];

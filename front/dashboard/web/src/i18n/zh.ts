@@ -438,6 +438,7 @@ export const zh = {
   PodFailed: "Pod 失败",
   VolumeOverClaim: "存储卷用量超出申领",
   VolumeAlmostFull: "存储卷即将写满",
+  VolumeDegraded: "存储卷副本不足",
   CertificateExpiring: "证书即将过期",
   BackendProtocolMismatch: "后端协议不匹配",
   RequestsFailing: "请求失败",

@@ -17,6 +17,7 @@ mod namespaces;
 mod nodes;
 mod permissions;
 mod replacement;
+mod replicated_volumes;
 mod rollouts;
 mod scheduling;
 mod sets;

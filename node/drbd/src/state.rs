@@ -1,18 +1,18 @@
 //! Parses `/proc/drbd`, where each line has the state of a device at one instant.
 
-use crate::device::{Disk, LinkState};
+use corten_replication::{Disk, LinkState};
 
 /// What the kernel says about a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct State {
+pub(crate) struct State {
     /// The state of its image.
-    pub disk: Disk,
+    pub(crate) disk: Disk,
     /// Whether it can be written.
-    pub is_primary: bool,
+    pub(crate) is_primary: bool,
     /// Whether it holds back writes.
-    pub is_suspended: bool,
+    pub(crate) is_suspended: bool,
     /// `None` if it does not try to connect. Only the transport knows whether `Connecting` follows a lost connection.
-    pub link: Option<LinkState>,
+    pub(crate) link: Option<LinkState>,
 }
 
 impl State {

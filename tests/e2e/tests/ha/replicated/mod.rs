@@ -1,0 +1,15 @@
+//! The class `replicated`. DRBD needs a kernel for each node, so these run in `cargo xtask replicated`.
+
+mod faults;
+mod operations;
+
+use anyhow::{Context, Result, ensure};
+use corten_e2e::replicated::{self, Cluster, poll};
+use corten_testkit::Sandbox;
+use serde_json::{Value, json};
+
+/// Runs a test once the database is replicated.
+fn check(workers: usize, parameters: &Value, test: impl FnOnce(&mut Cluster<'_>) -> Result<()>) {
+    let test = |cluster: &mut Cluster<'_>| cluster.create_database("128Mi").and_then(|_| test(cluster));
+    replicated::run(workers, parameters, test).transpose().unwrap();
+}
