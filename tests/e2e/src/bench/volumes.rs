@@ -107,7 +107,11 @@ fn exec(host: &Sandbox, pod: &str, script: &str) -> Program {
 }
 
 fn rate(host: &Sandbox, pod: &str, clients: u32) -> Result<f64> {
-    let output = exec(host, pod, &format!("pgbench -n -c {clients} -T 8")).run()?;
+    parse_rate(&exec(host, pod, &format!("pgbench -n -c {clients} -T 8")).run()?)
+}
+
+/// Returns the transactions per second that pgbench has printed.
+pub(super) fn parse_rate(output: &str) -> Result<f64> {
     let rate = output.split_once("tps = ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
     rate.with_context(|| format!("pgbench printed no rate: {output}"))
 }

@@ -37,6 +37,9 @@ enum Benchmark {
         /// Number of runs; medians are printed
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=20))]
         runs: u8,
+        /// Measure replicated volumes instead, beside DRBD that is set up by hand, on emulated machines
+        #[arg(long)]
+        replicated: bool,
     },
     /// Scheduling throughput and latency, beside upstream
     Scheduler(SchedulerArgs),
@@ -141,7 +144,8 @@ fn main() -> ExitCode {
         Benchmark::Deploy { runs } => bench::deploy(runs),
         Benchmark::Api(args) => bench::api(&args),
         Benchmark::Backup { parts } => bench::backup(&parts),
-        Benchmark::Volumes { runs } => bench::volumes(runs.into()),
+        Benchmark::Volumes { runs, replicated: false } => bench::volumes(runs.into()),
+        Benchmark::Volumes { runs, replicated: true } => bench::replicated(runs.into()),
         Benchmark::Scheduler(args) => bench::scheduler(&args),
         Benchmark::Workloads(args) => bench::workloads(&args),
         Benchmark::Growth(args) => bench::growth(&args),
