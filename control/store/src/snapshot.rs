@@ -5,8 +5,14 @@ use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 
-use crate::machine::EPOCH_KEY;
 use crate::model::{Entry, Keys, Revision};
+
+/// Holds the [epoch](Snapshot::epoch) in decimal. As a key, it is replicated and imported into etcd like all data.
+pub(crate) const EPOCH_KEY: &[u8] = b"/registry/corten/epoch";
+
+pub(crate) fn epoch(keys: &Keys) -> u64 {
+    keys.get(EPOCH_KEY).and_then(|entry| str::from_utf8(&entry.value).ok()?.parse().ok()).unwrap_or(0)
+}
 
 /// The state at one revision; immutable, cheap to clone, never blocks writers.
 #[derive(Clone)]
@@ -29,7 +35,7 @@ impl Snapshot {
     /// See [`Store::epoch`](crate::Store::epoch).
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.get(EPOCH_KEY).and_then(|entry| str::from_utf8(&entry.value).ok()?.parse().ok()).unwrap_or(0)
+        epoch(&self.keys)
     }
 
     /// Entry of a key.

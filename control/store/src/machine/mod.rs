@@ -13,12 +13,10 @@ use crate::command::{Command, LogId, Membership};
 use crate::error::StoreError;
 use crate::model::{Entry, Event, Keys, LeaseId, Op, Outcome, Revision, Txn};
 use crate::script::ScriptResult;
+use crate::snapshot::{EPOCH_KEY, epoch};
 
 /// The least by which a restore raises the revision, in case the clock is wrong.
 const MIN_REVISION_JUMP: Revision = 1_000_000_000;
-
-/// Holds the [epoch](StateMachine::epoch) in decimal. As a key, it is replicated and imported into etcd like all data.
-pub(crate) const EPOCH_KEY: &[u8] = b"/registry/corten/epoch";
 
 /// The whole state. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,7 +115,7 @@ impl StateMachine {
 
     /// Returns the revision at which the data was last [restarted](Self::restarted), or 0.
     pub(crate) fn epoch(&self) -> u64 {
-        self.keys.get(EPOCH_KEY).and_then(|entry| str::from_utf8(&entry.value).ok()?.parse().ok()).unwrap_or(0)
+        epoch(&self.keys)
     }
 
     /// Returns the keys that clients wrote.
