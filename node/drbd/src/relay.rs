@@ -170,6 +170,8 @@ async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin)
     while let length @ 1.. = from.read(&mut buffer).await? {
         to.write_all(&buffer[..length]).await?;
         to.flush().await?;
+        // On a slow machine, a burst of data would otherwise delay DRBD's pings on the other socket until they time out.
+        tokio::task::yield_now().await;
     }
     Ok(())
 }
