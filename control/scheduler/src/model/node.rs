@@ -69,6 +69,7 @@ impl NodeAttributes {
             && self.unschedulable == other.unschedulable
             && self.allocatable == other.allocatable
             && self.local_volumes == other.local_volumes
+            && self.lacks_drbd == other.lacks_drbd
     }
 }
 
