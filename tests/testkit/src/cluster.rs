@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use corten_apiserver::Identity;
 use corten_base::{Clock, Random, Timestamp};
 use corten_client::{Client, Informers};
+use corten_store::{Txn, cluster_version};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Resource};
 use parking_lot::Mutex;
@@ -111,6 +112,14 @@ impl Cluster {
         if let Some(cancel) = self.nodes.lock().remove(name) {
             cancel.cancel();
         }
+    }
+
+    /// Enables the features of this release, as the servers do once all run it.
+    pub async fn finalize_upgrade(&self) -> Result<()> {
+        let store = self.plane.store();
+        let (_, raise) = cluster_version::raise(&store.snapshot(), cluster_version::SUPPORTED);
+        store.transact(Txn { compare: Vec::new(), then: vec![raise] }).await?;
+        Ok(())
     }
 
     /// Returns a controller manager client that connects over `link`.

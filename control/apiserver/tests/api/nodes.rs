@@ -1,6 +1,7 @@
 //! Node authorization and NodeRestriction admission, over in-process HTTP.
 
 use corten_apiserver::Identity;
+use corten_store::{Txn, cluster_version};
 use http::{Method, Request, header};
 use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
@@ -184,6 +185,8 @@ async fn claim_naming_another_claims_volume_grants_no_access() {
 #[tokio::test]
 async fn node_may_change_the_record_of_its_copies_but_place_none() {
     let api = seeded_api().await;
+    let (_, raise) = cluster_version::raise(&api.store.snapshot(), cluster_version::VOLUME_IMAGES);
+    api.store.transact(Txn { compare: Vec::new(), then: vec![raise] }).await.unwrap();
     let volumes = "/api/v1/persistentvolumes";
     let csi = json!({"driver": "local-volume.corten.dev", "volumeHandle": "pv", "volumeAttributes": {"replicas": "2"}});
     let record = |revision: u64, second: &str| {

@@ -78,6 +78,7 @@ fn connect(record: &mut Replication) {
 #[tokio::test(start_paused = true)]
 async fn the_pod_follows_the_current_copy_and_a_lost_copy_is_rebuilt() -> Result<()> {
     let cluster = Cluster::in_process(3).await?;
+    cluster.finalize_upgrade().await?;
     let room = json!({"available": 1_u64 << 40}).to_string();
     for node in NODES {
         let annotations = json!({"corten.dev/local-volume": room, SUPPORT_ANNOTATION: "install drbd-utils"});
