@@ -288,7 +288,7 @@ mod tests {
         expect_test::expect![[r#"
             {"reservePercent":"20","source":"pv/s"}
             reservePercent is "20%": use a number from 0 to 1000
-            the parameter "fsType" is not supported, only reservePercent
+            the parameter "fsType" is not supported, only reservePercent, replicas, rebuildAfter
             mountOptions are not supported"#]]
         .assert_eq(&classes.map(outcome).join("\n"));
     }
