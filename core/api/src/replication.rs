@@ -84,7 +84,7 @@ pub struct Endpoint {
     pub certificate: String,
 }
 
-/// What a record says about a volume.
+/// The state of a volume, derived from its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// Both copies are current.

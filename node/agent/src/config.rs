@@ -80,7 +80,7 @@ pub struct Config {
     pub secrets_in_memory: bool,
     /// The images of the class `local-volume`, if the node can have any.
     pub volume_images: Option<corten_volume::Images>,
-    /// What the class `replicated` needs besides; `None` if the node has no such volumes.
+    /// Settings for the class `replicated`; `None` if the node has no such volumes.
     pub replicas: Option<corten_drbd::Host>,
     /// Whether a deleted Node is recreated at once. Otherwise only the next start registers it again.
     pub recreate_node: bool,

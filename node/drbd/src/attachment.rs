@@ -1,4 +1,4 @@
-//! What the kernel does not know about an attached copy. Its file is written before the step that it describes.
+//! The state of an attached copy that the kernel does not keep. Its file is written before the step that it describes.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};

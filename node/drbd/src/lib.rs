@@ -33,7 +33,7 @@ pub use record::{from_record, to_record};
 pub use relay::{RELAY_PROGRAM, relay_main};
 pub use resource::check_support;
 
-/// What the copies of a node share.
+/// Settings shared by the copies of a node.
 #[derive(Clone)]
 pub struct Host {
     /// Has their files.

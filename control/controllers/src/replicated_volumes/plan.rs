@@ -46,7 +46,7 @@ pub(super) fn replace(record: &mut Replication, index: usize, new: Replica) -> b
     true
 }
 
-/// What a node must offer to a new copy.
+/// The requirements for the node of a new copy.
 pub(crate) struct Wanted<'a> {
     /// The nodes of the other copies, the current one first.
     pub(crate) taken: &'a [&'a str],

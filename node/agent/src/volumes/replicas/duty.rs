@@ -1,4 +1,4 @@
-//! What a node has to do for a replicated volume, before the arbiter has a say. Pure.
+//! Decides whether a node serves, detaches or releases its copy of a volume. Pure.
 
 use corten_api::api::core::v1::PersistentVolume;
 use corten_api::replication::{Replica, Replication, State};

@@ -39,7 +39,7 @@ pub(crate) struct Replicas {
     steps: Arc<RwLock<()>>,
 }
 
-/// What the workers share.
+/// State shared by the workers.
 pub(crate) struct ReplicaManager<'a> {
     pub(crate) replicas: &'a Replicas,
     pub(crate) client: &'a Client,

@@ -44,7 +44,7 @@ const MAX_HOLDER_DISK_DELAY: Duration = Duration::from_secs(30);
 const DISK_FAILED: &str = "the disk of its copy has failed: see `dmesg`";
 const LOST: &str = "its copy is missing, and may have had the latest data: see `corten volume accept --help`";
 
-/// What follows a round.
+/// The worker's action after a round.
 enum Next {
     /// The record is read at once.
     Continue,
@@ -52,7 +52,7 @@ enum Next {
     Exit,
 }
 
-/// What one round of [`Duty::Serve`] has found.
+/// The observations of one round of [`Duty::Serve`].
 struct Round<'a> {
     volume: &'a PersistentVolume,
     stored: &'a Replication,
