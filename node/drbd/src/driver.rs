@@ -21,7 +21,7 @@ use crate::identity::Identity;
 use crate::record::attachment_id;
 use crate::relay::Setup;
 use crate::resource::{Resource, load_module};
-use crate::{Host, link, writers};
+use crate::{Host, link, process, writers};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a step waits for a mount or an unmount, which then continues in the background.
@@ -68,7 +68,7 @@ impl Driver {
         let mount = host.images.replica_mount(volume).map_err(io::Error::other)?;
         let attachment = Attachment::load(&host.run_dir, volume)?;
         if link::is_running(&host.run_dir, volume) {
-            attachment.iter().filter_map(|it| it.link.as_ref()?.pid).for_each(link::reap);
+            attachment.iter().filter_map(|it| it.link.as_ref()?.pid).for_each(process::reap);
         }
         let (volume, attempt) = (volume.to_owned(), (Instant::now(), false));
         Ok(Self { host, volume, mount, attachment, attempt, is_ahead: false, mounting: None })

@@ -19,6 +19,8 @@ mod resource;
 mod record;
 mod relay;
 
+mod process;
+
 mod link;
 
 mod driver;
@@ -29,8 +31,8 @@ use corten_supervisor::MoveToCgroup;
 use corten_volume::Images;
 
 pub use driver::{Driver, attached_volumes, stop_all};
+pub use process::{RELAY_PROGRAM, relay_main};
 pub use record::{from_record, to_record};
-pub use relay::{RELAY_PROGRAM, relay_main};
 pub use resource::check_support;
 
 /// Settings shared by the copies of a node.

@@ -3,16 +3,13 @@
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use corten_base::Random;
-use rustix::process::{Pid, WaitOptions, waitpid};
 use sha2::{Digest, Sha256};
 
-use crate::Host;
-use crate::relay::{RELAY_PROGRAM, Setup};
+use crate::relay::Setup;
+use crate::{Host, process};
 
 /// Only root can listen on it.
 const LOOPBACK_PORT: u16 = 788;
@@ -30,27 +27,13 @@ pub(crate) fn secret(setup: &Setup) -> String {
     hex::encode(&Sha256::digest(certificates.concat())[..24])
 }
 
-/// Returns the relay's PID.
+/// Returns the PID of the relay's process.
 pub(crate) fn start(host: &Host, volume: &str, setup: &Setup) -> io::Result<u32> {
     let path = path(&host.run_dir, volume);
     corten_base::write_atomic(&path, &serde_json::to_vec(setup)?[..], 0o600)?;
     let file = File::open(&path)?;
     file.lock()?;
-    let mut command = Command::new(&host.program);
-    command.arg0(RELAY_PROGRAM).arg(volume).current_dir("/").env_clear();
-    let pid = command.stdin(file).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?.id();
-    if let Err(error) = (host.move_to_cgroup)(pid) {
-        tracing::warn!(%error, "cannot move {RELAY_PROGRAM} to its own cgroup; systemd may stop it with corten");
-    }
-    reap(pid);
-    Ok(pid)
-}
-
-/// Reaps a relay when it exits. It is still a child if corten has re-executed itself.
-pub(crate) fn reap(pid: u32) {
-    if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
-        std::thread::spawn(move || waitpid(Some(pid), WaitOptions::empty()));
-    }
+    process::start_relay(host, &file)
 }
 
 pub(crate) fn is_running(run_dir: &Path, volume: &str) -> bool {

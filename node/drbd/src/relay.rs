@@ -1,13 +1,12 @@
-//! The process that carries one DRBD connection through TLS, and exits when that ends.
+//! A relay carries one DRBD connection through TLS, and ends with it.
 //!
 //! A connection has two sockets. The relay of the first copy dials both, and then accepts them from its DRBD. The other
 //! relay connects them to its DRBD. Neither listens afterwards, so DRBD cannot reconnect.
 
+use std::fs::File;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
-use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,9 +23,6 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::identity::{self, Identity};
 
-/// The name under which the binary runs [`relay_main`].
-pub const RELAY_PROGRAM: &str = "corten-relay";
-
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Any pod can connect to the port. A further handshake ends all of these.
@@ -37,7 +33,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The listening relay's first byte, once it has accepted the certificate. It is the version of this protocol.
 const ACCEPTED: u8 = 1;
 
-/// The standard input of a relay, as a file. Its removal ends a relay that is not connected yet.
+/// The settings of a relay, in a file whose removal ends a relay that is not connected yet.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) identity: Identity,
@@ -51,24 +47,15 @@ pub(crate) struct Setup {
 /// A socket of DRBD, and the connection that carries it.
 type Channel = (TcpStream, TlsStream<TcpStream>);
 
-/// Runs a relay.
-#[must_use]
-pub fn relay_main() -> ExitCode {
-    corten_supervisor::detach(RELAY_PROGRAM);
-    // Writeback waits for this process, so its own allocations must not wait for writeback.
-    let _ = rustix::process::configure_io_flusher_behavior(true);
-    let _ = std::fs::write("/proc/self/oom_score_adj", "-1000");
-    let run = || {
-        let file = std::fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
-        let setup = serde_json::from_reader(io::BufReader::new(&file))?;
-        let removed = async {
-            while file.metadata().is_ok_and(|metadata| metadata.nlink() > 0) {
-                sleep(RETRY_DELAY).await;
-            }
-        };
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(relay(&setup, removed))
+/// Runs the relay of a setup file.
+pub(crate) fn run(file: &File) -> io::Result<()> {
+    let setup = serde_json::from_reader(io::BufReader::new(file))?;
+    let removed = async {
+        while file.metadata().is_ok_and(|metadata| metadata.nlink() > 0) {
+            sleep(RETRY_DELAY).await;
+        }
     };
-    if run().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(relay(&setup, removed))
 }
 
 async fn relay(setup: &Setup, cancelled: impl Future<Output = ()>) -> io::Result<()> {
