@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::figures::{Figure, Figures};
 use super::volumes::parse_rate;
-use crate::replicated::{self, Cluster, Guest, TIMEOUT, VOLUMES, claim, poll, postgres};
+use crate::replicated::{self, Cluster, Guest, Guests, TIMEOUT, VOLUMES, claim, poll, postgres};
 
 const SETTLING: Duration = Duration::from_secs(20);
 const PORT: u16 = 5432;
@@ -48,7 +48,7 @@ pub fn replicated(runs: usize) -> Result<String> {
         throughput(cluster, runs, &mut figures)?;
         (0..runs).try_for_each(|_| failover(cluster, &mut figures))
     };
-    replicated::run(2, &json!({}), measure).context("the benchmark cannot run here")??;
+    replicated::run(Guests::Workers(2), &json!({}), measure).context("the benchmark cannot run here")??;
     Ok(figures.table())
 }
 

@@ -16,7 +16,7 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS commits (n int PRIMARY KEY, tok
 const LOOP: &str =
     r#"for _ in $(seq 10800); do kill -0 $PPID || exit; setpriv --pdeathsig KILL psql "$@" 2>/dev/null; sleep 1; done"#;
 
-/// One client for each worker.
+/// One client for each guest.
 pub struct Clients<'a> {
     outside: &'a Sandbox,
     /// By address: the acknowledged commits.

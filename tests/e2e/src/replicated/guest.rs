@@ -1,4 +1,4 @@
-//! An emulated Debian machine that runs a worker under systemd, and has a second disk for its volumes.
+//! An emulated Debian machine that runs a node under systemd, and has a second disk for its volumes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -89,14 +89,13 @@ impl<'a> Guest<'a> {
     }
 
     /// Joins the cluster as a service.
-    pub(super) fn join(&self, server: &Sandbox, token: &str) -> Result<()> {
+    pub(super) fn join(&self, arguments: &str) -> Result<()> {
         self.wait_for_boot()?;
         self.run(&format!(
             "rmdir {VOLUMES}/lost+found; ln -s /opt/test/corten /usr/local/bin/corten
              corten image import /opt/test/postgres
-             corten join {} --token {token} --node-name {} --detach
+             corten join {arguments} --node-name {} --detach
              corten install; sync",
-            server.url(),
             self.name()
         ))
         .map(drop)

@@ -1,4 +1,4 @@
-//! Three servers on this machine, and emulated workers with PostgreSQL on a replicated volume.
+//! A cluster with three servers, and PostgreSQL on a replicated volume of its emulated machines.
 
 mod client;
 mod guest;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 pub use client::Clients;
 pub use guest::{Disk, Guest, VOLUMES};
 
-/// The workers are emulated.
+/// The guests are emulated.
 pub const TIMEOUT: Duration = Duration::from_secs(400);
 /// The claim of the database.
 pub const CLAIM: &str = "data-db-0";
@@ -23,31 +23,44 @@ const SERVERS: usize = 3;
 /// Commits that cannot have been in flight.
 const NEW_COMMITS: usize = 3;
 
+/// The emulated machines. The other servers run on this one.
+#[derive(Clone, Copy)]
+pub enum Guests {
+    /// This many workers.
+    Workers(usize),
+    /// Two of the servers.
+    Servers,
+}
+
 /// The machines and their clients.
 pub struct Cluster<'a> {
     /// The servers come first.
     pub lan: &'a Lan,
-    /// The workers.
+    /// The machines that can have a copy.
     pub guests: Vec<Guest<'a>>,
     /// They write to the database.
     pub clients: Clients<'a>,
     start: Instant,
 }
 
-/// Runs `work` once the workers have joined. `parameters` are added to [`CLASS`]. Returns `None` if it cannot run here.
+/// Runs `work` once the guests have joined. `parameters` are added to [`CLASS`]. Returns `None` if it cannot run here.
 pub fn run(
-    workers: usize,
+    guests: Guests,
     parameters: &Value,
     work: impl FnOnce(&mut Cluster<'_>) -> Result<()>,
 ) -> Option<Result<()>> {
     let (system, postgres) = Sandbox::tool("CORTEN_VM_SYSTEM").zip(Sandbox::tool("CORTEN_POSTGRES_IMAGE"))?;
-    let lan = Lan::new(SERVERS + workers)?;
+    let (native, emulated, flags) = match guests {
+        Guests::Workers(count) => (SERVERS, count, &[][..]),
+        Guests::Servers => (1, SERVERS - 1, &["--server"][..]),
+    };
+    let lan = Lan::new(native + emulated)?;
     let run = || {
         let programs = guest::create_programs(&lan.outside, &postgres)?;
-        let guests = (SERVERS..lan.hosts.len()).map(|index| Guest::create(&lan, index, &system, &programs));
-        let clients = Clients::start(&lan.outside, lan.hosts[SERVERS..].iter().map(Sandbox::address))?;
+        let guests = (native..lan.hosts.len()).map(|index| Guest::create(&lan, index, &system, &programs));
+        let clients = Clients::start(&lan.outside, lan.hosts[native..].iter().map(Sandbox::address))?;
         let mut cluster = Cluster { lan: &lan, guests: guests.collect::<Result<_>>()?, clients, start: Instant::now() };
-        let result = cluster.start(parameters).and_then(|()| work(&mut cluster));
+        let result = cluster.start(flags, parameters).and_then(|()| work(&mut cluster));
         result.map_err(|error| {
             let objects = cluster.kubectl("describe pods,pvc,pv").unwrap_or_default();
             let guests = Vec::from_iter(cluster.guests.iter().map(Guest::describe)).join("\n");
@@ -58,16 +71,16 @@ pub fn run(
 }
 
 impl Cluster<'_> {
-    fn start(&self, parameters: &Value) -> Result<()> {
+    fn start(&self, join_flags: &[&str], parameters: &Value) -> Result<()> {
         let server = self.lan.server();
-        self.lan.start_servers(SERVERS, &[])?;
-        let token = server.token(["create"]).run()?;
+        self.lan.start_servers(self.lan.hosts.len() - self.guests.len(), &[])?;
+        let token = server.token([&["create"], join_flags].concat()).run()?;
+        let arguments = format!("{} --token {} {}", server.url(), token.trim(), join_flags.join(" "));
         std::thread::scope(|scope| {
-            let joins =
-                Vec::from_iter(self.guests.iter().map(|guest| scope.spawn(|| guest.join(server, token.trim()))));
+            let joins = Vec::from_iter(self.guests.iter().map(|guest| scope.spawn(|| guest.join(&arguments))));
             joins.into_iter().try_for_each(|join| join.join().expect("no panic"))
         })?;
-        self.log("the workers have joined");
+        self.log("the guests have joined");
         let mut class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": CLASS},
             "provisioner": "local-volume.corten.dev", "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
             "parameters": parameters});
@@ -128,7 +141,7 @@ impl Cluster<'_> {
     }
 
     fn index(&self, node: &str) -> Result<usize> {
-        self.guests.iter().position(|guest| guest.name() == node).with_context(|| format!("{node:?} is no worker"))
+        self.guests.iter().position(|guest| guest.name() == node).with_context(|| format!("{node:?} is no guest"))
     }
 
     /// Waits until the claim's condition, as `REASON: MESSAGE`, contains a text.

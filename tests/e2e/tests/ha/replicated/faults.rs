@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use corten_e2e::replicated::{Disk, Guest};
+use corten_e2e::replicated::{Disk, Guest, TIMEOUT};
 
 use super::*;
 
@@ -67,7 +67,7 @@ fn wait_for_resynchronization(cluster: &Cluster<'_>, index: usize) -> Result<boo
 fn postgresql_loses_no_commit() {
     let seed = std::env::var_os("CORTEN_SEED").map_or(1, |seed| seed.to_string_lossy().parse().unwrap());
     let mut random = fastrand::Rng::with_seed(seed);
-    check(2, &json!({}), |cluster| {
+    check(Guests::Workers(2), &json!({}), |cluster| {
         let (mut remaining, mut failovers) = (Vec::new(), Vec::new());
         let (mut faults, mut second_faults) = (0, 0);
         let mut pair = cluster.settle()?;
@@ -127,5 +127,24 @@ fn postgresql_loses_no_commit() {
         ));
         ensure!(second_faults > 0, "no fault came during a resynchronization");
         Ok(())
+    });
+}
+
+/// The smallest cluster: the machine of a copy is also a member of the store.
+#[test]
+fn a_volume_survives_the_loss_of_a_server() {
+    check(Guests::Servers, &json!({}), |cluster| {
+        // Afterwards, one of the guests leads the store.
+        cluster.lan.server().corten("down", [""; 0]).timeout(TIMEOUT).run()?;
+        cluster.lan.server().resume()?;
+        for _ in 0..2 {
+            let [primary, standby] = cluster.settle()?;
+            cluster.guests[primary].power_off();
+            let start = Instant::now();
+            cluster.wait_for_commits(&[standby])?;
+            cluster.log(&format!("the other server commits after {:.1?}", start.elapsed()));
+            cluster.guests[primary].power_on()?;
+        }
+        cluster.settle().map(drop)
     });
 }

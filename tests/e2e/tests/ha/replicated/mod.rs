@@ -4,12 +4,12 @@ mod faults;
 mod operations;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::replicated::{self, Cluster, poll};
+use corten_e2e::replicated::{self, Cluster, Guests, poll};
 use corten_testkit::Sandbox;
 use serde_json::{Value, json};
 
 /// Runs a test once the database is replicated.
-fn check(workers: usize, parameters: &Value, test: impl FnOnce(&mut Cluster<'_>) -> Result<()>) {
+fn check(guests: Guests, parameters: &Value, test: impl FnOnce(&mut Cluster<'_>) -> Result<()>) {
     let test = |cluster: &mut Cluster<'_>| cluster.create_database("128Mi").and_then(|_| test(cluster));
-    replicated::run(workers, parameters, test).transpose().unwrap();
+    replicated::run(guests, parameters, test).transpose().unwrap();
 }

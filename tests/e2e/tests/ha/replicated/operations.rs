@@ -6,13 +6,13 @@ use super::*;
 
 #[test]
 fn operations_lose_no_commit() {
-    check(3, &json!({"rebuildAfter": "30s"}), |cluster| {
+    check(Guests::Workers(3), &json!({"rebuildAfter": "30s"}), |cluster| {
         rebuild(cluster)?;
         accept_an_older_copy(cluster)?;
         restart_corten(cluster)?;
         expand_and_take_a_snapshot(cluster)?;
         drain(cluster)?;
-        reboot(cluster)?;
+        reboot_with_full_disks(cluster)?;
         restore_the_store(cluster)?;
         restore_a_backup(cluster)?;
         convert(cluster)?;
@@ -102,11 +102,15 @@ fn drain(cluster: &Cluster<'_>) -> Result<()> {
     cluster.kubectl("delete vs early").map(drop)
 }
 
-fn reboot(cluster: &Cluster<'_>) -> Result<()> {
+fn reboot_with_full_disks(cluster: &Cluster<'_>) -> Result<()> {
     let [primary, standby] = cluster.settle()?;
+    let fill =
+        format!("cd {VOLUMES}; ! fallocate -l 8G filler; ! cat /dev/zero >> filler; test $(stat -f -c %a .) = 0");
+    cluster.guests.iter().try_for_each(|guest| guest.run(&fill).map(drop))?;
     cluster.guests[primary].run("systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl reboot")?;
     cluster.wait_for_commits(&[standby])?;
-    cluster.settle().map(drop)
+    cluster.settle()?;
+    cluster.guests.iter().try_for_each(|guest| guest.run(&format!("rm {VOLUMES}/filler")).map(drop))
 }
 
 /// The snapshot names a holder that is outdated by the time of its restore.
