@@ -137,6 +137,7 @@ fn restore_the_store(cluster: &Cluster<'_>) -> Result<()> {
     cluster.expect_state("Unavailable: waiting for")?;
     cluster.expect_why("No copy of claim")?;
     cluster.guests.iter().try_for_each(|guest| guest.block(&[]))?;
+    lan.hosts[1..3].iter().try_for_each(|server| lan.join_server(server).map(drop))?;
     cluster.settle().map(drop)
 }
 
