@@ -10,8 +10,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[used]
 static OPTIONS: &u8 = &b"narenas:2,thp:never,max_background_threads:1,dirty_decay_ms:2000,tcache_max:8192\0"[0];
 
-/// Starts the thread that returns freed memory even while the process is idle. For long-running processes.
-pub(crate) fn release_in_background() {
+/// For long-running processes. Starts the thread that returns freed memory even while the process is idle.
+pub(crate) fn keep_small() {
+    // The option `thp` covers neither jemalloc's metadata nor stacks. Child processes inherit this, and the shim resets it.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         eprintln!("warning: cannot start the allocator's thread, so freed memory is returned late: {error}");
     }

@@ -17,12 +17,12 @@ pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
         name if corten_cri::cni::is_plugin(name) => Some(Ok(corten_cri::cni::plugin())),
         name if oci::is_invoked_as_runc(name) => Some(oci::run(oci::Arguments::parse())),
         Some(name) if name == corten_network::DNS_PROGRAM => {
-            allocator::release_in_background();
+            allocator::keep_small();
             Some(Ok(corten_network::dns_main()))
         }
         Some(name) if name == corten_network::WIREGUARD_PROGRAM => Some(Ok(corten_network::wireguard_main())),
         Some(name) if name == corten_ingress::PROXY_PROGRAM => {
-            allocator::release_in_background();
+            allocator::keep_small();
             Some(Ok(corten_ingress::proxy_main()))
         }
         Some(name) if name == corten_supervisor::KEEPER_PROGRAM => Some(Ok(corten_supervisor::keeper_main())),

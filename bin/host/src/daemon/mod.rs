@@ -76,7 +76,7 @@ pub(crate) fn run(layers: &Layers, mode: Mode) -> anyhow::Result<()> {
     logging::start(&layers.options.log, mode.background.then(|| logging::file(&settings.paths.run_dir)))?;
     crate::docker_link::create(&settings.paths);
     descriptors::raise_limit();
-    crate::allocator::release_in_background();
+    crate::allocator::keep_small();
     // Registry clients use the process's default provider. Installing it fails only the second time.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let workers = std::thread::available_parallelism().map_or(2, usize::from).min(MAX_WORKERS);

@@ -80,6 +80,7 @@ async fn containers_inherit_nothing_from_the_engines_parent() {
     let cpus = rustix::thread::sched_getaffinity(None).expect("read").count();
     one_cpu.set(rustix::thread::sched_getcpu());
     rustix::thread::sched_setaffinity(None, &one_cpu).expect("pinned");
+    rustix::thread::disable_transparent_huge_pages(true).expect("disabled");
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let spec = corten_runtime::ContainerSpec { oom_score_adj: 900, ..fixture.container("c", &["testbox", "sleep"]) };
     let pid = engine.start_container(spec, &fixture.images).await.expect("starts").pid.expect("runs");
@@ -93,6 +94,7 @@ async fn containers_inherit_nothing_from_the_engines_parent() {
         ("limits", "Max cpu time unlimited"),
         ("limits", "Max stack size 8388608"),
         ("personality", "00000000"),
+        ("status", "THP_enabled: 1"),
         ("oom_score_adj", "900"),
     ] {
         assert!(read(file).contains(expected), "{expected}: {}", read(file));

@@ -19,6 +19,7 @@ fn the_proxy_runs_only_while_a_route_needs_it() {
         expect(&server.kubectl(["get", "ingress"]), server.address())?;
         let status = std::fs::read_to_string(format!("/proc/{}/status", proxy_pids(server).concat()))?;
         ensure!(status.contains("Uid:\t65529") && status.contains("CapPrm:\t0000000000000000"), "{status}");
+        ensure!(status.contains("THP_enabled:\t0"), "{status}");
         let metrics = server.kubectl(["get", "--raw", "/api/v1/nodes/node-1/proxy/metrics"]);
         expect(&metrics, r#"requests_total{code="200",route="Ingress/default/shop",service="default/web:80"} 1"#)?;
         let logs = server.inside([server.program()]).args("search-logs -n kube-system --pod corten-ingress".split(' '));
