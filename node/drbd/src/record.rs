@@ -28,7 +28,9 @@ pub fn from_record(stored: &Replication, record: &Record, own: &Endpoint, overwr
         let mut known = replica.endpoint.take().into_iter().chain([own.clone()]);
         replica.endpoint = known.find(|it| Some(attachment_id(it)) == record[side].attachment);
         replica.current = record[side].is_trusted;
-        replica.complete = replica.current || (replica.complete && overwritten != Some(side));
+        // The first copy is current before its node has made it from the image, which it does only for an incomplete one.
+        let is_proven = replica.current && replica.endpoint.is_some();
+        replica.complete = is_proven || (replica.complete && overwritten != Some(side));
     }
     new
 }
@@ -44,9 +46,12 @@ mod tests {
 
     use super::*;
 
+    fn endpoint(name: &str) -> Endpoint {
+        Endpoint { address: "10.0.0.1:7700".parse().unwrap(), certificate: name.into() }
+    }
+
     #[test]
     fn a_step_changes_only_what_the_arbiter_has_changed() {
-        let endpoint = |name: &str| Endpoint { address: "10.0.0.1:7700".parse().unwrap(), certificate: name.into() };
         let replica = |node: &str| Stored {
             endpoint: Some(endpoint(node)),
             current: true,
@@ -64,6 +69,18 @@ mod tests {
             let expected = Stored { endpoint: Some(endpoint("new")), current: false, complete, ..replica("b") };
             assert_eq!(new.replicas, [Some(replica("a")), Some(expected)]);
             assert_eq!(to_record(&new, "b"), Some((side, record)));
+        }
+    }
+
+    #[test]
+    fn the_first_copy_is_complete_only_once_its_own_node_has_registered_it() {
+        let replicas = [Stored { current: true, ..Stored::new("a", 1) }, Stored::new("b", 2)].map(Some);
+        let mut stored = Replication { replicas, holder: Some(0), source: Some(0), ..Replication::default() };
+        for (node, expected) in [("b", [false, false]), ("a", [true, false])] {
+            let (side, mut record) = to_record(&stored, node).unwrap();
+            record[side].attachment = Some(attachment_id(&endpoint(node)));
+            stored = from_record(&stored, &record, &endpoint(node), None);
+            assert_eq!(Vec::from_iter(stored.copies().map(|copy| copy.complete)), expected, "after node {node}");
         }
     }
 }
