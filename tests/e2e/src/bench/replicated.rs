@@ -64,8 +64,9 @@ fn memory(cluster: &Cluster<'_>, figures: &mut Figures) -> Result<()> {
         let mut claim = claim(&format!("idle-{number}"), "1Mi");
         claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": guest.name()});
         cluster.create(&claim)?;
+        // The emulators copy a few megabytes per second in all.
+        cluster.kubectl(&format!("wait pvc/idle-{number} --for=condition=Replicated --timeout=380s"))?;
     }
-    poll("the volumes are replicated", || cluster.kubectl("wait pvc --all --for=condition=Replicated --timeout=300s"))?;
     figures.add(MEMORY, used_memory(guest)? - before);
     cluster.kubectl("delete pvc --all")?;
     cluster.kubectl("wait pv --all --for=delete --timeout=300s").map(drop)
