@@ -2,6 +2,7 @@
 
 mod archive;
 mod backend;
+mod check;
 mod extract;
 mod join;
 mod keys;
@@ -9,7 +10,6 @@ mod lock;
 mod nodes;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -19,13 +19,11 @@ use corten_base::Random;
 use rustic_core::TreeId;
 use rustic_core::repofile::{Chunker, MasterKey, SnapshotFile};
 use rustic_core::{
-    CheckOptions, ConfigOptions, Credentials, FileType, KeyOptions, LimitOption, OpenStatus, ProgressBars,
-    ProgressType, PruneOptions, ReadBackend, RepositoryBackends, RepositoryOptions, RusticProgress, RusticResult,
-    WriteBackend,
+    ConfigOptions, Credentials, FileType, KeyOptions, LimitOption, OpenStatus, ProgressBars, PruneOptions, ReadBackend,
+    RepositoryBackends, RepositoryOptions, RusticResult, WriteBackend,
 };
 use sha2::{Digest, Sha256};
 
-use crate::progress::Progress;
 pub(crate) use archive::{Archived, Listing, Writer};
 use backend::Backend;
 pub(crate) use extract::Reader;
@@ -169,18 +167,9 @@ impl Repository {
         Ok(backups)
     }
 
-    /// Reads all data, and returns what is damaged.
-    pub(crate) fn check(&self, progress: &Progress) -> anyhow::Result<Vec<String>> {
-        let bars = Bars { done: Arc::clone(&progress.done), total: Arc::clone(&progress.total) };
-        let opened = library(&self.backend, bars)?.open(&Credentials::Masterkey(self.key.clone())).explain()?;
-        let results = opened.check(CheckOptions::default().read_data(true)).explain()?;
-        // Warnings are about packs that nothing refers to, as after an interrupted backup.
-        let errors = results.0.iter().filter(|(level, _)| format!("{level:?}") == "Error");
-        Ok(errors.map(|(_, error)| error.to_string().split_whitespace().collect::<Vec<_>>().join(" ")).collect())
-    }
-
     /// Deletes backups, and the data that no snapshot uses. Returns the bytes freed. The caller has the exclusive lock.
     pub(crate) fn remove(&self, backups: &[&Stored]) -> anyhow::Result<u64> {
+        check::hide_expected_panics();
         let size =
             || anyhow::Ok(self.backend.files.list(FileType::Pack.dirname())?.iter().map(|(_, size)| size).sum::<u64>());
         let before = size()?;
@@ -238,38 +227,4 @@ impl<T> Explain<T> for RusticResult<T> {
             anyhow!(line.split_once(" (kind: ").and_then(without_kind).unwrap_or_else(|| line.to_owned()))
         })
     }
-}
-
-/// Shows the bytes that the library reads.
-#[derive(Clone, Debug)]
-struct Bars {
-    done: Arc<AtomicU64>,
-    total: Arc<AtomicU64>,
-}
-
-impl ProgressBars for Bars {
-    fn progress(&self, kind: ProgressType, _: &str) -> rustic_core::Progress {
-        match kind {
-            ProgressType::Bytes => rustic_core::Progress::new(self.clone()),
-            _ => rustic_core::Progress::hidden(),
-        }
-    }
-}
-
-impl RusticProgress for Bars {
-    fn is_hidden(&self) -> bool {
-        false
-    }
-
-    fn set_length(&self, bytes: u64) {
-        self.total.store(bytes, Ordering::Relaxed);
-    }
-
-    fn set_title(&self, _: &str) {}
-
-    fn inc(&self, bytes: u64) {
-        self.done.fetch_add(bytes, Ordering::Relaxed);
-    }
-
-    fn finish(&self) {}
 }

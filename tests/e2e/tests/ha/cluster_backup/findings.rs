@@ -45,7 +45,8 @@ fn the_advice_for_missing_failed_and_damaged_backups_removes_their_findings() {
         let data = repository.dir.join("data");
         let aside = repository.dir.with_file_name("aside");
         fs::rename(&data, &aside)?;
-        corten(host, "backup verify").fail()?;
+        let error = corten(host, "backup verify").fail()?;
+        ensure!(error.contains("is damaged") && !error.contains("panicked"), "{error}");
         fs::rename(&aside, &data)?;
         Advice::of(host, "BackupDamaged")?.command(host, "backup verify")?.run()?;
         wait_until_gone(host, "BackupDamaged")
