@@ -75,9 +75,10 @@ fn memory(cluster: &Cluster<'_>, figures: &mut Figures) -> Result<()> {
 /// Returns the MiB that are neither free nor the cache of a file.
 fn used_memory(guest: &Guest<'_>) -> Result<f64> {
     std::thread::sleep(SETTLING);
-    let sum =
-        r"/^MemTotal:/ { n += $2 } /^(MemFree|Active\(file\)|Inactive\(file\)):/ { n -= $2 } END { print n / 1024 }";
-    Ok(guest.run(&format!("awk '{sum}' /proc/meminfo"))?.trim().parse()?)
+    // MemFree lacks the free pages on the per-CPU lists, which can be 50 MiB.
+    let sum = r"/^MemTotal:/ { n += $2 } /^(MemFree|Active\(file\)|Inactive\(file\)):/ { n -= $2 }
+        /^ +count:/ { n -= 4 * $2 } END { print n / 1024 }";
+    Ok(guest.run(&format!("awk '{sum}' /proc/meminfo /proc/zoneinfo"))?.trim().parse()?)
 }
 
 fn throughput(cluster: &mut Cluster<'_>, runs: usize, figures: &mut Figures) -> Result<()> {
