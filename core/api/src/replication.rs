@@ -189,13 +189,12 @@ impl Replication {
         }
     }
 
-    /// Declares one copy the only current one.
+    /// Declares one copy the only current one. Only its node can declare it complete, because it may have to make it first.
     pub fn accept(&mut self, index: usize) {
         (self.holder, self.source) = (Some(index), Some(index));
         for (at, replica) in self.replicas.iter_mut().enumerate() {
             let Some(replica) = replica else { continue };
             (replica.endpoint, replica.current) = (None, at == index);
-            replica.complete |= replica.current;
         }
     }
 

@@ -75,12 +75,17 @@ mod tests {
     #[test]
     fn the_first_copy_is_complete_only_once_its_own_node_has_registered_it() {
         let replicas = [Stored { current: true, ..Stored::new("a", 1) }, Stored::new("b", 2)].map(Some);
-        let mut stored = Replication { replicas, holder: Some(0), source: Some(0), ..Replication::default() };
-        for (node, expected) in [("b", [false, false]), ("a", [true, false])] {
-            let (side, mut record) = to_record(&stored, node).unwrap();
-            record[side].attachment = Some(attachment_id(&endpoint(node)));
-            stored = from_record(&stored, &record, &endpoint(node), None);
-            assert_eq!(Vec::from_iter(stored.copies().map(|copy| copy.complete)), expected, "after node {node}");
+        let new = Replication { replicas, holder: Some(0), source: Some(0), ..Replication::default() };
+        let mut accepted_after_restore = new.clone();
+        accepted_after_restore.doubt();
+        accepted_after_restore.accept(0);
+        for mut stored in [new, accepted_after_restore] {
+            for (node, expected) in [("b", [false, false]), ("a", [true, false])] {
+                let (side, mut record) = to_record(&stored, node).unwrap();
+                record[side].attachment = Some(attachment_id(&endpoint(node)));
+                stored = from_record(&stored, &record, &endpoint(node), None);
+                assert_eq!(Vec::from_iter(stored.copies().map(|copy| copy.complete)), expected, "after node {node}");
+            }
         }
     }
 }
