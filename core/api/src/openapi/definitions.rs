@@ -58,7 +58,7 @@ impl SpecVersion {
     }
 }
 
-/// All schemars definitions, and the schema graph with the markers of their fields.
+/// All definitions, and the schema graph with the markers of their fields.
 pub(super) struct Definitions {
     definitions: Map<String, Value>,
     schema: &'static Schema,

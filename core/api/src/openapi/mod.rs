@@ -1,4 +1,4 @@
-//! OpenAPI documents, generated from schemars' definitions, the marker table and the list of served resources.
+//! OpenAPI documents, generated from k8s-openapi's schemas, the marker table and the list of served resources.
 //!
 //! `kubectl` reads v3 (explain, validation by the server) and, up to 1.26, v2 in gnostic's protobuf form.
 //! Specs: OpenAPI 2.0 and 3.0; extensions as k8s.io/kube-openapi writes them.

@@ -1,4 +1,4 @@
-//! Builds the schema graph from schemars' definitions and the marker table.
+//! Builds the schema graph from the generated definitions and the marker table.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::markers::{ListKind, MapKind, Markers, Table};
-use super::{Field, Object, Scalar, Schema, Type, TypeRef, roots};
+use super::{Field, Object, Scalar, Schema, Type, TypeRef, generated};
 
 pub(super) fn schema() -> Schema {
-    let (definitions, roots) = roots::definitions();
+    let definitions = generated::structure();
     let mut builder = Builder::default();
     for name in definitions.keys() {
         builder.declare(name);
@@ -19,9 +19,9 @@ pub(super) fn schema() -> Schema {
         builder.define(name, definition, &table);
     }
     let mut schema = builder.schema;
-    for root in roots {
-        if let Some(&ty) = schema.definitions.get(root.definition.as_str()) {
-            schema.kinds.insert(root.gvk, ty);
+    for &(gvk, definition) in generated::KINDS {
+        if let Some(&ty) = schema.definitions.get(definition) {
+            schema.kinds.insert(gvk, ty);
         }
     }
     schema.types.shrink_to_fit();

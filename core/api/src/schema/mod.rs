@@ -1,22 +1,20 @@
 //! The schema graph: every type, every field, in one place.
 //!
-//! Built from k8s-openapi's schemars output (names, types) and the marker table (list types and keys, merge strategies,
+//! Built from k8s-openapi's schemas (names, types) and the marker table (list types and keys, merge strategies,
 //! Go type names). Used for decoding, defaulting, patches, OpenAPI and explain.
 //!
-//! Architecture invariant: descriptions are not held in memory; OpenAPI regenerates them from schemars.
+//! Architecture invariant: descriptions are not held in memory; OpenAPI parses them again for each document.
 
 mod build;
 mod custom;
+mod generated;
 mod markers;
-mod metrics;
-mod roots;
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-use serde_json::{Map, Value};
-
 pub use custom::CustomSchema;
+pub(crate) use generated::descriptions;
 pub use markers::{ListKind, MapKind, Markers};
 
 /// A type in the graph, by index.
@@ -271,12 +269,6 @@ impl Scalar {
             Self::Quantity => "resource.Quantity",
         }
     }
-}
-
-/// Returns all schemars definitions, with descriptions; references have the form `#/$defs/NAME`. Takes milliseconds and
-/// megabytes: use only for OpenAPI documents, and do not cache.
-pub(crate) fn descriptions() -> Map<String, Value> {
-    roots::openapi_definitions()
 }
 
 #[cfg(test)]

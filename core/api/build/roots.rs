@@ -1,17 +1,17 @@
 //! The kinds from which the schema graph is built. Each kind needs one line in `register`.
 
+use k8s_openapi::api::{
+    admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates, coordination, core,
+    discovery, events, flowcontrol, networking, node, policy, rbac, resource, scheduling, storage,
+};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration;
+use k8s_openapi::{ListableResource, Resource};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::metrics;
-use crate::api::{
-    admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates, coordination, core,
-    discovery, events, flowcontrol, networking, node, policy, rbac, resource, scheduling, storage,
-};
-use crate::k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
-use crate::k8s_openapi::kube_aggregator::pkg::apis::apiregistration;
-use crate::k8s_openapi::{ListableResource, Resource};
-use crate::meta;
 
 fn register(roots: &mut Roots) {
     roots.listed::<admissionregistration::v1::MutatingAdmissionPolicy>();
@@ -98,11 +98,10 @@ fn register_openapi_only(roots: &mut Roots) {
     roots.add_type::<meta::APIVersions>();
     roots.add_type::<meta::Patch>();
     roots.add_type::<meta::WatchEvent<core::v1::Pod>>();
-    roots.add_type::<crate::k8s_openapi::apimachinery::pkg::version::Info>();
+    roots.add_type::<k8s_openapi::apimachinery::pkg::version::Info>();
 }
 
 /// A kind, and the definition that describes it.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Root {
     /// Group, version, kind. A group of `*` stands for every group.
     pub(super) gvk: (&'static str, &'static str, &'static str),
