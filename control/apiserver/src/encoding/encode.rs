@@ -1,26 +1,27 @@
 //! Responses with stored objects, in the negotiated format.
 
 use bytes::Bytes;
-use corten_api::protobuf::Protobuf;
+use corten_api::protobuf::{EncodeError, MessageRef, Protobuf};
 use corten_api::status::Status;
 use corten_base::Clock;
 use corten_kinds::AnyKind;
 use http::StatusCode;
-use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
+use crate::encoding::message_cache::MessageCache;
 use crate::encoding::transcode::PROTOBUF;
 use crate::encoding::{network_view, table};
-use crate::http::chunked::JsonList;
+use crate::http::chunked::{List, json_list};
 use crate::http::negotiate::{Encoding, Representation, ResponseFormat};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
 use crate::storage::layout;
 
-/// Responds with a list of stored objects.
+/// Responds with a list of stored objects. `cache` is for those that later requests can read too.
 pub(crate) fn list(
     clock: &Clock,
+    cache: Option<&MessageCache>,
     request: &Request,
     format: ResponseFormat,
     target: &Target,
@@ -40,7 +41,7 @@ pub(crate) fn list(
         }
     };
     if format.encoding == Encoding::Protobuf {
-        return protobuf_list(format, target, items, metadata, (&version, &kind));
+        return protobuf_list(cache, format, target, items, metadata, (&version, &kind));
     }
     let is_custom = target.kind.custom().is_some();
     let mut head = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
@@ -60,35 +61,55 @@ pub(crate) fn list(
             Representation::Network => network_view::encode(item)?,
             _ => to_served(&*target.kind, item)?,
         };
-        // Items of built-in kinds omit `apiVersion` and `kind`. `JsonList` writes their opening brace.
+        // Items of built-in kinds omit `apiVersion` and `kind`. `json_list` writes their opening brace.
         let start = if is_custom { 1 } else { layout::body(&item).unwrap_or(1) };
         Ok(item.slice(start.min(item.len())..))
     };
     let items = items.iter().map(item).collect::<Result<Vec<_>, _>>()?;
-    Ok(response::object(StatusCode::OK, JsonList::new(head.into(), items).boxed_unsync()))
+    Ok(response::object(StatusCode::OK, json_list(head.into(), items)))
 }
 
 fn protobuf_list(
+    cache: Option<&MessageCache>,
     format: ResponseFormat,
     target: &Target,
     items: &[Bytes],
     metadata: &Value,
     (version, kind): (&str, &str),
 ) -> Result<Response, Status> {
-    let converted: Vec<Bytes>;
+    let list = Protobuf::shared().list(version, kind).map_err(failure)?;
     // Metadata-only responses need no conversion.
-    let items = if target.kind.is_view() && format.representation == Representation::Object {
-        converted = items.iter().map(|item| to_served(&*target.kind, item)).collect::<Result<_, _>>()?;
-        converted.as_slice()
-    } else {
-        items
+    let served = (format.representation == Representation::Object).then_some(&*target.kind);
+    let mut scratch = Vec::new();
+    let encode = |item: &Bytes| {
+        let mut encode = || message(list.item(), served, item, &mut scratch);
+        match cache {
+            Some(cache) => cache.get_or_encode(list.item(), item, encode),
+            None => encode(),
+        }
     };
-    let texts = items.iter().map(AsRef::as_ref);
-    let chunks = Protobuf::shared().encode_list(version, kind, metadata.to_string().as_bytes(), texts);
-    let [head, mut bytes] = chunks.map_err(|error| Status::internal(corten_base::chain(&error)))?;
-    bytes.reserve_exact(head.len());
-    bytes.splice(..0, head);
-    Ok(response::new(StatusCode::OK, PROTOBUF, response::full(bytes)))
+    let items = items.iter().map(encode).collect::<Result<Vec<_>, _>>()?;
+    let ends = list.head_and_tail(metadata.to_string().as_bytes(), items.iter().map(Bytes::len));
+    let prefix = move |_, length, out: &mut Vec<u8>| list.write_item_prefix(length, out);
+    Ok(response::new(StatusCode::OK, PROTOBUF, List::body(ends.map_err(failure)?, items, prefix)))
+}
+
+/// Encodes a stored object as a protobuf message without envelope, in the version of `served` if that is given.
+pub(super) fn message(
+    message: MessageRef,
+    served: Option<&dyn AnyKind>,
+    object: &Bytes,
+    scratch: &mut Vec<u8>,
+) -> Result<Bytes, Status> {
+    let converted = served.map(|kind| to_served(kind, object)).transpose()?;
+    scratch.clear();
+    Protobuf::shared().encode_message(message, converted.as_ref().unwrap_or(object), scratch).map_err(failure)?;
+    // A copy has no spare capacity, which a cache could not count.
+    Ok(Bytes::copy_from_slice(scratch))
+}
+
+pub(super) fn failure(error: EncodeError) -> Status {
+    Status::internal(corten_base::chain(&error))
 }
 
 /// Responds with one stored object.

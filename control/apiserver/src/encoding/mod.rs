@@ -3,6 +3,7 @@
 pub(crate) mod decode;
 pub(crate) mod encode;
 mod event_cache;
+pub(crate) mod message_cache;
 mod network_view;
 mod table;
 pub(crate) mod transcode;

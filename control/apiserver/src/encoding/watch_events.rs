@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use corten_api::protobuf::Protobuf;
 use corten_api::status::Status;
 use corten_base::Clock;
@@ -20,6 +20,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::encoding::event_cache::RevisionCache;
+use crate::encoding::message_cache::MessageCache;
 use crate::encoding::{encode, network_view, table};
 use crate::http::negotiate::{Encoding, Representation, ResponseFormat};
 use crate::http::route::Target;
@@ -30,11 +31,12 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 /// The buffer is flushed when it reaches this size.
 const CHUNK_SIZE: usize = 32 << 10;
 
-/// Encodings and filter attributes of recent events.
+/// Encodings and filter attributes of recent events, and the encodings of recently listed objects.
 pub(crate) struct EventCache {
     encodings: RevisionCache<EncodingKey, Bytes>,
     attributes: RevisionCache<KindId, Arc<ObjectAttributes>>,
-    /// When both were last cleared.
+    messages: MessageCache,
+    /// When they were last cleared.
     cleared: Mutex<Instant>,
 }
 
@@ -43,12 +45,18 @@ impl Default for EventCache {
         Self {
             encodings: RevisionCache::new(4 << 20),
             attributes: RevisionCache::new(1 << 20),
+            messages: MessageCache::default(),
             cleared: Mutex::new(Instant::now()),
         }
     }
 }
 
 impl EventCache {
+    pub(crate) fn messages(&self) -> &MessageCache {
+        self.clear_if_due();
+        &self.messages
+    }
+
     /// Watchers need an event within moments, so the entries of a past burst are dropped.
     fn clear_if_due(&self) {
         const INTERVAL: Duration = Duration::from_secs(10);
@@ -57,6 +65,7 @@ impl EventCache {
             *cleared = Instant::now();
             self.encodings.clear();
             self.attributes.clear();
+            self.messages.clear();
         }
     }
 }
@@ -100,7 +109,9 @@ pub(crate) struct EventWriter {
     sent: Arc<AtomicU64>,
     /// Whether the columns of a table have been sent.
     columns_sent: bool,
-    buffer: BytesMut,
+    buffer: Vec<u8>,
+    /// The length of the previous chunk, with which the buffer starts.
+    last_length: usize,
 }
 
 impl EventWriter {
@@ -120,7 +131,8 @@ impl EventWriter {
             include: include.map(str::to_owned),
             sent,
             columns_sent: false,
-            buffer: BytesMut::new(),
+            buffer: Vec::new(),
+            last_length: 0,
         }
     }
 
@@ -137,7 +149,8 @@ impl EventWriter {
     /// Takes the buffered bytes. An idle watch keeps no buffer.
     pub(crate) fn take(&mut self) -> Option<Bytes> {
         self.cache.clear_if_due();
-        (!self.buffer.is_empty()).then(|| std::mem::take(&mut self.buffer).freeze())
+        self.last_length = self.buffer.len().min(2 * CHUNK_SIZE);
+        (!self.buffer.is_empty()).then(|| std::mem::take(&mut self.buffer).into())
     }
 
     /// Returns the attributes of an object that selectors match on.
@@ -151,9 +164,28 @@ impl EventWriter {
     }
 
     /// Writes an initial event.
-    pub(crate) fn object(&mut self, event: &str, object: &Bytes) -> Result<(), Status> {
-        let body = if self.is_passthrough() { object.clone() } else { self.encode_object(object)? };
-        self.write(event, &body);
+    pub(crate) fn initial(&mut self, object: &Bytes) -> Result<(), Status> {
+        if self.format.encoding != Encoding::Protobuf || self.format.representation != Representation::Object {
+            return self.object("ADDED", object);
+        }
+        let names = self.kind.names();
+        let version = names.api_version();
+        let Some(message) = Protobuf::shared().find(&version, names.kind) else { return self.object("ADDED", object) };
+        let encode = || encode::message(message, Some(&*self.kind), object, &mut Vec::with_capacity(object.len()));
+        let encoded = self.cache.messages.get_or_encode(message, object, encode)?;
+        let body = Protobuf::wrap(&version, names.kind, &encoded);
+        self.write("ADDED", &body);
+        Ok(())
+    }
+
+    /// Writes an event whose encoding is not shared.
+    fn object(&mut self, event: &str, object: &Bytes) -> Result<(), Status> {
+        if self.is_passthrough() {
+            self.write(event, object);
+        } else {
+            let body = self.encode_object(object)?;
+            self.write(event, &body);
+        }
         Ok(())
     }
 
@@ -263,17 +295,16 @@ impl EventWriter {
             return Ok(json);
         }
         let encoded = Protobuf::shared().encode(api_version, kind, &json);
-        encoded.map(Bytes::from).map_err(|error| Status::internal(corten_base::chain(&error)))
+        encoded.map(Bytes::from).map_err(encode::failure)
     }
 
     /// Writes an event frame around an encoded object.
     fn write(&mut self, event: &str, body: &[u8]) {
         self.sent.fetch_add(1, Ordering::Relaxed);
+        self.buffer.reserve(std::mem::take(&mut self.last_length).max(body.len() + 48));
         if self.format.encoding == Encoding::Protobuf {
-            self.buffer.extend_from_slice(&Protobuf::watch_frame(event, body));
-            return;
+            return Protobuf::write_watch_frame(event, body, &mut self.buffer);
         }
-        self.buffer.reserve(body.len() + 48);
         self.buffer.extend_from_slice(b"{\"type\":\"");
         self.buffer.extend_from_slice(event.as_bytes());
         self.buffer.extend_from_slice(b"\",\"object\":");

@@ -104,7 +104,9 @@ impl Handlers {
         let (pipeline, authorizer) = (&*self.pipeline, &*self.authorizer);
         match verb {
             "get" => read::get(pipeline.storage(), &request, &target).await,
-            "list" => Box::pin(read::list(pipeline.storage(), &self.memory, &request, &target)).await,
+            "list" => {
+                Box::pin(read::list(pipeline.storage(), &self.memory, self.watches.messages(), &request, &target)).await
+            }
             "watch" => Box::pin(watch::watch(&self.watches, &request, target)).await,
             "create" if target.name.is_none() => Box::pin(create::create(pipeline, &request, &target)).await,
             "update" if target.name.is_some() => {

@@ -2,10 +2,12 @@
 
 use std::convert::Infallible;
 use std::io::Write;
+use std::iter::Enumerate;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::vec::IntoIter;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http_body::{Frame, SizeHint};
@@ -15,49 +17,58 @@ use crate::http::response::Body;
 
 /// Target frame size, balancing per-frame overhead against memory.
 const CHUNK_SIZE: usize = 64 << 10;
+/// A chunk with its last item, unless that is unusually large.
+const MAX_FRAME_SIZE: usize = CHUNK_SIZE + CHUNK_SIZE / 4;
 
-/// A JSON list body: a head, comma-separated items, and `]}`.
-pub(crate) struct JsonList {
-    head: Option<Bytes>,
-    /// Items without their opening brace.
-    items: std::vec::IntoIter<Bytes>,
+/// The body of a list: a head, the items, and a tail.
+pub(crate) struct List<F> {
+    head: Vec<u8>,
+    items: Enumerate<IntoIter<Bytes>>,
+    /// Appends what precedes the item with this index and length.
+    prefix: F,
+    tail: Vec<u8>,
     remaining: usize,
-    first: bool,
 }
 
-impl JsonList {
-    /// `head` ends before the bracket that opens the list.
-    pub(crate) fn new(head: Bytes, items: Vec<Bytes>) -> Self {
-        // Two brackets, the closing brace, an opening brace per item, and the commas between items.
-        let around = 3 + 2 * items.len() - usize::from(!items.is_empty());
-        let left = head.len() + items.iter().map(Bytes::len).sum::<usize>() + around;
-        Self { head: Some(head), items: items.into_iter(), remaining: left, first: true }
+impl<F: Fn(usize, usize, &mut Vec<u8>) + Send + Unpin + 'static> List<F> {
+    pub(crate) fn body([head, tail]: [Vec<u8>; 2], items: Vec<Bytes>, prefix: F) -> Body {
+        let (mut remaining, mut scratch) = (head.len() + tail.len(), Vec::new());
+        for (index, item) in items.iter().enumerate() {
+            scratch.clear();
+            prefix(index, item.len(), &mut scratch);
+            remaining += scratch.len() + item.len();
+        }
+        Self { head, items: items.into_iter().enumerate(), prefix, tail, remaining }.boxed_unsync()
     }
 }
 
-impl http_body::Body for JsonList {
+/// Returns a JSON list. `head` ends before the bracket that opens it, and the items lack their opening brace.
+pub(crate) fn json_list(mut head: Vec<u8>, items: Vec<Bytes>) -> Body {
+    head.push(b'[');
+    List::body([head, b"]}".to_vec()], items, |index, _, out| out.extend(if index == 0 { &b"{"[..] } else { b",{" }))
+}
+
+impl<F: Fn(usize, usize, &mut Vec<u8>) + Unpin> http_body::Body for List<F> {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if self.remaining == 0 {
+    fn poll_frame(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let list = self.get_mut();
+        if list.remaining == 0 {
             return Poll::Ready(None);
         }
-        let mut chunk = BytesMut::with_capacity(self.remaining.min(CHUNK_SIZE + CHUNK_SIZE / 4));
-        if let Some(head) = self.head.take() {
-            chunk.extend_from_slice(&head);
-            chunk.put_u8(b'[');
-        }
+        let mut chunk = Vec::with_capacity(list.remaining.min(MAX_FRAME_SIZE));
+        chunk.append(&mut list.head);
         while chunk.len() < CHUNK_SIZE {
-            let Some(item) = self.items.next() else {
-                chunk.extend_from_slice(b"]}");
+            let Some((index, item)) = list.items.next() else {
+                chunk.append(&mut list.tail);
                 break;
             };
-            chunk.extend_from_slice(if std::mem::replace(&mut self.first, false) { b"{" } else { b",{" });
+            (list.prefix)(index, item.len(), &mut chunk);
             chunk.extend_from_slice(&item);
         }
-        self.remaining -= chunk.len();
-        Poll::Ready(Some(Ok(Frame::data(chunk.freeze()))))
+        list.remaining -= chunk.len();
+        Poll::Ready(Some(Ok(Frame::data(chunk.into()))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -88,7 +99,11 @@ impl http_body::Body for Holding {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         if self.rest.is_empty() {
             let Some(Ok(frame)) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else { return Poll::Ready(None) };
-            self.rest = frame.into_data().unwrap_or_default();
+            let data = frame.into_data().unwrap_or_default();
+            if data.len() <= MAX_FRAME_SIZE {
+                return Poll::Ready(Some(Ok(Frame::data(data))));
+            }
+            self.rest = data;
         }
         let length = self.rest.len().min(CHUNK_SIZE);
         // A slice would keep the whole buffer alive.
@@ -155,7 +170,7 @@ mod tests {
     async fn size_hint_is_exact() {
         for count in [0, 1, 2, 3000] {
             let items: Vec<Bytes> = (0..count).map(|n| Bytes::from(format!("\"a\":\"{n:0100}\"}}"))).collect();
-            let list = JsonList::new(Bytes::from_static(b"{\"items\":"), items);
+            let list = json_list(b"{\"items\":".to_vec(), items);
             let promised = list.size_hint().exact();
             let bytes = list.collect().await.expect("bytes").to_bytes();
             assert_eq!(promised, Some(bytes.len() as u64));
@@ -167,7 +182,8 @@ mod tests {
     #[tokio::test]
     async fn a_guard_is_held_while_the_body_is_read() {
         let guard = std::sync::Arc::new(());
-        let mut body = holding(response::full(vec![0; CHUNK_SIZE + 5]), guard.clone());
+        let mut body = holding(response::full(vec![0; 2 * CHUNK_SIZE + 5]), guard.clone());
+        body.frame().await;
         body.frame().await;
         assert_eq!((body.size_hint().exact(), std::sync::Arc::strong_count(&guard)), (Some(5), 2));
         assert_eq!(body.collect().await.expect("bytes").to_bytes().len(), 5);
@@ -177,7 +193,7 @@ mod tests {
     #[tokio::test]
     async fn gzip_round_trips() {
         let items: Vec<Bytes> = (0..3000).map(|n| Bytes::from(format!("\"a\":{n}}}"))).collect();
-        let list = || JsonList::new(Bytes::from_static(b"{\"items\":"), items.clone()).boxed_unsync();
+        let list = || json_list(b"{\"items\":".to_vec(), items.clone());
         let plain = list().collect().await.expect("bytes").to_bytes();
         let zipped = Gzip::new(list()).collect().await.expect("bytes").to_bytes();
         assert!(zipped.len() < plain.len() / 2);

@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Server;
+use super::coalescing::Coalescing;
 use crate::authn::Peer;
 use crate::http::chunked::Gzip;
 use crate::http::response::Response;
@@ -74,14 +75,17 @@ impl Server {
         });
         let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
         builder.http2().max_concurrent_streams(250);
-        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+        // HTTP/1.1 makes large writes by itself, and an upgrade moves the stream to another task.
+        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+        let stream = Coalescing::new(stream, is_http2);
+        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service);
         tokio::pin!(connection);
         tokio::select! {
-            _ = connection.as_mut() => {}
+            () = stream.drive(connection.as_mut()) => {}
             () = cancel.cancelled() => {
                 // Let in-flight requests finish; watches end because the server is stopping.
                 connection.as_mut().graceful_shutdown();
-                let _ = tokio::time::timeout(Duration::from_secs(1), connection).await;
+                let _ = tokio::time::timeout(Duration::from_secs(1), stream.drive(connection)).await;
             }
         }
     }

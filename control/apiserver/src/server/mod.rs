@@ -3,6 +3,7 @@
 mod access;
 mod auditing;
 mod background;
+mod coalescing;
 mod dispatch;
 mod extension;
 mod history;

@@ -3,8 +3,8 @@
 use serde_json::{Map, Value};
 
 use super::decode::Decoder;
-use super::wire::{BYTES, Reader, field, key, varint, varint_len};
-use super::{Decoded, EncodeError, MAGIC, MessageRef, Protobuf, encode};
+use super::wire::{BYTES, Reader, field, field_len, key, varint};
+use super::{Decoded, MAGIC, Protobuf};
 use crate::codec::DecodeError;
 
 /// The fields of an envelope.
@@ -70,53 +70,15 @@ pub(super) fn decode(protobuf: &Protobuf, body: &[u8], default: Option<(&str, &s
     Ok(Decoded { api_version: api_version.to_owned(), kind: kind.to_owned(), value: Value::Object(map) })
 }
 
-pub(super) fn encode(
-    protobuf: &Protobuf,
-    message: MessageRef,
-    api_version: &str,
-    kind: &str,
-    json: &[u8],
-) -> Result<Vec<u8>, EncodeError> {
-    let mut raw = Vec::with_capacity(json.len());
-    encode::message(protobuf, message, json, &mut raw)?;
-    let mut out = head(api_version, kind, raw.len(), raw.len());
-    out.extend_from_slice(&raw);
+pub(super) fn wrap(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
+    let mut out = head(api_version, kind, message.len(), message.len());
+    out.extend_from_slice(message);
     tail(&mut out);
-    Ok(out)
+    out
 }
 
-/// Encodes a list as two chunks: the envelope header and the rest.
-pub(super) fn list<'a>(
-    protobuf: &Protobuf,
-    message: MessageRef,
-    api_version: &str,
-    kind: &str,
-    metadata: &[u8],
-    items: impl Iterator<Item = &'a [u8]>,
-) -> Result<[Vec<u8>; 2], EncodeError> {
-    let layout = protobuf.message(message);
-    let named = |name: &str| layout.by_name(name).map(|at| &layout.slots[at].field);
-    let (Some(meta), Some(entries)) = (named("metadata"), named("items")) else {
-        return Err(EncodeError::unknown(api_version, kind));
-    };
-    let mut encoder = encode::Encoder::new(protobuf);
-    let in_order = meta.tag < entries.tag;
-    if in_order {
-        encoder.element(meta, metadata)?;
-    }
-    for item in items {
-        encoder.element(entries, item)?;
-    }
-    if !in_order {
-        encoder.element(meta, metadata)?;
-    }
-    let mut raw = encoder.finish();
-    let head = head(api_version, kind, raw.len(), 0);
-    tail(&mut raw);
-    Ok([head, raw])
-}
-
-fn head(api_version: &str, kind: &str, length: usize, extra_capacity: usize) -> Vec<u8> {
+/// Returns what precedes a message of this length.
+pub(super) fn head(api_version: &str, kind: &str, length: usize, extra_capacity: usize) -> Vec<u8> {
     let mut names = Vec::with_capacity(64);
     field(&mut names, 1, api_version.as_bytes());
     field(&mut names, 2, kind.as_bytes());
@@ -129,20 +91,17 @@ fn head(api_version: &str, kind: &str, length: usize, extra_capacity: usize) -> 
 }
 
 /// Appends the empty content encoding and content type.
-fn tail(out: &mut Vec<u8>) {
+pub(super) fn tail(out: &mut Vec<u8>) {
     field(out, 3, b"");
     field(out, 4, b"");
 }
 
-pub(super) fn watch_frame(event: &str, object: &[u8]) -> Vec<u8> {
-    let sized = |length: usize| 1 + varint_len(length as u64) + length;
-    let (kind, raw) = (sized(event.len()), sized(object.len()));
-    let length = kind + sized(raw);
-    let mut out = Vec::with_capacity(length + 4);
+pub(super) fn watch_frame(event: &str, object: &[u8], out: &mut Vec<u8>) {
+    let (kind, raw) = (field_len(1, event.len()), field_len(1, object.len()));
+    let length = kind + field_len(2, raw);
     out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
-    field(&mut out, 1, event.as_bytes());
-    key(&mut out, 2, BYTES);
-    varint(&mut out, raw as u64);
-    field(&mut out, 1, object);
-    out
+    field(out, 1, event.as_bytes());
+    key(out, 2, BYTES);
+    varint(out, raw as u64);
+    field(out, 1, object);
 }

@@ -10,6 +10,7 @@ mod decode;
 mod empty;
 mod encode;
 mod envelope;
+mod list;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use crate::schema::Schema;
 
 pub(crate) use empty::EmptyFields;
 pub use encode::EncodeError;
+pub use list::ListLayout;
 
 /// The magic prefix of every protobuf body.
 pub const MAGIC: &[u8; 4] = b"k8s\0";
@@ -186,7 +188,9 @@ impl Protobuf {
     /// Encodes an object's JSON as a body.
     pub fn encode(&self, api_version: &str, kind: &str, json: &[u8]) -> Result<Vec<u8>, EncodeError> {
         let message = self.find(api_version, kind).ok_or_else(|| EncodeError::unknown(api_version, kind))?;
-        envelope::encode(self, message, api_version, kind, json)
+        let mut raw = Vec::with_capacity(json.len());
+        encode::message(self, message, json, &mut raw)?;
+        Ok(envelope::wrap(api_version, kind, &raw))
     }
 
     /// Appends a bare message, without envelope, to `out`.
@@ -194,22 +198,20 @@ impl Protobuf {
         encode::message(self, message, json, out)
     }
 
-    /// Encodes a list from the JSON of its metadata and items. Returns the body as two consecutive chunks.
-    pub fn encode_list<'a>(
-        &self,
-        api_version: &str,
-        kind: &str,
-        metadata: &[u8],
-        items: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<[Vec<u8>; 2], EncodeError> {
-        let message = self.find(api_version, kind).ok_or_else(|| EncodeError::unknown(api_version, kind))?;
-        envelope::list(self, message, api_version, kind, metadata, items)
+    /// Returns the body for a bare message.
+    #[must_use]
+    pub fn wrap(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
+        envelope::wrap(api_version, kind, message)
     }
 
-    /// Encodes a length-prefixed watch event. `object` is a body with its envelope.
-    #[must_use]
-    pub fn watch_frame(event: &str, object: &[u8]) -> Vec<u8> {
-        envelope::watch_frame(event, object)
+    /// Returns the layout of a list kind, whose items are encoded one by one.
+    pub fn list(&self, api_version: &str, kind: &str) -> Result<ListLayout<'_>, EncodeError> {
+        ListLayout::new(self, api_version, kind).ok_or_else(|| EncodeError::unknown(api_version, kind))
+    }
+
+    /// Appends a length-prefixed watch event. `object` is a body with its envelope.
+    pub fn write_watch_frame(event: &str, object: &[u8], out: &mut Vec<u8>) {
+        envelope::watch_frame(event, object, out);
     }
 
     fn message(&self, message: MessageRef) -> &Message {

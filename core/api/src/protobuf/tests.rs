@@ -64,12 +64,16 @@ fn golden_objects_round_trip() {
         assert_eq!(&decoded, json, "{name} is already normalized");
         let message = PROTOBUF.find(api_version, kind).expect("found before");
         let text = json.to_string();
-        let encoded = envelope::encode(&PROTOBUF, message, given_version, given_kind, text.as_bytes());
-        let encoded = encoded.unwrap_or_else(|error| panic!("{name}: {error:?}"));
+        let encode = |text: &str| {
+            let mut raw = Vec::new();
+            let result = PROTOBUF.encode_message(message, text.as_bytes(), &mut raw);
+            result.map(|()| Protobuf::wrap(given_version, given_kind, &raw))
+        };
+        let encoded = encode(&text).unwrap_or_else(|error| panic!("{name}: {error:?}"));
         assert!(&encoded == bytes, "{name} to protobuf:\n{encoded:x?}\n{bytes:x?}");
         // The order of keys does not matter.
         let reversed = reverse_keys(json).to_string();
-        let encoded = envelope::encode(&PROTOBUF, message, given_version, given_kind, reversed.as_bytes());
+        let encoded = encode(&reversed);
         if !name.ends_with("WatchEvent") && !text.contains("fieldsV1") && !text.contains("apiVersion\":\"example.com") {
             assert!(&encoded.expect("encodes") == bytes, "{name} with reversed keys");
         }
@@ -200,13 +204,20 @@ fn crd_schemas_round_trip() {
 }
 
 #[test]
-fn encode_list_matches_encode() {
-    let items: Vec<String> = (0..200).map(|n| json!({"metadata": {"name": format!("a{n}")}}).to_string()).collect();
+fn a_list_of_separate_items_matches_one_that_is_encoded_whole() {
+    let items: Vec<String> = (0..200).map(|n| json!({"metadata": {"name": "a".repeat(n)}}).to_string()).collect();
     let list = format!(r#"{{"metadata":{{"resourceVersion":"7"}},"items":[{}]}}"#, items.join(","));
     for (api_version, kind) in [("v1", "PodList"), ("meta.k8s.io/v1beta1", "PartialObjectMetadataList")] {
-        let metadata = br#"{"resourceVersion":"7"}"#;
-        let items = items.iter().map(String::as_bytes);
-        let chunked = PROTOBUF.encode_list(api_version, kind, metadata, items).expect("encodes").concat();
+        let (layout, mut body, mut lengths) = (PROTOBUF.list(api_version, kind).expect("a list"), vec![], vec![]);
+        for item in &items {
+            let mut message = Vec::new();
+            PROTOBUF.encode_message(layout.item(), item.as_bytes(), &mut message).expect("encodes");
+            layout.write_item_prefix(message.len(), &mut body);
+            lengths.push(message.len());
+            body.extend(message);
+        }
+        let [head, tail] = layout.head_and_tail(br#"{"resourceVersion":"7"}"#, lengths.into_iter()).expect("encodes");
+        let chunked = [head, body, tail].concat();
         assert!(chunked == PROTOBUF.encode(api_version, kind, list.as_bytes()).expect("encodes"), "{kind}");
     }
 }
@@ -214,7 +225,8 @@ fn encode_list_matches_encode() {
 #[test]
 fn watch_frames_are_length_prefixed() {
     let object = vec![1; 300];
-    let frame = Protobuf::watch_frame("ADDED", &object);
+    let mut frame = Vec::new();
+    Protobuf::write_watch_frame("ADDED", &object, &mut frame);
     let (length, event) = frame.split_at(4);
     assert_eq!(u32::from_be_bytes(length.try_into().expect("four")) as usize, event.len());
     assert_eq!(&event[..7], b"\x0a\x05ADDED");

@@ -35,8 +35,13 @@ pub(super) fn field(out: &mut Vec<u8>, tag: u32, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Returns the encoded length of a field with this many bytes.
+pub(super) fn field_len(tag: u32, length: usize) -> usize {
+    varint_len(u64::from(tag) << 3) + varint_len(length as u64) + length
+}
+
 /// Returns the encoded length of a varint.
-pub(super) fn varint_len(value: u64) -> usize {
+fn varint_len(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
 

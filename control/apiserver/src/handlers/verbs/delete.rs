@@ -162,7 +162,7 @@ pub(crate) async fn delete_collection(
         }
     }
     request.warnings.extend(orphan_warnings(target, &options));
-    encode::list(pipeline.storage().clock(), request, format, target, &page.items, &page.metadata)
+    encode::list(pipeline.storage().clock(), None, request, format, target, &page.items, &page.metadata)
 }
 
 /// Returns the warning that dependents are orphaned because no propagation policy was set.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::options;
 use crate::encoding::encode;
+use crate::encoding::message_cache::MessageCache;
 use crate::flow_control::memory::RequestMemory;
 use crate::http::chunked::holding;
 use crate::http::negotiate::{self, Encoding, Representation, ResponseFormat};
@@ -62,6 +63,7 @@ pub(super) struct Page {
 pub(crate) async fn list(
     storage: &Storage,
     memory: &RequestMemory,
+    cache: &MessageCache,
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
@@ -82,7 +84,7 @@ pub(crate) async fn list(
         format.encoding == Encoding::Json && format.representation == Representation::Object && !target.kind.is_view();
     let bytes = if is_stored_form || request.peer.is_none() { 0 } else { page.items.iter().map(Bytes::len).sum() };
     let share = memory.charge_list(&request.user.name, bytes)?;
-    let list = encode::list(storage.clock(), request, format, target, &page.items, &page.metadata)?;
+    let list = encode::list(storage.clock(), Some(cache), request, format, target, &page.items, &page.metadata)?;
     Ok(if share.is_some() { list.map(|body| holding(body, share)) } else { list })
 }
 

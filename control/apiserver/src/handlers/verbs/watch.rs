@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::options;
 use super::read::{key_prefix, needs_conversion, revision, revision_error, wait_for_revision};
 use super::watch_batching::{Activity, WatchBatching};
+use crate::encoding::message_cache::MessageCache;
 use crate::encoding::watch_events::{EventCache, EventObject, EventWriter};
 use crate::flow_control::budget::{Budget, Share};
 use crate::http::negotiate::{self, Encoding};
@@ -60,6 +61,11 @@ impl Watches {
         let remote = Mutex::new(stopping.child_token());
         let limit = Budget::new("watches", corten_base::memory_limit() / MEMORY_PER_WATCH);
         Self { storage, metrics, stopping, remote, cache: Arc::default(), batching: WatchBatching::default(), limit }
+    }
+
+    /// Returns the cache of initial events, which lists share.
+    pub(crate) fn messages(&self) -> &MessageCache {
+        self.cache.messages()
     }
 
     /// Returns what a response that streams like a watch needs: the storage, and the token that ends it.
@@ -282,13 +288,16 @@ impl WatchStream {
 
     /// Buffers the events that are ready, up to one chunk.
     fn drain_ready(&mut self) {
-        while self.initial.is_none() && self.unconverted.is_empty() && !self.events.is_full() {
-            if self.stopping.is_cancelled() {
-                return self.watch = None;
-            }
-            if Instant::now() >= self.end {
-                return self.time_out();
-            }
+        if !self.has_room() {
+            return;
+        }
+        if self.stopping.is_cancelled() {
+            return self.watch = None;
+        }
+        if Instant::now() >= self.end {
+            return self.time_out();
+        }
+        while self.has_room() {
             let Some(watch) = &mut self.watch else { return };
             match watch.next().now_or_never() {
                 Some(Ok(events)) => self.changes(&events),
@@ -296,6 +305,11 @@ impl WatchStream {
                 None => return,
             }
         }
+    }
+
+    /// Whether the next event can be added to the chunk.
+    fn has_room(&self) -> bool {
+        self.initial.is_none() && self.unconverted.is_empty() && !self.events.is_full()
     }
 
     /// Buffers one chunk of initial events.
@@ -312,7 +326,7 @@ impl WatchStream {
         let filters_late = self.converted_kind.is_some() && self.filter.is_deep();
         while !self.events.is_full() {
             if let Some(object) = state.buffered.pop_front() {
-                self.events.object("ADDED", &object)?;
+                self.events.initial(&object)?;
             } else if let Some(start) = state.next.take() {
                 let snapshot =
                     self.watches.storage.store().snapshot_at(state.revision).map_err(|error| revision_error(&error))?;

@@ -101,7 +101,7 @@ async fn all_components(
     let checked = components.check(storage.store()).await;
     let all = checked.iter().map(|checked| Bytes::from(component_status(checked).to_string()));
     let items: Vec<Bytes> = all.filter(|item| filter.matches(item)).collect();
-    encode::list(storage.clock(), request, format, target, &items, &json!({}))
+    encode::list(storage.clock(), None, request, format, target, &items, &json!({}))
 }
 
 fn component_status(checked: &components::CheckResult) -> Value {

@@ -82,7 +82,7 @@ pub(crate) async fn serve(
     let items =
         if of_nodes { nodes(storage, dialer, stored).await } else { pods(storage, dialer, target, stored).await? };
     if verb == "list" {
-        return encode::list(storage.clock(), request, format, target, &items, &json!({}));
+        return encode::list(storage.clock(), None, request, format, target, &items, &json!({}));
     }
     let names = if of_nodes { &NODE_METRICS } else { &POD_METRICS };
     let item = items.first().ok_or_else(|| Status::not_found(names, target.name.as_deref().unwrap_or_default()))?;
