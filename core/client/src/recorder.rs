@@ -8,6 +8,8 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Event, EventSource, ObjectReference};
 use corten_api::meta::{ObjectMeta, Time};
 use corten_base::{Clock, Timestamp, chain};
+use futures::FutureExt;
+use futures::future::join_all;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Client, Resource, ResourceExt};
 use serde_json::json;
@@ -17,6 +19,8 @@ use crate::api::Api;
 
 /// Maximum queued events. Further ones are dropped, so that recording never blocks.
 const QUEUE_CAPACITY: usize = 1024;
+/// Maximum concurrent writes.
+const BATCH_SIZE: usize = 64;
 const MAX_MESSAGE_BYTES: usize = 8 << 10;
 /// Number of distinct events cached, so that a repeat increments the count of the existing event.
 const CACHE_CAPACITY: usize = 3500;
@@ -64,28 +68,78 @@ fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<
     let (sender, mut receiver) = mpsc::channel::<Box<PendingEvent>>(QUEUE_CAPACITY);
     let source = EventSource { component: Some(component.to_owned()), host };
     tokio::spawn(async move {
-        let mut recorded: HashMap<u64, (i64, i32)> = HashMap::new();
-        let mut last_stamp = 0;
-        let mut buckets: HashMap<u64, TokenBucket> = HashMap::new();
-        while let Some(pending) = receiver.recv().await {
-            if recorded.len() >= CACHE_CAPACITY {
-                recorded.clear();
-            }
-            if buckets.len() >= CACHE_CAPACITY {
-                buckets.clear();
-            }
-            let uid = hash(&pending.object.uid);
-            if !buckets.entry(uid).or_insert_with(|| TokenBucket::full(pending.at.0)).take(pending.at.0) {
-                continue;
-            }
-            // Event names contain a timestamp, which must be unique.
-            last_stamp = i64::try_from(pending.clock.now().as_nanosecond()).unwrap_or(0).max(last_stamp + 1);
-            if let Err(error) = write(&client, &source, &mut recorded, &pending, last_stamp).await {
-                tracing::debug!(reason = pending.reason, error = chain(&error), "cannot record event");
-            }
+        let (mut history, mut next) = (History::default(), None);
+        loop {
+            let first = if next.is_some() { next.take() } else { receiver.recv().await };
+            let Some(first) = first else { return };
+            let batch;
+            (batch, next) = take_batch(first, &mut receiver);
+            history.write_all(&client, &source, &batch).await;
         }
     });
     sender
+}
+
+/// Returns queued events that can be written at once, and the one after them if it had to be taken too. The events of an
+/// object keep their order, so a batch has one for each.
+#[expect(clippy::vec_box, reason = "the queue's events are boxed")]
+fn take_batch(
+    first: Box<PendingEvent>,
+    receiver: &mut mpsc::Receiver<Box<PendingEvent>>,
+) -> (Vec<Box<PendingEvent>>, Option<Box<PendingEvent>>) {
+    let mut batch = vec![first];
+    while batch.len() < BATCH_SIZE
+        && let Ok(next) = receiver.try_recv()
+    {
+        if batch.iter().any(|earlier| earlier.object.uid == next.object.uid) {
+            return (batch, Some(next));
+        }
+        batch.push(next);
+    }
+    (batch, None)
+}
+
+/// An event in the API: the timestamp in its name, and its count.
+type Recorded = (i64, i32);
+
+/// What a recorder remembers of earlier events.
+#[derive(Default)]
+struct History {
+    /// By the hash of the content.
+    recorded: HashMap<u64, Recorded>,
+    /// By the hash of the object's UID.
+    buckets: HashMap<u64, TokenBucket>,
+    last_stamp: i64,
+}
+
+impl History {
+    /// Writes the events concurrently, so that the store commits them together.
+    async fn write_all(&mut self, client: &Client, source: &EventSource, batch: &[Box<PendingEvent>]) {
+        if self.recorded.len() >= CACHE_CAPACITY {
+            self.recorded.clear();
+        }
+        if self.buckets.len() >= CACHE_CAPACITY {
+            self.buckets.clear();
+        }
+        let mut writes = Vec::new();
+        for pending in batch {
+            let (object, now) = (&pending.object, pending.at.0);
+            if !self.buckets.entry(hash(&object.uid)).or_insert_with(|| TokenBucket::full(now)).take(now) {
+                continue;
+            }
+            // Event names contain a timestamp, which must be unique.
+            self.last_stamp = i64::try_from(pending.clock.now().as_nanosecond()).unwrap_or(0).max(self.last_stamp + 1);
+            let identity = hash((&object.uid, &object.field_path, pending.kind, &pending.reason, &pending.message));
+            let written = write(client, source, self.recorded.get(&identity).copied(), pending, self.last_stamp);
+            writes.push(written.map(move |result| (identity, pending, result)));
+        }
+        for (identity, pending, result) in join_all(writes).await {
+            match result {
+                Ok(recorded) => self.recorded.extend(recorded.map(|recorded| (identity, recorded))),
+                Err(error) => tracing::debug!(reason = pending.reason, error = chain(&error), "cannot record event"),
+            }
+        }
+    }
 }
 
 fn hash(value: impl Hash) -> u64 {
@@ -144,26 +198,23 @@ impl Recorder {
     }
 }
 
+/// Counts the event in an `earlier` one, or creates it. Returns `None` if it found no free name.
 async fn write(
     client: &Client,
     source: &EventSource,
-    recorded: &mut HashMap<u64, (i64, i32)>,
+    earlier: Option<Recorded>,
     pending: &PendingEvent,
     stamp: i64,
-) -> Result<(), kube::Error> {
+) -> Result<Option<Recorded>, kube::Error> {
     let object = &pending.object;
     let namespace =
         object.namespace.clone().filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| "default".to_owned());
     let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
-    let identity = hash((&object.uid, &object.field_path, pending.kind, &pending.reason, &pending.message));
     let name = |stamp: i64| format!("{}.{stamp:x}", object.name.as_deref().unwrap_or_default());
-    if let Some((stamp, count)) = recorded.get_mut(&identity) {
-        let change = json!({"count": *count + 1, "lastTimestamp": pending.at, "message": pending.message});
-        match api.patch(&name(*stamp), &PatchParams::default(), &Patch::Merge(&change)).await {
-            Ok(_) => {
-                *count += 1;
-                return Ok(());
-            }
+    if let Some((stamp, count)) = earlier {
+        let change = json!({"count": count + 1, "lastTimestamp": pending.at, "message": pending.message});
+        match api.patch(&name(stamp), &PatchParams::default(), &Patch::Merge(&change)).await {
+            Ok(_) => return Ok(Some((stamp, count + 1))),
             // The event has expired; create a new one.
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(error) => return Err(error),
@@ -188,19 +239,30 @@ async fn write(
         event.metadata.name = Some(name(stamp));
         match api.create(&PostParams::default(), &event).await {
             Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {}
-            result => {
-                result?;
-                recorded.insert(identity, (stamp, 1));
-                break;
-            }
+            result => return result.map(|_| Some((stamp, 1))),
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_batch_has_one_event_of_each_object() {
+        let (sender, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let recorder = Recorder { sender };
+        for uid in [0, 1, 2, 1].into_iter().chain(3..BATCH_SIZE + 10) {
+            let object = ObjectReference { uid: Some(uid.to_string()), ..ObjectReference::default() };
+            recorder.normal(&Clock::system(), object, "Scheduled", "");
+        }
+        let (batch, next) = take_batch(receiver.try_recv().expect("an event"), &mut receiver);
+        let next = next.expect("the second event of an object");
+        assert_eq!((batch.len(), next.object.uid.as_deref()), (3, Some("1")));
+        let (batch, next) = take_batch(next, &mut receiver);
+        assert_eq!((batch.len(), next.is_none(), receiver.len()), (BATCH_SIZE, true, 8));
+    }
 
     #[test]
     fn events_are_rate_limited_per_object() {

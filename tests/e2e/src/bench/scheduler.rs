@@ -41,13 +41,22 @@ pub fn scheduler(args: &SchedulerArgs) -> Result<String> {
             let row =
                 |name: &str, min_rate, cost| Row { name: name.into(), goals: Goals { min_rate, max_cpu: None }, cost };
             let plain = |number| pod("plain", number);
+            let first = burst(plane, args.pods, plain).await?;
+            eprintln!("{} of {} pods have a Scheduled event", scheduled_events(plane).await?, args.pods);
             Ok(vec![
-                row("pods without constraints", Some(8.0), burst(plane, args.pods, plain).await?),
+                row("pods without constraints", Some(8.0), first),
                 row("pods with topology spread and anti-affinity", None, burst(plane, args.pods / 10, spread).await?),
                 row("one pod at a time", None, sequential(plane).await?),
             ])
         })
     })
+}
+
+/// Both schedulers drop events that they cannot write in time, which is cheaper.
+async fn scheduled_events(plane: &ControlPlane<'_>) -> Result<usize> {
+    let path = "/api/v1/namespaces/bench/events?fieldSelector=reason%3DScheduled";
+    let list = plane.target.connect().await?.json(Method::GET, path, &Value::Null).await?;
+    Ok(list["items"].as_array().map_or(0, Vec::len))
 }
 
 fn pod(prefix: &str, number: usize) -> Value {
