@@ -38,7 +38,8 @@ jobs:
         run: |
           targets=(--target "$SERVER")
           for platform in $CLIENTS; do targets+=(--target "client-$platform"); done
-          cargo xtask dist "${targets[@]}"
+          # The training of the server needs root.
+          sudo --preserve-env env "PATH=$PATH" cargo xtask dist "${targets[@]}"
           version=$(jq -r .version target/dist/release.json)
           test "v$version" = "$GITHUB_REF_NAME" || { echo "::error::Cargo.toml has the version $version"; exit 1; }
       - uses: actions/upload-artifact@v4

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use crate::architecture::Architecture;
 use crate::download::{conda, python};
 use crate::run::{Cargo, output, root, step, target};
-use crate::{dashboard, setup};
+use crate::{bench, dashboard, pgo, setup};
 
 pub(crate) const PACKAGE: &str = "corten-remote";
 /// Each platform of the client, and its Rust target.
@@ -65,15 +65,31 @@ pub(crate) fn client_extension(platform: &str) -> &'static str {
     if platform.starts_with("windows-") { ".exe" } else { "" }
 }
 
-/// Builds the server for this version of glibc and later ones, and returns its path.
-pub(crate) fn server(architecture: Architecture, glibc: &str) -> Result<PathBuf> {
-    let triple = architecture.triple("gnu");
-    let cargo = cargo("zigbuild", "corten", "release", &format!("{triple}.{glibc}"))?
-        .env("CORTEN_SHIM", shim(architecture)?)
-        .env(dashboard::DIST, dashboard::dist()?);
+/// Builds the server for this version of glibc and later ones, and returns its path. Profile-guided optimization is
+/// possible only for this machine's architecture, since a profile does not fit another target.
+pub(crate) fn server(architecture: Architecture, glibc: &str, uses_pgo: bool) -> Result<PathBuf> {
+    let uses_pgo = uses_pgo && architecture == Architecture::host()?;
+    // It can refuse, and does so before the long build.
+    let training = uses_pgo.then(bench::training).transpose()?;
+    let (triple, shim, dashboard) = (architecture.triple("gnu"), shim(architecture)?, dashboard::dist()?);
+    let cargo = || {
+        let cargo = cargo("rustc", "corten", "dist", &format!("{triple}.{glibc}"))?;
+        Ok(cargo.env("CORTEN_SHIM", &shim).env(dashboard::DIST, &dashboard).args(hint_mostly_unused("dist")))
+    };
+    let program = target().join(&triple).join("dist/corten");
     step(format!("build the server for {architecture} and glibc {glibc}"));
-    cargo.arg("-Zbuild-std=std,panic_unwind").args(hint_mostly_unused("release")).run()?;
-    Ok(target().join(triple).join("release/corten"))
+    match training {
+        // The toolchain's own standard library has the profiling runtime.
+        Some(train) => {
+            let directory = &target().join("pgo/portable");
+            pgo::Build { cargo: &cargo, triple: &triple, link_flags: &[], program: &program, directory }.run(train)?;
+        }
+        None => {
+            eprintln!("warning: this server gets no profile-guided optimization, so it is slower and uses more memory");
+            cargo()?.arg("-Zbuild-std=std,panic_unwind").run()?;
+        }
+    }
+    Ok(program)
 }
 
 /// The shim is static, and Zig links only musl statically.

@@ -78,7 +78,7 @@ pub(crate) const LONG_CLIENTS: &[Client] = &[
 
 /// Fetches the programs of the benchmark, and returns their environment variables.
 pub(crate) fn peers() -> Result<[(&'static str, PathBuf); 2]> {
-    setup::programs(&[("h2load", "nghttp2-client"), ("wrk", "wrk")])?;
+    setup::programs(&[("wrk", "wrk")])?;
     Ok([("CORTEN_NGINX", nginx()?), ("CORTEN_TRAEFIK", clients::traefik()?)])
 }
 

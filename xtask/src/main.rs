@@ -2,6 +2,7 @@
 
 mod architecture;
 mod base_images;
+mod bench;
 mod clients;
 mod cross;
 mod dashboard;
@@ -18,6 +19,7 @@ mod metadata;
 mod monitoring;
 mod native;
 mod node;
+mod pgo;
 mod requirements;
 mod run;
 mod setup;
@@ -32,11 +34,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::run::{step, target};
+use crate::run::target;
 use crate::test::{OnUnmet, Suite};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
-  up [OPTIONS]    build a release, install it and kubectl in /usr/local/bin, and start a cluster on this machine
+  up [OPTIONS]    build the server quickly, install it and kubectl in /usr/local/bin, and start a cluster on this machine
   dist [--target T]... [--key FILE]
                   build and sign a release in target/dist: packages, clients and install.sh; `dist --help` has more
   client [PLATFORM]
@@ -62,7 +64,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   send the requests of tests/e2e/differential to kube-apiserver and to Corten, and compare the responses
   upgrade [FILTER]
                   build the releases from the git history, and test the upgrade of their clusters to this checkout
-  bench NAME      run a benchmark with a release build and print its medians; `bench --help` lists them
+  bench NAME      run a benchmark with a release build and print its medians; `bench --help` lists them;
+                  with CORTEN_BIN=FILE, it and `soak` run that program instead
   vm storage      test the images of volumes in the virtual machine, without a release build
   replicated      test replicated volumes, through faults of emulated machines
   vm bench        measure the overlay with the kernel's WireGuard, in the virtual machine
@@ -94,7 +97,7 @@ fn main() -> Result<()> {
         ["up", options @ ..] => up::start(options),
         ["dist", options @ ..] => dist::run(options),
         ["client", platforms @ ..] => cross::clients(platforms),
-        ["demo"] => end_to_end("demo", &[]),
+        ["demo"] => bench::end_to_end("demo", &[]),
         ["setup"] => test::MAIN.set_up(),
         ["setup", name] => Suite::named(name).context(USAGE)?.set_up(),
         ["test", "--all"] => test::all(),
@@ -102,10 +105,10 @@ fn main() -> Result<()> {
         ["test", filters @ ..] => test::run(filters, OnUnmet::Skip),
         ["vm", filters @ ..] => vm::test(filters),
         ["differential", words @ ..] => extensions::differential(words),
-        ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
-        ["soak", ..] => end_to_end("bench", &words),
-        ["chaos", words @ ..] => end_to_end("chaos", words),
-        ["storm", words @ ..] => end_to_end("storm", words),
+        ["bench", words @ ..] if !words.is_empty() => bench::end_to_end("bench", words),
+        ["soak", ..] => bench::end_to_end("bench", &words),
+        ["chaos", words @ ..] => bench::end_to_end("chaos", words),
+        ["storm", words @ ..] => bench::end_to_end("storm", words),
         ["fuzz", words @ ..] => fuzz::run(words),
         ["sim", words @ ..] => simulate(words),
         ["dashboard"] => dashboard::dist().map(|directory| println!("{}", directory.display())),
@@ -125,55 +128,4 @@ fn main() -> Result<()> {
 fn simulate(words: &[&str]) -> Result<()> {
     dashboard::cargo("build")?.args(["--release", "--workspace", "--bin", "corten-simulation"]).run()?;
     run::run(Command::new(target().join("release/corten-simulation")).args(words))
-}
-
-/// Runs a program of tests/e2e against a release build. Both come from one build, so that they share dependencies.
-fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
-    setup::machine()?;
-    testbox::build()?;
-    step("build the release binaries");
-    dashboard::cargo("build")?.args(["--release", "--workspace", "--bin", "corten", "--bin", program]).run()?;
-    let release = target().join("release");
-    let mut command = Command::new(release.join(program));
-    command.args(words).env("CORTEN_TESTBOX", target().join("testbox")).env("CORTEN_KUBECTL", clients::kubectl()?);
-    if let ("bench", Some(&"runtime")) = (program, words.first()) {
-        command.envs(clients::runtimes()?);
-    }
-    if let ("bench", Some(&("docker" | "deploy"))) = (program, words.first()) {
-        command.envs(docker::programs()?);
-    }
-    if program == "bench" && words.iter().any(|word| word.ends_with("wireguard")) {
-        setup::packages(&["wireguard-go", "wireguard-tools"])?;
-    }
-    if let ("bench", Some(&"store")) = (program, words.first()) {
-        command.env(ha::ETCD.variable, ha::etcd()?);
-    }
-    if let ("bench", Some(&("api" | "scheduler" | "workloads" | "extensions"))) = (program, words.first()) {
-        command.envs(extensions::upstream()?);
-    }
-    if let ("bench", Some(&"dashboard")) = (program, words.first()) {
-        setup::programs(&[("rg", "ripgrep")])?;
-        command.envs(dashboard::browser()?);
-    }
-    if let ("bench", Some(&"ingress")) = (program, words.first()) {
-        command.envs(ingress::peers()?);
-    }
-    if let ("bench", Some(&("backup" | "volumes"))) = (program, words.first()) {
-        command.env("CORTEN_RESTIC", ha::restic()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
-    }
-    if program == "bench" && words.contains(&"--replicated") {
-        setup::packages(&["postgresql"])?;
-        command.env("CORTEN_VM_SYSTEM", vm::workers()?);
-    }
-    if program == "chaos" {
-        command.env("CORTEN_DOCKER", docker::client_tools()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
-        for client in [monitoring::ALERTMANAGER, monitoring::SMTP] {
-            command.env(client.variable, (client.fetch)()?);
-        }
-    }
-    if program == "demo" {
-        command.env(base_images::VARIABLE, base_images::build()?);
-    }
-    step(program);
-    run::run(command.env("CORTEN_BIN", release.join("corten")))
 }

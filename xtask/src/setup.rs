@@ -10,11 +10,12 @@ use crate::requirements::is_root;
 use crate::run::{is_on_path, output, run, step};
 
 /// Programs that the tests run, and the packages that provide them.
-const PROGRAMS: [(&str, &str); 13] = [
+const PROGRAMS: [(&str, &str); 14] = [
     ("btrfs", "btrfs-progs"),
     ("curl", "curl"),
     ("gcc", "gcc"),
     ("git", "git"),
+    ("h2load", "nghttp2-client"),
     ("ip", "iproute2"),
     ("mount", "mount"),
     ("nft", "nftables"),

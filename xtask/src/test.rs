@@ -97,8 +97,8 @@ pub(crate) fn all() -> Result<()> {
         timed("main, long, docker, ha, ingress, monitoring and upgrade", || ALL.run(&[], OnUnmet::Fail)),
         timed("differential", || extensions::differential(&[])),
         timed("sim", || crate::simulate(&[])),
-        timed("storm", || crate::end_to_end("storm", &[])),
-        timed("chaos", || crate::end_to_end("chaos", &[])),
+        timed("storm", || crate::bench::end_to_end("storm", &[])),
+        timed("chaos", || crate::bench::end_to_end("chaos", &[])),
     ];
     step("summary");
     results.iter().for_each(|(line, _)| eprintln!("{line}"));

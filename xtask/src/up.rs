@@ -23,7 +23,7 @@ pub(crate) fn start(options: &[&str]) -> Result<()> {
             eprintln!("warning: kubectl was not installed: {error:#}");
         }
     }
-    install(&native::server()?)?;
+    install(&native::quick_server()?)?;
     step("start the cluster");
     run(Command::new(Path::new(BIN).join("corten")).args(["up", "--detach"]).args(options))
 }

@@ -7,6 +7,6 @@ runs:
     - shell: bash
       run: |
         version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-        rustup toolchain install "$version" --profile minimal --component clippy,rustfmt,rust-src
+        rustup toolchain install "$version" --profile minimal --component clippy,llvm-tools,rustfmt,rust-src
         rustup default "$version"
         sudo rm -rf /usr/local/lib/android /usr/share/dotnet

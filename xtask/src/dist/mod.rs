@@ -51,8 +51,11 @@ fn build(options: &Options, documents: impl FnOnce(&Path) -> Result<Documents>) 
             Target::Server(architecture) => {
                 let path = match (given, &options.glibc) {
                     (Some(path), _) => path.clone(),
+                    (None, Glibc::OfProgram) if options.uses_pgo => native::optimized_server()?,
                     (None, Glibc::OfProgram) => native::server()?,
-                    (None, Glibc::Floor(version)) => cross::server(architecture, &version.to_string())?,
+                    (None, Glibc::Floor(version)) => {
+                        cross::server(architecture, &version.to_string(), options.uses_pgo)?
+                    }
                 };
                 servers.push(Program::inspect(&path, architecture, options.glibc)?);
             }

@@ -16,6 +16,7 @@ pub(super) const USAGE: &str = "usage: cargo xtask dist [OPTIONS]
                      servers: x86_64, aarch64; clients: client-PLATFORM, with the platforms of `cargo xtask client`
   --native           include the server from this machine's own toolchain, for its architecture and its glibc
   --glibc VERSION    the oldest glibc with which the servers must run [default: 2.28]
+  --no-pgo           build the server once, without profile-guided optimization, whose training needs root
   --merge DIR        include the files of this release, and build only what --target names; repeatable
   --key FILE         sign with this ECDSA P-256 private key
   --out DIR          replace the release in this directory [default: target/dist]";
@@ -26,6 +27,7 @@ pub(super) struct Options {
     /// Each program, and its file if it is already built.
     pub(super) targets: Vec<(Target, Option<PathBuf>)>,
     pub(super) glibc: Glibc,
+    pub(super) uses_pgo: bool,
     pub(super) merge: Vec<PathBuf>,
     pub(super) key: Option<PathBuf>,
     pub(super) out: PathBuf,
@@ -52,6 +54,7 @@ impl Options {
         let mut options = Self {
             targets: Vec::new(),
             glibc: Glibc::Floor(GLIBC_FLOOR),
+            uses_pgo: true,
             merge: Vec::new(),
             key: None,
             out: absolute(run::target().join("dist"))?,
@@ -66,6 +69,7 @@ impl Options {
                 "--merge" => options.merge.push(absolute(value()?)?),
                 _ if seen.contains(&name) => bail!("{name} is given twice"),
                 "--native" if attached.is_none() => options.glibc = Glibc::OfProgram,
+                "--no-pgo" if attached.is_none() => options.uses_pgo = false,
                 "--glibc" => options.glibc = Glibc::Floor(value()?.parse()?),
                 "--key" => options.key = Some(absolute(value()?)?),
                 "--out" => options.out = absolute(value()?)?,
@@ -82,6 +86,8 @@ impl Options {
             options.targets = Target::all().map(|target| (target, None)).collect();
         }
         ensure!(options.has_server() || !seen.contains(&"--glibc"), "--glibc needs a server as --target");
+        let builds_server = options.targets.iter().any(|built| matches!(built, (Target::Server(_), None)));
+        ensure!(options.uses_pgo || builds_server, "--no-pgo needs a server that is built");
         ensure!(
             options.has_server() || !options.merge.is_empty(),
             "a release needs a server: add --target x86_64 or aarch64, or build only clients with `cargo xtask client`"
@@ -150,6 +156,7 @@ mod tests {
             ("--merge a --glibc 2.31", "--glibc needs a server"),
             ("--native --glibc 2.31", "leave out --glibc"),
             ("--native --target aarch64", "can add only clients"),
+            ("--merge a --no-pgo", "--no-pgo needs a server"),
             ("--sign", "unknown option"),
         ] {
             let error = parse(line).unwrap_err().to_string();

@@ -23,11 +23,11 @@ pub(super) enum Release {
 /// Makes both from the release in a directory, or else from a new build, and signs them with a new key.
 pub(super) fn build(architecture: Architecture, given: Option<&str>) -> Result<()> {
     dist::generate_key(&private_key())?;
-    Release::First.sign(&[&match given {
-        Some(directory) => format!("--merge={directory}"),
-        None if architecture == Architecture::host()? => "--native".to_owned(),
-        None => format!("--target={architecture}"),
-    }])?;
+    match given {
+        Some(directory) => Release::First.sign(&["--merge", directory]),
+        None if architecture == Architecture::host()? => Release::First.sign(&["--native", "--no-pgo"]),
+        None => Release::First.sign(&[&format!("--target={architecture}")]),
+    }?;
     let (server, unpacked) = (Release::First.server(architecture)?, tempfile::tempdir_in(target())?);
     let archive = Release::First.directory().join(&server.archive.name);
     run(Command::new("tar").args(["--strip-components=1", "-xf"]).arg(archive).arg("-C").arg(unpacked.path()))?;

@@ -7,6 +7,9 @@ use anyhow::Result;
 use super::control_plane::{Cost, Server};
 use super::figures::percentile;
 
+/// Shorter tables have unlike rows.
+const MIN_ROWS_FOR_MEAN: usize = 4;
+
 /// Options of the benchmarks that compare two control planes.
 #[derive(clap::Args)]
 pub(super) struct Comparison {
@@ -85,7 +88,19 @@ fn render(runs: &[[Vec<Row>; 2]], has_goals: bool) -> String {
         let cpu = cells(|cost| cost.cpu, &|ratio| row.goals.max_cpu.is_some_and(|goal| ratio > goal));
         text += &format!("| {} | {rate} | {cpu} |\n", row.name);
     }
+    if runs.first().is_some_and(|[_, peer]| peer.len() >= MIN_ROWS_FOR_MEAN) {
+        let [rate, cpu] = [|cost: Cost| cost.rate, |cost: Cost| cost.cpu].map(|value| geometric_mean(runs, value));
+        text += &format!("| geometric mean | | | {} | | | {} |\n", number(rate), number(cpu));
+    }
     text
+}
+
+/// Returns the geometric mean of the rows' median ratios.
+fn geometric_mean(runs: &[[Vec<Row>; 2]], value: fn(Cost) -> f64) -> f64 {
+    let rows = runs.first().map_or(0, |[own, _]| own.len());
+    let ratios =
+        |row: usize| Vec::from_iter(runs.iter().map(|[own, peer]| value(own[row].cost) / value(peer[row].cost)));
+    ((0..rows).map(|row| percentile(&ratios(row), 50).ln()).sum::<f64>() / rows as f64).exp()
 }
 
 fn number(value: f64) -> String {
@@ -105,5 +120,12 @@ mod tests {
             [(600.0, 100.0), (1000.0, 250.0), (1400.0, 200.0)].map(|(own, peer)| [rows(own, 30.0), rows(peer, 200.0)]);
         let expected = "| get | 1000 | 200 | 6.0 (4.0 to 7.0) | 30 | 200 | 0.150 (0.150 to 0.150), **missed** |";
         assert_eq!(render(&runs, true).lines().last(), Some(expected));
+    }
+
+    #[test]
+    fn a_long_table_ends_with_the_geometric_means() {
+        let row = |rate: f64| Row { name: "get".into(), goals: Goals::default(), cost: Cost { rate, cpu: 1.0 / rate } };
+        let runs = [[[2.0, 8.0, 1.0, 16.0], [1.0; 4]].map(|rates| Vec::from(rates.map(row)))];
+        assert_eq!(render(&runs, true).lines().last(), Some("| geometric mean | | | 4.0 | | | 0.25 |"));
     }
 }

@@ -18,7 +18,7 @@ use super::tunnel::Tunnel;
 use crate::cluster::{TIMEOUT, create_pod, get, kubectl, processes};
 
 const JOIN: Figure = Figure::at_most(0, "corten join to node Ready", "ms", 1000.0);
-const MEMORY: Figure = Figure::at_most(1, "idle memory of a worker and its corten-dns (PSS)", "MiB", 35.0);
+const MEMORY: Figure = Figure::at_most(1, "idle memory of a worker and its corten-dns (PSS)", "MiB", 30.0);
 const BARE: Figure = Figure::without_goal(2, "one TCP stream between the nodes", "Gbit/s");
 const MANUAL: Figure = Figure::without_goal(3, "the same through a tunnel that was set up by hand", "Gbit/s");
 const OVERLAY: Figure = Figure::at_least(4, "one TCP stream between their pods, of that", "%", 90.0);

@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use corten_testkit::{Background, Sandbox};
 use http::Method;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use super::control_plane::{ControlPlane, Server, TIMEOUT};
 use super::figures::{Figure, Figures, percentile};
@@ -15,8 +17,8 @@ use super::objects::{config_map, cordon_nodes, deployment};
 const NODES_READY: Figure = Figure::without_goal(0, "until all nodes are Ready", "s");
 const PODS_READY: Figure = Figure::without_goal(1, "until all pods are Ready", "s");
 const LATENCY: Figure = Figure::at_most(2, "reads and writes of an object meanwhile, p99", "ms", 1000.0);
-const MEMORY: Figure = Figure::at_most(3, "peak RSS of the server", "MiB", 2048.0);
-const STEADY_CPU: Figure = Figure::without_goal(4, "CPU of the server afterwards, of a core", "%");
+const MEMORY: Figure = Figure::at_most(3, "peak RSS of the server", "MiB", 1024.0);
+const STEADY_CPU: Figure = Figure::at_most(4, "CPU of the server afterwards, of a core", "%", 30.0);
 
 const REPLICAS: usize = 100;
 /// Deployments per namespace. One namespace is rolled out at a time.
@@ -27,10 +29,10 @@ const STEADY_TIME: Duration = Duration::from_secs(30);
 #[derive(clap::Args)]
 pub struct ScaleArgs {
     /// Number of hollow nodes
-    #[arg(long, default_value_t = 5000)]
+    #[arg(long, default_value_t = 2000)]
     nodes: usize,
     /// Number of pods; rounded up to a multiple of 1,500
-    #[arg(long, default_value_t = 150_000)]
+    #[arg(long, default_value_t = 50_000)]
     pods: usize,
     /// Mount no service account tokens, so that the hollow nodes need less memory
     #[arg(long)]
@@ -40,17 +42,9 @@ pub struct ScaleArgs {
 /// Runs the benchmark once. Returns a Markdown table.
 pub fn scale(args: &ScaleArgs) -> Result<String> {
     Server::Corten.run(&["--cluster-cidr=10.64.0.0/10"], async |plane| {
-        let (sandbox, mut figures, start) = (plane.sandbox, Figures::default(), Instant::now());
+        let (mut figures, start) = (Figures::default(), Instant::now());
         cordon_nodes(&plane.target).await?;
-        let (log, files) = (sandbox.dir().join("hollow.log"), tempfile::tempdir_in("/dev/shm")?);
-        let hollow = sandbox.inside([sandbox.program()]).args(["hollow", "--nodes", &args.nodes.to_string()]);
-        let hollow =
-            hollow.args(["--kubeconfig"]).args([sandbox.kubeconfig()]).args(["--data-dir"]).args([files.path()]);
-        let hollow = sandbox.in_background(&hollow, &log)?;
-        while !std::fs::read_to_string(&log)?.contains("are Ready") {
-            ensure!(hollow.is_running()? && start.elapsed() < TIMEOUT, "{:.2000}", std::fs::read_to_string(&log)?);
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        let _hollow = start_hollow_nodes(plane.sandbox, args.nodes)?;
         figures.add(NODES_READY, start.elapsed().as_secs_f64());
         eprintln!("the nodes are Ready after {:.0?}", start.elapsed());
 
@@ -69,6 +63,19 @@ pub fn scale(args: &ScaleArgs) -> Result<String> {
         figures.add(MEMORY, machine::memory(plane.pids[0], "VmHWM")?);
         Ok(figures.table())
     })
+}
+
+/// Returns the process and the directory of hollow nodes, once they are Ready.
+pub(super) fn start_hollow_nodes(sandbox: &Sandbox, count: usize) -> Result<(Background, TempDir)> {
+    let (log, files, start) = (sandbox.dir().join("hollow.log"), tempfile::tempdir_in("/dev/shm")?, Instant::now());
+    let hollow = sandbox.inside([sandbox.program()]).args(["hollow", "--nodes", &count.to_string()]);
+    let hollow = hollow.args(["--kubeconfig"]).args([sandbox.kubeconfig()]).args(["--data-dir"]).args([files.path()]);
+    let hollow = sandbox.in_background(&hollow, &log)?;
+    while !std::fs::read_to_string(&log)?.contains("are Ready") {
+        ensure!(hollow.is_running()? && start.elapsed() < TIMEOUT, "{:.2000}", std::fs::read_to_string(&log)?);
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    Ok((hollow, files))
 }
 
 async fn roll_out(plane: &ControlPlane<'_>, args: &ScaleArgs) -> Result<()> {

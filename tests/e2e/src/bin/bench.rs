@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use corten_e2e::bench::{
     self, ApiArgs, BackupPart, DashboardArgs, ExtensionsArgs, Footprint, GrowthArgs, LifecycleArgs, ScaleArgs,
-    SchedulerArgs, StoreArgs, WorkloadsArgs,
+    SchedulerArgs, StoreArgs, TrainingArgs, WorkloadsArgs,
 };
 
 /// Benchmarks of Corten.
@@ -133,6 +133,8 @@ enum Benchmark {
     Extensions(ExtensionsArgs),
     /// The dashboard in a browser, `why`, log search, and the idle cost of monitoring
     Dashboard(DashboardArgs),
+    /// The workload with which `cargo xtask dist` optimizes the server; it measures nothing
+    Training(TrainingArgs),
     /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
     Lives(LifecycleArgs),
@@ -142,6 +144,7 @@ fn main() -> ExitCode {
     let table = match Arguments::parse().benchmark {
         Benchmark::FirstLight { runs } => bench::first_light(runs),
         Benchmark::Deploy { runs } => bench::deploy(runs),
+        Benchmark::Training(args) => bench::train(&args).map(|()| String::new()),
         Benchmark::Api(args) => bench::api(&args),
         Benchmark::Backup { parts } => bench::backup(&parts),
         Benchmark::Volumes { runs, replicated: false } => bench::volumes(runs.into()),

@@ -20,4 +20,5 @@ mod repair;
 mod replicated;
 mod revocation;
 mod servers;
+mod training;
 mod upgrade;

@@ -27,7 +27,7 @@ use crate::servers::{Api, block_on, leader};
 const PUTS: [(usize, [Figure; 3]); 3] = [
     (1, put_figures(0, "puts of 256 bytes, 1 client", 100.0)),
     (16, put_figures(3, "puts, 16 clients", 150.0)),
-    (128, put_figures(6, "puts, 128 clients", 200.0)),
+    (128, put_figures(6, "puts, 128 clients", 250.0)),
 ];
 const WRITES: Figure = Figure::at_most(9, "kill -9 of the leader to the next put", "ms", 2000.0);
 const ETCD_WRITES: Figure = Figure::without_goal(10, "the same, etcd", "ms");

@@ -1,0 +1,94 @@
+//! Runs the programs of tests/e2e: the benchmarks, the training, the demo and the fault injectors.
+
+use std::path::{Path, absolute};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::run::{self, step, target};
+use crate::{
+    base_images, clients, dashboard, docker, extensions, ha, ingress, monitoring, requirements, setup, testbox, vm,
+};
+
+const SERVER: &str = "CORTEN_BIN";
+
+/// Prepares the workload of profile-guided optimization. Returns a function that runs it with a server and the directory
+/// of its counters.
+pub(crate) fn training() -> Result<impl FnOnce(&Path, &Path) -> Result<()>> {
+    ensure!(
+        requirements::can_create_namespaces(),
+        "the training of the server needs root and network namespaces: run this command as root, or add --no-pgo"
+    );
+    setup::machine()?;
+    testbox::build()?;
+    step("build the training workload");
+    // These are the artifacts of the tests.
+    dashboard::cargo("build")?.args(["--locked", "--workspace", "--bin", "bench"]).run()?;
+    let mut command = with_tools(&target().join("debug/bench"))?;
+    Ok(move |server: &Path, profiles: &Path| {
+        run::run(command.args(["training", "--profiles"]).arg(profiles).env(SERVER, server))
+    })
+}
+
+fn with_tools(program: &Path) -> Result<Command> {
+    let mut command = Command::new(program);
+    command.env("CORTEN_TESTBOX", target().join("testbox")).env("CORTEN_KUBECTL", clients::kubectl()?);
+    Ok(command)
+}
+
+/// Runs a program against the server that the environment names, or else a release build. That is built with the program,
+/// so that they share dependencies.
+pub(crate) fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
+    let given = std::env::var_os(SERVER).map(absolute).transpose()?;
+    if let Some(server) = &given {
+        ensure!(server.is_file(), "{SERVER} names {}, which is not a file", server.display());
+    }
+    setup::machine()?;
+    testbox::build()?;
+    step("build the release binaries");
+    let server = ["--package", "corten", "--bin", "corten"].into_iter().filter(|_| given.is_none());
+    dashboard::cargo("build")?.args(["--release", "--package", "corten-e2e", "--bin", program]).args(server).run()?;
+    let release = target().join("release");
+    let mut command = with_tools(&release.join(program))?;
+    command.args(words);
+    if let ("bench", Some(&"runtime")) = (program, words.first()) {
+        command.envs(clients::runtimes()?);
+    }
+    if let ("bench", Some(&("docker" | "deploy"))) = (program, words.first()) {
+        command.envs(docker::programs()?);
+    }
+    if program == "bench" && words.iter().any(|word| word.ends_with("wireguard")) {
+        setup::packages(&["wireguard-go", "wireguard-tools"])?;
+    }
+    if let ("bench", Some(&"store")) = (program, words.first()) {
+        command.env(ha::ETCD.variable, ha::etcd()?);
+    }
+    if let ("bench", Some(&("api" | "scheduler" | "workloads" | "extensions"))) = (program, words.first()) {
+        command.envs(extensions::upstream()?);
+    }
+    if let ("bench", Some(&"dashboard")) = (program, words.first()) {
+        setup::programs(&[("rg", "ripgrep")])?;
+        command.envs(dashboard::browser()?);
+    }
+    if let ("bench", Some(&"ingress")) = (program, words.first()) {
+        command.envs(ingress::peers()?);
+    }
+    if let ("bench", Some(&("backup" | "volumes"))) = (program, words.first()) {
+        command.env("CORTEN_RESTIC", ha::restic()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
+    }
+    if program == "bench" && words.contains(&"--replicated") {
+        setup::packages(&["postgresql"])?;
+        command.env("CORTEN_VM_SYSTEM", vm::workers()?);
+    }
+    if program == "chaos" {
+        command.env("CORTEN_DOCKER", docker::client_tools()?).env("CORTEN_POSTGRES_IMAGE", base_images::postgres()?);
+        for client in [monitoring::ALERTMANAGER, monitoring::SMTP] {
+            command.env(client.variable, (client.fetch)()?);
+        }
+    }
+    if program == "demo" {
+        command.env(base_images::VARIABLE, base_images::build()?);
+    }
+    step(program);
+    run::run(command.env(SERVER, given.unwrap_or_else(|| release.join("corten"))))
+}
