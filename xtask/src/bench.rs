@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::run::{self, step, target};
+use crate::run::{self, Cargo, step, target};
 use crate::{
     base_images, clients, dashboard, docker, extensions, ha, ingress, monitoring, requirements, setup, testbox, vm,
 };
@@ -22,8 +22,7 @@ pub(crate) fn training() -> Result<impl FnOnce(&Path, &Path) -> Result<()>> {
     setup::machine()?;
     testbox::build()?;
     step("build the training workload");
-    // These are the artifacts of the tests.
-    dashboard::cargo("build")?.args(["--locked", "--workspace", "--bin", "bench"]).run()?;
+    Cargo::new("build").args(["--locked", "--package", "corten-e2e", "--bin", "bench"]).run()?;
     let mut command = with_tools(&target().join("debug/bench"))?;
     Ok(move |server: &Path, profiles: &Path| {
         run::run(command.args(["training", "--profiles"]).arg(profiles).env(SERVER, server))

@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use corten_base::Clock;
 use corten_grpc::etcd::kv_client::KvClient;
 use corten_grpc::etcd::{PutRequest, RangeRequest};
 use corten_testkit::{Lan, Sandbox, eventually};
 use futures::future::try_join_all;
+use serde_json::json;
 
 use super::load::{Protocol, Target};
 use super::scale::start_hollow_nodes;
@@ -93,16 +95,22 @@ fn serve_application(lan: &Lan, objects: usize) -> Result<()> {
     let server = lan.server();
     [server, &lan.hosts[WORKER]].iter().try_for_each(|host| host.import("v1").map(drop))?;
     crate::cluster::apply(server, "web.yaml")?;
-    kubectl(server, "-n demo create ingress web --rule=/*=web:80")?;
+    let tls =
+        crate::upstream::test_pki()?.issue_server("localhost", &["localhost".into()], &[], Clock::system().now())?;
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls", "namespace": "demo"},
+        "type": "kubernetes.io/tls", "stringData": {"tls.crt": tls.certificate, "tls.key": tls.key}});
+    server.kubectl(["create", "-f", "-"]).input(secret.to_string()).run()?;
+    let route = "--rule=localhost/*=web:80,tls=tls --annotation=ingress.corten.dev/ssl-redirect=false";
+    kubectl(server, &format!("-n demo create ingress web {route}"))?;
     kubectl(server, "-n demo rollout status deployment/web")?;
     let load = |scheme: &str, version: &[&str], count: usize| {
-        let (requests, url) = (format!("-n{count}"), format!("{scheme}://127.0.0.1/"));
+        let (requests, url) = (format!("-n{count}"), format!("{scheme}://localhost/"));
         let h2load = server.inside(["h2load", &requests, &format!("-c{}", count.min(16)), &url]).args(version);
         let report = h2load.timeout(TIMEOUT).run()?;
         ensure!(report.contains(&format!("status codes: {count} 2xx")), "requests to {url} failed: {report}");
         Ok(())
     };
-    eventually("the proxy serves the pods", TIMEOUT, || load("http", &["--h1"], 1))?;
+    eventually("the proxy serves the pods", TIMEOUT, || load("https", &["--h1"], 1))?;
     for (scheme, version) in [("http", &["--h1"][..]), ("https", &["--h1"]), ("https", &["-m4"])] {
         load(scheme, version, objects * 50)?;
     }

@@ -61,7 +61,7 @@ async fn lifecycle(
     })?;
     let applies = each(&|path, mut object| {
         object["metadata"]["labels"]["release"] = "stable".into();
-        Ok(Call { method: Method::PATCH, ..Call::post(&format!("{path}?fieldManager=training"), &object) })
+        Ok(Call { method: Method::PATCH, ..Call::post(&format!("{path}?fieldManager=training&force=true"), &object) })
     })?;
     let annotation = json!({"metadata": {"annotations": {"checksum/config": "0123456789abcdef"}}});
     let patches = each(&|path, _| Ok(Call { method: Method::PATCH, ..Call::post(&path, &annotation) }))?;
