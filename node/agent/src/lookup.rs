@@ -23,7 +23,7 @@ use crate::volumes::PodVolumes;
 #[derive(Clone)]
 pub struct Lookup {
     runtime: Arc<dyn Runtime>,
-    pods: Arc<RwLock<HashMap<Key, Arc<PodView>>>>,
+    pods: Arc<RwLock<HashMap<Key, SameName>>>,
     changed: watch::Sender<u64>,
     probes: Arc<ProbeMetrics>,
     metrics: Arc<Metrics>,
@@ -35,6 +35,24 @@ pub struct Lookup {
 
 /// Namespace and name.
 type Key = (String, String);
+
+/// The pods with one name. One that was deleted by force may still be stopping when its successor starts.
+#[derive(Default)]
+struct SameName(Vec<Arc<PodView>>);
+
+impl SameName {
+    fn put(&mut self, view: PodView) {
+        match self.0.iter_mut().find(|known| known.uid == view.uid) {
+            Some(known) => *known = Arc::new(view),
+            None => self.0.push(Arc::new(view)),
+        }
+    }
+
+    /// Of pods that were created in the same second, the one that arrived last.
+    fn newest(&self) -> Option<Arc<PodView>> {
+        self.0.iter().max_by_key(|view| view.pod.metadata.creation_timestamp.as_ref().map(|time| time.0)).cloned()
+    }
+}
 
 /// A pod and its containers at one moment.
 #[derive(Clone, Debug)]
@@ -135,13 +153,13 @@ impl Lookup {
     #[must_use]
     pub fn pod(&self, namespace: &str, name: &str) -> Option<Arc<PodView>> {
         let pods = self.pods.read();
-        pods.get(&(namespace.to_owned(), name.to_owned())).cloned()
+        pods.get(&(namespace.to_owned(), name.to_owned()))?.newest()
     }
 
-    /// All pods of this node, in no order.
+    /// The newest pod of each name on this node, in no order.
     #[must_use]
     pub fn pods(&self) -> Vec<Arc<PodView>> {
-        self.pods.read().values().cloned().collect()
+        self.pods.read().values().filter_map(SameName::newest).collect()
     }
 
     /// Changes whenever any view does: to wait for a container to start or restart without polling.
@@ -190,21 +208,44 @@ impl Lookup {
     /// Replaces the view of a pod.
     pub(crate) fn publish(&self, namespace: &str, name: &str, view: PodView) {
         let mut pods = self.pods.write();
-        pods.insert((namespace.to_owned(), name.to_owned()), Arc::new(view));
+        pods.entry((namespace.to_owned(), name.to_owned())).or_default().put(view);
         drop(pods);
         self.changed.send_modify(|version| *version += 1);
     }
 
-    /// Removes a pod, unless another pod has since reused the name.
+    /// Removes a pod, and keeps any other with its name.
     pub(crate) fn forget(&self, namespace: &str, name: &str, uid: &str) {
         let key = (namespace.to_owned(), name.to_owned());
         let mut pods = self.pods.write();
-        if pods.get(&key).is_some_and(|view| view.uid == uid) {
-            pods.remove(&key);
+        if let Some(SameName(views)) = pods.get_mut(&key) {
+            views.retain(|view| view.uid != uid);
+            if views.is_empty() {
+                pods.remove(&key);
+            }
         }
-        let uids: HashSet<&str> = pods.values().map(|view| &*view.uid).collect();
+        let uids: HashSet<&str> = pods.values().flat_map(|same| &same.0).map(|view| &*view.uid).collect();
         self.probes().retain(|uid| uids.contains(uid));
         drop(pods);
         self.changed.send_modify(|version| *version += 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_api::meta::Time;
+
+    use super::*;
+
+    #[test]
+    fn a_stopping_pod_does_not_replace_its_successor() {
+        for updates in [[("old", 5), ("new", 5), ("old", 5)], [("new", 6), ("old", 5), ("old", 5)]] {
+            let mut same = SameName::default();
+            for (uid, second) in updates {
+                let mut pod = Pod::default();
+                pod.metadata.creation_timestamp = Timestamp::from_second(second).ok().map(Time);
+                same.put(PodView { uid: uid.to_owned(), pod: Arc::new(pod), ips: Vec::new(), containers: Vec::new() });
+            }
+            assert_eq!((same.0.len(), same.newest().map(|view| view.uid.clone())), (2, Some("new".to_owned())));
+        }
     }
 }
