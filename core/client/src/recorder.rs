@@ -102,7 +102,7 @@ fn take_batch(
 /// An event in the API: the timestamp in its name, and its count.
 type Recorded = (i64, i32);
 
-/// What a recorder remembers of earlier events.
+/// The state for deduplication and rate limiting.
 #[derive(Default)]
 struct History {
     /// By the hash of the content.
