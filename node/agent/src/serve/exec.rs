@@ -18,8 +18,9 @@ use crate::serve::upgrade::{self, Protocol};
 use crate::serve::{HttpResponse, Node, Query, spdy, text, websocket};
 
 const SPDY: [&str; 1] = ["v4.channel.k8s.io"];
-/// Delay before the first output on a new WebSocket; the command starts meanwhile. kubectl up to 1.32 starts reading
-/// before it has created its streams, and drops data for a stream that does not exist yet ("Unknown stream id").
+/// Delay before the first output on a new WebSocket; the command starts meanwhile. client-go up to 0.33 starts reading
+/// before it has created its streams, and drops data for a stream that does not exist yet ("Unknown stream id"). This only
+/// makes that rare, so the API server sends kubectl to SPDY where it can.
 const FIRST_OUTPUT_DELAY: Duration = Duration::from_millis(10);
 
 /// Runs a command in a container.

@@ -7,11 +7,7 @@ const NAME_ALPHABET: &str = "bcdfghjklmnpqrstvwxz2456789";
 /// padding to two spaces, and trims trailing whitespace.
 #[must_use]
 pub fn normalize(text: &str) -> String {
-    // The server's empty first message can arrive before kubectl has created its stream. This also happens upstream,
-    // and no data is lost.
-    let is_harmless = |line: &&str| line.ends_with("Unknown stream id 1, discarding message");
-    let lines = text.lines().filter(|line| !is_harmless(line)).map(|line| collapse_spaces(&replace_words(line)));
-    let lines: Vec<String> = lines.collect();
+    let lines: Vec<String> = text.lines().map(|line| collapse_spaces(&replace_words(line))).collect();
     lines.join("\n").trim_end().to_owned()
 }
 

@@ -83,8 +83,7 @@ fn pods_keep_the_default_socket_and_only_those_of_compose_see_their_project() ->
         docker create --name other busybox > /dev/null
         stop -KILL; up
         compose exec a /cli/docker ps -a --format 'compose {{.Names}}' | sort
-        # A slow kubectl warns of the server's empty first message, also upstream.
-        kubectl exec -n demo plain -- /cli/docker ps -a --format 'pod {{.Names}}' 2>&1 | grep -v 'Unknown stream id 1,'"#;
+        kubectl exec -n demo plain -- /cli/docker ps -a --format 'pod {{.Names}}'"#;
     assert_eq!(
         run(&host, script)?,
         "is not Corten's socket, so it does not show the project's containers: mount /run/corten/docker.sock in its place\n\

@@ -5,6 +5,7 @@ mod connect_options;
 mod eviction;
 mod exec_user;
 mod scale;
+mod spdy_fallback;
 mod streams;
 mod token;
 
@@ -67,6 +68,9 @@ async fn connect(
     target: &Target,
     subresource: Subresource,
 ) -> Result<Response, Status> {
+    if matches!(subresource, Subresource::Exec | Subresource::Attach) {
+        spdy_fallback::check(&request.headers)?;
+    }
     if is_connection(subresource) {
         admit_connect(handlers.pipeline.admission(), &mut request, target).await?;
     }

@@ -110,10 +110,8 @@ fn sh(server: &Sandbox, namespace: &str, script: &str) -> Result<String> {
     Ok(exec_in(server, namespace, "counter-0", &["sh", "-ec", script]).run()?.trim().to_owned())
 }
 
-/// Uses SPDY. Over WebSocket, kubectl 1.32 can lose the output of a quick command if its machine is busy.
 fn exec_in(server: &Sandbox, namespace: &str, pod: &str, command: &[&str]) -> Program {
-    let kubectl = server.kubectl(["-n", namespace, "exec", pod, "--"]);
-    kubectl.args(command).env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false")
+    server.kubectl(["-n", namespace, "exec", pod, "--"]).args(command)
 }
 
 fn count(server: &Sandbox) -> Result<u64> {
