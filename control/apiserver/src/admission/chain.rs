@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::dynamic::{self, Dynamic};
 use super::{
     AdmissionOperation, AdmissionRequest, Attempt, OptionalPlugin, PLUGINS, guards, images, namespace_lifecycle, quota,
+    service_account,
 };
 use crate::authn::jwt::Tokens;
 use crate::authz::Authorizer;
@@ -81,6 +82,9 @@ impl Admission {
         is_defaulted: bool,
     ) -> Result<Option<Value>, Status> {
         if let Some(object) = object.as_deref_mut().filter(|_| request.writes_spec()) {
+            if let Some(key) = self.with_attempt(request, |attempt| service_account::missing_default(attempt, object)) {
+                Box::pin(service_account::wait_for(self.storage.store(), key)).await;
+            }
             self.run_mutating_plugins(request, object, is_defaulted)?;
         }
         let mutated = dynamic::mutate(self, request, object.as_deref()).await?;

@@ -1,16 +1,24 @@
 //! ServiceAccount: defaults a pod's service account and mounts its token.
 
+use std::time::Duration;
+
+use bytes::Bytes;
 use corten_api::names::Names;
 use corten_api::status::Status;
+use corten_store::Store;
 use serde_json::{Value, json};
 
-use super::{Attempt, Plugin, append, is_pod, list};
+use super::{Attempt, Plugin, append, is_pod, list, namespace_lifecycle};
 use crate::authz::{MIRROR_ANNOTATION, References};
+use crate::storage;
 
 /// Mount path of the token, the CA certificate and the namespace file.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Lifetime of a projected token in seconds; slightly over an hour, as upstream.
 const TOKEN_SECONDS: i64 = 3607;
+const DEFAULT_ACCOUNT: &str = "default";
+/// How long a pod waits for the controller to create the default account of a new namespace; about as long as upstream.
+const DEFAULT_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct ServiceAccount;
 
@@ -22,12 +30,41 @@ impl Plugin for ServiceAccount {
     fn admit(&self, write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
         if write.old.is_some() {
             Ok(())
-        } else if pod["metadata"]["annotations"].get(MIRROR_ANNOTATION).is_some() {
+        } else if is_mirror(pod) {
             validate_mirror_pod(write, pod)
         } else {
             apply_service_account(write, pod)
         }
     }
+}
+
+/// Returns the key of the default account if this creates a pod that needs it, and it is yet to be created.
+pub(super) fn missing_default(write: &Attempt<'_>, pod: &Value) -> Option<Bytes> {
+    if !(is_pod(write.names()) && write.creates_object() && account_name(pod) == DEFAULT_ACCOUNT) || is_mirror(pod) {
+        return None;
+    }
+    let key = storage::key("serviceaccounts", write.namespace, DEFAULT_ACCOUNT);
+    (write.snapshot.get(&key).is_none() && namespace_lifecycle::check_create(write, pod).is_ok()).then_some(key)
+}
+
+/// Returns once the account with this key exists, or at the timeout.
+pub(super) async fn wait_for(store: &Store, key: Bytes) {
+    let missing_at = || Some(store.snapshot()).filter(|it| it.get(&key).is_none()).map(|it| it.revision());
+    let created = async {
+        while let Some(revision) = missing_at() {
+            storage::changed(store, key.clone(), revision).await;
+        }
+    };
+    let _ = tokio::time::timeout(DEFAULT_ACCOUNT_TIMEOUT, created).await;
+}
+
+fn is_mirror(pod: &Value) -> bool {
+    pod["metadata"]["annotations"].get(MIRROR_ANNOTATION).is_some()
+}
+
+fn account_name(pod: &Value) -> &str {
+    let names = ["serviceAccountName", "serviceAccount"].map(|field| pod["spec"][field].as_str());
+    names.into_iter().flatten().find(|name| !name.is_empty()).unwrap_or(DEFAULT_ACCOUNT)
 }
 
 /// Mirror pods are not mutated, and may not reference service accounts, Secrets or projected tokens.
@@ -49,11 +86,7 @@ fn validate_mirror_pod(write: &Attempt<'_>, pod: &Value) -> Result<(), Status> {
 /// Sets the pod's service account and image pull secrets, and mounts the token unless automounting is disabled.
 fn apply_service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
     let namespace = write.namespace.unwrap_or_default();
-    let spec = &pod["spec"];
-    let name = match (spec["serviceAccountName"].as_str(), spec["serviceAccount"].as_str()) {
-        (Some(name), _) | (None, Some(name)) if !name.is_empty() => name.to_owned(),
-        _ => "default".to_owned(),
-    };
+    let name = account_name(pod).to_owned();
     let Some(account) = write.find("serviceaccounts", Some(namespace), &name)? else {
         let why = format!("error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found");
         return Err(write.forbidden(pod, &why));

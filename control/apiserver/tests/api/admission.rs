@@ -62,6 +62,26 @@ async fn quota_usage(api: &Api, name: &str) -> String {
 }
 
 #[tokio::test]
+async fn a_pod_waits_briefly_for_the_default_service_account() {
+    let (api, first) = (Api::new().await, pod("first", json!({})));
+    let expected = expect![[
+        r#"403 pods "first" is forbidden: error looking up service account default/default: serviceaccount "default" not found"#
+    ]];
+    assert_rejected(&api, PODS, &first, &expected).await;
+
+    let controller = async {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        // The first one only shares the prefix of the key.
+        for name in ["default-2", "default"] {
+            let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
+            create(&api, "/api/v1/namespaces/default/serviceaccounts", &account).await;
+        }
+    };
+    let (created, ()) = tokio::join!(create(&api, PODS, &first), controller);
+    assert_eq!(created["spec"]["serviceAccountName"], "default");
+}
+
+#[tokio::test]
 async fn priority_class_name_resolves_to_priority() {
     let api = cluster().await;
     let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
