@@ -37,6 +37,8 @@ use crate::writers::Containers;
 const SETTLING: Duration = Duration::from_secs(1);
 /// Rounds in which a place without writers must come to rest.
 const MAX_ROUNDS: usize = 4;
+/// Builds, pushes and pulls change the image store in bursts, and cannot be frozen.
+const MAX_IMAGE_STORE_ROUNDS: usize = 120;
 /// A listing has the content of files up to this size, which saves a round trip for each.
 const INLINE_BYTES: u64 = 128 << 10;
 const BATCH_ENTRIES: usize = 1000;
@@ -242,7 +244,11 @@ impl<'a> Capture<'a> {
                 break;
             }
             if round.writers.is_empty() {
-                ensure!(number < MAX_ROUNDS, "a program that is not one of its containers keeps changing it");
+                if self.sources.iter().all(|source| source.root.is_image_store()) {
+                    ensure!(number < MAX_IMAGE_STORE_ROUNDS, "builds, pushes or pulls keep changing it");
+                } else {
+                    ensure!(number < MAX_ROUNDS, "a program that is not one of its containers keeps changing it");
+                }
                 std::thread::sleep(SETTLING);
             } else if number > 1 || started.elapsed() < SETTLING {
                 // After a long round, another one leaves less for the pause.

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 
@@ -94,6 +94,36 @@ fn the_captured_state_is_read_although_the_files_change_again() {
     assert_eq!(describe(&read(&client, Pass::Captured)), expected);
     drop(client);
     assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 1, "nothing stays staged");
+}
+
+#[test]
+fn a_capture_outwaits_a_burst_of_changes_only_in_the_image_store() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("images")).unwrap();
+    let [volume, images] = [volume("a"), Place::Images].map(|place| {
+        let client = Client::local(layout(dir.path())).unwrap();
+        client.open(vec![place]).unwrap();
+        read(&client, Pass::First);
+        client
+    });
+    let change = || {
+        for path in ["volumes/a", "images"] {
+            File::open(dir.path().join(path)).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        }
+    };
+    change();
+    std::thread::scope(|scope| {
+        let [volume, images] =
+            [volume, images].map(|client| scope.spawn(move || client.capture(Duration::from_secs(5))));
+        let mut changes_left = 20;
+        while changes_left > 0 {
+            change();
+            std::thread::sleep(Duration::from_millis(100));
+            changes_left -= i32::from(volume.is_finished());
+        }
+        assert!(volume.join().unwrap().is_err_and(|error| format!("{error:#}").contains("keeps changing it")));
+        assert_eq!(images.join().unwrap().unwrap().differs, [true]);
+    });
 }
 
 #[test]

@@ -47,6 +47,10 @@ impl Root {
         Ok(Arc::new(Self { path, fd, images }))
     }
 
+    pub(crate) fn is_image_store(&self) -> bool {
+        self.images.is_some()
+    }
+
     /// Opens the regular file of an entry. Whatever has taken its path meanwhile is not opened.
     pub(crate) fn open_file(&self, entry: &Entry) -> io::Result<File> {
         let found = (!entry.path.is_empty()).then(|| open_beneath(&self.fd, entry.relative_path(), OFlags::PATH));
