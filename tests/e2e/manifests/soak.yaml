@@ -1,9 +1,5 @@
 # The application of one round of `cargo xtask soak`.
 apiVersion: v1
-kind: Namespace
-metadata: {name: $NAME}
----
-apiVersion: v1
 kind: ConfigMap
 metadata: {name: settings}
 data: {version: "$VERSION"}
@@ -38,5 +34,5 @@ spec:
     spec:
       restartPolicy: Never
       containers:
-      - {name: main, image: "localhost/soak:$NAME", args: [log, "1000"], volumeMounts: [{name: data, mountPath: /data}]}
+      - {name: main, image: "$SERVER:6443/$NAME/report:1", args: [log, "1000"], volumeMounts: [{name: data, mountPath: /data}]}
       volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]

@@ -1,10 +1,12 @@
 //! One round of the soak test. All names are new in each round, so that state kept by name shows as growth.
 
 use std::fs;
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::json;
+use sha2::{Digest, Sha256};
 
 use crate::cluster::TIMEOUT;
 
@@ -26,18 +28,22 @@ pub(super) fn prepare(sandbox: &Sandbox) -> Result<()> {
     sandbox.kubectl(["rollout", "status", "deployment/client"]).run().map(drop)
 }
 
-/// Builds an image, deploys it with Services and custom resources, uses it, updates it, and deletes everything.
+/// Builds an image on the node and one remotely, deploys them with Services and custom resources, uses and updates them, and
+/// deletes everything.
 pub(super) fn round(sandbox: &Sandbox, number: usize) -> Result<()> {
     let (name, context) = (format!("round-{number}"), sandbox.dir().join("context"));
     let (image, group) = (format!("localhost/soak:{name}"), format!("{name}.corten.dev"));
     let kubectl = |command: &str| sandbox.kubectl(["-n", &name]).args(command.split(' '));
     fs::write(context.join("content"), format!("{number:010}").repeat(20_000))?;
-    sandbox.corten("build", ["--quiet", "-t", &image]).args([context]).run()?;
+    sandbox.corten("build", ["--quiet", "-t", &image]).args([&context]).run()?;
+    kubectl(&format!("create namespace {name}")).run()?;
+    let digest = build_remotely(sandbox, &name, &context)?;
 
     kubectl("create -f -").input(DEFINITION.replace("bench.corten.dev", &group)).run()?;
     kubectl(&format!("wait --for=condition=Established crd/widgets.{group}")).run()?;
     for version in 1..=2 {
-        kubectl("apply --server-side -f -").input(manifest(&name, &group, version)).run()?;
+        let manifest = manifest(&name, &group, version).replace("$SERVER", sandbox.address());
+        kubectl("apply --server-side -f -").input(manifest).run()?;
         kubectl("rollout status deployment/web").run()?;
     }
     let url = format!("http://web-0.{name}.svc.cluster.local/");
@@ -46,9 +52,21 @@ pub(super) fn round(sandbox: &Sandbox, number: usize) -> Result<()> {
     kubectl("wait --for=condition=Complete job/report").run()?;
     ensure!(kubectl("logs job/report").run()?.lines().count() == 1000, "the log is incomplete");
 
+    kubectl(&format!("delete --raw /v2/{name}/report/manifests/{digest}")).run()?;
     kubectl(&format!("delete namespace/{name} crd/widgets.{group}")).run()?;
-    let remove = || sandbox.corten_image(["rm", &image, "--data-dir"]).args([sandbox.data_dir()]).run();
-    eventually("no container uses the image", TIMEOUT, remove).map(drop)
+    for image in [image, format!("{}:6443/{name}/report:1", sandbox.address())] {
+        let remove = || sandbox.corten_image(["rm", &image, "--data-dir"]).args([sandbox.data_dir()]).run();
+        eventually("no container uses the image", TIMEOUT, remove)?;
+    }
+    Ok(())
+}
+
+/// Builds `report:1` as a user with only a kubeconfig does, and returns the digest of its manifest.
+fn build_remotely(sandbox: &Sandbox, namespace: &str, context: &Path) -> Result<String> {
+    let build = sandbox.inside([sandbox.program()]).args(["build", "--quiet", "-t", "report:1", "-n", namespace]);
+    build.args([Path::new("--kubeconfig"), &sandbox.kubeconfig(), context]).run()?;
+    let manifest = sandbox.kubectl(["get", "--raw", &format!("/v2/{namespace}/report/manifests/1")]).run()?;
+    Ok(format!("sha256:{}", hex::encode(Sha256::digest(manifest))))
 }
 
 fn manifest(name: &str, group: &str, version: usize) -> String {

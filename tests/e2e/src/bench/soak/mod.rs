@@ -1,6 +1,8 @@
 //! The soak test: steady churn under a memory limit, during which the server's resources must not grow.
 
+mod backups;
 mod churn;
+mod faults;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -10,6 +12,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use corten_testkit::Sandbox;
 
+use self::backups::Backups;
+use self::faults::Faults;
 use super::figures::percentile;
 use super::machine;
 use crate::alerts::{Webhook, corten};
@@ -31,15 +35,15 @@ struct Gauge {
     read: fn(&Sandbox, u32) -> Result<f64>,
 }
 
-const GAUGES: [Gauge; 9] = [
+const GAUGES: [Gauge; 11] = [
     Gauge { name: "anonymous memory, MiB", tolerance: 3.0, read: |_, pid| machine::memory(pid, "RssAnon") },
     Gauge {
         name: "the same of the DNS server",
         tolerance: 1.0,
         read: |sandbox, _| machine::memory(machine::process_named(sandbox, "corten-dns")?, "RssAnon"),
     },
-    Gauge { name: "file descriptors", tolerance: 3.0, read: |_, pid| entries(&format!("/proc/{pid}/fd")) },
-    Gauge { name: "threads", tolerance: 8.0, read: |_, pid| entries(&format!("/proc/{pid}/task")) },
+    Gauge { name: "file descriptors", tolerance: 3.0, read: |_, pid| entries(format!("/proc/{pid}/fd")) },
+    Gauge { name: "threads", tolerance: 8.0, read: |_, pid| entries(format!("/proc/{pid}/task")) },
     Gauge {
         name: "mounts",
         tolerance: 0.0,
@@ -62,12 +66,24 @@ const GAUGES: [Gauge; 9] = [
         tolerance: 0.0,
         read: |sandbox, _| Ok((usage(&sandbox.data_dir().join("journal"), &[]).0 - 16.0).max(0.0)),
     },
+    // These take 15 minutes to reach their limit.
+    Gauge {
+        name: "build contexts beyond 128",
+        tolerance: 0.0,
+        read: |sandbox, _| Ok((entries(sandbox.data_dir().join("corten-docker/contexts"))? - 128.0).max(0.0)),
+    },
+    // The retention keeps one more backup at each full hour.
+    Gauge {
+        name: "backup repository, MiB",
+        tolerance: 10.0,
+        read: |sandbox, _| Ok(usage(&sandbox.dir().join(backups::REPOSITORY), &[]).0),
+    },
     Gauge { name: "other disk space, MiB", tolerance: 1.0, read: |sandbox, _| Ok(other_files(sandbox).0) },
     Gauge { name: "other files", tolerance: 30.0, read: |sandbox, _| Ok(other_files(sandbox).1) },
 ];
 
-/// Runs the test, and returns a Markdown table. Fails if a request fails, the server ends, a resource grows or an alert
-/// is sent.
+/// Runs the test, and returns a Markdown table. Fails if a request fails, the server ends, a resource grows, a backup
+/// fails, or the alerts are not those of the faults.
 pub fn soak(minutes: u64) -> Result<String> {
     let limit = MemoryLimit::new(MEMORY_LIMIT)?;
     let mut sandbox = Sandbox::new().context("the soak test cannot run here")?;
@@ -80,10 +96,13 @@ pub fn soak(minutes: u64) -> Result<String> {
     corten(&sandbox, &["config", "set", "alert-url", &webhook.url("/"), "alert-heartbeat-url", &webhook.url("/beat")])
         .run()?;
     churn::prepare(&sandbox)?;
+    let (mut backups, mut faults) = (Backups::schedule(&sandbox)?, Faults::default());
     let mut rounds: Vec<Vec<f64>> = Vec::new();
     while start.elapsed() < Duration::from_mins(minutes) || rounds.len() < 3 {
         let round_start = Instant::now();
-        let round = churn::round(&sandbox, rounds.len());
+        let round = churn::round(&sandbox, rounds.len())
+            .and_then(|()| faults.advance(&sandbox))
+            .and_then(|()| backups.observe(&sandbox));
         limit
             .check(pid)
             .and(round)
@@ -95,11 +114,13 @@ pub fn soak(minutes: u64) -> Result<String> {
         rounds.push(values);
         std::thread::sleep(ROUND_PERIOD.saturating_sub(round_start.elapsed()));
     }
-    ensure!(webhook.alerts("/").is_empty(), "alerts were sent: {:#?}", webhook.alerts("/"));
+    let (backups, alerts) = (backups.count(minutes)?, faults.finish(&sandbox, &webhook)?);
+    limit.check(pid)?;
     ensure!(webhook.requests("/beat").len() as u64 >= minutes * 9 / 10, "heartbeats are missing");
     let (table, is_flat) = report(&rounds);
     ensure!(is_flat, "a resource grows:\n{table}");
-    Ok(format!("{table}\n{} rounds; peak RSS {:.0} MiB\n", rounds.len(), machine::memory(pid, "VmHWM")?))
+    let (rounds, peak) = (rounds.len(), machine::memory(pid, "VmHWM")?);
+    Ok(format!("{table}\n{rounds} rounds, {backups} backups, {alerts} alerts; peak RSS {peak:.0} MiB\n"))
 }
 
 fn report(rounds: &[Vec<f64>]) -> (String, bool) {
@@ -115,13 +136,13 @@ fn report(rounds: &[Vec<f64>]) -> (String, bool) {
     (table, is_flat)
 }
 
-fn entries(directory: &str) -> Result<f64> {
+fn entries(directory: impl AsRef<Path>) -> Result<f64> {
     Ok(fs::read_dir(directory)?.count() as f64)
 }
 
 /// Measures all files but those with a gauge of their own, and kubectl's cache.
 fn other_files(sandbox: &Sandbox) -> (f64, f64) {
-    usage(&sandbox.dir(), &["store", "journal", ".kube"])
+    usage(&sandbox.dir(), &["store", "journal", "contexts", backups::REPOSITORY, ".kube"])
 }
 
 /// Returns the MiB and the number of the files below a directory. Files may vanish meanwhile.
