@@ -106,14 +106,18 @@ fn shim(architecture: Architecture) -> Result<PathBuf> {
 fn cargo(verb: &str, package: &str, profile: &str, triple: &str) -> Result<Cargo> {
     setup::compiler()?;
     let library = standard_library()?;
-    let python = python::environment("zig")?;
-    Ok(Cargo::through(python.with_file_name("cargo-zigbuild"), verb)
+    Ok(zigbuild(verb)?
         .args(["--locked", "--profile", profile, "--package", package, "--bin", package, "--target", triple])
-        .env("CARGO_ZIGBUILD_PYTHON_PATH", &python)
         // A stable toolchain accepts the -Z options only with this.
         .env("RUSTC_BOOTSTRAP", "1")
         // Cargo has no other setting for a source outside the toolchain.
         .env("__CARGO_TESTS_ONLY_SRC_ROOT", library))
+}
+
+/// Returns a cargo command that compiles C and links with Zig.
+pub(crate) fn zigbuild(verb: &str) -> Result<Cargo> {
+    let python = python::environment("zig")?;
+    Ok(Cargo::through(python.with_file_name("cargo-zigbuild"), verb).env("CARGO_ZIGBUILD_PYTHON_PATH", &python))
 }
 
 fn hint_mostly_unused(profile: &str) -> [String; 2] {

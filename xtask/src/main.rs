@@ -54,7 +54,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   in emulated Debian servers: install a release, follow the README and add a worker, then run the node's
                   tests; SYSTEM is debian-12 (the default), debian-13 or debian-13-arm64, and RELEASE a directory
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
-  long [FILTER]   test the network, workers, containerd, older kubectl, and the API with generated requests
+  long [FILTER]   test the network, workers, containerd, older kubectl, generated API requests and linking with Zig
   ha [FILTER]     test several servers, external etcd, the etcd API, backup and repair
   monitoring [FILTER]
                   test the dashboard in Chromium, `why`, metrics history, log search and history

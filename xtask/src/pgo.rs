@@ -19,9 +19,20 @@ use crate::setup;
 const NO_VALUE_PROFILES: &str = "-Cllvm-args=-disable-vp";
 /// With these, each function is in the section `.text.NAME`.
 const ORDERABLE: [&str; 2] = ["-Cllvm-args=-profile-guided-section-prefix=false", "-Zmerge-functions=disabled"];
-/// Zig cannot link the profiling runtime. The link-time optimization of a program that only counts may be quick, at the
-/// price of the profile of the last crate.
-const INSTRUMENTED_LINK: [&str; 2] = ["-Clinker=cc", "-Copt-level=1"];
+/// A program that only counts may be slow. The profile fits only if both builds run the same passes until the counters are
+/// added, so these flags affect only later ones.
+const NO_LATE_PASSES: [&str; 3] = [
+    "-Cllvm-args=-inline-threshold=-10000",
+    "-Cllvm-args=-inlinehint-threshold=-10000",
+    "-Cllvm-args=-opt-disable=adce,aggressive-instcombine,argpromotion,bdce,constraint-elimination,\
+     correlated-propagation,deadargelim,dse,gvn,indvars,jump-threading,licm,loop-deletion,loop-idiom,loop-instsimplify,\
+     loop-rotate,loop-simplifycfg,loop-unroll-full,memcpyopt,mldst-motion,move-auto-init,reassociate,sccp,\
+     simple-loop-unswitch,speculative-execution,tailcallelim,vector-combine",
+];
+/// Zig cannot link the profiling runtime, which a dependency that is also a dynamic library gets too.
+const SYSTEM_LINKER: &str = "-Clinker=cc";
+/// The level of the last crate is also that of the link-time optimization. That crate loses its profile.
+const QUICK_LINK: &str = "-Copt-level=0";
 
 /// A program for this machine's architecture.
 pub(crate) struct Build<'a> {
@@ -47,8 +58,8 @@ impl Build<'_> {
         step("build the instrumented program");
         // `%c` keeps the counters in a mapped file, so that processes that are killed count too.
         let generate = format!("-Cprofile-generate={}/live/%c", raw.display());
-        let flags = [&generate, "-Cllvm-args=-runtime-counter-relocation", NO_VALUE_PROFILES];
-        self.with_flags(&flags)?.args(INSTRUMENTED_LINK).run()?;
+        let flags = [&generate, "-Cllvm-args=-runtime-counter-relocation", NO_VALUE_PROFILES, SYSTEM_LINKER];
+        self.with_flags(&[&flags[..], &NO_LATE_PASSES].concat())?.arg(QUICK_LINK).run()?;
         // A new profile would rebuild every crate, so that an interrupted build could not continue.
         let digest = hex::encode(Sha256::digest(fs::read(self.program)?));
         if !fs::read_to_string(&stamp).is_ok_and(|trained| trained == digest) {
@@ -112,15 +123,20 @@ fn covered(profdata: &Path, profile: &Path) -> Result<BTreeSet<String>> {
 
 /// Returns a script that places the functions of an idle worker next to each other, and those of an idle server too.
 fn linker_script(worker: &BTreeSet<String>, server: &BTreeSet<String>, all: &BTreeSet<String>) -> String {
-    let mut symbols = Vec::from_iter(all);
-    symbols.sort_by_key(|symbol| match (worker.contains(*symbol), server.contains(*symbol)) {
-        (true, false) => 0,
-        (true, true) => 1,
-        (false, true) => 2,
-        (false, false) => 3,
-    });
-    // Link-time optimization adds a suffix to a local function that another module calls.
-    let patterns: String = symbols.iter().map(|symbol| format!("*(.text.{symbol}*)\n")).collect();
+    let mut groups: [String; 4] = Default::default();
+    for symbol in all {
+        let group = match (worker.contains(symbol), server.contains(symbol)) {
+            (true, false) => 0,
+            (true, true) => 1,
+            (false, true) => 2,
+            (false, false) => 3,
+        };
+        // Link-time optimization adds a suffix to a local function that another module calls.
+        groups[group] += &format!(".text.{symbol}*\n");
+    }
+    // The linker reads all sections once per statement.
+    let patterns: String =
+        groups.iter().filter(|group| !group.is_empty()).map(|group| format!("*({group})\n")).collect();
     format!("SECTIONS {{ .text.trained : {{\n{patterns}}} }} INSERT BEFORE .text;\n")
 }
 
@@ -132,7 +148,8 @@ mod tests {
 
     const MANIFEST: &str = "package = { name = 'probe', edition = '2024' }
         workspace = {}
-        profile.release = { lto = 'thin', codegen-units = 1 }";
+        lib.crate-type = ['rlib', 'cdylib']
+        profile.release = { lto = 'thin', codegen-units = 1, strip = false }";
     const LIBRARY: &str = r#"
         macro_rules! functions {
             ($($name:ident)*) => {
@@ -147,7 +164,16 @@ mod tests {
         }";
 
     #[test]
-    fn functions_are_ordered_by_the_processes_that_ran_them() {
+    fn the_system_linker_orders_functions_by_the_processes_that_ran_them() {
+        assert_ordered(|| Ok(Cargo::new("rustc")));
+    }
+
+    #[test]
+    fn zig_orders_functions_by_the_processes_that_ran_them() {
+        assert_ordered(|| crate::cross::zigbuild("rustc"));
+    }
+
+    fn assert_ordered(rustc: fn() -> Result<Cargo>) {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         for (name, text) in [("Cargo.toml", MANIFEST), ("src/lib.rs", LIBRARY), ("src/main.rs", PROGRAM)] {
@@ -155,7 +181,7 @@ mod tests {
         }
         let triple = &Architecture::host().unwrap().triple("gnu");
         let cargo = || {
-            let cargo = Cargo::new("rustc").args(["--release", "--bin=probe", "--target", triple, "--manifest-path"]);
+            let cargo = rustc()?.args(["--release", "--bin=probe", "--target", triple, "--manifest-path"]);
             Ok(cargo.arg(root.join("Cargo.toml")).arg("--target-dir").arg(root))
         };
         let (program, directory) = (&root.join(triple).join("release/probe"), &root.join("pgo"));
