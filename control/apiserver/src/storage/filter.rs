@@ -91,10 +91,13 @@ impl ObjectAttributes {
         self.meta.as_ref()?.label(key)
     }
 
+    pub(super) fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.meta.iter().flat_map(|meta| &meta.labels).map(|(key, value)| (&**key, &**value))
+    }
+
     /// Returns the approximate memory use in bytes.
     pub(crate) fn size(&self) -> usize {
-        let labels = self.meta.iter().flat_map(|meta| &meta.labels);
-        512 + labels.map(|(key, value)| key.len() + value.len() + 64).sum::<usize>()
+        512 + self.labels().map(|(key, value)| key.len() + value.len() + 64).sum::<usize>()
     }
 }
 
@@ -145,6 +148,11 @@ impl Filter {
     /// The one namespace that can match, if the filter names one.
     pub(crate) fn namespace(&self) -> Option<&str> {
         self.fields.exact("metadata.namespace")
+    }
+
+    /// Returns the labels that every matching object has.
+    pub(super) fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.labels.required()
     }
 
     /// Returns the node, if only the pods of one node can match.

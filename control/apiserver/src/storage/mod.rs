@@ -8,6 +8,7 @@ pub(crate) mod filter;
 pub(crate) mod kinds;
 pub(crate) mod layout;
 pub(crate) mod placeholder;
+mod pods_by_label;
 pub(crate) mod pods_by_node;
 pub(crate) mod synced_index;
 
@@ -23,6 +24,7 @@ use serde_json::{Map, Value};
 use crate::http::route::Target;
 use crate::outbound::Outbound;
 use kinds::{KindIndex, Kinds};
+use pods_by_label::PodsByLabel;
 use pods_by_node::PodsByNode;
 use synced_index::SyncedIndex;
 
@@ -36,6 +38,7 @@ pub(crate) struct Storage {
     shared_lease: tokio::sync::Mutex<Option<expiry::SharedLease>>,
     kinds: SyncedIndex<KindIndex>,
     pub(crate) pods: Arc<SyncedIndex<PodsByNode>>,
+    pods_by_label: SyncedIndex<PodsByLabel>,
     /// Calls conversion webhooks.
     outbound: Arc<Outbound>,
 }
@@ -43,7 +46,8 @@ pub(crate) struct Storage {
 impl Storage {
     pub(crate) fn new(store: Store, clock: Clock, random: Random, dual_stack: bool, outbound: Arc<Outbound>) -> Self {
         let (kinds, pods) = (SyncedIndex::new(store.clone()), Arc::new(SyncedIndex::new(store.clone())));
-        Self { store, clock, random, dual_stack, shared_lease: tokio::sync::Mutex::default(), kinds, pods, outbound }
+        let (pods_by_label, shared_lease) = (SyncedIndex::new(store.clone()), tokio::sync::Mutex::default());
+        Self { store, clock, random, dual_stack, shared_lease, kinds, pods, pods_by_label, outbound }
     }
 
     /// Returns the kinds as of the latest revision. The `Arc` is the same until a definition changes.

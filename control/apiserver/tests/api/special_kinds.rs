@@ -203,6 +203,22 @@ async fn metrics_api_queries_kubelets() {
     assert_eq!(names("namespaces/default/pods?labelSelector=app%3Dweb").await, ["web"]);
     assert_eq!(names("namespaces/default/pods?labelSelector=app%3Dother").await, [""; 0]);
     assert_eq!(names("namespaces/other/pods").await, [""; 0]);
+    // In a large namespace, the pods come from an index.
+    for number in 0..100 {
+        let pod = json!({"metadata": {"name": format!("other-{number}"), "labels": {"app": "other"}},
+            "spec": {"containers": [{"name": "a", "image": "web:1"}]}});
+        assert_eq!(api.post("/api/v1/namespaces/default/pods", &pod).await.0, 201);
+    }
+    let selected = async |selector: &str| names(&format!("namespaces/default/pods?labelSelector={selector}")).await;
+    assert_eq!(selected("app%3Dweb").await, ["web"]);
+    assert_eq!(selected("app%3Dweb,tier").await, [""; 0]);
+    let (_, mut web) = api.get("/api/v1/namespaces/default/pods/web").await;
+    web["metadata"]["labels"] = json!({"app": "other", "tier": "front"});
+    assert_eq!(api.send(Method::PUT, "/api/v1/namespaces/default/pods/web", JSON, web.to_string()).await.0, 200);
+    assert_eq!(selected("app%3Dweb").await, [""; 0]);
+    for selector in ["app%3Dother", "app%3Dother,tier%3Dfront", "tier"] {
+        assert_eq!(selected(selector).await, ["web"], "{selector}");
+    }
     let (code, missing) = api.get(&format!("{METRICS}/namespaces/default/pods/lost")).await;
     assert_eq!((code, &missing["message"]), (404, &json!("podmetrics.metrics.k8s.io \"lost\" not found")));
 

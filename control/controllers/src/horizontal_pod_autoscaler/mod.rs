@@ -10,6 +10,7 @@ mod behavior;
 mod metrics;
 mod plan;
 mod replicas;
+mod selectors;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ use behavior::History;
 use metrics::MetricsReader;
 use plan::{Conditions, Failure, Plan, needs_metrics};
 use replicas::Tolerance;
+use selectors::Selectors;
 use targets::Scale;
 
 /// Sync period, as upstream.
@@ -69,8 +71,7 @@ struct Scaler {
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
     histories: Arc<Mutex<HashMap<Key, History>>>,
-    /// The pod selector of each autoscaler.
-    selectors: Arc<Mutex<HashMap<Key, Labels>>>,
+    selectors: Arc<Mutex<Selectors>>,
 }
 
 impl Scaler {
@@ -161,18 +162,12 @@ impl Scaler {
         Ok(readings)
     }
 
-    /// Returns the other autoscalers that select some of these pods. Each would scale on the load of the other's
-    /// target.
+    /// Returns the other autoscalers that select some of these pods.
     fn conflicting_autoscalers(&self, key: &Key, selector: Labels, pods: &[Arc<Pod>]) -> Vec<String> {
+        let labels = pods.iter().map(|pod| pod.metadata.labels.as_ref()).collect();
         let mut selectors = self.selectors.lock();
-        selectors.insert(key.clone(), selector);
-        let shares = |(other, other_selector): &(&Key, &Labels)| {
-            let selects = |pod: &Arc<Pod>| other_selector.matches_optional(pod.metadata.labels.as_ref());
-            *other != key && other.namespace == key.namespace && pods.iter().any(selects)
-        };
-        let mut names: Vec<String> = selectors.iter().filter(shares).map(|(other, _)| other.name.clone()).collect();
-        names.sort();
-        names
+        selectors.set(key, selector);
+        selectors.conflicts(key, &labels)
     }
 
     /// Sets the replica count; a failure is recorded in the plan's status.

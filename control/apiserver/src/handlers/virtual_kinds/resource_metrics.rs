@@ -97,6 +97,9 @@ fn select_objects(storage: &Storage, request: &Request, target: &Target, resourc
         return Ok(found.map(|entry| entry.value.clone()).into_iter().collect());
     }
     let filter = Filter::parse(&target.kind, &request.query)?;
+    if resource == "pods" {
+        return Ok(storage.select_pods(namespace, &filter));
+    }
     let prefix = storage::prefix(resource, namespace);
     let all = snapshot.prefix(&prefix).map(|(_, entry)| &entry.value);
     Ok(all.filter(|object| filter.matches(object)).cloned().collect())
