@@ -1,16 +1,15 @@
 //! Runs the programs of tests/e2e: the benchmarks, the training, the demo and the fault injectors.
 
-use std::path::{Path, absolute};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 
+use crate::native::{self, GIVEN_SERVER};
 use crate::run::{self, Cargo, step, target};
 use crate::{
     base_images, clients, dashboard, docker, extensions, ha, ingress, monitoring, requirements, setup, testbox, vm,
 };
-
-const SERVER: &str = "CORTEN_BIN";
 
 /// Prepares the workload of profile-guided optimization. Returns a function that runs it with a server and the directory
 /// of its counters.
@@ -25,7 +24,7 @@ pub(crate) fn training() -> Result<impl FnOnce(&Path, &Path) -> Result<()>> {
     Cargo::new("build").args(["--locked", "--package", "corten-e2e", "--bin", "bench"]).run()?;
     let mut command = with_tools(&target().join("debug/bench"))?;
     Ok(move |server: &Path, profiles: &Path| {
-        run::run(command.args(["training", "--profiles"]).arg(profiles).env(SERVER, server))
+        run::run(command.args(["training", "--profiles"]).arg(profiles).env(GIVEN_SERVER, server))
     })
 }
 
@@ -38,10 +37,7 @@ fn with_tools(program: &Path) -> Result<Command> {
 /// Runs a program against the server that the environment names, or else a release build. That is built with the program,
 /// so that they share dependencies.
 pub(crate) fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
-    let given = std::env::var_os(SERVER).map(absolute).transpose()?;
-    if let Some(server) = &given {
-        ensure!(server.is_file(), "{SERVER} names {}, which is not a file", server.display());
-    }
+    let given = native::given_server()?;
     setup::machine()?;
     testbox::build()?;
     step("build the release binaries");
@@ -89,5 +85,5 @@ pub(crate) fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
         command.env(base_images::VARIABLE, base_images::build()?);
     }
     step(program);
-    run::run(command.env(SERVER, given.unwrap_or_else(|| release.join("corten"))))
+    run::run(command.env(GIVEN_SERVER, given.unwrap_or_else(|| release.join("corten"))))
 }

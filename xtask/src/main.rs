@@ -65,7 +65,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   upgrade [FILTER]
                   build the releases from the git history, and test the upgrade of their clusters to this checkout
   bench NAME      run a benchmark with a release build and print its medians; `bench --help` lists them;
-                  with CORTEN_BIN=FILE, it and `soak` run that program instead
+                  with CORTEN_BIN=FILE, it, `soak`, `replicated`, `vm node` and `vm bench` run that program instead
   vm storage      test the images of volumes in the virtual machine, without a release build
   replicated      test replicated volumes, through faults of emulated machines
   vm bench        measure the overlay with the kernel's WireGuard, in the virtual machine

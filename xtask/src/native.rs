@@ -1,14 +1,16 @@
 //! Builds the server with the machine's own toolchain, for its architecture and its glibc.
 
-use std::path::PathBuf;
+use std::path::{PathBuf, absolute};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::architecture::Architecture;
 use crate::run::{output, step, target};
 use crate::{bench, dashboard, pgo, setup};
 
+/// The variable that names the program to test or measure.
+pub(crate) const GIVEN_SERVER: &str = "CORTEN_BIN";
 const SERVER: [&str; 5] = ["--locked", "--package", "corten", "--bin", "corten"];
 /// The first glibc that reads packed relocations.
 const PACKING_GLIBC: (u32, u32) = (2, 36);
@@ -52,6 +54,20 @@ pub(crate) fn server() -> Result<PathBuf> {
     step("build the release binary");
     dashboard::cargo("build")?.arg("--release").args(SERVER).run()?;
     Ok(target().join("release/corten"))
+}
+
+/// Returns the server that the environment names.
+pub(crate) fn given_server() -> Result<Option<PathBuf>> {
+    let given = std::env::var_os(GIVEN_SERVER).map(absolute).transpose()?;
+    if let Some(server) = &given {
+        ensure!(server.is_file(), "{GIVEN_SERVER} names {}, which is not a file", server.display());
+    }
+    Ok(given)
+}
+
+/// Returns the server that the environment names, or else builds the release binary.
+pub(crate) fn given_or_release_server() -> Result<PathBuf> {
+    given_server()?.map_or_else(server, Ok)
 }
 
 #[cfg(test)]

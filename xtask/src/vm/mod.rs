@@ -29,10 +29,10 @@ pub(crate) const CLIENTS: &[Client] = &[
         fetch: workers,
     },
     Client {
-        variable: "CORTEN_BIN",
+        variable: native::GIVEN_SERVER,
         description: "a release build",
         tests: &[(HA, "replicated::")],
-        fetch: native::server,
+        fetch: native::given_or_release_server,
     },
 ];
 

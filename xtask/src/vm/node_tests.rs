@@ -56,8 +56,7 @@ fn prepare_exchange(exchange: &Path, command: &str, needs_server: bool) -> Resul
     testbox::build()?;
     // Emulation is ten times slower, and so is a debug build.
     if needs_server {
-        native::server()?;
-        fs::copy(target().join("release/corten"), exchange.join("corten"))?;
+        fs::copy(native::given_or_release_server()?, exchange.join("corten"))?;
     }
     step("build the tests");
     let list = dashboard::cargo("nextest")?.args([
