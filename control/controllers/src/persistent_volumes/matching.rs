@@ -2,11 +2,12 @@
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#binding>
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::local_volume;
+use corten_api::quantity::Quantity;
 use corten_api::selector::{Labels, selects_node};
 use kube::ResourceExt;
 
@@ -48,17 +49,57 @@ pub(super) fn find_best_match<'a>(
         Some(Err(_)) => return None,
     };
     let free = volumes.iter().filter(|volume| {
-        claim_of(volume).is_none()
-            && phase_of_volume(volume) == "Available"
+        is_free(volume)
             && class_of_volume(volume) == class_of_claim(claim)
             && volume_attributes_class(volume) == claim_attributes_class(claim)
             && selector.matches_optional(volume.metadata.labels.as_ref())
             && node.is_none_or(|node| is_reachable_from(volume, node))
     });
-    free.filter(is_usable).min_by_key(|volume| {
-        let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()).map_or(0, Vec::len);
-        (modes, capacity(volume), volume.name_any())
-    })
+    free.filter(is_usable).min_by_key(|volume| rank(volume))
+}
+
+pub(super) fn is_free(volume: &PersistentVolume) -> bool {
+    claim_of(volume).is_none() && phase_of_volume(volume) == "Available"
+}
+
+/// The number of access modes, the capacity and the name. The lowest is preferred.
+type Rank = (usize, Quantity, String);
+
+fn rank(volume: &PersistentVolume) -> Rank {
+    let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()).map_or(0, Vec::len);
+    (modes, capacity(volume), volume.name_any())
+}
+
+/// The free volumes of each class, sorted so that a claim need not read any after the first that matches.
+#[derive(Debug, Default)]
+pub(super) struct FreeVolumes(HashMap<String, BTreeSet<Rank>>);
+
+impl FreeVolumes {
+    pub(super) fn update(&mut self, old: Option<&PersistentVolume>, new: Option<&PersistentVolume>) {
+        if let Some(volume) = old
+            && let Some(free) = self.0.get_mut(class_of_volume(volume))
+            && free.remove(&rank(volume))
+            && free.is_empty()
+        {
+            self.0.remove(class_of_volume(volume));
+        }
+        if let Some(volume) = new.filter(|volume| is_free(volume)) {
+            self.0.entry(class_of_volume(volume).to_owned()).or_default().insert(rank(volume));
+        }
+    }
+
+    /// Returns the free volume that [`find_best_match`] would choose. `get` reads a volume by name.
+    pub(super) fn best(
+        &self,
+        claim: &PersistentVolumeClaim,
+        node: Option<SelectedNode<'_>>,
+        get: impl Fn(&str) -> Option<Arc<PersistentVolume>>,
+    ) -> Option<Arc<PersistentVolume>> {
+        let requested = requested(claim);
+        let large_enough = self.0.get(class_of_claim(claim))?.iter().filter(|(_, capacity, _)| *capacity >= requested);
+        let mut volumes = large_enough.filter_map(|(.., name)| get(name));
+        volumes.find(|volume| find_best_match(claim, std::slice::from_ref(volume), false, node).is_some())
+    }
 }
 
 /// Returns why a claim cannot bind to the volume that it names.

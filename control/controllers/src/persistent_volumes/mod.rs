@@ -26,8 +26,8 @@ use serde_json::Value;
 
 use crate::context::{Context, Error};
 use crate::pods::{claim_names, is_active};
-use accessors::{BIND_COMPLETED, annotation, claim_of, class_of_claim, phase_of_volume, uid_of, volume_of};
-use matching::SelectedNode;
+use accessors::{BIND_COMPLETED, annotation, claim_of, class_of_claim, uid_of, volume_of};
+use matching::{FreeVolumes, SelectedNode, is_free};
 use plan::{ClaimView, Step};
 
 pub(crate) async fn run(cx: Context) {
@@ -36,6 +36,7 @@ pub(crate) async fn run(cx: Context) {
         volumes: cx.informers.get(),
         classes: cx.informers.get(),
         nodes: cx.informers.get(),
+        free: Arc::default(),
         users: Arc::default(),
         last_events: Arc::default(),
     };
@@ -61,6 +62,7 @@ struct Binder {
     volumes: Informer<PersistentVolume>,
     classes: Informer<StorageClass>,
     nodes: Informer<Node>,
+    free: Arc<Mutex<FreeVolumes>>,
     /// The pods that use each claim.
     users: Arc<Mutex<ClaimUsers>>,
     /// The last event of each object, to avoid repeating it.
@@ -107,9 +109,9 @@ impl ClaimUsers {
     }
 }
 
-/// Volumes by the `NAMESPACE/NAME` of their claim; those without one have the empty value.
+/// Volumes by the `NAMESPACE/NAME` of their claim.
 static VOLUMES_BY_CLAIM: Index<PersistentVolume> =
-    Index { name: "claim", values: |volume| vec![claim_of(volume).map(key_of).unwrap_or_default().to_string()] };
+    Index { name: "claim", values: |volume| claim_of(volume).iter().map(|claim| key_of(claim).to_string()).collect() };
 static UNBOUND_BY_CLASS: Index<PersistentVolumeClaim> = Index {
     name: "unbound",
     values: |claim| is_unbound(claim).then(|| class_of_claim(claim).to_owned()).into_iter().collect(),
@@ -138,14 +140,15 @@ impl Binder {
                 bound.into_iter().for_each(|volume| claim_queue.add(volume));
             }
         });
-        let (volume_queue, claims) = (queue.clone(), self.claims.clone());
+        let (volume_queue, claims, free) = (queue.clone(), self.claims.clone(), Arc::clone(&self.free));
         self.volumes.on_change(move |old, new| {
+            free.lock().update(old, new);
             let Some(volume) = new.or(old) else { return };
             volume_queue.add(Key::from_object(volume));
             for reference in [old, new].into_iter().flatten().filter_map(claim_of) {
                 volume_queue.add(key_of(reference));
             }
-            if new.is_some_and(|volume| claim_of(volume).is_none() && phase_of_volume(volume) == "Available") {
+            if new.is_some_and(is_free) {
                 let unbound = claims.indexed_keys(&UNBOUND_BY_CLASS, accessors::class_of_volume(volume));
                 unbound.into_iter().for_each(|claim| volume_queue.add(claim));
             }
@@ -182,21 +185,23 @@ impl Binder {
             self.last_events().remove(key);
             return Ok(());
         };
-        let volume_name = volume_of(&claim);
-        let volumes = if volume_name.is_empty() {
-            [&key.to_string(), ""].map(|claim| self.volumes.indexed(&VOLUMES_BY_CLAIM, claim)).concat()
-        } else {
-            self.volume(cx, volume_name).await?.into_iter().collect()
-        };
         let selected = annotation(&claim.metadata, SELECTED_NODE_ANNOTATION);
         let node = selected.and_then(|node| self.nodes.get("", node));
         let labels = node.and_then(|node| node.metadata.labels.clone()).unwrap_or_default();
+        let selected_node = selected.map(|name| SelectedNode { name, labels: &labels });
+        let volume_name = volume_of(&claim);
+        let volumes: Vec<_> = if volume_name.is_empty() {
+            let free = self.free.lock().best(&claim, selected_node, |name| self.volumes.get("", name));
+            self.volumes.indexed(&VOLUMES_BY_CLAIM, &key.to_string()).into_iter().chain(free).collect()
+        } else {
+            self.volume(cx, volume_name).await?.into_iter().collect()
+        };
         let (waiting, used_on) = self.users.lock().lookup(key);
         let steps = plan::claim(&ClaimView {
             claim: &claim,
             volumes: &volumes,
             classes: &self.classes.list(),
-            selected_node: selected.map(|name| SelectedNode { name, labels: &labels }),
+            selected_node,
             waiting: &waiting,
             used_on: used_on.as_deref(),
         });

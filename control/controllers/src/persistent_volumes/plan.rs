@@ -53,7 +53,7 @@ fn warning_event(reason: &'static str, message: impl Into<String>) -> Step {
 /// Observed state for planning a claim.
 pub(super) struct ClaimView<'a> {
     pub(super) claim: &'a PersistentVolumeClaim,
-    /// The volumes that are free or refer to this claim; for a claim that names one, that one is enough.
+    /// The volumes that refer to this claim, and at least the best free one; for a claim that names one, that one is enough.
     pub(super) volumes: &'a [Arc<PersistentVolume>],
     pub(super) classes: &'a [Arc<StorageClass>],
     /// The node that was selected for the claim.
@@ -95,7 +95,7 @@ fn find<'a>(volumes: &'a [Arc<PersistentVolume>], name: &str) -> Option<&'a Arc<
     volumes.iter().find(|volume| volume.metadata.name.as_deref() == Some(name))
 }
 
-/// Plans for a claim that has been bound: it keeps its volume or becomes `SandboxLost`.
+/// Plans for a claim that has been bound: it keeps its volume or becomes `Lost`.
 fn plan_bound(view: &ClaimView<'_>) -> Vec<Step> {
     let claim = view.claim;
     let lost = |reason, message: &str| {

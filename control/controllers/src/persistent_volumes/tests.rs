@@ -1,5 +1,6 @@
 //! Table tests of claim and volume planning.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -7,9 +8,10 @@ use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::k8s_openapi::serde::de::DeserializeOwned;
 use expect_test::expect;
+use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::matching::{SelectedNode, find_best_match};
+use super::matching::{FreeVolumes, SelectedNode, find_best_match};
 use super::plan::{self, ClaimView, Step};
 
 fn from_json<K: DeserializeOwned>(value: Value) -> K {
@@ -90,6 +92,35 @@ fn plan_used(
 
 fn pick(claim: &PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>]) -> String {
     find_best_match(claim, volumes, false, None).and_then(|volume| volume.metadata.name.clone()).unwrap_or_default()
+}
+
+#[test]
+fn a_claim_reads_free_volumes_only_until_one_matches() {
+    let size = |size: &str| json!({"spec": {"capacity": {"storage": size}}});
+    let volumes = [
+        volume("a-big", size("5Gi")),
+        volume("block", json!({"spec": {"volumeMode": "Block"}})),
+        volume("new", json!({"status": {"phase": "Pending"}})),
+        volume("right", size("2Gi")),
+        volume("slow", json!({"spec": {"storageClassName": "slow"}})),
+        volume("small", size("500Mi")),
+    ];
+    let search = |free: &FreeVolumes| {
+        let read = RefCell::new(Vec::new());
+        let best = free.best(&claim(json!({})), None, |name| {
+            read.borrow_mut().push(name.to_owned());
+            volumes.iter().find(|volume| volume.name_any() == name).cloned()
+        });
+        format!("{:?} of {}", best.map(|volume| volume.name_any()), read.take().join(" "))
+    };
+    let mut free = FreeVolumes::default();
+    volumes.iter().for_each(|volume| free.update(None, Some(volume)));
+    assert_eq!(pick(&claim(json!({})), &volumes), "right");
+    assert_eq!(search(&free), r#"Some("right") of block right"#);
+    free.update(Some(&volumes[3]), Some(&volume("right", changed(size("2Gi"), claim_ref("other", "2")))));
+    assert_eq!(search(&free), r#"Some("a-big") of block a-big"#);
+    free.update(Some(&volumes[0]), None);
+    assert_eq!(search(&free), "None of block");
 }
 
 #[test]
