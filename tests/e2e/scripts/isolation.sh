@@ -9,7 +9,7 @@ docker run --rm --ulimit nofile=100:200 --sysctl net.ipv4.ip_default_ttl=9 busyb
 docker run --rm --init busybox sh -c 'cat /proc/1/comm; exit 4'; echo "exit $?"
 docker run --rm -m 32m --cpus 0.5 --pids-limit 9 busybox sh -c \
     'cd /sys/fs/cgroup; cat memory.max cpu.max pids.max memory/memory.limit_in_bytes cpu/cpu.cfs_quota_us pids/pids.max 2>/dev/null'
-docker run --name oom -m 8m --memory-swap 8m busybox tail /dev/zero; docker inspect -f '{{.State.OOMKilled}} {{.State.ExitCode}}' oom
+docker run --name oom -m 16m --memory-swap 16m busybox tail /dev/zero; docker inspect -f '{{.State.OOMKilled}} {{.State.ExitCode}}' oom
 docker rm oom
 
 docker run --rm -m 16m --memory-swap 16m busybox sh -c 'tail /dev/zero; echo "only the child was killed: $?"' 2>/dev/null
