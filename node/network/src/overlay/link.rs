@@ -125,10 +125,11 @@ fn parameters(config: &Config, mesh: &Mesh, addresses: &[(u32, IpAddr)]) -> [(u1
     const PORT: u16 = 15;
     const LOCAL_IPV6: u16 = 17;
     const UDP_CHECKSUM: u16 = 18;
+    let needs_external_ip = config.node_ip.is_ipv4() && mesh.peers.iter().any(Peer::is_remote);
+    let external_ip = config.external_ip.filter(|ip| needs_external_ip && *ip != config.node_ip);
     // With a public interface for other sites and a private one, the route to each peer must choose the source.
-    let has_two_sources = config.node_ip.is_ipv4()
-        && mesh.peers.iter().any(Peer::is_remote)
-        && config.external_ip.is_some_and(|ip| ip != config.node_ip && addresses.iter().any(|(_, it)| *it == ip));
+    let has_two_sources = external_ip.is_some_and(|ip| addresses.iter().any(|(_, it)| *it == ip));
+    let is_behind_nat = external_ip.is_some() && !has_two_sources;
     let family = IpFamily::of(config.node_ip);
     let source = if has_two_sources { family.unspecified() } else { config.node_ip };
     [
@@ -136,8 +137,9 @@ fn parameters(config: &Config, mesh: &Mesh, addresses: &[(u32, IpAddr)]) -> [(u1
         (family.select(LOCAL, LOCAL_IPV6), octets(source)),
         (LEARNING, vec![0]),
         (PORT, config.overlay_port.to_be_bytes().into()),
-        // From a verified outer checksum the receiver derives the inner one, which GRO needs.
-        (UDP_CHECKSUM, vec![1]),
+        // From a verified outer checksum the receiver derives the inner one, which GRO needs. But NAT in the same kernel,
+        // as on the host of a container, corrupts the outer one while the inner one is offloaded.
+        (UDP_CHECKSUM, vec![u8::from(!is_behind_nat)]),
     ]
 }
 

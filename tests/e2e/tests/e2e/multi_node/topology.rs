@@ -35,6 +35,9 @@ fn machines_behind_one_to_one_nat_use_their_external_addresses() {
         join_at(lan, 2, URL)?.args(["--node-external-ip=203.0.113.3"]).run()?;
         wait_for_field(server, "nodes", r".items[*].metadata.labels.corten\.dev/site", "node-3")?;
         check_mesh(lan, &run_one_pod_per_node(lan)?)?;
+        // Whether the receiver verifies a checksum that NAT has corrupted depends on the kernel.
+        let tunnel = server.inside(["ip", "-details", "-json", "link", "show", "type", "vxlan"]).run()?;
+        ensure!(tunnel.contains(r#""udp_csum":false"#), "{tunnel}");
         let report = corten(server, "doctor").output()?.all();
         ensure!(report.contains("OverlayUnencrypted") && report.contains("node-3 (203.0.113.3)"), "{report}");
 
