@@ -163,7 +163,7 @@ impl Images {
 /// Mounts the block device of the image at `path`.
 pub(crate) fn mount_device(device: &Path, root: PathBuf, path: &Path) -> Result<Volume, Error> {
     create_private_dir(&root)?;
-    // Databases then overwrite in place, also on a full volume.
+    // Databases then overwrite in place, without new space for data.
     match mount(device, &root, "btrfs", MountFlags::NOATIME, c"nodiscard,nodatacow") {
         Ok(()) => Ok(Volume { root }),
         Err(Errno::NODEV) => Err(Error::Unsupported("the kernel has no Btrfs: install its module on the node")),

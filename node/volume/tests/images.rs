@@ -62,20 +62,38 @@ fn fill(path: &Path) -> anyhow::Result<u64> {
 }
 
 #[test]
-fn a_full_volume_can_be_overwritten_and_expanded_while_in_use() -> Result {
+fn deleting_a_small_file_of_a_full_volume_makes_room_to_overwrite_a_large_one() -> Result {
+    let node = Node::new()?;
+    let volume = node.create("a")?;
+    let [small, large] = ["small", "large"].map(|name| volume.data().join(name));
+    let chunk = vec![1; 1 << 20];
+    fs::write(&small, chunk.repeat(8))?;
+    let length = fill(&large)?;
+    // An overwrite reserves metadata, for which the last append may have left no room.
+    fs::remove_file(&small)?;
+    let file = File::options().write(true).open(&large)?;
+    // With copy-on-write, the other blocks of each extent would keep its space in use.
+    for offset in (0..length - MIB).step_by(2 << 20) {
+        file.write_all_at(&chunk, offset)?;
+    }
+    Ok(file.sync_all()?)
+}
+
+#[test]
+fn a_full_volume_can_be_expanded_while_in_use() -> Result {
     let node = Node::new()?;
     let volume = node.create("a")?;
     assert_eq!(volume.data().metadata()?.mode() & 0o7777, 0o777);
     let length = fill(&volume.data().join("first"))?;
     assert!((200 * MIB..260 * MIB).contains(&length), "{length}");
     let file = File::options().write(true).open(volume.data().join("first"))?;
-    file.write_all_at(&[1; 4096], MIB)?;
-    file.sync_all()?;
 
     assert!(matches!(node.images.grow("a", 1 << 60), Err(Error::NoSpace(_))));
     assert_eq!(node.images.path("a").metadata()?.len(), 260 * MIB);
     node.images.grow("a", 360 * MIB)?;
     node.images.grow("a", 300 * MIB)?;
+    file.write_all_at(&[1; 4096], MIB)?;
+    file.sync_all()?;
     assert!(fill(&volume.data().join("second"))? > 90 * MIB);
     assert!(node.allocated("a")? >= 360 * MIB);
 
