@@ -412,7 +412,8 @@ fn cases() -> Vec<Case> {
         patch("a patch of an unknown type", JSON, "{}", "415 UnsupportedMediaType | "),
         patch("a malformed patch", MERGE, "{", "400 BadRequest | error decoding patch: "),
         patch("a merge patch that is a number", MERGE, "7", "400 BadRequest | "),
-        patch("an unknown JSON patch operation", JSON_PATCH, "[{\"op\":\"fly\"}]", "400 BadRequest | "),
+        patch("an unknown JSON patch operation", JSON_PATCH, "[{\"op\":\"fly\"}]", "422 Invalid | "),
+        patch("a JSON patch that is not a list", JSON_PATCH, "{\"op\":\"add\"}", "400 BadRequest | "),
         patch(
             "a test that fails",
             JSON_PATCH,

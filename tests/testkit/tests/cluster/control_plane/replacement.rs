@@ -16,7 +16,7 @@ use super::helpers::{deployment, is_ready};
 fn fast(name: &str, replicas: u32, changes: &Value) -> Value {
     let mut object = deployment(name, replicas, "web:1");
     object["spec"]["template"]["metadata"]["annotations"] = json!({"corten.dev/replace-after": "10s"});
-    json_patch::merge(&mut object["spec"], changes);
+    corten_api::patch::merge_patch(&mut object["spec"], changes);
     object
 }
 
