@@ -36,13 +36,15 @@ fn has(list: &[String], value: &str) -> bool {
 }
 
 /// Returns whether a rule's resources match `resource` and `subresource`, which is empty for the main resource.
+///
+/// The two are compared as one text, because some access reviews have `deployments/status` as their resource.
 fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
-    list.iter().any(|entry| match entry.split_once('/') {
-        _ if entry == ALL => true,
-        None => subresource.is_empty() && entry == resource,
-        Some((ALL, entry_subresource)) => !subresource.is_empty() && entry_subresource == subresource,
-        Some((parent, entry_subresource)) => entry_subresource == subresource && parent == resource,
-    })
+    let matches = |entry: &str, resource: &str| match entry.strip_prefix(resource) {
+        Some(rest) if subresource.is_empty() => rest.is_empty(),
+        Some(rest) => rest.strip_prefix('/') == Some(subresource),
+        None => false,
+    };
+    list.iter().any(|entry| entry == ALL || matches(entry, resource) || matches(entry, ALL))
 }
 
 /// Returns whether a rule's non-resource URLs match `path`: `/healthz/*` matches `/healthz/ping`.
@@ -269,6 +271,13 @@ mod tests {
         for (rule_text, request, expected) in cases {
             assert_eq!(allows(rule_text, request), expected, "{rule_text:?} and {request:?}");
         }
+    }
+
+    #[test]
+    fn a_resource_can_include_its_subresource() {
+        let allows = |entry: &str| has_resource(&[entry.to_owned()], "deployments/status", "");
+        let entries = ["deployments/status", "*", "deployments", "deployments/scale", "*/status"];
+        assert_eq!(entries.map(allows), [true, true, false, false, false]);
     }
 
     fn lines(held: &[&str], requested: &[&str]) -> String {
