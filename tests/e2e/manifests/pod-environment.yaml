@@ -17,6 +17,7 @@ spec:
     startupProbe: {tcpSocket: {port: 7000}, periodSeconds: 1, failureThreshold: 60}
     volumeMounts:
     - {name: facts, mountPath: /facts}
+    - {name: data, mountPath: /facts/nested}
     - {name: data, mountPath: /all}
     - {name: data, mountPath: /own, subPathExpr: $(POD)}
   - name: echo

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use corten_api::api::core::v1::{Container, VolumeMount};
 
 use super::render::VolumePlan;
-use super::{PodVolumes, csi, sub_path};
+use super::{PodVolumes, csi, sub_path, writer};
 use crate::env::{Files, config_error, expand};
 use crate::files::{self, PodFiles};
 use crate::ports::{ImageFiles, Mount, PortError, Propagation};
@@ -49,7 +49,27 @@ impl PodVolumes {
             }
         }
         mounts.sort_by_key(|mount| mount.target.components().count());
+        self.create_nested_mount_points(&mounts)?;
         Ok(mounts)
+    }
+
+    /// Creates the mount points that are in a volume whose files the agent writes. Takes the mounts parents first.
+    fn create_nested_mount_points(&self, mounts: &[Mount]) -> Result<(), PortError> {
+        let is_written = |source: &Path| {
+            self.plans.values().any(|plan| matches!(plan, VolumePlan::Projected { dir, .. } if dir == source))
+        };
+        for (index, mount) in mounts.iter().enumerate() {
+            let mut earlier = mounts[..index].iter().rev();
+            let parent = earlier.find_map(|outer| Some((outer, mount.target.strip_prefix(&outer.target).ok()?)));
+            if let Some((outer, path)) = parent.filter(|(outer, _)| is_written(&outer.source)) {
+                // An image volume has no source, and a missing host path becomes a directory.
+                let is_dir = mount.source.is_dir() || !mount.source.exists();
+                writer::create_mount_point(&outer.source, path, is_dir).map_err(|error| {
+                    config_error(format!("cannot create the mount point {}: {error}", mount.target.display()))
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// Reads the files that the container's `fileKeyRef` variables refer to. Performs blocking I/O.
@@ -151,11 +171,12 @@ impl PodVolumes {
             tracing::debug!(path, message);
             config_error(message)
         };
-        let file = sub_path::open(root, path).map_err(failed)?;
         if written {
             // Only the agent can modify this path, so no bind mount is needed.
-            return sub_path::path_of(&file).map_err(failed);
+            let file = sub_path::open(&writer::sub_path_root(root, Path::new(path)), path);
+            return file.and_then(|file| sub_path::path_of(&file)).map_err(failed);
         }
+        let file = sub_path::open(root, path).map_err(failed)?;
         let mount_point =
             sub_path::bind_dir(&self.dir).join(&volume_mount.name).join(&container.name).join(index.to_string());
         sub_path::bind(&file, &mount_point).map_err(failed)?;

@@ -4,12 +4,14 @@
 //! name is a symlink to `..data/<name>`. An update writes a new directory and swaps `..data` with a single rename, so
 //! readers see either all old or all new files. The layout matches upstream, because programs watch `..data` for
 //! changes.
+//!
+//! The only other entries are the mount points of nested mounts, and their parent directories. Updates keep them,
+//! because the removal of a mount point detaches its mount from the container.
 
-use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use super::ownership;
 use super::payload::{File, Payload};
@@ -27,37 +29,87 @@ pub(crate) fn write(volume: &Path, payload: &Payload, stamp: &str, group: Option
         let dir = format!("..{stamp}");
         write_dir(&volume.join(&dir), payload, group)?;
         let new_data = volume.join(NEW_DATA);
-        ignore_missing(fs::remove_file(&new_data))?;
+        ignore(io::ErrorKind::NotFound, fs::remove_file(&new_data))?;
         symlink(&dir, &new_data)?;
         fs::rename(&new_data, &data)?;
     }
     // This also completes an interrupted earlier update.
-    let names: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
-    for name in &names {
-        let (link, target) = (volume.join(name), Path::new(DATA).join(name));
-        if fs::read_link(&link).ok().as_ref() != Some(&target) {
-            ignore_missing(fs::remove_file(&link))?;
-            symlink(&target, &link)?;
-        }
-    }
+    update_links(volume, Path::new(""))?;
     let current = fs::read_link(&data)?;
     for entry in fs::read_dir(volume)? {
         let entry = entry?;
         let name = entry.file_name();
-        let expected =
-            name == DATA || name == *current.as_os_str() || name.to_str().is_some_and(|name| names.contains(name));
-        if expected {
-            continue;
+        if is_internal(Path::new(&name)) && name != DATA && name != *current.as_os_str() {
+            let remove = if entry.file_type()?.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+            remove(entry.path())?;
         }
-        let remove = if entry.file_type()?.is_dir() { fs::remove_dir_all } else { fs::remove_file };
-        remove(entry.path())?;
     }
     Ok(!same)
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+/// Returns the directory in which a `subPath` of the volume is resolved. Mount points do not hide its files.
+pub(super) fn sub_path_root(volume: &Path, sub_path: &Path) -> PathBuf {
+    if is_internal(sub_path) { volume.to_owned() } else { volume.join(DATA) }
+}
+
+/// Creates the mount point of a nested mount, which the runtime cannot do once the volume is mounted read-only.
+pub(super) fn create_mount_point(volume: &Path, path: &Path, is_dir: bool) -> io::Result<()> {
+    let is_plain = path.components().all(|component| matches!(component, Component::Normal(_)));
+    // A file that is mounted over one of the volume's files needs nothing, and other containers still see the original.
+    if !is_plain || is_internal(path) || !is_dir && volume.join(path).exists() {
+        return Ok(());
+    }
+    let mut dir = volume.to_owned();
+    for name in if is_dir { path } else { path.parent().unwrap_or(path) } {
+        dir.push(name);
+        // A link leads into the timestamped directory, which the next update deletes.
+        if dir.is_symlink() {
+            fs::remove_file(&dir)?;
+        }
+        if !dir.is_dir() {
+            create_dir(&dir, None)?;
+        }
+    }
+    if !is_dir {
+        fs::File::create_new(volume.join(path))?;
+    }
+    update_links(volume, Path::new(""))
+}
+
+/// Returns whether a path starts with one of the writer's own names. The API rejects such paths for files.
+fn is_internal(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().starts_with(b"..")
+}
+
+/// Makes the links in a directory of the volume match the current files.
+fn update_links(volume: &Path, inner: &Path) -> io::Result<()> {
+    let (visible, files) = (volume.join(inner), volume.join(DATA).join(inner));
+    if files.is_dir() {
+        let up: PathBuf = inner.iter().map(|_| "..").collect();
+        for entry in fs::read_dir(&files)? {
+            let name = entry?.file_name();
+            let linked = symlink(up.join(DATA).join(inner).join(&name), visible.join(&name));
+            ignore(io::ErrorKind::AlreadyExists, linked)?;
+        }
+    }
+    for entry in fs::read_dir(&visible)? {
+        let entry = entry?;
+        let (path, kind) = (inner.join(entry.file_name()), entry.file_type()?);
+        if is_internal(&path) {
+            continue;
+        }
+        if kind.is_dir() {
+            update_links(volume, &path)?;
+        } else if kind.is_symlink() && !entry.path().exists() {
+            ignore(io::ErrorKind::NotFound, fs::remove_file(entry.path()))?;
+        }
+    }
+    Ok(())
+}
+
+fn ignore(kind: io::ErrorKind, result: io::Result<()>) -> io::Result<()> {
     match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == kind => Ok(()),
         result => result,
     }
 }
@@ -163,6 +215,40 @@ mod tests {
         assert_eq!(fs::read_to_string(volume.join("a")).expect("a file"), "3");
         assert!(write(volume, &Payload::new(), "t4", None).expect("written"));
         assert_eq!(names(volume), ["..data", "..t4"]);
+    }
+
+    #[test]
+    fn updates_keep_mount_points_and_the_files_beside_them() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let volume = dir.path();
+        write(volume, &payload(&[("a", "1"), ("sub/b", "2"), ("sub/old", "3")]), "t1", None).expect("written");
+        let mount_points = [("tls", true), ("new/deep/file", false), ("sub/tls", true), ("sub/file", false)];
+        for (path, is_dir) in mount_points.into_iter().chain(mount_points).chain([("a", false)]) {
+            create_mount_point(volume, Path::new(path), is_dir).expect(path);
+        }
+        let inodes = || mount_points.map(|(path, _)| fs::symlink_metadata(volume.join(path)).expect(path).ino());
+        let read = |path: &str| fs::read_to_string(volume.join(path)).expect(path);
+        let before = inodes();
+        assert_eq!(["a", "sub/b"].map(read), ["1", "2"]);
+        write(volume, &payload(&[("sub/b", "4"), ("sub/c", "5"), ("tls", "6")]), "t2", None).expect("written");
+        assert_eq!(inodes(), before);
+        assert_eq!(names(volume), ["..data", "..t2", "new", "sub", "tls"]);
+        assert_eq!(names(&volume.join("sub")), ["b", "c", "file", "tls"]);
+        assert_eq!(["sub/b", "sub/c"].map(read), ["4", "5"]);
+        assert!(sub_path_root(volume, Path::new("tls")).join("tls").is_file());
+    }
+
+    #[test]
+    fn mount_points_stay_inside_the_volume() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let volume = dir.path().join("volume");
+        fs::create_dir(&volume).expect("created");
+        write(&volume, &Payload::new(), "t1", None).expect("written");
+        for path in ["../outside", "a/../../outside", "..data/a"] {
+            create_mount_point(&volume, Path::new(path), true).expect(path);
+        }
+        assert_eq!(names(dir.path()), ["volume"]);
+        assert_eq!(names(&volume), ["..data", "..t1"]);
     }
 
     #[test]

@@ -189,6 +189,8 @@ fn pod_environment_and_kubelet_endpoints() -> Result<()> {
         ("/etc/resolv.conf", " more.test"),
         ("/all/info/file", "written"),
         ("/facts/labels", "age=\"old\"\ncolour=\"rust\""),
+        // After the update of the volume around it.
+        ("/facts/nested/info/file", "written"),
     ] {
         expect_output(&["exec", "info", "--", "/testbox", "cat", file], expected)?;
     }
