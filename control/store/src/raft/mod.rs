@@ -338,7 +338,7 @@ fn raft_config() -> io::Result<Arc<openraft::Config>> {
         // Purging follows bytes instead of entries: see `LogStore`.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        backoff: "100ms 200ms ...400ms".to_owned(),
+        backoff: Some("100ms 200ms ...400ms".to_owned()),
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(io::Error::other)

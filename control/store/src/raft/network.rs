@@ -8,8 +8,8 @@ use futures::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::VoteOf;
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
@@ -56,7 +56,8 @@ impl Network {
         is_pre_vote: bool,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let (vote, last) = (Vote::from_raft(&request.vote), LogId::from_raft(request.last_log_id.as_ref()));
-        let request = Request::Vote { vote, last, is_pre_vote, is_transfer: request.leadership_transfer };
+        let is_transfer = request.leadership_transfer_from.is_some();
+        let request = Request::Vote { vote, last, is_pre_vote, is_transfer };
         match self.clients.get(self.target, Lane::Control).call(request).await {
             Ok(Response::Vote { vote, last, is_granted }) => {
                 Ok(VoteResponse::new(vote.to_raft(), last.to_raft(), is_granted))
@@ -73,15 +74,15 @@ impl RaftNetworkV2<Types> for Network {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        append(&self.clients.get(self.target, self.lane), request).await.map(Into::into)
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        append(&self.clients.get(self.target, self.lane), request).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
@@ -146,20 +147,19 @@ impl RaftNetworkV2<Types> for Network {
 fn append(
     client: &Client,
     request: AppendEntriesRequest<Types>,
-) -> impl Future<Output = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send + use<> {
+) -> impl Future<Output = Result<AppendResult<Types>, RPCError<Types>>> + Send + use<> {
     let (previous, committed) =
         (LogId::from_raft(request.prev_log_id.as_ref()), LogId::from_raft(request.leader_commit.as_ref()));
     let entries: Vec<LogEntry> = request.entries.into_iter().map(LogEntry::from_raft).collect();
     let last = entries.last().map_or(previous, |entry| entry.id);
     let call = client.call(Request::Append { vote: Vote::from_raft(&request.vote), previous, entries, committed });
     async move {
-        let response = match call.await {
-            Ok(Response::Done) => AppendEntriesResponse::Success,
-            Ok(Response::Conflict) if previous.index > 0 => AppendEntriesResponse::Conflict,
-            Ok(Response::CurrentVote(vote)) => AppendEntriesResponse::HigherVote(vote.to_raft()),
-            other => return Err(unreachable(&other).into()),
-        };
-        Ok(response.into_stream_result(previous.to_raft(), last.to_raft()))
+        match (call.await, previous.to_raft()) {
+            (Ok(Response::Done), _) => Ok(Ok(last.to_raft())),
+            (Ok(Response::Conflict), Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (Ok(Response::CurrentVote(vote)), _) => Ok(Err(AppendError::HigherVote(vote.to_raft()))),
+            (other, _) => Err(unreachable(&other).into()),
+        }
     }
 }
 

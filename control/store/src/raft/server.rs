@@ -8,9 +8,10 @@ use std::time::Duration;
 use corten_base::{ConnectionLimiter, ConnectionSlot};
 use futures::future::{BoxFuture, FutureExt, maybe_done};
 use openraft::ReadPolicy;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream};
@@ -125,8 +126,12 @@ impl Node {
                 self.append(vote, previous, entries, committed).boxed()
             }
             Request::Vote { vote, last, is_pre_vote, is_transfer } => {
+                // The message does not name the leader that hands over. It is the one of the term before the election.
+                let own_vote = self.raft.server_metrics().borrow_watched().vote;
+                let leadership_transfer_from =
+                    (is_transfer && own_vote.leader_id.term + 1 == vote.term).then_some(own_vote);
                 let request =
-                    VoteRequest { vote: vote.to_raft(), last_log_id: last.to_raft(), leadership_transfer: is_transfer };
+                    VoteRequest { vote: vote.to_raft(), last_log_id: last.to_raft(), leadership_transfer_from };
                 self.vote(request, is_pre_vote).boxed()
             }
             Request::TransferLeader { from, to, last } => {
@@ -158,10 +163,10 @@ impl Node {
         let (prev_log_id, leader_commit) = (previous.to_raft(), committed.to_raft());
         let request = AppendEntriesRequest { vote: vote.to_raft(), prev_log_id, entries, leader_commit };
         let response = match self.raft.append_entries(request).await {
-            Ok(AppendEntriesResponse::Success) => Response::Done,
-            Ok(AppendEntriesResponse::Conflict) => Response::Conflict,
-            Ok(AppendEntriesResponse::HigherVote(vote)) => return Response::CurrentVote(Vote::from_raft(&vote)),
-            other => return Response::Failed(format!("{other:?}")),
+            Ok(Ok(_)) => Response::Done,
+            Ok(Err(AppendError::Conflict { .. })) => Response::Conflict,
+            Ok(Err(AppendError::HigherVote(vote))) => return Response::CurrentVote(Vote::from_raft(&vote)),
+            Err(error) => return Response::Failed(error.to_string()),
         };
         self.heard_from_leader();
         response
