@@ -72,7 +72,7 @@ pub(crate) fn given_or_release_server() -> Result<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use crate::run::{Cargo, write};
+    use crate::run::{Cargo, root, write};
 
     #[test]
     fn relocations_are_packed_only_for_a_glibc_that_reads_them() {
@@ -80,26 +80,32 @@ mod tests {
         assert_eq!(versions.map(super::reads_packed_relocations), [true, true, false, false, false, false]);
     }
 
+    /// Builds the probe of corten-base with that crate's build script, and returns what it prints.
+    fn run_probe(configure: fn(Cargo) -> Cargo) -> anyhow::Result<String> {
+        let (directory, sources) = (tempfile::tempdir().unwrap(), root().join("core/base/build"));
+        let manifest = directory.path().join("Cargo.toml");
+        let text = format!(
+            "package = {{ name = 'probe', edition = '2024', build = '{0}/main.rs' }}
+            bin = [{{ name = 'probe', path = '{0}/probe.rs' }}]
+            workspace = {{}}",
+            sources.display()
+        );
+        write(&manifest, text, 0o644).unwrap();
+        let cargo = Cargo::new("run").args(["--release", "--manifest-path"]).arg(manifest);
+        configure(cargo.arg("--target-dir").arg(directory.path().join("target"))).output()
+    }
+
     /// Most tests run unoptimized code, and would not notice if `.cargo/config.toml` lost its flag.
     #[test]
     fn a_release_build_passes_arguments_through_a_recursion() {
-        const MANIFEST: &str = "package = { name = 'probe', edition = '2024' }\nworkspace = {}";
-        const PROGRAM: &str = r#"
-            fn descend(parent: &str, child: &str, names: &[&str]) {
-                print!("{parent}/");
-                if let [name, rest @ ..] = names {
-                    descend(child, name, rest);
-                }
-            }
-            fn main() {
-                descend("", "", std::hint::black_box(&["a", "b", "c"]));
-            }"#;
-        let directory = tempfile::tempdir().unwrap();
-        let manifest = directory.path().join("Cargo.toml");
-        write(&manifest, MANIFEST, 0o644).unwrap();
-        write(&directory.path().join("src/main.rs"), PROGRAM, 0o644).unwrap();
-        let cargo = Cargo::new("run").args(["--release", "--manifest-path"]).arg(manifest);
-        let printed = cargo.arg("--target-dir").arg(directory.path().join("target")).output().unwrap();
-        assert_eq!(printed, "//a/b/", "RUSTFLAGS must include the flags of .cargo/config.toml");
+        assert_eq!(run_probe(|cargo| cargo).unwrap(), "//a/b/");
+    }
+
+    #[test]
+    fn a_release_build_without_the_flags_is_correct_or_refused() {
+        match run_probe(|cargo| cargo.env("RUSTFLAGS", "")) {
+            Ok(printed) => assert_eq!(printed, "//a/b/"),
+            Err(error) => assert!(error.to_string().contains("miscompiles some recursive functions"), "{error}"),
+        }
     }
 }

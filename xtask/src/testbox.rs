@@ -27,7 +27,7 @@ pub(crate) fn build() -> Result<()> {
     Cargo::new("build")
         .args(["--release", "-p", "testbox", "--target", TARGET, "--target-dir"])
         .arg(&build)
-        .env("RUSTFLAGS", "-C target-feature=+crt-static")
+        .arg(format!("--config=target.{TARGET}.rustflags=['-Ctarget-feature=+crt-static']"))
         .run()?;
     let binary = fs::read(build.join(TARGET).join("release/testbox")).context("the testbox binary is missing")?;
     let dir = target().join("testbox");

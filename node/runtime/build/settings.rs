@@ -31,7 +31,7 @@ pub(crate) fn rustflags(outer: &str, linker: &str) -> String {
         "-Clinker",
         "-Clink-arg",
         "-Clink-self-contained",
-        "-Cllvm-args=-opt-disable",
+        "-Cllvm-args=-opt-",
         "-L",
         "--sysroot",
         "--remap-path-prefix",
@@ -104,8 +104,9 @@ mod tests {
 
     #[test]
     fn disabled_passes_stay_disabled() {
-        let flags = rustflags("-Cllvm-args=-opt-disable=ipsccp", "");
-        assert!(flags.starts_with("-Cllvm-args=-opt-disable=ipsccp"), "{flags}");
+        let outer = ["-Cllvm-args=-opt-disable=ipsccp", "-Cllvm-args=-opt-bisect-verbose=false"].join(SEPARATOR);
+        let flags = rustflags(&outer, "");
+        assert!(flags.starts_with(&outer), "{flags}");
     }
 
     #[test]
