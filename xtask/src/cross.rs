@@ -73,10 +73,10 @@ pub(crate) fn server(architecture: Architecture, glibc: &str, uses_pgo: bool) ->
     let training = uses_pgo.then(bench::training).transpose()?;
     let (triple, shim, dashboard) = (architecture.triple("gnu"), shim(architecture)?, dashboard::dist()?);
     let cargo = || {
-        let cargo = cargo("rustc", "corten", "dist", &format!("{triple}.{glibc}"))?;
-        Ok(cargo.env("CORTEN_SHIM", &shim).env(dashboard::DIST, &dashboard).args(hint_mostly_unused("dist")))
+        let cargo = cargo("rustc", "corten", "server", &format!("{triple}.{glibc}"))?;
+        Ok(cargo.env("CORTEN_SHIM", &shim).env(dashboard::DIST, &dashboard).args(hint_mostly_unused("server")))
     };
-    let program = target().join(&triple).join("dist/corten");
+    let program = target().join(&triple).join("server/corten");
     step(format!("build the server for {architecture} and glibc {glibc}"));
     match training {
         // The toolchain's own standard library has the profiling runtime.

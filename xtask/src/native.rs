@@ -27,8 +27,8 @@ pub(crate) fn quick_server() -> Result<PathBuf> {
 pub(crate) fn optimized_server() -> Result<PathBuf> {
     let (train, triple) = (bench::training()?, &Architecture::host()?.triple("gnu"));
     // With a target, build scripts are not instrumented.
-    let cargo = &|| Ok(dashboard::cargo("rustc")?.args(["--profile", "dist", "--target", triple]).args(SERVER));
-    let (program, directory) = (target().join(triple).join("dist/corten"), &target().join("pgo/native"));
+    let cargo = &|| Ok(dashboard::cargo("rustc")?.args(["--profile", "server", "--target", triple]).args(SERVER));
+    let (program, directory) = (target().join(triple).join("server/corten"), &target().join("pgo/native"));
     pgo::Build { cargo, triple, link_flags: link_flags(), program: &program, directory }.run(train)?;
     Ok(program)
 }

@@ -1,6 +1,6 @@
 //! The command line of `cargo xtask dist`.
 
-use std::path::{PathBuf, absolute};
+use std::path::{Path, PathBuf, absolute};
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -77,6 +77,7 @@ impl Options {
             }
             seen.push(name);
         }
+        check_output_directory(&options.out)?;
         if seen.contains(&"--native") {
             ensure!(!seen.contains(&"--glibc"), "--native builds for this machine's glibc: leave out --glibc");
             ensure!(!options.has_server(), "--native builds this machine's server: --target can add only clients");
@@ -112,6 +113,17 @@ impl Options {
     pub(super) fn has_server(&self) -> bool {
         self.targets.iter().any(|(target, _)| matches!(target, Target::Server(_)))
     }
+}
+
+/// Fails for the directory of a Cargo profile, which may not exist yet, but which the build would fill.
+fn check_output_directory(out: &Path) -> Result<()> {
+    let manifest = std::fs::read_to_string(run::root().join("Cargo.toml"))?;
+    let profiles = manifest.lines().filter_map(|line| line.strip_prefix("[profile.")?.strip_suffix(']'));
+    for profile in profiles.chain(["debug"]) {
+        let directory = absolute(run::target().join(profile))?;
+        ensure!(out != directory, "Cargo builds in {}: choose another --out", out.display());
+    }
+    Ok(())
 }
 
 impl Target {
@@ -158,6 +170,7 @@ mod tests {
             ("--native --target aarch64", "can add only clients"),
             ("--merge a --no-pgo", "--no-pgo needs a server"),
             ("--sign", "unknown option"),
+            (&format!("--out {}/server", run::target().display()), "Cargo builds in"),
         ] {
             let error = parse(line).unwrap_err().to_string();
             assert!(error.contains(refusal), "{line}: {error}");
