@@ -12,7 +12,7 @@ use crate::requirements::{E2E, HA};
 use crate::run::{run, step, target};
 
 /// The commits of the releases.
-const RELEASES: [&str; 2] = ["12b0b6e", "35f9359"];
+const RELEASES: [&str; 3] = ["12b0b6e", "35f9359", "d2c7a973"];
 
 /// The clients that only the long tests need.
 pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
@@ -26,6 +26,8 @@ pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
         (HA, "recovery::upgrade::"),
         (HA, "revocation::upgrade::"),
         (HA, "ca_rotation::upgrade::"),
+        (HA, "maintenance::upgrade::"),
+        (HA, "cluster_backup::upgrade::"),
         (HA, "cluster_backup::images::upgrade::"),
     ],
     fetch: releases,

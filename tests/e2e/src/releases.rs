@@ -1,13 +1,15 @@
-//! The released builds, which `cargo xtask upgrade` makes from the Git history. Both call themselves 0.1.0.
+//! The released builds, which `cargo xtask upgrade` makes from the Git history.
 
 use std::path::PathBuf;
 
 use corten_testkit::Sandbox;
 
-/// One server, with store format 1.
+/// 0.1.0: one server, with store format 1.
 pub const FIRST: &str = "12b0b6e";
-/// Several servers and workers, with store format 2.
+/// Also 0.1.0: several servers and workers, with store format 2.
 pub const SECOND: &str = "35f9359";
+/// 0.2.0, with cluster version 3. It is the first with `corten upgrade` and `corten backup`.
+pub const THIRD: &str = "d2c7a973";
 
 /// Returns the binary of a release; `None` as [`Sandbox::new`] does.
 #[must_use]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{WebPod, apply, from_client, get, kubectl, processes, ready_pods};
-use corten_e2e::releases::{self, FIRST, SECOND};
+use corten_e2e::releases::{self, FIRST, SECOND, THIRD};
 use corten_testkit::{Lan, Program, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -118,7 +118,7 @@ fn json(program: Program) -> Result<Value> {
 
 #[test]
 fn running_pods_are_adopted() {
-    check(&[FIRST, SECOND], |upgrade, sandbox| {
+    check(&[FIRST, SECOND, THIRD], |upgrade, sandbox| {
         let pods = upgrade.start_old()?;
         let pids = || pods.iter().map(|pod| processes(&pod.container)).collect::<Result<Vec<_>>>();
         let (pids_before, objects_before) = (pids()?, objects(sandbox)?);
@@ -169,7 +169,7 @@ fn running_pods_are_adopted() {
 
 #[test]
 fn a_stopped_cluster_starts_with_all_its_data() {
-    check(&[FIRST, SECOND], |upgrade, sandbox| {
+    check(&[FIRST, SECOND, THIRD], |upgrade, sandbox| {
         upgrade.start_old()?;
         let before = objects(sandbox)?;
         upgrade.old("down").run()?;
@@ -195,7 +195,7 @@ fn released_status(sandbox: &Sandbox) -> Result<Value> {
 
 #[test]
 fn commands_work_on_a_running_process_of_the_release() {
-    check(&[FIRST, SECOND], |upgrade, sandbox| {
+    check(&[FIRST, SECOND, THIRD], |upgrade, sandbox| {
         let pods = upgrade.start_old()?;
         assert_eq!(released_status(sandbox)?, json(upgrade.old("status"))?);
         let remove = sandbox.corten_image(["rm", "localhost/testbox:v1", "--data-dir"]).args([sandbox.data_dir()]);
@@ -215,7 +215,7 @@ fn commands_work_on_a_running_process_of_the_release() {
 
 #[test]
 fn every_command_and_option_still_exists() {
-    check(&[FIRST, SECOND], |upgrade, sandbox| {
+    check(&[FIRST, SECOND, THIRD], |upgrade, sandbox| {
         let (mut commands, mut checked) = (vec![Vec::<String>::new()], 0);
         while let Some(command) = commands.pop() {
             let help = |program| Program::new([program]).args(&command).args(["--help"]).run();

@@ -48,8 +48,14 @@ fn back_up_under_load(server: &Sandbox, repository: &Repository) -> Result<(u64,
 
 #[test]
 fn one_new_machine_brings_the_application_back() {
+    restore_on_one_machine(None);
+}
+
+/// The servers that make the backup run `program`, and the new machine runs the program under test.
+pub(super) fn restore_on_one_machine(program: Option<&Path>) {
     let Some(restic) = Sandbox::tool("CORTEN_RESTIC") else { return };
-    Application::check(1, |application| {
+    Application::check_with(program, 1, |application| {
+        application.lan.hosts[3].set_program(application.lan.outside.program());
         let repository = Repository::new(&application.lan.outside, restic)?;
         let builder = &application.lan.hosts[BUILDER];
         builder

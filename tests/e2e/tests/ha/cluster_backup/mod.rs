@@ -11,6 +11,7 @@ mod rotation;
 mod s3;
 mod server;
 mod smoke;
+mod upgrade;
 
 use std::fs;
 use std::path::{Path, PathBuf};

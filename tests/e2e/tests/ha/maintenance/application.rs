@@ -8,6 +8,7 @@ use corten_e2e::cluster::TIMEOUT;
 use corten_e2e::failover::{Load, Target};
 use corten_e2e::publisher::Publisher;
 use corten_e2e::servers::{Writes, leader};
+use corten_testkit::Lan;
 
 use super::{CRASH, containers, ensure_runs, mentions, upgrade, upgrade_to, wait_until_clean};
 
@@ -30,15 +31,7 @@ fn check(application: &mut Application) -> Result<()> {
     publisher.start(&mut application.lan, 3, &[])?;
     application.deploy()?;
     let lan = &application.lan;
-    let before = containers(lan.server())?;
-    let targets = [0, 1, 2].map(|index| Target {
-        address: lan.hosts[index].address().parse().unwrap(),
-        host: DATABASE_HOST,
-        path: format!("/cgi-bin/rows/db-{index}"),
-        interval: INTERVAL,
-        timeout: Duration::from_secs(5),
-    });
-    let procedure = || {
+    serves_throughout(lan, || {
         mentions(&upgrade_to(lan.server(), &crashing).fail()?, &["the new binary has failed", "SIGSEGV"])?;
         ensure_runs(&lan.hosts, &old)?;
         let first_leader = lan.hosts[leader(&lan.hosts[..3])?].node_name();
@@ -48,7 +41,21 @@ fn check(application: &mut Application) -> Result<()> {
         ensure_runs(&lan.hosts, &publisher.binary("next")?)?;
         upgrade(&lan.hosts[1], "rollback").run()?;
         ensure_runs(&lan.hosts, &old)
-    };
+    })?;
+    wait_until_clean(&lan.hosts)?;
+    application.verify("an upgrade and its rollback")
+}
+
+/// Checks that no request fails, no write is lost and no container restarts during a procedure.
+pub(super) fn serves_throughout(lan: &Lan, procedure: impl FnOnce() -> Result<()>) -> Result<()> {
+    let before = containers(lan.server())?;
+    let targets = [0, 1, 2].map(|index| Target {
+        address: lan.hosts[index].address().parse().unwrap(),
+        host: DATABASE_HOST,
+        path: format!("/cgi-bin/rows/db-{index}"),
+        interval: INTERVAL,
+        timeout: Duration::from_secs(5),
+    });
     Load::during(&lan.outside, targets, |loads| {
         let start = Instant::now();
         let writes = Writes::during(&lan.outside, &lan.hosts[..3], INTERVAL, procedure)?;
@@ -63,6 +70,5 @@ fn check(application: &mut Application) -> Result<()> {
         Ok(())
     })?;
     assert_eq!(containers(lan.server())?, before);
-    wait_until_clean(&lan.hosts)?;
-    application.verify("an upgrade and its rollback")
+    Ok(())
 }

@@ -5,6 +5,7 @@ mod faults;
 mod reboots;
 mod smoke;
 mod ssh;
+mod upgrade;
 
 use std::fs;
 use std::path::{Path, PathBuf};
