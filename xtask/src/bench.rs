@@ -1,4 +1,4 @@
-//! Runs the programs of tests/e2e: the benchmarks, the training, the demo and the fault injectors.
+//! Runs the programs of tests/bench and tests/e2e: the benchmarks, the training, the demo and the fault injectors.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,7 +21,7 @@ pub(crate) fn training() -> Result<impl FnOnce(&Path, &Path) -> Result<()>> {
     setup::machine()?;
     testbox::build()?;
     step("build the training workload");
-    Cargo::new("build").args(["--locked", "--package", "corten-e2e", "--bin", "bench"]).run()?;
+    Cargo::new("build").args(["--locked", "--package", "corten-bench", "--bin", "bench"]).run()?;
     let mut command = with_tools(&target().join("debug/bench"))?;
     Ok(move |server: &Path, profiles: &Path| {
         run::run(command.args(["training", "--profiles"]).arg(profiles).env(GIVEN_SERVER, server))
@@ -42,7 +42,8 @@ pub(crate) fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     testbox::build()?;
     step("build the release binaries");
     let server = ["--package", "corten", "--bin", "corten"].into_iter().filter(|_| given.is_none());
-    dashboard::cargo("build")?.args(["--release", "--package", "corten-e2e", "--bin", program]).args(server).run()?;
+    let package = if program == "bench" { "corten-bench" } else { "corten-e2e" };
+    dashboard::cargo("build")?.args(["--release", "--package", package, "--bin", program]).args(server).run()?;
     let release = target().join("release");
     let mut command = with_tools(&release.join(program))?;
     command.args(words);

@@ -18,7 +18,7 @@ mount -t overlay none -o "lowerdir=/etc,upperdir=$1/upper,workdir=$1/work" /etc
 PATH=$CORTEN_DOCKERD:$PATH exec dockerd --config-file "$1/daemon.json" --data-root "$1/data" -H "$DOCKER_HOST" \
     --cgroup-parent "/$2" --exec-opt native.cgroupdriver=cgroupfs --group root --insecure-registry "$3""#;
 /// A registry without TLS on the second machine of a LAN, which dockerd accepts.
-pub(crate) const LAN_REGISTRY: &str = "172.30.0.2:5000";
+pub const LAN_REGISTRY: &str = "172.30.0.2:5000";
 
 /// A running daemon that has the images `busybox:latest` and `localhost/testbox:v1`.
 pub struct Host {
@@ -80,7 +80,8 @@ impl Host {
         Ok(Some((host, dockerd, lan)))
     }
 
-    pub(crate) fn run_dockerd(mut host: Self) -> Result<Self> {
+    /// Starts dockerd on a machine.
+    pub fn run_dockerd(mut host: Self) -> Result<Self> {
         let (dir, log) = (host.sandbox.dir().join("dockerd"), host.sandbox.dir().join("dockerd.log"));
         [&dir, &host.sandbox.run_dir()].into_iter().try_for_each(fs::create_dir_all)?;
         let private = ["unshare", "--mount", "--propagation", "private", "sh", "-ec", START_DOCKERD, "sh"];
@@ -101,7 +102,8 @@ impl Host {
         Self::on(sandbox, tools).map(Some)
     }
 
-    pub(crate) fn on(sandbox: Sandbox, tools: PathBuf) -> Result<Self> {
+    /// Prepares Docker's clients on a machine, and starts no daemon.
+    pub fn on(sandbox: Sandbox, tools: PathBuf) -> Result<Self> {
         let host = Self { dockerd: None, sandbox, tools };
         fs::create_dir_all(host.work_dir())?;
         fs::create_dir_all(host.config_dir().join("cli-plugins"))?;

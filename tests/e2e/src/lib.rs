@@ -1,7 +1,7 @@
 //! End-to-end test harness, using the real `corten` binary, kubectl and containers.
 //!
 //! `story` holds the acceptance scenario, one file per chapter. The `demo` binary runs all chapters in one sandbox and
-//! prints a timeline; the tests run each chapter in a separate sandbox. `bench` holds the benchmarks. `storm` is a
+//! prints a timeline; the tests run each chapter in a separate sandbox. `storm` is a
 //! chaos test that kills processes at random and checks recovery; `chaos` checks the consistency of three
 //! servers under faults. `differential` compares the API with kube-apiserver's. `application` is a cluster with
 //! data, for tests of failures and recovery, and `failover` one under the load of an outside client.
@@ -9,7 +9,6 @@
 pub mod advice;
 pub mod alerts;
 pub mod application;
-pub mod bench;
 pub mod blank_machine;
 pub mod chaos;
 pub mod cluster;

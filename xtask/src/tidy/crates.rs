@@ -148,8 +148,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("xtask", &["corten-release"]),
 ];
 /// Crates that wire up or test the others, and may depend on any of them.
-const UNRESTRICTED: &[&str] =
-    &["corten", "corten-config", "corten-host", "corten-roles", "corten-testkit", "corten-e2e", "corten-simulation"];
+const UNRESTRICTED: &[&str] = &[
+    "corten",
+    "corten-config",
+    "corten-host",
+    "corten-roles",
+    "corten-testkit",
+    "corten-e2e",
+    "corten-bench",
+    "corten-simulation",
+];
 
 /// Returns the dependencies that the table does not allow. Dev and build dependencies are not checked.
 pub(super) fn violations(packages: &[Package]) -> Vec<String> {

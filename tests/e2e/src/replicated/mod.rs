@@ -216,13 +216,13 @@ pub fn poll<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> 
 }
 
 /// Returns a claim of [`CLASS`].
-pub(crate) fn claim(name: &str, size: &str) -> Value {
+pub fn claim(name: &str, size: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": {
         "accessModes": ["ReadWriteOnce"], "storageClassName": CLASS, "resources": {"requests": {"storage": size}}}})
 }
 
 /// Returns the spec of a pod that needs a volume named `data`.
-pub(crate) fn postgres(host_port: u16) -> Value {
+pub fn postgres(host_port: u16) -> Value {
     let env = json!([{"name": "PGDATA", "value": "/data/postgres"}, {"name": "POSTGRES_PASSWORD", "value": "test"}]);
     let container = json!({"name": "main", "image": "localhost/postgres:15", "env": env,
         "ports": [{"containerPort": 5432, "hostPort": host_port}], "volumeMounts": [{"name": "data", "mountPath": "/data"}],

@@ -20,5 +20,4 @@ mod repair;
 mod replicated;
 mod revocation;
 mod servers;
-mod training;
 mod upgrade;
