@@ -70,7 +70,15 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_DOCKER",
         description: "Docker's clients",
-        tests: &[(DOCKER, ""), (E2E, "monitoring::dashboard::"), (HA, "recovery::"), (HA, "cluster_backup::")],
+        tests: &[
+            (DOCKER, ""),
+            (E2E, "monitoring::dashboard::"),
+            (HA, "ca_rotation::application::"),
+            (HA, "cluster_backup::"),
+            (HA, "maintenance::application::"),
+            (HA, "maintenance::upgrade::"),
+            (HA, "recovery::"),
+        ],
         fetch: docker::client_tools,
     },
     Client { variable: "CORTEN_BUSYBOX", description: "BusyBox", tests: &[(BUILDS, "")], fetch: docker::busybox },

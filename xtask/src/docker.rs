@@ -21,7 +21,10 @@ pub(crate) const CLIENTS: &[Client] = &[
         variable: "CORTEN_DOCKERD",
         description: "dockerd",
         tests: &[
+            (DOCKER, "ci_builds::buildx_runs"),
             (DOCKER, "comparison::"),
+            (DOCKER, "compose_commands::daily_use"),
+            (DOCKER, "socket::the_default_socket_is_left"),
             (DOCKER, "compose_behaviour::the_volumes"),
             (DOCKER, "compose_comparison::"),
             (DOCKER, "networks::links_"),
@@ -31,13 +34,15 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         variable: "CORTEN_DOCKER_PYTHON",
         description: "Docker's Python SDK and Testcontainers",
-        tests: &[(DOCKER, "build::"), (DOCKER, "comparison::python_")],
+        tests: &[
+            (DOCKER, "build::base_images_are_pulled_with_identity"),
+            (DOCKER, "build::repositories"),
+            (DOCKER, "build::steps_reach_the_ssh"),
+            (DOCKER, "ci_builds::secrets"),
+            (DOCKER, "comparison::python_"),
+        ],
         fetch: || python::environment("docker"),
     },
-];
-
-/// The clients that only the long tests need.
-pub(crate) const LONG_CLIENTS: &[Client] = &[
     Client {
         variable: base_images::VARIABLE,
         description: "the base images of the examples",

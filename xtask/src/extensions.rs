@@ -11,7 +11,8 @@ use crate::clients::{self, Client};
 use crate::download::{cached, conda, python};
 use crate::requirements::E2E;
 use crate::run::{run, step, target};
-use crate::{dashboard, ha, requirements, setup};
+use crate::test::{Build, SERVER_TEST};
+use crate::{download, ha, requirements, setup};
 
 /// The version of `python3` in the Debian suite of the base images.
 const PYTHON_VERSION: &str = "3.11";
@@ -27,7 +28,9 @@ pub(crate) const KUBE_APISERVER: Client = Client {
 pub(crate) fn differential(words: &[&str]) -> Result<()> {
     setup::machine()?;
     step("build the binaries");
-    dashboard::cargo("build")?.args(["--workspace", "--bin", "corten", "--bin", "differential"]).run()?;
+    download::cargo::install("cargo-nextest")?;
+    // Cargo builds the programs of a package with its integration tests, and shares their dependencies with all tests.
+    Build::only(&[SERVER_TEST, E2E])?;
     let mut command = Command::new(target().join("debug/differential"));
     command
         .args(words)

@@ -37,10 +37,6 @@ pub(crate) const CLIENTS: &[Client] = &[
         ],
         fetch: || npm::packages("oidc-provider"),
     },
-];
-
-/// The clients that only the long tests need.
-pub(crate) const LONG_CLIENTS: &[Client] = &[
     extensions::KUBE_APISERVER,
     Client {
         variable: base_images::VARIABLE,

@@ -11,8 +11,8 @@ use crate::requirements::Unmet;
 use crate::run::{root, run, step};
 
 const DIRECTORIES: [&str; 2] = ["examples", "tests"];
-const SHELL_SCRIPTS: [&str; 4] =
-    ["install.sh", "xtask/release/postinst", "xtask/release/postrm", "xtask/release/prerm"];
+const SHELL_SCRIPTS: [&str; 5] =
+    ["install.sh", "xtask/rustc-wrapper", "xtask/release/postinst", "xtask/release/postrm", "xtask/release/prerm"];
 
 /// Runs the linters. Returns those that cannot be downloaded.
 pub(crate) fn scripts() -> Result<Vec<Unmet>> {

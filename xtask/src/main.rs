@@ -35,7 +35,6 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::run::target;
-use crate::test::{OnUnmet, Suite};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
   up [OPTIONS]    build the server quickly, install it and kubectl in /usr/local/bin, and start a cluster on this machine
@@ -46,15 +45,26 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   windows-x86_64, or all
   demo            install missing tools, build a release, run the demo scenario, print its timeline, tear down
   setup [SUITE]   install and download what `test` or a suite needs, and list the tests that would be skipped
-  test [--no-skip] [FILTER]
+  test [--no-skip]
                   install missing tools, run the checks, the unit tests, and the main path of every feature end to end;
                   with --no-skip, fail if root, a client or the reference data is unavailable
-  test --all      also run every other suite but vm, replicated and soak, and print one summary
+  test [-p CRATE]... [FILTER]...
+                  build and run only the tests of these crates, or those of any suite whose names contain a FILTER
+  test --changed [REV]
+                  also run the suites of the files that have changed since REV (default: the upstream branch)
+  test --all [--resume]
+                  also run every suite but vm, replicated and soak; --resume omits those that passed with the same files
   vm [install [SYSTEM [RELEASE]] | node | FILTER]
                   in emulated Debian servers: install a release, follow the README and add a worker, then run the node's
                   tests; SYSTEM is debian-12 (the default), debian-13 or debian-13-arm64, and RELEASE a directory
   docker [FILTER] test builds, the Docker API, the registry and compose with the real clients, and compare with dockerd
-  long [FILTER]   test the network, workers, containerd, older kubectl, generated API requests and linking with Zig
+  network [FILTER]
+                  test pod networking, Services, policies, firewalls and workers
+  api [FILTER]    test kubectl, the SDKs, operators, workloads and generated API requests
+  node [FILTER]   test pods, volumes, images, containerd and the commands of a machine
+  release [FILTER]
+                  test the training of the server, and linking with Zig
+  long [FILTER]   run the four suites above
   ha [FILTER]     test several servers, external etcd, the etcd API, backup and repair
   monitoring [FILTER]
                   test the dashboard in Chromium, `why`, metrics history, log search and history
@@ -86,7 +96,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   check the links of the documentation, and build docs/ with mdBook in target/manual
   testbox         build the test application's images: target/testbox/*.tar
   base-images     make the base images of examples/ from Debian packages, and print their directory
-  tidy            check the layering of the crates and of the API server's modules
+  tidy            check the layering of the crates and of their modules, and their test targets
   deny [advisories]
                   check licences, sources and duplicates of all dependencies, or download and check their advisories";
 
@@ -98,11 +108,9 @@ fn main() -> Result<()> {
         ["dist", options @ ..] => dist::run(options),
         ["client", platforms @ ..] => cross::clients(platforms),
         ["demo"] => bench::end_to_end("demo", &[]),
-        ["setup"] => test::MAIN.set_up(),
-        ["setup", name] => Suite::named(name).context(USAGE)?.set_up(),
-        ["test", "--all"] => test::all(),
-        ["test", "--no-skip", filters @ ..] => test::run(filters, OnUnmet::Fail),
-        ["test", filters @ ..] => test::run(filters, OnUnmet::Skip),
+        ["setup"] => test::set_up(None),
+        ["setup", name] => test::set_up(Some(name)),
+        ["test", arguments @ ..] => test::run(arguments),
         ["vm", filters @ ..] => vm::test(filters),
         ["differential", words @ ..] => extensions::differential(words),
         ["bench", words @ ..] if !words.is_empty() => bench::end_to_end("bench", words),
@@ -119,7 +127,7 @@ fn main() -> Result<()> {
         ["tidy"] => tidy::check(),
         ["deny"] => test::deny(&["bans", "licenses", "sources"]),
         ["deny", "advisories"] => test::deny(&["advisories"]),
-        [name, filters @ ..] => Suite::named(name).context(USAGE)?.run(filters, OnUnmet::Skip),
+        [name, filters @ ..] => test::run_suite(name, filters).context(USAGE)?,
         [] => bail!("{USAGE}"),
     }
 }

@@ -15,9 +15,74 @@ pub(crate) struct Package {
     pub(crate) directory: PathBuf,
     /// Names of its dependencies, without dev and build dependencies.
     pub(crate) dependencies: Vec<String>,
-    /// Names of its integration test binaries.
-    #[cfg(test)]
-    pub(crate) test_binaries: Vec<String>,
+    pub(crate) targets: Vec<Target>,
+}
+
+/// A crate that can have tests.
+pub(crate) struct Target {
+    pub(crate) package: String,
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
+    /// Whether Cargo builds a test executable for it.
+    pub(crate) is_tested: bool,
+    root: PathBuf,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Kind {
+    Library,
+    Program,
+    Test,
+}
+
+impl Package {
+    pub(crate) fn has_library(&self) -> bool {
+        self.targets.iter().any(|target| target.kind == Kind::Library)
+    }
+}
+
+impl Target {
+    fn parse(package: &Value, target: &Value) -> Option<Self> {
+        let kind = match target["kind"][0].as_str()? {
+            "lib" => Kind::Library,
+            "bin" => Kind::Program,
+            "test" => Kind::Test,
+            _ => return None,
+        };
+        let (package, name, root) = (text(&package["name"]), text(&target["name"]), text(&target["src_path"]).into());
+        Some(Self { package, name, kind, is_tested: target["test"] == true, root })
+    }
+
+    /// Returns the name of its test executable in nextest.
+    pub(crate) fn binary_id(&self) -> String {
+        match self.kind {
+            Kind::Library => self.package.clone(),
+            Kind::Program => format!("{}::bin/{}", self.package, self.name),
+            Kind::Test => format!("{}::{}", self.package, self.name),
+        }
+    }
+
+    /// Returns the text of all its modules.
+    pub(crate) fn source(&self) -> Result<String> {
+        module_source(&self.root, &self.root.with_file_name(""))
+    }
+}
+
+/// Returns the text of a module and of its descendants, which are in `directory`.
+fn module_source(file: &Path, directory: &Path) -> Result<String> {
+    let own = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let (mut source, mut path) = (own.clone(), None);
+    for line in own.lines() {
+        let attribute = line.strip_prefix("#[").and_then(|rest| rest.split_once("path = \""));
+        path = path.or(attribute.and_then(|(_, rest)| rest.split('"').next()));
+        let declaration = line.strip_prefix("pub").and_then(|rest| rest.split_once(' ')).map_or(line, |split| split.1);
+        let name = declaration.strip_prefix("mod ").and_then(|rest| rest.strip_suffix(';'));
+        let Some(name) = name.filter(|name| !name.contains(' ')) else { continue };
+        let directory = directory.join(name.trim_start_matches("r#"));
+        let beside = path.take().map_or_else(|| directory.with_extension("rs"), |path| file.with_file_name(path));
+        source += &module_source(&if beside.exists() { beside } else { directory.join("mod.rs") }, &directory)?;
+    }
+    Ok(source)
 }
 
 /// Returns the members of the workspace.
@@ -29,8 +94,12 @@ pub(crate) fn packages() -> Result<Vec<Package>> {
         name: text(&package["name"]),
         directory: PathBuf::from(text(&package["manifest_path"])).with_file_name(""),
         dependencies: names(&package["dependencies"], |dependency| dependency["kind"].is_null()),
-        #[cfg(test)]
-        test_binaries: names(&package["targets"], |target| target["kind"][0] == "test"),
+        targets: package["targets"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|it| Target::parse(package, it))
+            .collect(),
     };
     Ok(metadata["packages"].as_array().into_iter().flatten().map(package).collect())
 }

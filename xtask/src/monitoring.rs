@@ -6,15 +6,13 @@ use crate::requirements::E2E;
 use crate::{base_images, dashboard};
 
 /// The clients of the main tests.
-pub(crate) const CLIENTS: &[Client] = &[Client {
-    variable: dashboard::CHROMIUM,
-    description: "Chromium",
-    tests: &[(E2E, "monitoring::browser::"), (E2E, "ingress::sign_in::"), (E2E, "ingress::tutorial::")],
-    fetch: dashboard::chromium,
-}];
-
-/// The clients that only the long tests need. Debian's Prometheus has no Kubernetes service discovery.
-pub(crate) const LONG_CLIENTS: &[Client] = &[
+pub(crate) const CLIENTS: &[Client] = &[
+    Client {
+        variable: dashboard::CHROMIUM,
+        description: "Chromium",
+        tests: &[(E2E, "monitoring::browser::"), (E2E, "ingress::sign_in::"), (E2E, "ingress::tutorial::")],
+        fetch: dashboard::chromium,
+    },
     Client {
         variable: "CORTEN_PROMETHEUS",
         description: "Prometheus",

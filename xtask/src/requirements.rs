@@ -12,7 +12,8 @@ pub(crate) const MUST_RUN: &str = "CORTEN_MUST_RUN";
 /// The directory with upstream's OpenAPI document, golden objects and default RBAC policy.
 pub(crate) const REFERENCE_DATA: &str = "CORTEN_REFERENCE_DATA";
 
-/// Integration tests: a binary as `package::binary`, and a prefix of test names.
+/// Integration tests: a binary as `package::binary`, and a prefix of test names. With a final `$`, it is a
+/// whole name.
 pub(crate) type Tests = (&'static str, &'static str);
 /// One test: its package, and the name of its function.
 type Test = (&'static str, &'static str);
@@ -20,14 +21,16 @@ type Test = (&'static str, &'static str);
 pub(crate) const E2E: &str = "corten-e2e::e2e";
 pub(crate) const DOCKER: &str = "corten-e2e::docker";
 pub(crate) const HA: &str = "corten-e2e::ha";
+pub(crate) const BENCH: &str = "corten-bench::bin/bench";
 pub(crate) const BUILDS: &str = "corten-build::builds";
+pub(crate) const XTASK: &str = "xtask::bin/xtask";
 pub(crate) const NETWORK: &str = "corten-network::network";
 
 /// Test binaries whose tests create namespaces.
 const ROOT_BINARIES: &[&str] =
     &[BUILDS, DOCKER, E2E, HA, NETWORK, "corten-runtime::containers", "corten-volume::images"];
-/// The tests of the packages and of install.sh, which create mount namespaces.
-const INSTALLATION_TESTS: Tests = ("xtask::bin/xtask", "dist::tests::installation::");
+/// Modules of programs whose tests create namespaces.
+const ROOT_MODULES: [Tests; 2] = [(XTASK, "dist::tests::installation::"), (BENCH, "training::tests::")];
 /// Unit tests that need root, for example to mount.
 const ROOT_UNIT_TESTS: &[Test] = &[
     ("corten-agent", "bind_mount_replaces_the_previous_one"),
@@ -100,6 +103,7 @@ pub(crate) fn reference_data() -> Option<PathBuf> {
 }
 
 /// A requirement that this machine does not meet.
+#[derive(Clone)]
 pub(crate) struct Unmet {
     /// Which tests cannot run, and why.
     pub(crate) reason: String,
@@ -109,7 +113,7 @@ pub(crate) struct Unmet {
 
 impl Unmet {
     pub(crate) fn root() -> Self {
-        let binaries = ROOT_BINARIES.iter().map(|&binary| (binary, "")).chain([INSTALLATION_TESTS]);
+        let binaries = ROOT_BINARIES.iter().map(|&binary| (binary, "")).chain(ROOT_MODULES);
         let binaries = binaries.map(|tests| prefix_filter(&tests));
         Self {
             reason: "tests that create namespaces or mounts, which need root".to_owned(),
@@ -145,9 +149,14 @@ pub(crate) fn filter_expression(unmet: &[Unmet]) -> String {
     format!("not ({})", excluded.join(" or "))
 }
 
+/// Whether a test is one of these.
+pub(crate) fn includes((own_binary, prefix): &Tests, binary: &str, name: &str) -> bool {
+    *own_binary == binary && format!("{name}$").starts_with(prefix)
+}
+
 /// Has a `test()` predicate even for an empty prefix. Otherwise nextest would not list the binary's tests, and would
 /// not count them as skipped.
-fn prefix_filter((binary, prefix): &Tests) -> String {
+pub(crate) fn prefix_filter((binary, prefix): &Tests) -> String {
     format!("(binary_id({binary}) and test(/^{prefix}/))")
 }
 
@@ -162,8 +171,8 @@ mod tests {
     use super::*;
     use crate::clients::CLIENTS;
     use crate::ha::ETCD;
-    use crate::metadata::{Package, packages, rust_files};
-    use crate::test::ALL;
+    use crate::metadata::{Kind, Package, packages, rust_files};
+    use crate::test::all_clients;
 
     /// Returns the package and name of each function that `find` reports in a source file, sorted.
     fn scan(directories: &[&str], find: fn(&str) -> Vec<&str>) -> Vec<(String, String)> {
@@ -238,7 +247,7 @@ mod tests {
         let mut found = Vec::new();
         for package in packages().unwrap() {
             if ROOT_BINARIES.iter().any(|binary| binary.starts_with(&format!("{}::", package.name))) {
-                found.extend(package.test_binaries.iter().map(|binary| format!("{}::{binary}", package.name)));
+                found.extend(package.targets.iter().filter(|it| it.kind == Kind::Test).map(|it| it.binary_id()));
             }
         }
         found.sort();
@@ -265,7 +274,7 @@ mod tests {
     #[test]
     fn every_prefix_of_a_client_matches_a_test() {
         let packages = packages().unwrap();
-        for (binary, prefix) in ALL.clients().chain([&ETCD]).flat_map(|client| client.tests) {
+        for (binary, prefix) in all_clients().flat_map(|client| client.tests) {
             assert!(test_names(&packages, binary).iter().any(|name| name.starts_with(prefix)), "{binary} {prefix}");
         }
     }

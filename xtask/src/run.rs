@@ -1,14 +1,15 @@
 //! Helpers for running external commands.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 const INCREMENTAL: &str = "CARGO_INCREMENTAL";
 
@@ -27,9 +28,11 @@ pub(crate) fn step(name: impl Display) {
     eprintln!("==> {name}");
 }
 
-/// Runs a command in the repository root. If it fails, the error has the full command line.
+/// Runs a command in the repository root. If it fails, the error has its command line.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
-    let text = format!("{command:?}").replace('"', "");
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    // A filter of nextest can be as long as a page.
+    let text = Vec::from_iter(words.map(|word| format!("{:.200}", word.display().to_string()))).join(" ");
     let status = command.current_dir(root()).status().with_context(|| format!("cannot run {text}"))?;
     if !status.success() {
         bail!("{text} failed: {status}");
@@ -151,9 +154,19 @@ impl Cargo {
         self
     }
 
-    pub(crate) fn stdout(mut self, file: File) -> Self {
-        self.0.stdout(file);
+    pub(crate) fn envs(mut self, variables: impl IntoIterator<Item = (&'static str, OsString)>) -> Self {
+        self.0.envs(variables);
         self
+    }
+
+    /// Runs the command, and passes on each line of its standard output as it appears.
+    pub(crate) fn for_each_line(mut self, mut handle: impl FnMut(&str)) -> Result<()> {
+        let mut child = self.0.current_dir(root()).stdout(Stdio::piped()).spawn().context("cannot run cargo")?;
+        let lines = BufReader::new(child.stdout.take().context("cargo has no output")?).lines();
+        lines.map_while(Result::ok).for_each(|line| handle(&line));
+        let status = child.wait()?;
+        ensure!(status.success(), "cargo failed: {status}");
+        Ok(())
     }
 
     pub(crate) fn run(mut self) -> Result<()> {

@@ -8,30 +8,29 @@ use anyhow::{Context, Result};
 
 use crate::clients::Client;
 use crate::dashboard;
-use crate::requirements::{E2E, HA};
+use crate::requirements::{E2E, HA, Tests};
 use crate::run::{run, step, target};
 
 /// The commits of the releases.
 const RELEASES: [&str; 3] = ["12b0b6e", "35f9359", "d2c7a973"];
 
-/// The clients that only the long tests need.
-pub(crate) const LONG_CLIENTS: &[Client] = &[Client {
-    variable: "CORTEN_RELEASES",
-    description: "the earlier releases",
-    tests: &[
-        (E2E, "upgrade::"),
-        (HA, "upgrade::"),
-        (HA, "servers::upgrade::"),
-        (HA, "servers::options::upgrade::"),
-        (HA, "recovery::upgrade::"),
-        (HA, "revocation::upgrade::"),
-        (HA, "ca_rotation::upgrade::"),
-        (HA, "maintenance::upgrade::"),
-        (HA, "cluster_backup::upgrade::"),
-        (HA, "cluster_backup::images::upgrade::"),
-    ],
-    fetch: releases,
-}];
+/// The tests that run them.
+pub(crate) const TESTS: &[Tests] = &[
+    (E2E, "upgrade::"),
+    (HA, "upgrade::"),
+    (HA, "images::upgrade::"),
+    (HA, "servers::upgrade::"),
+    (HA, "servers::options::upgrade::"),
+    (HA, "recovery::upgrade::"),
+    (HA, "revocation::upgrade::"),
+    (HA, "ca_rotation::upgrade::"),
+    (HA, "maintenance::upgrade::"),
+    (HA, "cluster_backup::upgrade::"),
+    (HA, "cluster_backup::images::upgrade::"),
+];
+
+pub(crate) const CLIENTS: &[Client] =
+    &[Client { variable: "CORTEN_RELEASES", description: "the earlier releases", tests: TESTS, fetch: releases }];
 
 /// Returns a directory with `COMMIT/corten` for each release.
 fn releases() -> Result<PathBuf> {

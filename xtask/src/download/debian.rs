@@ -98,6 +98,8 @@ fn apt_get(state: &Path) -> Command {
     command.args(["-oAcquire::AllowInsecureRepositories=false", "-oAPT::Get::AllowUnauthenticated=false"]);
     // These halve the size of its state.
     command.args(["-oAcquire::GzipIndexes=true", "-oDir::Cache::srcpkgcache="]);
+    // Container images disable this cache, and each download would parse the package list again.
+    command.arg("-oDir::Cache::pkgcache=pkgcache.bin");
     // The user `_apt` may not be able to enter the repository.
     command.args(["-oAPT::Sandbox::User=root", "-q"]);
     command

@@ -1,8 +1,10 @@
-//! `cargo xtask tidy`: checks the layering of the crates, and of the modules in some of them.
+//! `cargo xtask tidy`: checks the layering of the crates, that of the modules in some of them, and their
+//! test targets.
 
 mod client;
 mod crates;
 mod modules;
+mod test_targets;
 mod tokens;
 
 use std::fs;
@@ -24,18 +26,19 @@ const LAYERED_CRATES: &[&str] = &[
     "corten-store",
 ];
 
-/// Fails if a crate or module depends on one that it may not use.
+/// Fails if a crate or module depends on one that it may not use, or if the tests would not be built as intended.
 pub(crate) fn check() -> Result<()> {
     step("tidy");
     let packages = packages()?;
     let mut violations = crates::violations(&packages);
     violations.extend(client::violations(&packages));
+    violations.extend(test_targets::violations(&packages)?);
     for name in LAYERED_CRATES {
         let layered = packages.iter().find(|package| package.name == *name);
         let layered = layered.with_context(|| format!("{name} is not in the workspace"))?;
         violations.extend(module_violations(&layered.directory.join("src"))?);
     }
-    ensure!(violations.is_empty(), "the layering is broken:\n  {}", violations.join("\n  "));
+    ensure!(violations.is_empty(), "the workspace is not tidy:\n  {}", violations.join("\n  "));
     Ok(())
 }
 

@@ -1,13 +1,14 @@
 //! Runs the node's tests in the virtual machine, which has no network and sees the repository read-only.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
 use super::system;
 use crate::run::{Cargo, find, root, run, step, target};
-use crate::{clients, dashboard, docker, download, ha, native, requirements, testbox};
+use crate::test::Build;
+use crate::{clients, docker, download, ha, native, requirements, testbox};
 
 const KERNEL_OPTIONS: &str =
     "quiet loglevel=3 hugepages=8 systemd.wants=tests.service systemd.mask=serial-getty@ttyS0.service";
@@ -27,7 +28,8 @@ pub(super) fn storage() -> Result<()> {
 
 /// Compares the overlay with a tunnel that is set up by hand, both with the kernel's WireGuard.
 pub(super) fn bench() -> Result<()> {
-    // The program is built with the tests, and spends its time in system calls.
+    // The program spends its time in system calls, so it needs no optimization.
+    Cargo::new("build").args(["--locked", "--package", "corten-bench"]).run()?;
     run_in_guest(&format!("'{}/debug/bench' network --overlay wireguard --throughput-only", target().display()), true)
 }
 
@@ -59,15 +61,9 @@ fn prepare_exchange(exchange: &Path, command: &str, needs_server: bool) -> Resul
         fs::copy(native::given_or_release_server()?, exchange.join("corten"))?;
     }
     step("build the tests");
-    let list = dashboard::cargo("nextest")?.args([
-        "list",
-        "--workspace",
-        "--list-type=binaries-only",
-        "--message-format=json",
-    ]);
-    list.stdout(File::create(exchange.join("binaries.json"))?).run()?;
-    let metadata = Cargo::new("metadata").args(["--format-version=1", "--no-deps"]);
-    metadata.stdout(File::create(exchange.join("cargo.json"))?).run()?;
+    let build = Build::workspace()?;
+    fs::copy(build.binaries, exchange.join("binaries.json"))?;
+    fs::copy(build.workspace, exchange.join("cargo.json"))?;
     fs::copy(find("cargo-nextest").context("cargo-nextest is not on the PATH")?, exchange.join("cargo-nextest"))?;
     let kubectl = clients::kubectl()?;
     fs::copy(&kubectl, exchange.join("kubectl"))?;

@@ -1,5 +1,5 @@
 //! End-to-end tests of builds, the Docker API, the registry and compose, with the real clients. `cargo xtask docker`
-//! runs them all; `cargo xtask test` runs the modules `smoke` and `compose_files`.
+//! runs them all.
 
 mod build;
 mod ci_builds;

@@ -1,5 +1,4 @@
-//! End-to-end tests with real containers and real clients. The profiles in `.config/nextest.toml` select them by
-//! module.
+//! End-to-end tests with real containers and real clients. `xtask/src/test/suites.rs` assigns them to suites.
 
 mod acceptance;
 mod commands;

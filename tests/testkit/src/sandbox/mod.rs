@@ -340,6 +340,9 @@ impl Sandbox {
             .env("KUBECONFIG", self.kubeconfig())
             .env("HOME", self.dir())
             .env("NO_PROXY", "*")
+            // Most runs are too short to need the garbage collector, which takes a sixth of their CPU time.
+            .env("GOGC", "off")
+            .env("GOMEMLIMIT", "128MiB")
             .args(args)
     }
 
