@@ -135,7 +135,7 @@ fn running_pods_are_adopted() {
         assert_eq!(objects(sandbox)?, objects_before);
         assert!(!log.is_empty() && kubectl(sandbox, &["logs", &pods[0].name])?.starts_with(&log));
         status["pid"] = sandbox.pid()?.into();
-        assert_eq!(released_status(sandbox)?, status);
+        assert_eq!(released_status(upgrade, sandbox)?, status);
         assert_eq!(json(sandbox.corten_image(["ls", "--data-dir"]).args([sandbox.data_dir()]))?, images);
 
         // Credentials that the release issued.
@@ -184,8 +184,11 @@ fn a_stopped_cluster_starts_with_all_its_data() {
 }
 
 /// Returns the status without the fields that were added since the releases.
-fn released_status(sandbox: &Sandbox) -> Result<Value> {
+fn released_status(upgrade: &Upgrade, sandbox: &Sandbox) -> Result<Value> {
     let mut status = json(sandbox.corten("status", NONE))?;
+    if upgrade.commit == THIRD {
+        return Ok(status);
+    }
     let added = status.as_object_mut().and_then(|fields| fields.remove("backupProblems")).unwrap_or_default();
     assert_eq!(added[0]["reason"], "VolumesNotBackedUp");
     let health = status.as_object_mut().and_then(|fields| fields.remove("health")).unwrap_or_default();
@@ -197,7 +200,7 @@ fn released_status(sandbox: &Sandbox) -> Result<Value> {
 fn commands_work_on_a_running_process_of_the_release() {
     check(&[FIRST, SECOND, THIRD], |upgrade, sandbox| {
         let pods = upgrade.start_old()?;
-        assert_eq!(released_status(sandbox)?, json(upgrade.old("status"))?);
+        assert_eq!(released_status(upgrade, sandbox)?, json(upgrade.old("status"))?);
         let remove = sandbox.corten_image(["rm", "localhost/testbox:v1", "--data-dir"]).args([sandbox.data_dir()]);
         let refusal = remove.fail()?;
         assert!(refusal.contains("uses it"), "{refusal}");
@@ -223,7 +226,9 @@ fn every_command_and_option_still_exists() {
             let missing: Vec<_> = options(&old).difference(&options(&new)).copied().collect();
             assert_eq!(missing, NONE, "options of {command:?}");
             checked += options(&old).len();
-            let list = old.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+            // The top-level commands are in groups with headings of their own.
+            let is_list = |section: &&str| section.starts_with("Commands:") || command.is_empty();
+            let list = old.split("\n\n").filter(is_list).filter(|it| !it.starts_with("Options:")).flat_map(str::lines);
             let names = list.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
             let names = names.filter(|name| !["", "help"].contains(name));
             commands.extend(names.map(|name| [&command[..], &[name.to_owned()]].concat()));

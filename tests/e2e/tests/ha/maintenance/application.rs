@@ -31,7 +31,7 @@ fn check(application: &mut Application) -> Result<()> {
     publisher.start(&mut application.lan, 3, &[])?;
     application.deploy()?;
     let lan = &application.lan;
-    serves_throughout(lan, || {
+    serves_throughout(lan, 1, || {
         mentions(&upgrade_to(lan.server(), &crashing).fail()?, &["the new binary has failed", "SIGSEGV"])?;
         ensure_runs(&lan.hosts, &old)?;
         let first_leader = lan.hosts[leader(&lan.hosts[..3])?].node_name();
@@ -46,8 +46,9 @@ fn check(application: &mut Application) -> Result<()> {
     application.verify("an upgrade and its rollback")
 }
 
-/// Checks that no request fails, no write is lost and no container restarts during a procedure.
-pub(super) fn serves_throughout(lan: &Lan, procedure: impl FnOnce() -> Result<()>) -> Result<()> {
+/// Checks that no request fails, no write is lost and no container restarts during a procedure. Each database has this
+/// many rows.
+pub(super) fn serves_throughout(lan: &Lan, rows: usize, procedure: impl FnOnce() -> Result<()>) -> Result<()> {
     let before = containers(lan.server())?;
     let targets = [0, 1, 2].map(|index| Target {
         address: lan.hosts[index].address().parse().unwrap(),
@@ -63,7 +64,8 @@ pub(super) fn serves_throughout(lan: &Lan, procedure: impl FnOnce() -> Result<()
         loads.iter().try_for_each(|load| load.recovery(end, TIMEOUT).map(drop))?;
         let requests: Vec<_> = loads.iter().flat_map(|load| load.since(start)).collect();
         // The application reports a database error with status 200.
-        let failed = requests.iter().filter(|request| request.outcome.as_deref() != Ok("1"));
+        let expected = Vec::from_iter((1..=rows).map(|row| row.to_string())).join("\n");
+        let failed = requests.iter().filter(|request| request.outcome.as_ref() != Ok(&expected));
         let failed: Vec<_> = failed.map(|request| (request.started - start, &request.outcome)).collect();
         eprintln!("{} of {} requests failed in {:.1?}; {writes:?}", failed.len(), requests.len(), end - start);
         ensure!(failed.is_empty(), "{failed:?}");

@@ -28,14 +28,15 @@ fn check(application: &mut Application, released: &Path) -> Result<()> {
     application.deploy()?;
 
     // The rows that each release writes must be readable under the other.
-    for (words, outcome, program) in [
+    let steps = [
         (release.to_str().unwrap(), "The cluster runs", &*new),
         ("rollback", "is rolled back", released),
         (release.to_str().unwrap(), "The cluster runs", &new),
         ("finalize", "is finalized", &new),
-    ] {
+    ];
+    for (rows, (words, outcome, program)) in (1..).zip(steps) {
         let lan = &application.lan;
-        serves_throughout(lan, || mentions(&upgrade(lan.server(), words).run()?, &[outcome]))?;
+        serves_throughout(lan, rows, || mentions(&upgrade(lan.server(), words).run()?, &[outcome]))?;
         ensure_runs(&lan.hosts, program)?;
         application.verify(&format!("`corten upgrade {words}`"))?;
     }

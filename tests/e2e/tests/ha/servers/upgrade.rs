@@ -45,7 +45,7 @@ fn a_server_of_the_release_grows_to_three_without_restarting_a_container() {
 
 #[test]
 fn mixed_versions_are_a_risk_and_send_no_alert() {
-    let Some(released) = releases::binary(releases::SECOND) else { return };
+    let Some(released) = releases::binary(releases::THIRD) else { return };
     check(4, |lan| {
         lan.hosts.iter_mut().for_each(|host| drop(host.set_program(&released)));
         start(lan, 3)?;
@@ -53,7 +53,6 @@ fn mixed_versions_are_a_risk_and_send_no_alert() {
         apply(lan.server(), "alerts.yaml")?;
         lan.server().kubectl(["rollout", "status", "statefulset/db"]).run()?;
         let webhook = Webhook::start(&lan.outside)?;
-        // `corten config set` needs all servers to be upgraded.
         let options = ["--alert-url", &webhook.url("/"), "--alert-heartbeat-url", &webhook.url("/beat")];
         (0..2).try_for_each(|index| upgrade(lan, index, &options))?;
         if leader(&lan.hosts[..3])? == 2 {
@@ -62,7 +61,7 @@ fn mixed_versions_are_a_risk_and_send_no_alert() {
             lan.hosts[2].resume()?;
         }
         stays_quiet(&webhook)?;
-        assert_mentions(&finding(lan.server(), "VersionSkew")?.to_string(), &["0.1.0: node-3, node-4"]);
+        assert_mentions(&finding(lan.server(), "VersionSkew")?.to_string(), &["0.2.0: node-3, node-4"]);
         upgrade(lan, 2, &options)?;
         stays_quiet(&webhook)?;
         upgrade(lan, 3, &[])?;

@@ -47,7 +47,7 @@ fn servers_that_disagree_keep_their_values_until_one_is_chosen() {
         for server in servers {
             ensure!(!doctor(server)?.contains("Option") && starts(server) == 2, "{}", doctor(server)?);
         }
-        assert_mentions(&lan.hosts[3].join_as_server(lan.server())?.fail()?, &["the cluster has version 3"]);
+        assert_mentions(&lan.hosts[3].join_as_server(lan.server())?.fail()?, &["install the server's version"]);
 
         config(&servers[2], "set overlay-port 4790").run().map(drop)
     });
