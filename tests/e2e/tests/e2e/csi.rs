@@ -184,7 +184,11 @@ fn persistent_volume(fixture: &Fixture) -> Result<()> {
     let group = std::os::unix::fs::MetadataExt::gid(&fs::metadata(fixture.state.join("volumes/one"))?);
     ensure!(group == 2000, "{group}");
     fixture.kubectl("delete pod writer")?;
-    ensure!(fixture.calls().ends_with("unpublish one \nunstage one \n"), "{}", fixture.calls());
+    // As upstream, the API server deletes a finished pod without waiting for its node.
+    eventually("the volume is released", TIMEOUT, || {
+        ensure!(fixture.calls().ends_with("unpublish one \nunstage one \n"), "{}", fixture.calls());
+        Ok(())
+    })?;
 
     fixture.pod("reader", &["serve"], claim)?;
     fixture.phase("reader", "Running")?;
