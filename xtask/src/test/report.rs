@@ -9,7 +9,7 @@ use crate::run::{root, step};
 
 const SLOWEST_COUNT: usize = 10;
 
-/// What a run has done so far.
+/// The phases and the test times of a run.
 #[derive(Default)]
 pub(super) struct Report {
     phases: Vec<Phase>,

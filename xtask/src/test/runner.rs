@@ -39,7 +39,7 @@ pub(super) struct Runner {
     on_unmet: OnUnmet,
 }
 
-/// What this machine provides to the tests, and what it cannot.
+/// The environment variables of the tests, and the requirements that this machine does not meet.
 #[derive(Clone)]
 struct Environment {
     variables: Vec<(&'static str, OsString)>,

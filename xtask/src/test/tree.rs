@@ -1,4 +1,4 @@
-//! What Git knows about the working tree: its changes, and a digest of its content.
+//! The changed files of the working tree, and a digest of its content.
 
 use std::process::Command;
 
