@@ -256,6 +256,44 @@ pub(super) fn select(cluster: &Cluster, objects: &[Value], services: &[String]) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::translate::tests::convert;
+
+    /// Returns the workloads of a file as `up` stores them.
+    fn stored(file: &str) -> Vec<Value> {
+        let store = |mut workload: Workload| {
+            Settings::of(&workload).write(&mut workload.object);
+            workload.object
+        };
+        convert(file).unwrap().workloads.into_iter().map(store).collect()
+    }
+
+    #[test]
+    fn a_service_starts_with_the_replicas_that_it_had() {
+        let mut object = stored("services: {a: {image: i, scale: 3}}").remove(0);
+        for (current, expected) in [(0, 3), (5, 5)] {
+            object["spec"]["replicas"] = json!(current);
+            assert_eq!(workload(&object, &[]).unwrap().object["spec"]["replicas"], expected);
+        }
+    }
+
+    #[test]
+    fn settings_of_a_later_release_are_refused() {
+        let mut object = stored("services: {a: {image: i}}").remove(0);
+        Settings { version: VERSION + 1, ..Settings::default() }.write(&mut object);
+        assert!(Settings::read(&object).is_err_and(|error| error.to_string().contains("of a later release")));
+    }
+
+    #[test]
+    fn services_start_after_their_dependencies_and_a_cycle_is_cut() {
+        let order = |objects: [&Value; 2]| {
+            let sorted = sort(objects.map(|object| workload(object, &[]).unwrap()).into());
+            Vec::from_iter(sorted.iter().map(|workload| format!("{} {}", workload.name, workload.dependencies.len())))
+        };
+        let old = stored("services: {a: {image: i}, b: {image: i, depends_on: [a]}}");
+        let new = stored("services: {a: {image: i, depends_on: [b]}, b: {image: i}}");
+        assert_eq!(order([workload_of(&old, "b"), workload_of(&old, "a")]), ["a 0", "b 1"]);
+        assert_eq!(order([workload_of(&old, "b"), workload_of(&new, "a")]), ["b 0", "a 1"]);
+    }
 
     #[test]
     fn only_the_current_revision_can_have_finished() {

@@ -159,3 +159,43 @@ pub(super) fn publishers(pod: &Value, services: &[Value]) -> Vec<Value> {
     }
     found
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::translate::tests::convert;
+
+    #[test]
+    fn a_pod_has_the_state_and_health_of_a_container() {
+        let running = |started: &str| json!({"started": true, "state": {"running": {"startedAt": started}}});
+        let exited = json!({"state": {"terminated": {"exitCode": 3}}});
+        let probe = json!({"periodSeconds": 30, "failureThreshold": 3});
+        let cases = [
+            ("Pending", json!(null), &Value::Null, "created: Pending"),
+            ("Pending", json!({"state": {"waiting": {"reason": "ErrImagePull"}}}), &probe, "created: ErrImagePull"),
+            ("Running", running("2020-01-01T00:00:00Z"), &Value::Null, "running: Up"),
+            ("Running", json!({"ready": true, "state": {"running": {}}}), &probe, "running: Up (healthy)"),
+            ("Running", running("2999-01-01T00:00:00Z"), &probe, "running: Up (starting)"),
+            ("Running", running("2020-01-01T00:00:00Z"), &probe, "running: Up (unhealthy)"),
+            ("Running", exited.clone(), &probe, "restarting: Restarting (3)"),
+            ("Failed", exited, &probe, "exited: Exited (3)"),
+        ];
+        for (phase, status, probe, expected) in cases {
+            let spec = json!({"containers": [{"readinessProbe": probe}]});
+            let row = row(&json!({"spec": spec, "status": {"phase": phase, "containerStatuses": [status]}}), &[]);
+            assert_eq!(format!("{}: {}", text(&row["State"]), text(&row["Status"])), expected);
+        }
+    }
+
+    #[test]
+    fn a_pod_shows_only_the_published_ports_of_its_service() {
+        let file = "services:
+              a: {image: i, ports: ['8080:80', '127.0.0.1:5353:53/udp'], expose: [81]}
+              b: {image: i, ports: ['9090:80']}";
+        let manifests = convert(file).unwrap();
+        let services = Vec::from_iter(manifests.objects().filter(|it| Kind::of(it) == Kind::Service).cloned());
+        let row = row(&manifests.workloads[0].object["spec"]["template"], &services);
+        let ports = std::collections::BTreeSet::from_iter(text(&row["Ports"]).split(", "));
+        assert_eq!(ports, ["0.0.0.0:8080->80/tcp", "127.0.0.1:5353->53/udp"].into());
+    }
+}

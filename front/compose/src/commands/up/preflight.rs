@@ -322,3 +322,32 @@ async fn acquire_ports(cluster: &Cluster, manifests: &Manifests) -> anyhow::Resu
     }
     result
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::Options;
+    use crate::load::tests::project;
+    use crate::translate::tests::convert;
+
+    #[test]
+    fn a_renamed_service_cannot_write_to_the_volume_of_its_running_orphan() {
+        let file = |name: &str, mount: &str| {
+            format!(
+                "{{services: {{{name}: {{image: i, volumes: ['{mount}']}}}}, volumes: {{data: {{}}, other: {{}}}}}}"
+            )
+        };
+        let orphan = convert(&file("old", "data:/data")).unwrap().workloads.remove(0).object;
+        let mut stopped = orphan.clone();
+        stopped["spec"]["replicas"] = json!(0);
+        let check = |mount: &str, orphan: &Value| {
+            let file = file("new", mount);
+            let project = project(&[("compose.yaml", &file)], &Options::default(), &[]).unwrap();
+            check_mounts(&project, &convert(&file).unwrap(), &[orphan]).map_err(|error| error.to_string())
+        };
+        let refusal = "new would share a volume with the orphan service old: use --remove-orphans";
+        assert_eq!(check("data:/elsewhere", &orphan), Err(refusal.to_owned()));
+        assert_eq!([check("data:/data:ro", &orphan), check("other:/data", &orphan)], [Ok(()), Ok(())]);
+        assert_eq!(check("data:/data", &stopped), Ok(()));
+    }
+}
