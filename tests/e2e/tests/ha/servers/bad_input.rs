@@ -5,8 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use corten_e2e::servers::{leader, member};
+use corten_e2e::cluster::TIMEOUT;
+use corten_e2e::servers::{Api, block_on, leader, member};
 use corten_testkit::{Program, Sandbox};
+use http::Method;
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{NONE, assert_mentions, check, member_names, read, start, write};
@@ -42,6 +45,24 @@ fn a_worker_token_cannot_add_a_server() {
         assert_eq!(member_names(server)?, ["node-1"]);
         join().run()?;
         assert!(!host.data_dir().join("pki/ca.key").exists());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_server_that_cannot_read_the_store_gets_no_keys() {
+    check(1, |lan| {
+        let server = lan.server();
+        server.start()?;
+        // The first releases state no version.
+        for request in [json!({"nodeName": "old", "version": 2}), json!({"nodeName": "old"})] {
+            let response = block_on(server, async || {
+                Api::new(server, TIMEOUT).await?.send(Method::POST, "/corten/v1/join-server", &request).await
+            })?;
+            assert!(response.status.is_client_error(), "{}", response.status);
+            assert_mentions(&response.body.to_string(), &["the cluster has version", "the servers' release on old"]);
+        }
+        assert_eq!(member_names(server)?, ["node-1"]);
         Ok(())
     });
 }
