@@ -34,16 +34,32 @@ fn with_tools(program: &Path) -> Result<Command> {
     Ok(command)
 }
 
+/// Builds a release of some programs of tests/e2e, tests/simulation and the server. Cargo resolves features for the selected
+/// packages, so selecting the same ones each time compiles their dependencies once.
+pub(crate) fn build_test_programs(programs: &[&str]) -> Result<()> {
+    build_release(&["corten", "corten-e2e", "corten-simulation"], programs)
+}
+
+fn build_release(packages: &[&str], programs: &[&str]) -> Result<()> {
+    step("build the release binaries");
+    let packages = packages.iter().flat_map(|package| ["--package", package]);
+    let programs = programs.iter().flat_map(|program| ["--bin", program]);
+    dashboard::cargo("build")?.arg("--release").args(packages).args(programs).run()
+}
+
 /// Runs a program against the server that the environment names, or else a release build. That is built with the program,
 /// so that they share dependencies.
 pub(crate) fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     let given = native::given_server()?;
     setup::machine()?;
     testbox::build()?;
-    step("build the release binaries");
-    let server = ["--package", "corten", "--bin", "corten"].into_iter().filter(|_| given.is_none());
-    let package = if program == "bench" { "corten-bench" } else { "corten-e2e" };
-    dashboard::cargo("build")?.args(["--release", "--package", package, "--bin", program]).args(server).run()?;
+    let programs = if given.is_some() { &[program][..] } else { &[program, "corten"] };
+    if program == "bench" {
+        // The measured server must not get the simulation's features.
+        build_release(&["corten", "corten-bench"], programs)?;
+    } else {
+        build_test_programs(programs)?;
+    }
     let release = target().join("release");
     let mut command = with_tools(&release.join(program))?;
     command.args(words);

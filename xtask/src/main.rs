@@ -134,6 +134,6 @@ fn main() -> Result<()> {
 
 /// Built with the features of the whole workspace, so that it shares its dependencies with [`end_to_end`].
 fn simulate(words: &[&str]) -> Result<()> {
-    dashboard::cargo("build")?.args(["--release", "--workspace", "--bin", "corten-simulation"]).run()?;
+    bench::build_test_programs(&["corten-simulation"])?;
     run::run(Command::new(target().join("release/corten-simulation")).args(words))
 }
