@@ -53,7 +53,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test --changed [REV]
                   also run the suites of the files that have changed since REV (default: the upstream branch)
   test --all [--resume]
-                  also run every suite but vm, replicated and soak; --resume omits those that passed with the same files
+                  also run every suite but vm, replicated and soak; --resume omits those that have passed, unless a
+                  later change calls for them
   vm [install [SYSTEM [RELEASE]] | node | FILTER]
                   in emulated Debian servers: install a release, follow the README and add a worker, then run the node's
                   tests; SYSTEM is debian-12 (the default), debian-13 or debian-13-arm64, and RELEASE a directory

@@ -1,24 +1,24 @@
 //! Runs the checks and the tests, the fastest first.
 
 mod build;
+mod progress;
 mod report;
 mod runner;
 mod selection;
 mod suites;
 mod tree;
 
-use std::fs;
-
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 
 pub(crate) use self::build::{Build, SERVER_TEST};
+use self::progress::Progress;
 use self::report::Report;
 #[cfg(test)]
 pub(crate) use self::runner::all_clients;
 use self::runner::{OnUnmet, Runner};
 use self::selection::Selection;
 use self::suites::{Run, SUITES, Suite};
-use crate::run::{Cargo, step, target};
+use crate::run::{Cargo, step};
 use crate::{clients, dashboard, download, lint, manual, setup, tidy};
 
 /// `cargo xtask test`.
@@ -107,7 +107,8 @@ fn check_and_build(report: &mut Report, on_unmet: OnUnmet) -> Result<Runner> {
     report.phase("build, lints and downloads", |_| {
         let check = || lint::scripts().and_then(|unmet| dashboard::check().map(|()| unmet));
         let runner = Runner::prepare(&Selection::main(), check, on_unmet)?;
-        runner.build.deny_warnings().map(|()| runner)
+        runner.build.deny_warnings()?;
+        runner.check_suites().map(|()| runner)
     })
 }
 
@@ -131,32 +132,18 @@ fn changed(revision: Option<&str>, on_unmet: OnUnmet) -> Result<()> {
     result
 }
 
-/// `cargo xtask test --all`: runs every suite that is not manual, also after a failure, and skips nothing. It records
-/// those that pass, and `resumes` omits them while no file has changed.
+/// `cargo xtask test --all`: runs every suite that is not manual, also after a failure, and skips nothing.
 fn all(resumes: bool) -> Result<()> {
     const DEFAULT_TESTS: &str = "tests";
-    let (file, digest) = (target().join("passed-suites"), tree::digest()?);
-    let mut passed = vec![digest.clone()];
-    if resumes {
-        passed = fs::read_to_string(&file).unwrap_or_default().lines().map(str::to_owned).collect();
-        ensure!(passed.first() == Some(&digest), "no run of these files can be resumed: leave out --resume");
-        step(format!("resume after {:?}", &passed[1..]));
-    }
-    fs::write(&file, passed.join("\n"))?;
+    let mut progress = Progress::open(resumes)?;
     with_report(|report| {
         let runner = check_and_build(report, OnUnmet::Fail)?;
-        let mut once = |name: &str, run: &mut dyn FnMut() -> bool| {
-            if !passed.iter().any(|done| done == name) && run() {
-                ensure!(tree::digest()? == digest, "files have changed during the run");
-                passed.push(name.to_owned());
-            }
-            Ok(fs::write(&file, passed.join("\n"))?)
-        };
-        once(DEFAULT_TESTS, &mut || {
-            has_passed(report.phase(DEFAULT_TESTS, |report| runner.run(&Selection::main(), "default", report)))
-        })?;
+        let run_default = |report: &mut Report| runner.run(&Selection::main(), "default", report);
+        progress.run(DEFAULT_TESTS, |_| true, || has_passed(report.phase(DEFAULT_TESTS, run_default)))?;
         let mut suites = SUITES.iter().filter(|suite| !suite.is_manual());
-        suites.try_for_each(|suite| once(suite.name, &mut || run_rest_of(suite, &runner, report)))
+        suites.try_for_each(|suite| {
+            progress.run(suite.name, |file| suite.is_outdated_by(file), || run_rest_of(suite, &runner, report))
+        })
     })
 }
 

@@ -71,6 +71,12 @@ impl Runner {
         Ok(Self { build, environment, on_unmet })
     }
 
+    /// Checks the table of suites against a build of the workspace. With a filter, nextest would omit whole executables.
+    pub(super) fn check_suites(&self) -> Result<()> {
+        let all = Listed::parse(&self.build.nextest("list").arg("--message-format=json").output()?)?;
+        suites::check_entries(&all).and_then(|()| check_names(&all))
+    }
+
     /// Runs tests with a profile of `.config/nextest.toml`.
     pub(super) fn run(&self, selection: &Selection, profile: &str, report: &mut Report) -> Result<()> {
         let mut environment = self.environment.clone();
@@ -79,10 +85,6 @@ impl Runner {
             self.build.nextest(verb).args(["--profile", profile, "-E", &filter]).args(&selection.names)
         };
         let listed = Listed::parse(&nextest("list", &environment).arg("--message-format=json").output()?)?;
-        if selection.binaries.is_none() {
-            suites::check_entries(&listed)?;
-            check_names(&listed)?;
-        }
         let selected = Vec::from_iter(listed.iter().filter(|test| test.is_selected));
         let has_test = |tests| selected.iter().any(|test| test.is_in(tests));
         environment.fetch(long_clients().filter(|client| client.tests.iter().any(has_test)));

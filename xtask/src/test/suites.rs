@@ -319,6 +319,11 @@ impl Suite {
         self.paths.iter().any(|path| std::path::Path::new(file).starts_with(path))
     }
 
+    /// Whether the suite's last result is void after a change of this file. That of a suite without paths always is.
+    pub(super) fn is_outdated_by(&self, file: &str) -> bool {
+        self.paths.is_empty() || self.covers(file)
+    }
+
     /// Whether these tests are the suite's.
     pub(super) fn has(&self, (binary, prefix): &Tests) -> bool {
         let owner = SUITES.iter().find(|suite| suite.tests.iter().any(|tests| includes(tests, binary, prefix)));

@@ -1,9 +1,8 @@
-//! The changed files of the working tree, and a digest of its content.
+//! The changed files of the working tree.
 
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use sha2::{Digest, Sha256};
 
 use crate::run::{output, root};
 
@@ -15,25 +14,24 @@ pub(super) fn changed_files(revision: Option<&str>) -> Result<Vec<String>> {
         Some(revision) => merge_base(revision).with_context(|| format!("cannot compare with {revision:?}"))?,
         None => merge_base("@{upstream}").or_else(|_| merge_base("HEAD"))?,
     };
-    let changed = git(&["diff", "-z", "--name-only", "--no-renames", base.trim()])?;
-    let untracked = git(&["ls-files", "-z", "--others", "--exclude-standard"])?;
-    Ok([changed, untracked].concat().split_terminator('\0').map(str::to_owned).collect())
+    differences(base.trim(), &snapshot()?)
 }
 
-/// Returns a digest of all files that Git does not ignore. A commit does not change it.
-pub(super) fn digest() -> Result<String> {
-    let files = git(&["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
-    let mut files: Vec<&str> = files.split_terminator('\0').collect();
-    files.sort_unstable();
-    let mut hasher = Sha256::new();
-    for file in files {
-        // A deleted file is listed until the deletion is staged.
-        if let Ok(content) = std::fs::read(root().join(file)) {
-            hasher.update(file);
-            hasher.update(Sha256::digest(content));
-        }
-    }
-    Ok(hex::encode(hasher.finalize()))
+/// Returns the files that differ between two commits or snapshots.
+pub(super) fn differences(old: &str, new: &str) -> Result<Vec<String>> {
+    let files = git(&["diff", "-z", "--name-only", "--no-renames", "--end-of-options", old, new])?;
+    Ok(files.split_terminator('\0').map(str::to_owned).collect())
+}
+
+/// Stores all files that Git does not ignore as a tree object, and returns its ID. The repository's index is not changed.
+pub(super) fn snapshot() -> Result<String> {
+    let directory = tempfile::tempdir()?;
+    let index = directory.path().join("index");
+    let git =
+        |words: &[&str]| output(Command::new("git").args(words).env("GIT_INDEX_FILE", &index).current_dir(root()));
+    git(&["read-tree", "HEAD"])?;
+    git(&["add", "--all"])?;
+    Ok(git(&["write-tree"])?.trim().to_owned())
 }
 
 fn git(arguments: &[&str]) -> Result<String> {

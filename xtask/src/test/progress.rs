@@ -1,0 +1,90 @@
+//! The record of the suites that have passed, from which `cargo xtask test --all` resumes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use super::tree;
+use crate::run::{step, target};
+
+/// The suites that have passed so far.
+pub(super) struct Progress {
+    file: PathBuf,
+    /// The files at the start of this command.
+    snapshot: String,
+    /// For each suite, the snapshot with which it passed.
+    passed: BTreeMap<String, String>,
+}
+
+impl Progress {
+    /// Starts a new record, or continues the last one.
+    pub(super) fn open(resumes: bool) -> Result<Self> {
+        let file = target().join("passed-suites.json");
+        let mut progress = Self { file, snapshot: tree::snapshot()?, passed: BTreeMap::new() };
+        if resumes {
+            let text = fs::read(&progress.file).context("there is no run to resume: leave out --resume")?;
+            progress.passed = serde_json::from_slice(&text)?;
+        }
+        progress.save().map(|()| progress)
+    }
+
+    /// Runs a suite, unless it has passed and no file that `outdates` it has changed since. `run` returns whether it passed.
+    pub(super) fn run(
+        &mut self,
+        name: &str,
+        outdates: impl Fn(&str) -> bool,
+        run: impl FnOnce() -> bool,
+    ) -> Result<()> {
+        if let Some(earlier) = self.passed.get(name) {
+            let files = tree::differences(earlier, &self.snapshot)?;
+            if !files.iter().any(|file| outdates(file)) {
+                step(format!(
+                    "{name} passed earlier, and none of the {} files changed since calls for it",
+                    files.len()
+                ));
+                return Ok(());
+            }
+        }
+        self.passed.remove(name);
+        self.save()?;
+        if run() {
+            self.passed.insert(name.to_owned(), self.snapshot.clone());
+        }
+        self.save()
+    }
+
+    fn save(&self) -> Result<()> {
+        Ok(fs::write(&self.file, serde_json::to_vec(&self.passed)?)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Git knows this ID in every repository.
+    const EMPTY_TREE: &str = "4b825dc642cb6eb9a060e54bf8d69288fbee4904";
+
+    #[test]
+    fn a_suite_runs_until_it_passes_and_again_after_a_change_that_outdates_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut progress =
+            Progress { file: file.path().to_owned(), snapshot: EMPTY_TREE.to_owned(), passed: BTreeMap::new() };
+        let runs = |progress: &mut Progress, path: &str, passes: bool| {
+            let mut has_run = false;
+            let run = || {
+                has_run = true;
+                passes
+            };
+            progress.run("suite", |file| file == path, run).unwrap();
+            has_run
+        };
+        assert_eq!([false, true, true].map(|passes| runs(&mut progress, "Cargo.toml", passes)), [true, true, false]);
+        progress.snapshot = "HEAD".to_owned();
+        assert!(!runs(&mut progress, "no such file", true));
+        assert!(runs(&mut progress, "Cargo.toml", false));
+        assert_eq!(fs::read_to_string(file.path()).unwrap(), "{}");
+    }
+}
