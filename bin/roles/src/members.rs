@@ -13,13 +13,14 @@ use corten_api::status::Status;
 use corten_apiserver::{Identity, RouteRequest, Server};
 use corten_client::Api;
 use corten_pki::Pki;
-use corten_store::{Invitation, Member, Peer, PeerConfig, Store, StoreError, cluster_version};
+use corten_store::{Invitation, Member, Op, Peer, PeerConfig, Store, StoreError, Txn, cluster_version};
 use futures::FutureExt;
 use http::Method;
 use kube::api::DeleteParams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::config::SERVER_RECORDS;
 use crate::control_plane::with_cluster_options;
 use crate::{ClusterFiles, ControlPlaneConfig, FilesFor, LiveConfig};
 
@@ -234,6 +235,11 @@ impl Members {
             return Err(refused(&format!("{name} is this server: run the command on another one")));
         }
         self.store.remove_member(member.id).await.map_err(store_error)?;
+        // The servers would delete this record soon. Until then, the next command would count the member's images as copies.
+        let then = vec![Op::Delete { key: format!("{SERVER_RECORDS}{}", member.peer.name).into() }];
+        if let Err(error) = self.store.transact(Txn { compare: Vec::new(), then }).await {
+            tracing::warn!(server = member.peer.name, %error, "cannot delete the record of a removed server yet");
+        }
         match nodes.delete(&member.peer.name, &DeleteParams::default()).await {
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             Err(error) => Err(Status::internal(format!("the member was removed, but not its Node: {error}"))),

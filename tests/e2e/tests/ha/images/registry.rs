@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::kubectl;
-use corten_e2e::servers::leader;
+use corten_e2e::servers::{Api, block_on, leader};
 use corten_testkit::{Lan, Program, Sandbox, eventually};
+use http::Method;
 use serde_json::{Value, json};
 
 use super::{
@@ -164,6 +165,26 @@ fn a_full_server_is_passed_over_and_a_dead_one_is_replaced() {
         remove(third, first)?;
         let output = first.corten("reset", [""; 0]).input("n\n").fail()?;
         ensure!(output.contains("only node-1 has these images: ") && output.contains("demo/app"), "{output}");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_copies_of_a_removed_server_stop_counting_at_once() {
+    check(3, |lan| {
+        start(lan, 3)?;
+        let first = lan.server();
+        let image = push(lan, first, "v1", "app:1")?;
+        let other = holders(first, &image)?.pop().context("no holder")?;
+        lan.hosts.iter().find(|host| host.node_name() == other).context("no such server")?.power_off()?;
+        eventually("the survivors have a leader", TIMEOUT, || kubectl(first, &["get", "serviceaccounts"]))?;
+        // The second request follows more quickly than a second command could.
+        let found = block_on(first, async || {
+            let api = Api::new(first, TIMEOUT).await?;
+            api.call(Method::DELETE, &format!("/corten/v1/members/{other}"), &Value::Null).await?;
+            api.call(Method::GET, &format!("/corten/v1/image-holders?key={image}"), &Value::Null).await
+        })?;
+        ensure!(found[&image]["node-1"] == true && found[&image][&other].is_null(), "{other}: {found}");
         Ok(())
     });
 }
