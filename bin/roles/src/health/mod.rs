@@ -239,8 +239,7 @@ impl Health {
             // This notices freed space.
             let _ = self.store.check_disk().await;
         }
-        let problems = self.problems();
-        self.problems.send_if_modified(|old| std::mem::replace(old, problems) != *old);
+        self.problems();
         let options = &self.live.current().options;
         let mut since = self.backups_since.lock();
         *since = since

@@ -21,8 +21,8 @@ pub(super) struct Certificate {
 }
 
 impl Health {
-    /// Returns this server's problems.
-    #[must_use]
+    /// Returns this server's problems. Every call tells the subscribers of a change, so that whoever has seen a problem
+    /// also learns of its end, however soon that comes.
     pub fn problems(&self) -> Vec<Problem> {
         let is_full = self.store.status().is_disk_full;
         let problems = [
@@ -31,7 +31,9 @@ impl Health {
             self.snapshots.borrow().error.as_deref().map(Problem::snapshot_failed),
         ];
         let expiring = self.certificates().into_iter().filter_map(|it| expiring(&it, self.clock.now()));
-        problems.into_iter().flatten().chain(expiring).collect()
+        let problems = Vec::from_iter(problems.into_iter().flatten().chain(expiring));
+        self.problems.send_if_modified(|old| std::mem::replace(old, problems.clone()) != *old);
+        problems
     }
 
     /// Subscribes to the two sources of changes of [`Self::problems`].

@@ -169,9 +169,10 @@ fn problems_of_a_server_and_of_a_clock_are_findings() {
     check(1, |lan| {
         let server = lan.server();
         corten(server, &["config", "set", "snapshot-dir", "/dev/null/snapshots", "snapshot-interval", "1s"]).run()?;
+        // This publishes the problem at once, so it usually ends before the server's next periodic check.
+        assert_eq!(prints(server, &["status"], "(SnapshotFailed)")?.matches("(SnapshotFailed)").count(), 1);
         assert_contains(&prints(server, &["why"], "[SnapshotFailed]")?, "check the --snapshot options.");
         assert_contains(&server.kubectl(["get", "--raw=/metrics"]).run()?, "\ncorten_snapshot_failed 1\n");
-        assert_eq!(corten(server, &["status"]).run()?.matches("(SnapshotFailed)").count(), 1);
         corten(server, &["config", "unset", "snapshot-dir", "snapshot-interval"]).run()?;
         prints(server, &["why"], "Nothing is unhealthy")?;
 
