@@ -34,15 +34,24 @@ pub(super) fn unready(cx: &Context<'_>, container: Container<'_>) -> Option<Find
         return None;
     }
     let is_refused = event.is_some_and(|event| event.message.contains("refused"));
+    // The program is still starting, or has opened the port since the last probe.
+    let handler = Some(handler(probe)).filter(|handler| handler["host"].is_null());
+    let port = handler.and_then(|handler| ports::target_number(handler, container.pod));
     if is_refused
         && seconds < cx.listen_seconds()
-        && cx.listeners(container.pod, "TCP").is_some_and(|its| its.0.is_empty())
+        && let Some(listeners) = cx.listeners(container.pod, "TCP")
+        && (listeners.0.is_empty() || port.is_some_and(|port| listeners.is_open(port)))
     {
         return None;
     }
     let finding = container.finding(Cause::ReadinessProbeFailed, "fails its readiness probe, so it gets no traffic");
     let finding = finding.with(Source::Status, format!("running for {} and not ready", text::duration(seconds)));
     Some(container.with_log(explain(cx, finding, container, "readinessProbe", event), false))
+}
+
+/// Returns the part of a probe that names a port; null for an exec probe.
+fn handler(probe: &Value) -> &Value {
+    ["httpGet", "tcpSocket", "grpc"].iter().find_map(|handler| probe.get(handler)).unwrap_or(&Value::Null)
 }
 
 /// Reports an exit that a liveness or startup probe caused.
@@ -137,8 +146,7 @@ fn explain(
         None => format!("exec {}", probe["exec"]["command"][0].text()),
     };
     let (period, threshold) = (probe["periodSeconds"].int_or(10), probe["failureThreshold"].int_or(3));
-    let handler =
-        ["httpGet", "tcpSocket", "grpc"].iter().find_map(|handler| probe.get(handler)).unwrap_or(&Value::Null);
+    let handler = handler(probe);
     let message = event.map(|event| event.message.to_lowercase()).unwrap_or_default();
     let mut finding = finding
         .with_event(event)

@@ -67,6 +67,22 @@ async fn a_starting_pod_is_not_unhealthy() {
 }
 
 #[tokio::test]
+async fn a_port_that_opened_after_the_last_probe_is_not_reported_as_closed() {
+    for (handler, socket, started, expected) in [
+        ("port: 80", "0.0.0.0:80", 31, "Progressing"),
+        ("port: 80", "0.0.0.0:80", 200, "ReadinessProbeFailed"),
+        ("port: 80", "0.0.0.0:81", 31, "ReadinessProbeFailed"),
+        ("port: 80", "127.0.0.1:80", 31, "ReadinessProbeFailed"),
+        ("port: 80, host: localhost", "0.0.0.0:80", 31, "ReadinessProbeFailed"),
+    ] {
+        let status = format!("started: true, state: {{running: {{startedAt: ${started}}}}}");
+        let pod = pod(&format!("readinessProbe: {{tcpSocket: {{{handler}}}}}"), &status);
+        let event = event("p", "Unhealthy", "Readiness probe failed: connection refused", 5);
+        check(&[&pod, &event, NODE, &format!("Sockets s tcp: ['{socket}']")], expected).await;
+    }
+}
+
+#[tokio::test]
 async fn a_probe_with_the_wrong_scheme_is_explained() {
     let pod = pod("readinessProbe: {httpGet: {port: 80, scheme: HTTPS}}", "state: {running: {startedAt: $90}}");
     let event = event("p", "Unhealthy", "Readiness probe failed: tls: received corrupt message", 5);
