@@ -135,7 +135,7 @@ fn changed(revision: Option<&str>, on_unmet: OnUnmet) -> Result<()> {
 /// `cargo xtask test --all`: runs every suite that is not manual, also after a failure, and skips nothing.
 fn all(resumes: bool) -> Result<()> {
     const DEFAULT_TESTS: &str = "tests";
-    let mut progress = Progress::open(resumes)?;
+    let progress = Progress::open(resumes)?;
     with_report(|report| {
         let runner = check_and_build(report, OnUnmet::Fail)?;
         let run_default = |report: &mut Report| runner.run(&Selection::main(), "default", report);

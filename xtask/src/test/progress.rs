@@ -4,40 +4,33 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Result, ensure};
 
 use super::tree;
 use crate::run::{step, target};
 
 /// The suites that have passed so far.
 pub(super) struct Progress {
+    /// A JSON object that has, for each such suite, the snapshot with which it passed.
     file: PathBuf,
     /// The files at the start of this command.
     snapshot: String,
-    /// For each suite, the snapshot with which it passed.
-    passed: BTreeMap<String, String>,
 }
 
 impl Progress {
     /// Starts a new record, or continues the last one.
     pub(super) fn open(resumes: bool) -> Result<Self> {
         let file = target().join("passed-suites.json");
-        let mut progress = Self { file, snapshot: tree::snapshot()?, passed: BTreeMap::new() };
-        if resumes {
-            let text = fs::read(&progress.file).context("there is no run to resume: leave out --resume")?;
-            progress.passed = serde_json::from_slice(&text)?;
+        if !resumes {
+            fs::write(&file, "{}")?;
         }
-        progress.save().map(|()| progress)
+        ensure!(file.exists(), "there is no run to resume: leave out --resume");
+        Ok(Self { file, snapshot: tree::snapshot()? })
     }
 
     /// Runs a suite, unless it has passed and no file that `outdates` it has changed since. `run` returns whether it passed.
-    pub(super) fn run(
-        &mut self,
-        name: &str,
-        outdates: impl Fn(&str) -> bool,
-        run: impl FnOnce() -> bool,
-    ) -> Result<()> {
-        if let Some(earlier) = self.passed.get(name) {
+    pub(super) fn run(&self, name: &str, outdates: impl Fn(&str) -> bool, run: impl FnOnce() -> bool) -> Result<()> {
+        if let Some(earlier) = self.read()?.get(name) {
             let files = tree::differences(earlier, &self.snapshot)?;
             if !files.iter().any(|file| outdates(file)) {
                 step(format!(
@@ -47,16 +40,15 @@ impl Progress {
                 return Ok(());
             }
         }
-        self.passed.remove(name);
-        self.save()?;
-        if run() {
-            self.passed.insert(name.to_owned(), self.snapshot.clone());
-        }
-        self.save()
+        let has_passed = run();
+        let mut passed = self.read()?;
+        passed.remove(name);
+        passed.extend(has_passed.then(|| (name.to_owned(), self.snapshot.clone())));
+        Ok(fs::write(&self.file, serde_json::to_vec(&passed)?)?)
     }
 
-    fn save(&self) -> Result<()> {
-        Ok(fs::write(&self.file, serde_json::to_vec(&self.passed)?)?)
+    fn read(&self) -> Result<BTreeMap<String, String>> {
+        Ok(serde_json::from_slice(&fs::read(&self.file)?)?)
     }
 }
 
@@ -70,9 +62,9 @@ mod tests {
     #[test]
     fn a_suite_runs_until_it_passes_and_again_after_a_change_that_outdates_it() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let mut progress =
-            Progress { file: file.path().to_owned(), snapshot: EMPTY_TREE.to_owned(), passed: BTreeMap::new() };
-        let runs = |progress: &mut Progress, path: &str, passes: bool| {
+        fs::write(&file, "{}").unwrap();
+        let mut progress = Progress { file: file.path().to_owned(), snapshot: EMPTY_TREE.to_owned() };
+        let runs = |progress: &Progress, path: &str, passes: bool| {
             let mut has_run = false;
             let run = || {
                 has_run = true;
@@ -81,10 +73,10 @@ mod tests {
             progress.run("suite", |file| file == path, run).unwrap();
             has_run
         };
-        assert_eq!([false, true, true].map(|passes| runs(&mut progress, "Cargo.toml", passes)), [true, true, false]);
+        assert_eq!([false, true, true].map(|passes| runs(&progress, "Cargo.toml", passes)), [true, true, false]);
         progress.snapshot = "HEAD".to_owned();
-        assert!(!runs(&mut progress, "no such file", true));
-        assert!(runs(&mut progress, "Cargo.toml", false));
+        assert!(!runs(&progress, "no such file", true));
+        assert!(runs(&progress, "Cargo.toml", false));
         assert_eq!(fs::read_to_string(file.path()).unwrap(), "{}");
     }
 }
