@@ -1,6 +1,8 @@
 //! Consistency test of three servers under faults. `cargo xtask chaos` builds the prerequisites.
 
+use std::panic::resume_unwind;
 use std::process::ExitCode;
+use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -47,16 +49,22 @@ fn main() -> ExitCode {
     let includes = |part| only.is_none_or(|only| only == part);
     let seed = seed.unwrap_or_else(|| Random::system().below(1 << 32) as u64);
     println!("seed {seed}");
-    let mut result = Ok(());
-    if includes(Part::Api) {
-        result = check_api(Options { duration: Duration::from_secs(seconds), seed, stale_reads });
-    }
-    if includes(Part::Application) {
-        result = result.and_then(|()| check_application(seed));
-    }
-    if includes(Part::Alerts) {
-        result = result.and_then(|()| check_alerts(faults.as_deref().unwrap_or(LastingFault::value_variants()), seed));
-    }
+    let faults = faults.as_deref().unwrap_or(LastingFault::value_variants());
+    let result = std::thread::scope(|scope| {
+        // This part takes longest but mostly waits, so it runs beside the others.
+        let alerts = includes(Part::Alerts).then(|| scope.spawn(|| check_alerts(faults, seed)));
+        let mut result = Ok(());
+        if includes(Part::Api) {
+            result = check_api(Options { duration: Duration::from_secs(seconds), seed, stale_reads });
+        }
+        if includes(Part::Application) {
+            result = result.and_then(|()| check_application(seed));
+        }
+        // The error is printed at once, because the scope ends only with the other part.
+        let result = result.inspect_err(|error| eprintln!("error: {error:#}"));
+        let join = |thread: ScopedJoinHandle<'_, _>| thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+        alerts.map_or(Ok(()), join).and(result)
+    });
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
