@@ -19,6 +19,7 @@ use crate::servers::{Api, block_on};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 const EVENTUALLY_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CACHE_NOT_READY: &str = "storage is (re)initializing";
 
 struct Session {
     api: Api,
@@ -56,7 +57,10 @@ impl Session {
         let deadline = Instant::now() + EVENTUALLY_TIMEOUT;
         loop {
             let response = self.send(case).await.unwrap_or_else(|error| json!({"error": format!("{error:#}")}));
-            if case.eventually.is_none() || case.is_met_by(&response) || Instant::now() > deadline {
+            // While kube-apiserver fills the watch cache of a new resource, it asks clients to send the request again.
+            let is_postponed = response["code"] == 429 && response["body"]["message"] == CACHE_NOT_READY;
+            let is_final = !is_postponed && (case.eventually.is_none() || case.is_met_by(&response));
+            if is_final || Instant::now() > deadline {
                 if response["body"]["metadata"]["resourceVersion"].is_string() {
                     self.metadata = response["body"]["metadata"].clone();
                 }
