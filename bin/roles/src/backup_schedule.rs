@@ -1,6 +1,7 @@
 //! Starts scheduled backups, each in a child process. Of the servers that have the repository, the one that first
 //! changes the cluster's record runs it.
 
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 /// Time by which other servers let the previous one go first.
 const HEAD_START: Duration = Duration::from_secs(5 * 60);
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;
+/// The file that every restic repository has.
+const REPOSITORY_CONFIG: &str = "config";
 
 struct Schedule {
     live: LiveConfig,
@@ -40,7 +43,7 @@ impl Schedule {
         let mut updates = self.live.subscribe();
         let settings = |options: &corten_config::Options| {
             Some((options.backup_repository.clone()?, options.backup_interval))
-                .filter(|(_, interval)| !interval.is_zero())
+                .filter(|(_, interval)| !interval.is_zero() && !options.passive)
         };
         let mut current = None;
         let mut delay = Duration::MAX;
@@ -64,12 +67,14 @@ impl Schedule {
 
     /// Runs a backup if one is due. Returns the time until the next look.
     async fn step(&self, repository: &Location, interval: Duration) -> anyhow::Result<Duration> {
-        if let Location::Local(dir) = repository.clone() {
-            ensure!(corten_base::blocking(move || dir.is_dir()).await?, "this server does not have {repository}");
-        }
         let server = &self.live.started().node().name;
         let object = self.api.get_opt(NAME).await?;
-        let wait = time_until_due(&Record::of(object.as_ref()), server, interval, self.clock.now());
+        let record = Record::of(object.as_ref());
+        if let Location::Local(dir) = repository {
+            let required = required_path(dir, &record, server);
+            ensure!(corten_base::blocking(move || required.exists()).await?, "this server does not have {repository}");
+        }
+        let wait = time_until_due(&record, server, interval, self.clock.now());
         if !wait.is_zero() {
             return Ok(wait.min(RETRY_AFTER));
         }
@@ -138,6 +143,13 @@ impl Schedule {
     }
 }
 
+/// Returns what must exist on a server that takes part. Once the repository has backups, a directory of its name is not
+/// enough, except on the server that wrote them, which reports that they are gone.
+fn required_path(dir: &Path, record: &Record, server: &str) -> PathBuf {
+    let is_elsewhere = Path::new(&record.repository) == dir && record.server != server;
+    if is_elsewhere { dir.join(REPOSITORY_CONFIG) } else { dir.to_owned() }
+}
+
 fn time_until_due(record: &Record, server: &str, interval: Duration, now: Timestamp) -> Duration {
     if record.suspended {
         return START_DELAY.min(interval);
@@ -155,6 +167,14 @@ fn time_until_due(record: &Record, server: &str, interval: Duration, now: Timest
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_directory_does_not_take_over_from_the_server_with_the_repository() {
+        let record = Record { repository: "/backup".to_owned(), server: "a".to_owned(), ..Record::default() };
+        let required = [("/backup", "a"), ("/backup", "b"), ("/new", "b")]
+            .map(|(dir, server)| required_path(Path::new(dir), &record, server));
+        assert_eq!(required, ["/backup", "/backup/config", "/new"].map(PathBuf::from));
+    }
 
     #[test]
     fn the_previous_server_goes_first_and_a_failure_is_retried() {

@@ -16,9 +16,11 @@ use object_store::{BackoffConfig, ClientOptions, RetryConfig, StaticCredentialPr
 use crate::credentials;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for one request. An interrupted download resumes.
+/// Time for a request without a body. An interrupted download resumes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(2 * 60);
+/// In bytes per second. It bounds the wait for a service that accepts an upload and never responds.
+const MIN_UPLOAD_RATE: u64 = 8 << 10;
 const DEFAULT_REGION: &str = "us-east-1";
 
 /// Outlasts an outage of 8 s, so that a wrong address is reported soon.
@@ -60,17 +62,12 @@ impl S3Options {
         let region = self.region.clone().or_else(|| credentials::variable("AWS_REGION"));
         let region = region.unwrap_or_else(|| DEFAULT_REGION.to_owned());
         let is_plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
-        let http = corten_http::client_builder(Trust::System.tls_config(&[]), Proxies::environment())
-            .https_only(!is_plain)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT)
-            .read_timeout(STALL_TIMEOUT)
-            .build()?;
+        let transport = Transport::new(is_plain, region.clone(), STALL_TIMEOUT)?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_credentials(Arc::new(credentials))
             .with_allow_http(is_plain)
-            .with_http_connector(Transport { http: HttpClient::new(http), region: region.clone() })
+            .with_http_connector(transport)
             .with_region(region)
             .with_retry(retry)
             .with_virtual_hosted_style_request(self.is_virtual_hosted)
@@ -96,8 +93,38 @@ fn with_bucket(endpoint: &str, bucket: &str) -> anyhow::Result<String> {
 /// Makes `object_store` use our HTTP client, and reads the header that names a bucket's region.
 #[derive(Clone, Debug)]
 struct Transport {
-    http: HttpClient,
+    downloads: HttpClient,
+    uploads: HttpClient,
     region: String,
+    stall_timeout: Duration,
+}
+
+impl Transport {
+    fn new(is_plain: bool, region: String, stall_timeout: Duration) -> anyhow::Result<Self> {
+        let builder = || {
+            corten_http::client_builder(Trust::System.tls_config(&[]), Proxies::environment())
+                .https_only(!is_plain)
+                .connect_timeout(CONNECT_TIMEOUT)
+        };
+        let downloads = builder().timeout(REQUEST_TIMEOUT).read_timeout(stall_timeout).build()?;
+        // A read timeout would also run while the body is sent, so the kernel judges the progress of an upload.
+        let uploads = builder();
+        #[cfg(target_os = "linux")]
+        let uploads = uploads.tcp_user_timeout(stall_timeout);
+        let [downloads, uploads] = [downloads, uploads.build()?].map(HttpClient::new);
+        Ok(Self { downloads, uploads, region, stall_timeout })
+    }
+
+    async fn execute(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        match request.body().content_length() as u64 / MIN_UPLOAD_RATE {
+            0 => self.downloads.execute(request).await,
+            seconds => {
+                let limit = self.stall_timeout + Duration::from_secs(seconds);
+                let response = tokio::time::timeout(limit, self.uploads.execute(request)).await;
+                response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?
+            }
+        }
+    }
 }
 
 impl HttpConnector for Transport {
@@ -109,7 +136,7 @@ impl HttpConnector for Transport {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = self.http.execute(request).await?;
+        let response = self.execute(request).await?;
         let region = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
         match region.filter(|region| matches!(response.status().as_u16(), 301 | 400) && *region != self.region) {
             Some(region) => {
@@ -145,7 +172,29 @@ fn hint(message: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
+
+    #[tokio::test]
+    async fn an_upload_may_take_longer_than_the_stall_timeout() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            for _ in 0..32 {
+                stream.read_exact(&mut vec![0; 256 << 10]).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+            stream
+        };
+        let mut request = HttpRequest::new(vec![0; 8 << 20].into());
+        (*request.method_mut(), *request.uri_mut()) = ("PUT".parse().unwrap(), url.parse().unwrap());
+        let transport = Transport::new(true, String::new(), Duration::from_secs(2)).unwrap();
+        let (response, _stream) = tokio::join!(transport.call(request), serve);
+        assert_eq!(response.unwrap().status(), 200);
+    }
 
     #[test]
     fn the_bucket_is_in_the_host_name_once() {

@@ -226,6 +226,18 @@ fn invalid_values_are_refused() {
 }
 
 #[test]
+fn a_changed_option_can_use_the_file_of_an_unchanged_one() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut old = document("", &user());
+    let credentials = ByteString(b"aws_access_key_id = a\naws_secret_access_key = b\n".to_vec());
+    let file = Some(Value::File([(MAIN.to_owned(), credentials)].into()));
+    old.apply(&[("snapshot-s3-credentials-file".to_owned(), file)].into(), &user());
+    let mut new = old.clone();
+    new.apply(&changes("backup-repository=s3://bucket/prefix backup-password-file<a"), &user());
+    validate(&old, &new, Ranges::default(), &[], scratch.path()).unwrap();
+}
+
+#[test]
 fn ipv6_ranges_apply_once_the_cluster_has_them_and_are_never_withdrawn() {
     let ipv4 = document("cluster-cidr=10.42.0.0/16 service-cidr=10.43.0.0/16", &server("a"));
     let dual = document(DUAL_STACK, &server("a"));

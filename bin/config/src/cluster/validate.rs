@@ -34,12 +34,11 @@ pub fn validate(
         );
     }
 
-    // The components that read a file at each use have their own parsers, which take a path.
+    // The components that read a file at each use have their own parsers, which take a path. A changed option may
+    // need the file of an unchanged one.
     let mut effective = Effective::of(new, Path::new(""));
     let mut copies = Vec::new();
-    for (name, resolved) in
-        effective.0.iter_mut().filter(|(name, it)| is_changed(name) && matches!(it.value, Ok(Value::File(_))))
-    {
+    for (name, resolved) in effective.0.iter_mut().filter(|(_, it)| matches!(it.value, Ok(Value::File(_)))) {
         let directory =
             tempfile::tempdir_in(scratch).with_context(|| format!("cannot write to {}", scratch.display()))?;
         let path = directory.path().join(MAIN);
