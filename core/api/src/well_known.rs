@@ -79,6 +79,12 @@ pub const PROVISIONED_BY_ANNOTATION: &str = "pv.kubernetes.io/provisioned-by";
 pub const VOLUME_NODE_LABEL: &str = "corten.dev/node";
 /// Annotation of a built-in volume whose data is still on this other node.
 pub const MOVING_FROM_ANNOTATION: &str = "corten.dev/moving-from";
+/// Annotation of a volume after a restore: if its claim is deleted before this time, its reclaim policy becomes Retain.
+pub const RETAIN_UNTIL_ANNOTATION: &str = "corten.dev/retain-until";
+/// Label of a namespace whose pods cannot use the system priority classes, with the value `true`.
+pub const CONFINED_LABEL: &str = "corten.dev/confined";
+/// The label with the Pod Security level that a namespace enforces.
+pub const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// The value of `Upgrade` in a request for a node's data.
 pub const TRANSFER_PROTOCOL: &str = "corten-transfer";
 /// Path of the kubelet API for that request.

@@ -1,14 +1,17 @@
 //! Priority: resolves a pod's PriorityClass to a priority value, and allows at most one global default class.
 
 use corten_api::names::Names;
-use corten_api::scan;
 use corten_api::status::Status;
+use corten_api::well_known::CONFINED_LABEL;
+use corten_api::{json, scan};
 use serde_json::Value;
 
 use super::{Attempt, Plugin, is_pod};
 use crate::storage;
 
 const CLASSES: &str = "priorityclasses";
+/// The pods of these classes preempt all others, and no node evicts them.
+const SYSTEM_PREFIX: &str = "system-";
 const PREEMPT: &str = "PreemptLowerPriority";
 
 pub(super) struct Priority;
@@ -56,6 +59,11 @@ fn global_default(write: &Attempt<'_>) -> Option<Value> {
     defaults.min_by_key(|class| class["value"].as_i64())
 }
 
+fn is_confined(write: &Attempt<'_>) -> Result<bool, Status> {
+    let namespace = write.find("namespaces", None, write.namespace.unwrap_or_default())?;
+    Ok(namespace.is_some_and(|namespace| json::label(&namespace, CONFINED_LABEL) == "true"))
+}
+
 fn resolve_priority(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
     let named = pod["spec"]["priorityClassName"].as_str().filter(|name| !name.is_empty()).map(str::to_owned);
     let class = match &named {
@@ -63,6 +71,11 @@ fn resolve_priority(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> 
         Some(name) => {
             let class = write.find(CLASSES, None, name)?;
             let missing = || write.forbidden(pod, &format!("no PriorityClass with name {name} was found"));
+            if name.starts_with(SYSTEM_PREFIX) && is_confined(write)? {
+                let why =
+                    format!("the namespace has the label {CONFINED_LABEL}, so it cannot use the PriorityClass {name}");
+                return Err(write.forbidden(pod, &why));
+            }
             Some(class.ok_or_else(missing)?)
         }
     };

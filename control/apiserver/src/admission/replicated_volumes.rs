@@ -46,7 +46,7 @@ pub(super) fn set_record(volume: &mut Value, record: Option<&Replication>) {
     }
 }
 
-fn is_replicated(volume: &Value) -> bool {
+pub(super) fn is_replicated(volume: &Value) -> bool {
     let csi = &volume["spec"]["csi"];
     csi["driver"] == DRIVER && is_requested(csi["volumeAttributes"][REPLICAS_PARAMETER].as_str()) == Ok(true)
 }

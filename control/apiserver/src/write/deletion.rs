@@ -109,7 +109,9 @@ pub(super) fn mark_for_deletion(
     if !was_marked {
         kind.mark_deleted(&mut new);
     }
-    (!is_removable(kind, &new)).then_some(new)
+    // The node of a running pod learns from the marked object that it has no grace period left.
+    let is_forced = before != Some(0) && matches!(kind.deletion(old, None), Deletion::Graceful { .. });
+    (is_forced || !is_removable(kind, &new)).then_some(new)
 }
 
 /// Returns the `deletionTimestamp` for a shortened grace period.

@@ -201,7 +201,22 @@ impl Pipeline {
 
     /// Removes an object, or marks it for deletion if it has finalizers or a grace period.
     pub(crate) async fn delete(&self, write: Write<'_>, options: &DeleteOptions) -> Result<Written, Status> {
-        self.run(&write.dry_run(options.dry_run), Intent::Delete(options)).await
+        let write = write.dry_run(options.dry_run);
+        let written = self.run(&write, Intent::Delete(options)).await?;
+        if written.removed || options.grace != Some(0) {
+            return Ok(written);
+        }
+        // A forced deletion has only marked the object so far.
+        let marked: Value = serde_json::from_slice(&written.object).map_err(Status::internal)?;
+        if !deletion::is_removable(&*write.target.kind, &marked) {
+            return Ok(written);
+        }
+        let uid = marked["metadata"]["uid"].as_str().map(str::to_owned);
+        let options = DeleteOptions { uid, grace: Some(0), dry_run: options.dry_run, ..DeleteOptions::default() };
+        match self.run(&write, Intent::InternalDelete(&options)).await {
+            Err(status) if ![404, 409].contains(&status.code) => Err(status),
+            _ => Ok(Written { removed: true, ..written }),
+        }
     }
 
     /// Deletes an object whose definition is being deleted. That deletion was admitted, so this one is not.

@@ -1,5 +1,6 @@
 //! Built-in mutating and validating admission plugins.
 
+use corten_store::{Txn, cluster_version};
 use expect_test::{Expect, expect};
 use http::Method;
 use serde_json::{Value, json};
@@ -113,6 +114,15 @@ async fn priority_class_name_resolves_to_priority() {
     )
     .await;
     assert_rejected(&api, PODS, &pod("a", json!({"priority": 7})), &expect![[r#"403 pods "a" is forbidden: the integer value of priority (7) must not be provided in pod spec; priority admission controller computed 5 from the given PriorityClass name"#]]).await;
+}
+
+#[tokio::test]
+async fn a_confined_namespace_cannot_use_the_system_priority_classes() {
+    let api = cluster().await;
+    let label = json!({"metadata": {"labels": {"corten.dev/confined": "true"}}}).to_string();
+    api.send(Method::PATCH, "/api/v1/namespaces/default", "application/merge-patch+json", label).await;
+    create(&api, PODS, &pod("plain", json!({}))).await;
+    assert_rejected(&api, PODS, &pod("a", json!({"priorityClassName": "system-node-critical"})), &expect![[r#"403 pods "a" is forbidden: the namespace has the label corten.dev/confined, so it cannot use the PriorityClass system-node-critical"#]]).await;
 }
 
 #[tokio::test]
@@ -384,6 +394,24 @@ async fn concurrent_creates_never_exceed_quota() {
     let count = |expected: u16| codes.iter().filter(|code| **code == expected).count();
     assert_eq!((count(201), count(403)), (20, 20), "{codes:?}");
     assert_eq!(quota_usage(&api, "q").await, r#"{"count/configmaps":"20"}"#);
+}
+
+#[tokio::test]
+async fn the_image_of_a_deleted_claim_counts_while_it_has_snapshots() {
+    let api = cluster().await;
+    let (_, raise) = cluster_version::raise(&api.store.snapshot(), cluster_version::VOLUME_IMAGES);
+    api.store.transact(Txn { compare: Vec::new(), then: vec![raise] }).await.unwrap();
+    let report = |report: &str| json!({"name": "v", "annotations": {"corten.dev/volume-report": report}});
+    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": report(r#"{"snapshots": {"s": {"created": 1}}}"#), "spec": {
+        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "2Gi"}, "persistentVolumeReclaimPolicy": "Delete",
+        "csi": {"driver": "local-volume.corten.dev", "volumeHandle": "v"}, "claimRef": {"namespace": "default", "name": "a", "uid": "1"},
+    }});
+    create(&api, "/api/v1/persistentvolumes", &volume).await;
+    create(&api, QUOTAS, &quota("q", json!({"hard": {"requests.storage": "3Gi"}}))).await;
+    assert_rejected(&api, CLAIMS, &claim("a", "2Gi"), &expect![[r#"403 persistentvolumeclaims "a" is forbidden: exceeded quota: q, requested: requests.storage=2Gi, used: requests.storage=2Gi, limited: requests.storage=3Gi; deleted claims hold requests.storage=2Gi until their VolumeSnapshots are deleted"#]]).await;
+    let patch = json!({"metadata": report("{}")}).to_string();
+    api.send(Method::PATCH, "/api/v1/persistentvolumes/v", "application/merge-patch+json", patch).await;
+    create(&api, CLAIMS, &claim("a", "2Gi")).await;
 }
 
 #[tokio::test]

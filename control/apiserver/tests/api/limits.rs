@@ -92,8 +92,8 @@ async fn the_watch_of_a_node_sees_its_pods_come_and_go() {
             api.delete(&format!("{PODS}/{name}?gracePeriodSeconds=0")).await;
         }
     };
-    let watch = api.watch_events("/api/v1/pods?watch=true&fieldSelector=spec.nodeName%3Dn1", 2);
-    assert_eq!(futures::future::join(watch, changes).await.0, ["ADDED own", "DELETED own"]);
+    let watch = api.watch_events("/api/v1/pods?watch=true&fieldSelector=spec.nodeName%3Dn1", 3);
+    assert_eq!(futures::future::join(watch, changes).await.0, ["ADDED own", "MODIFIED own", "DELETED own"]);
 }
 
 #[tokio::test]

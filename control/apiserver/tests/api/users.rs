@@ -136,7 +136,12 @@ async fn a_manager_gains_no_permission() {
     for (name, grant, warns) in [("a", "default/edit", true), ("b", "default/view", false), ("c", "shop/edit", false)] {
         let (_, outcome) = cluster.api.post(USERS, &add(name, &[grant])).await;
         assert_eq!(outcome["warnings"].to_string().contains("become root"), warns, "{grant}");
+        assert_eq!(outcome["warnings"].to_string().contains("confined=true"), warns, "{grant}");
     }
+    let level = json!({"name": "earlier", "labels": {"pod-security.kubernetes.io/enforce": "baseline"}});
+    cluster.api.post("/api/v1/namespaces", &json!({"metadata": level})).await;
+    let warnings = cluster.api.post(USERS, &add("d", &["earlier/edit"])).await.1["warnings"].to_string();
+    assert!(warnings.contains("system priority class") && !warnings.contains("become root"), "{warnings}");
 }
 
 #[tokio::test]

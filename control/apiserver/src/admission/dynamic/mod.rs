@@ -117,10 +117,16 @@ fn is_exempt(request: &AdmissionRequest<'_>) -> bool {
         Some("kube-node-lease") => Node::from_user(request.user).is_some(),
         _ => false,
     };
+    // The webhook may have run on the machine whose loss the arbiter must record.
+    let is_arbiter = || {
+        (Node::from_user(request.user).is_some() || request.user.name == "system:kube-controller-manager")
+            && request.old.is_some_and(super::replicated_volumes::is_replicated)
+    };
     let names = request.kind.names();
     matches!(request.origin, Origin::Server)
         || names.group == GROUP
         || (is(names, "coordination.k8s.io", "Lease") && is_heartbeat())
+        || (is(names, "", "PersistentVolume") && is_arbiter())
 }
 
 /// One call of a mutating webhook, or one evaluation of a mutating policy.

@@ -10,6 +10,7 @@
 
 mod matching;
 mod recount;
+mod released;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -195,6 +196,10 @@ fn check_hard_limits(write: &Attempt<'_>, quota: &Value, delta: &Amounts, object
         let exceeded = more.filter(|(name, more)| amount_of(used, name) + **more > amount_of(&hard, name));
         exceeded.map(|(name, _)| name).collect::<Vec<_>>()
     };
+    let is_claim = is(write.names(), "", "PersistentVolumeClaim");
+    let released = write.namespace.filter(|_| is_claim).map(|name| released::storage_of(write.snapshot, name));
+    let released = released.unwrap_or_default();
+    released.iter().for_each(|(name, amount)| *used.entry(name.clone()).or_default() += *amount);
     if exceeded(&used).is_empty() {
         return Ok(());
     }
@@ -208,8 +213,11 @@ fn check_hard_limits(write: &Attempt<'_>, quota: &Value, delta: &Amounts, object
         pairs.collect::<Vec<_>>().join(",")
     };
     let name = quota["metadata"]["name"].as_str().unwrap_or_default();
-    let why =
+    let mut why =
         format!("exceeded quota: {name}, requested: {}, used: {}, limited: {}", show(delta), show(&used), show(&hard));
+    if exceeded.iter().any(|name| released.contains_key(*name)) {
+        why += &format!("; deleted claims hold {} until their VolumeSnapshots are deleted", show(&released));
+    }
     Err(write.forbidden(object, &why))
 }
 

@@ -94,12 +94,16 @@ fn add_claim_usage(claim: &Value, used: &mut Amounts) {
     let requested = amount(&claim["spec"]["resources"]["requests"]["storage"]);
     // After a failed expansion the request may be lowered, but the allocated size still counts.
     let size = requested.max(amount(&claim["status"]["allocatedResources"]["storage"]));
-    used.insert("requests.storage".to_owned(), size);
     let beta = claim["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"].as_str();
-    if let Some(class) = beta.or(claim["spec"]["storageClassName"].as_str()).filter(|class| !class.is_empty()) {
-        used.insert(format!("{class}{CLASS_SUFFIX}persistentvolumeclaims"), Quantity::from_units(1));
-        used.insert(format!("{class}{CLASS_SUFFIX}requests.storage"), size);
-    }
+    let class = beta.or(claim["spec"]["storageClassName"].as_str()).filter(|class| !class.is_empty());
+    used.extend(storage_resources(class).map(|name| (name, size)));
+    used.extend(class.map(|class| (format!("{class}{CLASS_SUFFIX}persistentvolumeclaims"), Quantity::from_units(1))));
+}
+
+/// Returns the resources that storage of a class counts against.
+pub(super) fn storage_resources(class: Option<&str>) -> impl Iterator<Item = String> {
+    let of_class = class.map(|class| format!("{class}{CLASS_SUFFIX}requests.storage"));
+    of_class.into_iter().chain(["requests.storage".to_owned()])
 }
 
 /// Adds the maximum number of devices that a ResourceClaim can be allocated.

@@ -3,7 +3,9 @@
 use std::fmt;
 
 use corten_admin_api::users::Grant;
+use corten_api::json::label;
 use corten_api::status::Status;
+use corten_api::well_known::{CONFINED_LABEL, POD_SECURITY_LABEL};
 use corten_store::Snapshot;
 use serde_json::{Value, json};
 
@@ -11,7 +13,6 @@ use super::{Operation, name_of, names, not_found, objects};
 use crate::authz::escalation;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
-const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// A RoleBinding or a ClusterRoleBinding.
 pub(super) struct Binding(pub(super) Value);
@@ -140,7 +141,7 @@ impl Operation {
     pub(super) async fn ensure_namespace(&mut self, binding: &Binding) -> Result<(), Status> {
         let Some(name) = binding.namespace() else { return Ok(()) };
         if self.storage().snapshot().get(&crate::storage::key("namespaces", None, name)).is_none() {
-            let metadata = json!({"name": name, "labels": {ENFORCE_LABEL: "baseline"}});
+            let metadata = json!({"name": name, "labels": {POD_SECURITY_LABEL: "baseline", CONFINED_LABEL: "true"}});
             self.create("/api/v1/namespaces", &json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}))
                 .await?;
             self.outcome.notes.push(format!("Created the namespace {name}, with the Pod Security level baseline."));
@@ -148,21 +149,35 @@ impl Operation {
         Ok(())
     }
 
-    /// Warns of the namespaces in which a user can create privileged pods.
+    /// Warns of the namespaces in which a user can create pods that are privileged, or that displace all others.
     pub(super) fn warn_of_root_access(&mut self, name: &str) {
         let user = self.server.caller(crate::identity::Identity::new(name, &[]));
+        if user.authorize("*", "*", "*", "", "").is_ok() {
+            return;
+        }
+        let has_level = |namespace: &Value| matches!(label(namespace, POD_SECURITY_LABEL), "baseline" | "restricted");
         let open = objects(&self.snapshot, "namespaces", None, |namespace| {
             let may_create =
                 |(group, resource)| user.authorize("create", group, resource, name_of(namespace), "").is_ok();
-            !matches!(namespace["metadata"]["labels"][ENFORCE_LABEL].as_str(), Some("baseline" | "restricted"))
+            (!has_level(namespace) || label(namespace, CONFINED_LABEL).is_empty())
                 && [("", "pods"), ("apps", "deployments"), ("batch", "jobs")].into_iter().any(may_create)
         });
-        if !open.is_empty() && user.authorize("*", "*", "*", "", "").is_err() {
-            let open = open.iter().map(name_of).collect::<Vec<_>>().join(" ");
-            self.outcome.warnings.push(format!(
-                "{name} can become root on the nodes through a privileged pod; to prevent that, run `kubectl label \
-                 --overwrite namespace {open} {ENFORCE_LABEL}=baseline`"
-            ));
+        let (unconfined, privileged): (Vec<_>, Vec<_>) = open.iter().partition(|namespace| has_level(namespace));
+        for (namespaces, risk, level) in [
+            (
+                privileged,
+                "become root on the nodes through a privileged pod",
+                format!("{POD_SECURITY_LABEL}=baseline "),
+            ),
+            (unconfined, "displace all other pods through a system priority class", String::new()),
+        ] {
+            let namespaces = Vec::from_iter(namespaces.into_iter().map(name_of)).join(" ");
+            self.outcome.warnings.extend((!namespaces.is_empty()).then(|| {
+                format!(
+                    "{name} can {risk}; to prevent that, run `kubectl label --overwrite namespace {namespaces} \
+                     {level}{CONFINED_LABEL}=true`"
+                )
+            }));
         }
     }
 }

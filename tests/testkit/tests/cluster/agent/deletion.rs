@@ -67,10 +67,22 @@ async fn a_forced_deletion_leaves_nothing_behind() -> Result<()> {
     wait_for_pod(&cluster, "Running c=running+/0").await?;
     delete(&cluster, Some(0)).await?;
     wait_for_deletion(&cluster).await?;
-    // As upstream, the process still gets the grace period from the pod spec.
-    cluster.advance(seconds(21)).await;
+    cluster.advance(seconds(3)).await;
     assert_eq!(journal(&machine)[2..], ["signal web/c 15", "kill web/c", "remove web"]);
     assert!(machine.network.links().is_empty() && !machine.has_pod_dir(&uid));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forced_deletion_ends_an_earlier_grace_period() -> Result<()> {
+    let (cluster, machine) = one_machine().await?;
+    create(&cluster, running("stubborn")).await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    for grace in [None, Some(0)] {
+        delete(&cluster, grace).await?;
+        cluster.advance(seconds(3)).await;
+    }
+    assert_eq!(journal(&machine)[2..], ["signal web/c 15", "kill web/c", "remove web"]);
     Ok(())
 }
 
