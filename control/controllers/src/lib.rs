@@ -56,6 +56,7 @@ mod taint_eviction;
 mod terminated_pod_gc;
 mod ttl_after_finished;
 mod volume_expansion;
+mod volume_generations;
 mod volume_snapshots;
 
 use corten_base::{Clock, Random, Tasks};
@@ -166,6 +167,7 @@ const CONTROLLERS: &[(&str, Controller)] = &[
     ("ephemeral-volume", |cx| ephemeral_volumes::run(cx).boxed()),
     ("attachdetach", |cx| attach_detach::run(cx).boxed()),
     ("volume-expand", |cx| volume_expansion::run(cx).boxed()),
+    ("volume-generation", |cx| volume_generations::run(cx).boxed()),
     ("replicated-volume", |cx| replicated_volumes::run(cx).boxed()),
     ("volume-snapshot", |cx| volume_snapshots::run(cx).boxed()),
     ("bootstrap-token-cleaner", |cx| bootstrap_tokens::run(cx).boxed()),

@@ -10,6 +10,7 @@ pub mod codec;
 pub mod compose;
 pub mod cron;
 pub mod field;
+pub mod generation;
 pub mod ip_family;
 pub mod json;
 pub mod label;

@@ -152,6 +152,20 @@ pub fn is_pending(volume: &PersistentVolume) -> bool {
     is_image(volume) && annotation(&volume.metadata, LOCAL_PATH_STATE_ANNOTATION) == Some("pending")
 }
 
+/// Whether an image may have snapshots that nobody has deleted. They outlive its claim.
+#[must_use]
+pub fn has_snapshots(volume: &PersistentVolume) -> bool {
+    if !is_image(volume) || is_pending(volume) {
+        return false;
+    }
+    let requests = requests(volume);
+    let is_kept = |(name, state): (&String, &Snapshot)| {
+        matches!(state, Snapshot::Created(_)) && requests.get(name) != Some(&Request::Delete)
+    };
+    requests.values().any(|request| *request == Request::Create)
+        || Report::of(volume).is_none_or(|report| report.snapshots.iter().any(is_kept))
+}
+
 /// Returns an attribute of a volume.
 #[must_use]
 pub fn attribute<'a>(volume: &'a PersistentVolume, name: &str) -> Option<&'a str> {
@@ -188,6 +202,14 @@ pub fn image_bytes(capacity: u64, reserve_percent: u64) -> u64 {
     u64::try_from(bytes.next_multiple_of(1 << 20)).unwrap_or(u64::MAX)
 }
 
+/// Returns the capacity that files need which take `disk_bytes`, unless they fit into an image of this size. Files that
+/// share blocks in one image do not share them in a copy.
+#[must_use]
+pub fn larger_capacity(disk_bytes: u64, image_bytes: u64) -> Option<u64> {
+    let needed = disk_bytes.saturating_add(disk_bytes / 16);
+    (needed > image_bytes.saturating_sub(OVERHEAD_BYTES / 2)).then(|| needed.div_ceil(1 << 20).saturating_mul(1 << 20))
+}
+
 /// Returns the size of a volume's image for a capacity.
 #[must_use]
 pub fn size_of_image(volume: &PersistentVolume, capacity: u64) -> u64 {
@@ -207,7 +229,7 @@ pub fn capacity(volume: &PersistentVolume) -> u64 {
     storage.map_or(0, |quantity| bytes(&quantity.0))
 }
 
-fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+pub(crate) fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
@@ -226,6 +248,12 @@ mod tests {
         assert_eq!(image_bytes(u64::MAX, 1000), u64::MAX);
         assert_eq!([None, Some("0")].map(reserve_percent), [Ok(100), Ok(0)]);
         assert!(["-1", "50%", "1001", ""].iter().all(|value| reserve_percent(Some(value)).is_err()));
+    }
+
+    #[test]
+    fn a_capacity_is_raised_only_for_files_that_exceed_the_reserve() {
+        let raised = |mebibytes: u64| larger_capacity(mebibytes << 20, image_bytes(64 << 20, 100)).map(|it| it >> 20);
+        assert_eq!([64, 200, 440].map(raised), [None, None, Some(468)]);
     }
 
     #[test]

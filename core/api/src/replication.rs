@@ -51,11 +51,18 @@ pub struct Replication {
     /// The copy that was the last holder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<usize>,
+    /// The size of the device, which a restored volume may understate. It is 0 if no node has recorded it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub bytes: u64,
     /// `None` where no node has been found.
     pub replicas: [Option<Replica>; 2],
     /// Copies that were replaced. Their nodes delete them once both others are current.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retired: Vec<Replica>,
+}
+
+fn is_zero(bytes: &u64) -> bool {
+    *bytes == 0
 }
 
 /// One copy.
@@ -143,6 +150,12 @@ impl Replication {
     #[must_use]
     pub fn next(&self) -> String {
         Self { revision: self.revision.wrapping_add(1), ..self.clone() }.to_string()
+    }
+
+    /// Returns the size that each copy of the volume needs for a capacity.
+    #[must_use]
+    pub fn image_bytes(&self, volume: &PersistentVolume, capacity: u64) -> u64 {
+        self.bytes.max(local_volume::size_of_image(volume, capacity))
     }
 
     /// Returns the copies that are not retired.

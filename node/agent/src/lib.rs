@@ -231,8 +231,14 @@ impl Agent {
             let eviction_manager =
                 EvictionManager::new(Arc::clone(config), self.lookup(), stats, eviction_recorder, logs);
             let volumes_dir = volumes::local_path_dir(&config.data_dir);
-            let local_volumes =
-                LocalVolumeManager::new(config.client.clone(), name, volumes_dir, config.volume_images.clone());
+            let (generations, own_node) = (Arc::clone(&shared.volumes.generations), nodes.clone());
+            let local_volumes = LocalVolumeManager::new(
+                config.client.clone(),
+                name,
+                volumes_dir,
+                config.volume_images.clone(),
+                Arc::clone(&generations),
+            );
             let image_support = config.volume_images.as_ref().map(|images| {
                 let (passes, bound) = (eviction_manager.node_fs(), local_volumes.bound_volumes());
                 volumes::publish_image_support(images, &config.client, nodes.clone(), name, passes, bound)
@@ -272,7 +278,8 @@ impl Agent {
                 () = cancel.cancelled() => {}
                 () = node_status.run(&self.ready) => {}
                 () = PodManager::run(shared) => {}
-                () = local_volumes.run(&self.warnings) => {}
+                () = local_volumes.run(&self.warnings, &on_change) => {}
+                () = generations.publish(&config.client, own_node, name) => {}
                 Some(()) = OptionFuture::from(image_support) => {}
                 Some(()) = OptionFuture::from(replicas) => {}
                 () = metrics_history::record(config, &self.lookup, &self.stats) => {}

@@ -27,6 +27,7 @@ mod volume;
 
 mod images;
 
+mod records;
 mod replica;
 mod staged;
 
@@ -34,6 +35,7 @@ pub use error::Error;
 pub use images::{EXTENSION, Images};
 pub use loop_device::remove_unused as remove_unused_devices;
 pub use programs::check_support;
+pub use records::Records;
 pub use replica::{Devices, Replica, ReplicaMount};
 pub use staged::Staged;
 pub use volume::{DATA, TemporarySnapshot, Volume};

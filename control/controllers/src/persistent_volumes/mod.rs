@@ -221,7 +221,7 @@ impl Binder {
             Some(reference) => self.claim(cx, reference).await?,
             None => None,
         };
-        let steps = plan::volume(&volume, claim.as_deref());
+        let steps = plan::volume(&volume, claim.as_deref(), cx.config.clock.now());
         if steps.contains(&Step::EnqueueClaim)
             && let Some(reference) = claim_of(&volume)
         {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::StorageClass;
-use corten_api::well_known::SELECTED_NODE_ANNOTATION;
+use corten_api::well_known::{RETAIN_UNTIL_ANNOTATION, SELECTED_NODE_ANNOTATION};
+use corten_base::Timestamp;
 use kube::ResourceExt;
 use serde_json::{Map, Value, json};
 
@@ -257,7 +258,7 @@ fn set_phase(volume: &PersistentVolume, phase: &str) -> Option<Step> {
 
 /// Plans the phase of a volume. `claim` is the claim that it refers to; `None` if that does not exist, as confirmed by
 /// the API server.
-pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Vec<Step> {
+pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>, now: Timestamp) -> Vec<Step> {
     let Some(reference) = claim_of(volume) else { return set_phase(volume, "Available").into_iter().collect() };
     let Some(uid) = uid_of(reference) else {
         let mut steps: Vec<Step> = set_phase(volume, "Available").into_iter().collect();
@@ -265,7 +266,7 @@ pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeC
         return steps;
     };
     let Some(claim) = claim.filter(|claim| claim.metadata.uid.as_deref() == Some(uid)) else {
-        return reclaim(volume);
+        return reclaim(volume, now);
     };
     match volume_of(claim) {
         "" => {
@@ -283,7 +284,9 @@ pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeC
         }
         name if name == volume.name_any() => set_phase(volume, "Bound").into_iter().collect(),
         // The claim is bound to another volume.
-        _ if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => reclaim(volume),
+        _ if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
+            reclaim(volume, now)
+        }
         _ => unbind(volume),
     }
 }
@@ -294,7 +297,7 @@ fn policy(volume: &PersistentVolume) -> &str {
 }
 
 /// Applies the reclaim policy to a volume whose claim is deleted.
-fn reclaim(volume: &PersistentVolume) -> Vec<Step> {
+fn reclaim(volume: &PersistentVolume, now: Timestamp) -> Vec<Step> {
     let failed = |reason, message: String| {
         if phase_of_volume(volume) == "Failed" {
             return Vec::new();
@@ -302,7 +305,20 @@ fn reclaim(volume: &PersistentVolume) -> Vec<Step> {
         let patch = json!({"status": {"phase": "Failed", "message": message, "reason": null}});
         vec![Step::VolumeStatus { name: volume.name_any(), patch }, warning_event(reason, message)]
     };
+    let until = annotation(&volume.metadata, RETAIN_UNTIL_ANNOTATION).and_then(|text| text.parse::<Timestamp>().ok());
     match policy(volume) {
+        // A restored object may have deleted the claim. No provisioner acts before the volume is released.
+        "Delete" if phase_of_volume(volume) != "Released" && until.is_some_and(|until| now < until) => {
+            let patch = json!({
+                "metadata": {"annotations": {RETAIN_UNTIL_ANNOTATION: null}},
+                "spec": {"persistentVolumeReclaimPolicy": "Retain"},
+            });
+            let message = "Its claim was deleted soon after a restore, so its data is kept. To delete it, set \
+                           persistentVolumeReclaimPolicy to Delete.";
+            let retain =
+                vec![Step::Volume { name: volume.name_any(), patch }, warning_event("VolumeRetained", message)];
+            [retain, released(volume)].concat()
+        }
         "Recycle" => failed("VolumeFailedRecycle", "No recycler plugin found for the volume!".to_owned()),
         // Its provisioner deletes it once it is `Released`.
         "Delete" if annotation(&volume.metadata, PROVISIONED_BY).is_some() => released(volume),

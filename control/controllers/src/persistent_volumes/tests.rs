@@ -190,11 +190,11 @@ fn bound_claim() -> Value {
 fn bound_claim_and_volume_need_no_changes() {
     let bound = volume("v", changed(claim_ref("c", "1"), json!({"status": {"phase": "Bound"}})));
     assert_eq!(plan_claim(&claim(bound_claim()), &[Arc::clone(&bound)]), "");
-    assert_eq!(shown(plan::volume(&bound, Some(&claim(bound_claim())))), "");
+    assert_eq!(shown(plan::volume(&bound, Some(&claim(bound_claim())), Default::default())), "");
     // A message and reason set by others are kept.
     let with_message =
         changed(claim_ref("c", "1"), json!({"status": {"phase": "Bound", "message": "m", "reason": "r"}}));
-    assert_eq!(shown(plan::volume(&volume("v", with_message), Some(&claim(bound_claim())))), "");
+    assert_eq!(shown(plan::volume(&volume("v", with_message), Some(&claim(bound_claim())), Default::default())), "");
 }
 
 #[test]
@@ -303,6 +303,20 @@ fn a_claim_without_a_class_gets_the_default_one_later() {
 }
 
 #[test]
+fn a_volume_is_retained_before_it_is_released_soon_after_a_restore() {
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": "example.com/disks", "corten.dev/retain-until": "1970-01-02T00:00:00Z"});
+    let restored =
+        json!({"metadata": {"annotations": annotations}, "spec": {"persistentVolumeReclaimPolicy": "Delete"}});
+    let volume = volume("v", changed(changed(claim_ref("c", "1"), json!({"status": {"phase": "Bound"}})), restored));
+    let is_retained = |now: &str| {
+        let steps = shown(plan::volume(&volume, None, now.parse().unwrap()));
+        assert!(steps.lines().last().unwrap().contains("Released"), "{steps}");
+        steps.lines().next().unwrap().contains("Retain")
+    };
+    assert_eq!(["1970-01-01T23:00:00Z", "1970-01-02T01:00:00Z"].map(is_retained), [true, false]);
+}
+
+#[test]
 fn a_volume_follows_its_claim() {
     let phase = |phase: &str| json!({"status": {"phase": phase}});
     let policy = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
@@ -310,7 +324,7 @@ fn a_volume_follows_its_claim() {
     let by_controller = json!({"metadata": {"annotations": {"pv.kubernetes.io/bound-by-controller": "yes"}}});
     let was = |change: Value| changed(changed(claim_ref("c", "1"), phase("Bound")), change);
     let show = |volume: Arc<PersistentVolume>, claim: Option<PersistentVolumeClaim>| {
-        shown(plan::volume(&volume, claim.as_ref()))
+        shown(plan::volume(&volume, claim.as_ref(), Default::default()))
     };
     let elsewhere = || Some(claim(changed(bound_claim(), json!({"spec": {"volumeName": "w"}}))));
     let dynamic = changed(policy("Delete"), provisioned.clone());

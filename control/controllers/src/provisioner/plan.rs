@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::StorageClass;
-use corten_api::local_volume::{self, DRIVER, Report, Request, SOURCE_ATTRIBUTE, Snapshot, Support};
+use corten_api::local_volume::{self, DRIVER, Report, SOURCE_ATTRIBUTE, Support};
 use corten_api::replication::{self, MIN_SERVERS};
 use corten_api::well_known::{self, HOSTNAME_LABEL};
 use corten_base::Timestamp;
@@ -162,7 +162,10 @@ pub(super) fn volume_action(volume: &PersistentVolume, node_exists: bool, now: T
     let held = has(FINALIZER) && !has("kubernetes.io/pv-protection");
     let phase = phase_of_volume(volume);
     match volume.metadata.deletion_timestamp {
-        None if phase == "Released" && policy == Some("Delete") && !(node_exists && has_snapshots(volume)) => {
+        None if phase == "Released"
+            && policy == Some("Delete")
+            && !(node_exists && local_volume::has_snapshots(volume)) =>
+        {
             VolumeAction::Delete
         }
         None if local_volume::is_pending(volume) && !matches!(phase, "Bound" | "Released") => {
@@ -175,19 +178,6 @@ pub(super) fn volume_action(volume: &PersistentVolume, node_exists: bool, now: T
         Some(_) if held && !node_exists => VolumeAction::RemoveFinalizer,
         _ => VolumeAction::Nothing,
     }
-}
-
-/// Whether an image may have snapshots that nobody has deleted. They outlive its claim.
-fn has_snapshots(volume: &PersistentVolume) -> bool {
-    if !local_volume::is_image(volume) || local_volume::is_pending(volume) {
-        return false;
-    }
-    let requests = local_volume::requests(volume);
-    let is_kept = |(name, state): (&String, &Snapshot)| {
-        matches!(state, Snapshot::Created(_)) && requests.get(name) != Some(&Request::Delete)
-    };
-    requests.values().any(|request| *request == Request::Create)
-        || Report::of(volume).is_none_or(|report| report.snapshots.iter().any(is_kept))
 }
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ impl Controller {
         let siblings = pods.iter().flat_map(|pod| self.volumes_of(pod)).filter_map(|other| Replication::of(&other));
         let preferred =
             siblings.flat_map(|other| other.replicas).flatten().map(|replica| replica.node).collect::<Vec<_>>();
-        let image_bytes = local_volume::size_of_image(volume, local_volume::capacity(volume));
+        let image_bytes = record.image_bytes(volume, local_volume::capacity(volume));
         let node =
             choose(&self.nodes.list(), &Wanted { taken: &taken, image_bytes, pods, preferred: &preferred })?.name_any();
         let random = cx.config.random.bytes16();

@@ -25,6 +25,11 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
     if let Some(finding) = containers::tiny_memory_limit(pod) {
         return finding.into();
     }
+    // Whatever else goes wrong follows from a volume that cannot be used.
+    let mut used = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
+    if let Some(claim) = used.find(|claim| pod.pod.ready_since.is_none() && super::storage::is_waiting(cx, claim)) {
+        return cx.examine(claim);
+    }
     // After a restart of its node, a pod stays in this phase while its volumes are mounted again.
     if pod.status["phase"] == "Running"
         && pod.condition("PodReadyToStartContainers")["status"] == "False"

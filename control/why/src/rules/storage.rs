@@ -15,6 +15,9 @@ use crate::snapshot::Lookup;
 const STORAGE_CLASS: (&str, &str) = ("storage.k8s.io", "StorageClass");
 /// A compose file gives its volumes no size, so their claims have this placeholder.
 const COMPOSE_SIZE: &str = "1Gi";
+/// The reason of a warning that is repeated while a restored volume is held, and the time for which it counts.
+const HELD: &str = "VolumeHeld";
+const HELD_SECONDS: i64 = 45;
 
 pub(super) fn claim<'a>(cx: &Context<'a>, claim: &'a Object) -> Diagnosis {
     let mut diagnosis = binding(cx, claim);
@@ -95,6 +98,15 @@ fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
                 diagnosis.add(finding.with_event(Some(event)));
                 continue;
             }
+            HELD if cx.since(event.time()) >= HELD_SECONDS => continue,
+            HELD => {
+                let summary =
+                    format!("The volume of claim {:?} is held since a restore, and may be outdated.", claim.name);
+                let finding = Finding::new(Cause::VolumeMountFailed, claim, summary)
+                    .next("Do what the event says. `corten volume ls` shows the data of all nodes.");
+                diagnosis.add(finding.with_event(Some(event)));
+                continue;
+            }
             "ReplicaFailed" => {
                 Finding::new(Cause::VolumeDegraded, claim, format!("A copy of claim {:?} has failed.", claim.name))
                     .next("Remove the cause that the event names. If it lasts, another node with room gets the copy.")
@@ -117,6 +129,12 @@ fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
         diagnosis.add(finding.warning().with_event(Some(event)).with(Source::Spec, request(claim)));
     }
     diagnosis
+}
+
+/// Whether a bound claim waits for its current data.
+pub(super) fn is_waiting(cx: &Context<'_>, claim: &Object) -> bool {
+    let is_held = |event: &Event| event.reason == HELD && cx.since(event.time()) < HELD_SECONDS;
+    is_unavailable(claim) || cx.warnings(claim).iter().any(is_held)
 }
 
 /// Whether a claim is replicated, and waits for a current copy.

@@ -8,7 +8,7 @@ use crate::object::{Event, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};
 
 /// Warnings of built-in kinds whose problem a rule finds for as long as it lasts.
-const COVERED: [&str; 27] = [
+const COVERED: [&str; 28] = [
     "BackOff",
     "ErrImageNeverPull",
     "Failed",
@@ -33,6 +33,7 @@ const COVERED: [&str; 27] = [
     "Unhealthy",
     "VolumeAlmostFull",
     "VolumeFailover",
+    "VolumeHeld",
     "VolumeOverClaim",
     "VolumeReadOnly",
     "VolumeUnavailable",

@@ -10,9 +10,8 @@ use corten_api::selector::selects_node;
 use kube::ResourceExt;
 
 use super::csi::CsiVolume;
-use super::nfs;
 use super::render::VolumePlan;
-use super::{VolumeError, Volumes};
+use super::{VolumeError, Volumes, exclusive, nfs};
 use crate::plugins;
 use crate::sources::PodSources;
 
@@ -47,6 +46,10 @@ impl Volumes {
             .any(|device| device.name == volume.name);
         let read_only = volume.persistent_volume_claim.as_ref().and_then(|source| source.read_only) == Some(true);
         check_volume_mode(&found, used_as_block).map_err(set_up)?;
+        if exclusive::is_exclusive(&found) {
+            let (dir, uid, name) = (self.pods_dir.clone(), pod.uid().unwrap_or_default(), found.name_any());
+            corten_base::try_blocking(move || exclusive::acquire(&dir, &uid, &name)).await?;
+        }
         if corten_api::local_volume::is_image(&found) {
             return self.plan_image(&found, read_only).await.map_err(set_up);
         }

@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::{ObjectReference, PersistentVolume};
+use corten_api::generation::{self, Hold};
 use corten_api::local_volume;
 use corten_api::quantity::Quantity;
 use corten_api::well_known;
@@ -133,7 +134,7 @@ pub(super) fn expose(path: &Path, target: &Path) {
 impl Volumes {
     /// Mounts the image of a volume, unless it is mounted.
     pub(super) async fn plan_image(&self, volume: &PersistentVolume, read_only: bool) -> Result<VolumePlan, String> {
-        check_not_moving(volume)?;
+        check_available(volume)?;
         let images = self.images.clone().ok_or("this node does not support images")?;
         let name = volume.name_any();
         if local_volume::is_pending(volume) {
@@ -144,6 +145,7 @@ impl Volumes {
         }
         // Backup tools look for the data of a CSI volume in this directory.
         let exposed = format!("{name}/mount");
+        self.generations.record(volume).await;
         let volume = volume.clone();
         let opened = corten_base::blocking(move || images::open(&images, &volume)).await;
         let opened = opened.map_err(|error| error.to_string())?;
@@ -160,7 +162,7 @@ impl Volumes {
     /// Creates the directory of a new local-path volume, and checks that of an existing one. Ignores other volumes.
     pub(super) async fn ensure_provisioned_dir(&self, volume: &PersistentVolume) -> Result<(), VolumeError> {
         let Some(path) = self.provisioned_dir(volume) else { return Ok(()) };
-        check_not_moving(volume).map_err(|message| VolumeError::SetUp { volume: volume.name_any(), message })?;
+        check_available(volume).map_err(|message| VolumeError::SetUp { volume: volume.name_any(), message })?;
         let state = state(volume, self.started, self.clock.now());
         let previous = recorded_path(volume).filter(|recorded| *recorded != path).map(Path::to_owned);
         let name = volume.name_any();
@@ -168,6 +170,7 @@ impl Volumes {
             ensure(path, previous, state).map_err(|error| VolumeError::SetUp { volume: name, message: chain(&error) })
         })
         .await?;
+        self.generations.record(volume).await;
         if state == State::Created {
             return Ok(());
         }
@@ -185,7 +188,10 @@ impl Volumes {
     }
 }
 
-fn check_not_moving(volume: &PersistentVolume) -> Result<(), String> {
+fn check_available(volume: &PersistentVolume) -> Result<(), String> {
+    if let Some(hold) = Hold::of(volume) {
+        return Err(hold.describe(&generation::claim(volume).unwrap_or_default()));
+    }
     volume.annotations().get(well_known::MOVING_FROM_ANNOTATION).map_or(Ok(()), |node| {
         Err(format!("its data is being moved here from {node}; if that has stopped, repeat `corten volume move`"))
     })

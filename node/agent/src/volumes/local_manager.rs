@@ -5,12 +5,13 @@
 //! Invariant: data is removed only if its volume is being deleted and has the Delete reclaim policy, never
 //! because the volume cannot be found.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::PersistentVolume;
+use corten_api::generation::Hold;
 use corten_api::local_volume::{self, REPORT_ANNOTATION, Report, Snapshot};
 use corten_api::replication::{self, Replication};
 use corten_api::well_known::{self, LOCAL_PATH_STATE_ANNOTATION, MOVING_FROM_ANNOTATION};
@@ -26,7 +27,7 @@ use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{LocalVolume, LocalVolumes, VolumeError, images, local, tree};
+use super::{Generations, LocalVolume, LocalVolumes, VolumeError, images, local, tree};
 use crate::warnings::Warnings;
 
 /// Finalizer that protects a volume while it is bound to a claim.
@@ -46,6 +47,7 @@ pub(crate) struct LocalVolumeManager {
     node: String,
     dir: PathBuf,
     images: Option<Images>,
+    generations: Arc<Generations>,
     /// The images, and the deleted volumes that await cleanup.
     managed: Mutex<BTreeMap<String, PersistentVolume>>,
     bound: watch::Sender<LocalVolumes>,
@@ -54,12 +56,19 @@ pub(crate) struct LocalVolumeManager {
 
 impl LocalVolumeManager {
     /// Creates a manager for the volumes of `node`, which are under `dir`.
-    pub(crate) fn new(client: Client, node: &str, dir: PathBuf, images: Option<Images>) -> Arc<Self> {
+    pub(crate) fn new(
+        client: Client,
+        node: &str,
+        dir: PathBuf,
+        images: Option<Images>,
+        generations: Arc<Generations>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             client,
             node: node.to_owned(),
             dir,
             images,
+            generations,
             managed: Mutex::default(),
             bound: watch::Sender::default(),
             queue: Queue::default(),
@@ -76,8 +85,8 @@ impl LocalVolumeManager {
         self.queue.add_now(Key::new("", volume));
     }
 
-    /// Runs until the future is dropped.
-    pub(crate) async fn run(self: Arc<Self>, warnings: &Warnings) {
+    /// Runs until the future is dropped. `on_released` is called when a volume is no longer held.
+    pub(crate) async fn run(self: Arc<Self>, warnings: &Warnings, on_released: &(dyn Fn(&str) + Sync)) {
         if let Some(images) = self.images.clone() {
             // The next new image tries again.
             let _ = blocking(move || images.remove_abandoned()).await;
@@ -90,10 +99,11 @@ impl LocalVolumeManager {
             }
         };
         let working = run_controller("local-path", self.queue.clone(), WORKERS, CancellationToken::new(), work);
-        tokio::join!(self.watch_volumes(warnings), working);
+        tokio::join!(self.watch_volumes(warnings, on_released), working);
     }
 
-    async fn watch_volumes(&self, warnings: &Warnings) {
+    async fn watch_volumes(&self, warnings: &Warnings, on_released: &(dyn Fn(&str) + Sync)) {
+        let mut held = BTreeSet::new();
         let config = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", self.node));
         let mut events = corten_client::events::<PersistentVolume>(self.client.clone(), config);
         while let Some(event) = events.next().await {
@@ -102,6 +112,14 @@ impl LocalVolumeManager {
             else {
                 continue;
             };
+            if let Event::InitApply(volume) | Event::Apply(volume) = &event {
+                self.generations.record(volume).await;
+                if Hold::of(volume).is_some() {
+                    held.insert(volume.name_any());
+                } else if held.remove(&volume.name_any()) {
+                    on_released(&volume.name_any());
+                }
+            }
             self.bound.send_modify(|bound| track(bound, &event, &self.dir));
             let is_complete = !matches!(event, Event::Init | Event::InitApply(_));
             let mut managed = self.managed.lock();
@@ -181,6 +199,9 @@ impl LocalVolumeManager {
             (None, None) => Ok(()),
         };
         blocking(remove).await.map_err(|error| error.to_string())??;
+        if has_delete_policy(volume) {
+            self.generations.forget(volume.name_any()).await;
+        }
         let remaining: Vec<&String> = volume.finalizers().iter().filter(|finalizer| *finalizer != FINALIZER).collect();
         self.patch(volume, json!({"finalizers": remaining, "resourceVersion": volume.resource_version()})).await
     }

@@ -4,6 +4,7 @@
 //! ```text
 //! volumes/kubernetes.io~<plugin>/<name>/   one directory per volume; for CSI volumes see csi/mod.rs
 //! volume-subpaths/<volume>/<container>/<n> bind mounts of `subPath` targets
+//! exclusive-volumes/<name>/                marks the pod as the one user of a ReadWriteOncePod volume
 //! containers/<name>/<n>.termination-log    termination messages
 //! etc-hosts  hostname  resolv.conf
 //! ```
@@ -16,7 +17,9 @@ mod claims;
 mod csi;
 mod devices;
 mod error;
+mod exclusive;
 mod fs_stats;
+mod generations;
 mod host_path;
 mod image_support;
 mod images;
@@ -61,6 +64,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use csi::Csi;
 pub(crate) use error::VolumeError;
+pub(crate) use generations::Generations;
 pub(crate) use image_support::publish as publish_image_support;
 pub(crate) use local::{LocalVolume, LocalVolumes, root_dir as local_path_dir};
 pub(crate) use local_manager::LocalVolumeManager;
@@ -89,6 +93,7 @@ pub(crate) struct Volumes {
     /// Contains one directory per local-path volume provisioned on this node.
     local_dir: PathBuf,
     images: Option<corten_volume::Images>,
+    pub(crate) generations: Arc<Generations>,
     node: Arc<NodeInfo>,
     sources: Arc<Sources>,
     csi: Arc<Csi>,
@@ -138,6 +143,7 @@ impl Volumes {
         Self {
             data_dir,
             pods_dir,
+            generations: Generations::new(&local_dir),
             local_dir,
             images: None,
             node,
@@ -328,7 +334,12 @@ impl Volumes {
         // Remove subPath bind mounts first: they keep their volumes busy.
         self.remove(uid, sub_path::bind_dir(&dir)).await?;
         self.csi.unmount(uid).await.map_err(VolumeError::Pod)?;
-        self.remove(uid, dir).await
+        let frees_volumes = exclusive::holds_any(&dir);
+        self.remove(uid, dir).await?;
+        if frees_volumes {
+            self.sources.notify_volumes(None);
+        }
+        Ok(())
     }
 
     /// Removes a pod directory and the mounts inside it. The kernel may block on an unresponsive storage server, so

@@ -31,13 +31,16 @@ fn run_scenario(sandbox: &Sandbox) -> Result<()> {
     let [dir] = &dirs[..] else { anyhow::bail!("{dirs:?}") };
     let metadata = fs::metadata(dir.join("kept")).context("the pod's file")?;
     ensure!((metadata.uid(), metadata.gid()) == (1000, 2000), "{} {}", metadata.uid(), metadata.gid());
+    a_later_claim_gets_its_data_back_after_a_rollback(sandbox, &snapshot, dir)?;
     fs::write(dir.join("kept"), "original")?;
-    let current = a_rollback_keeps_the_data_of_a_later_claim(sandbox, &snapshot, dir)?;
-    a_lost_volume_fails_to_mount(sandbox, &current)?;
+    // The agent's directory may be a mount point, so the data stays inside it.
+    let copy = dir.with_file_name("copy");
+    fs::rename(dir, &copy)?;
+    a_lost_volume_fails_to_mount(sandbox, dir)?;
 
     // The claim gets the original data, and the data directory moves.
     sandbox.corten("down", NONE).run()?;
-    fs::rename(dir, current)?;
+    fs::rename(copy, dir)?;
     let moved = sandbox.dir().join("moved");
     fs::rename(sandbox.data_dir(), &moved)?;
     let corten =
@@ -54,20 +57,20 @@ fn snapshot_command(sandbox: &Sandbox, verb: &str, file: &Path) -> Result<String
     program.args([&sandbox.data_dir(), file]).run()
 }
 
-/// Returns the directory of the claim that is created after the rollback.
-fn a_rollback_keeps_the_data_of_a_later_claim(sandbox: &Sandbox, snapshot: &Path, dir: &Path) -> Result<PathBuf> {
+fn a_later_claim_gets_its_data_back_after_a_rollback(sandbox: &Sandbox, snapshot: &Path, dir: &Path) -> Result<()> {
+    fs::write(dir.join("later"), "")?;
     sandbox.corten("down", NONE).run()?;
     snapshot_command(sandbox, "restore", snapshot)?;
     sandbox.resume()?;
     apply(sandbox, "data.yaml")?;
     phase(sandbox, "pod/writer", "Succeeded")?;
     kubectl(sandbox, &["delete", "pod", "writer"])?;
-    ensure!(fs::read_to_string(dir.join("kept"))? == "original");
-    volume_dirs(&sandbox.data_dir())?.into_iter().find(|other| other != dir).context("the new claim has no directory")
+    ensure!(volume_dirs(&sandbox.data_dir())? == [dir] && dir.join("later").exists());
+    // Otherwise it would be kept when its claim is deleted.
+    sandbox.kubectl(["annotate", "pv", "--all", "corten.dev/retain-until-"]).run().map(drop)
 }
 
 fn a_lost_volume_fails_to_mount(sandbox: &Sandbox, dir: &Path) -> Result<()> {
-    fs::remove_dir_all(dir)?;
     apply(sandbox, "reader.yaml")?;
     eventually("`corten why` reports the loss", TIMEOUT, || {
         let why = sandbox.inside([sandbox.program()]).args(["why", "pod/reader", "-n", "demo", "--kubeconfig"]);
@@ -110,7 +113,7 @@ fn the_documentation_is_tested() -> Result<()> {
 
 fn volume_dirs(data_dir: &Path) -> Result<Vec<PathBuf>> {
     let dir = data_dir.join("agent/volumes");
-    Ok(fs::read_dir(dir)?.flatten().map(|entry| entry.path()).collect())
+    Ok(fs::read_dir(dir)?.flatten().map(|entry| entry.path()).filter(|path| !path.ends_with(".records")).collect())
 }
 
 fn phase(sandbox: &Sandbox, object: &str, expected: &str) -> Result<()> {

@@ -6,7 +6,9 @@ use corten_testkit::Cluster;
 use kube::Api;
 use serde_json::json;
 
-use super::helpers::{container, create, one_machine, seconds, wait_for_deletion, wait_for_pod};
+use super::helpers::{
+    container, create, create_named, events, journal, one_machine, seconds, wait_for_deletion, wait_for_pod,
+};
 
 fn with_claim() -> serde_json::Value {
     let mut container = container("serve");
@@ -91,5 +93,23 @@ async fn volume_is_deleted_when_the_agent_returns() -> Result<()> {
     machine.start_agent().await;
     no_volumes(&cluster).await?;
     ensure!(!volume_dir.exists(), "the data is gone");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_pod_gets_a_read_write_once_pod_claim_only_after_the_first() -> Result<()> {
+    let (cluster, machine) = one_machine().await?;
+    let spec = json!({"accessModes": ["ReadWriteOncePod"], "resources": {"requests": {"storage": "1Gi"}}});
+    cluster.create::<PersistentVolumeClaim>("default", json!({"metadata": {"name": "data"}, "spec": spec})).await?;
+    running(&cluster).await?;
+    create_named(&cluster, "second", with_claim()).await?;
+    cluster.advance(seconds(60)).await;
+    assert!(events(&cluster, "FailedMount").await? > 0);
+    let forced = kube::api::DeleteParams { grace_period_seconds: Some(0), ..Default::default() };
+    cluster.api::<Pod>("default").delete("web", &forced).await?;
+    cluster.advance(seconds(5)).await;
+    let steps =
+        Vec::from_iter(journal(&machine).into_iter().filter(|line| line.starts_with("start") || line == "remove web"));
+    assert_eq!(steps, ["start web/c 0", "remove web", "start second/c 0"]);
     Ok(())
 }
