@@ -24,6 +24,8 @@ use crate::resource::{Resource, load_module};
 use crate::{Host, link, process, writers};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A disk that completes none of its requests for this long hangs. One that is only slow completes some.
+pub const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a step waits for a mount or an unmount, which then continues in the background.
 const MOUNT_WAIT: Duration = Duration::from_secs(1);
 /// The limits of the orderly and of the forced part of [`Driver::stop`].
@@ -43,6 +45,8 @@ pub struct Driver {
     attempt: (Instant, bool),
     /// Whether the copy has been seen to be ahead since it was last connected.
     is_ahead: bool,
+    /// While the disk has requests: its progress, and when that last changed.
+    progress: Option<(u64, Instant)>,
     /// The result of the mount or unmount that is in progress.
     mounting: Option<Receiver<io::Result<()>>>,
 }
@@ -71,7 +75,7 @@ impl Driver {
             attachment.iter().filter_map(|it| it.link.as_ref()?.pid).for_each(process::reap);
         }
         let (volume, attempt) = (volume.to_owned(), (Instant::now(), false));
-        Ok(Self { host, volume, mount, attachment, attempt, is_ahead: false, mounting: None })
+        Ok(Self { host, volume, mount, attachment, attempt, is_ahead: false, progress: None, mounting: None })
     }
 
     /// Returns the file name of the attached copy.
@@ -92,11 +96,40 @@ impl Driver {
         self.attempt.0.elapsed() > CONNECT_TIMEOUT
     }
 
+    /// Whether the attempt to connect has been seen to succeed.
+    #[must_use]
+    pub fn has_connected(&self) -> bool {
+        self.attempt.1
+    }
+
+    /// Returns for how long the disk has completed none of its requests, as far as [`Self::observe`] has seen.
+    #[must_use]
+    pub fn stall(&self) -> Duration {
+        self.progress.map(|(_, since)| since.elapsed()).unwrap_or_default()
+    }
+
+    /// Ends the relay, which needs no disk. To the peer, that is the loss of this machine.
+    pub fn cut_link(&self) -> io::Result<()> {
+        link::stop(&self.host.run_dir, &self.volume)
+    }
+
+    /// Returns the size of the device.
+    pub fn bytes(&self) -> io::Result<u64> {
+        self.resource()?.bytes()
+    }
+
     /// Observes the copy in `file`. No other one may be attached.
     pub fn observe(&mut self, file: &str, address: Ipv4Addr, is_holder: bool) -> io::Result<Local> {
+        let earlier = self.progress.take();
         let Some(mut device) = self.device(address)? else {
             let exists = self.host.images.replica(file).and_then(|replica| replica.exists());
             return Ok(if exists.map_err(io::Error::other)? { Local::Down } else { Local::Missing });
+        };
+        self.progress = match self.resource()?.pending_progress()?.filter(|_| device.disk != Disk::Detached) {
+            // A request may wait for suspended ones, so a suspension can only continue a hang.
+            Some(_) if device.is_suspended => earlier.filter(|(_, since)| since.elapsed() > DISK_TIMEOUT),
+            Some(now) => earlier.filter(|(then, _)| *then == now).or(Some((now, Instant::now()))),
+            None => None,
         };
         if is_holder && device.disk != Disk::Detached && device.link.is_none() {
             self.is_ahead = self.is_ahead || self.resource()?.is_ahead()?;
@@ -158,6 +191,8 @@ impl Driver {
                 resource.resume()
             }
             Step::KillWriters => self.kill_writers(),
+            // DRBD would free the memory of the disk's requests, and the kernel crashes if the disk completes them later.
+            Step::Detach if resource.pending_progress()?.is_some() => Err(io::Error::other("the disk is still busy")),
             Step::Detach => resource.detach(),
             Step::Remove => self.unmount().and_then(|()| self.remove()),
             Step::Wait(_) | Step::Write(_) | Step::CreateImage | Step::Attach | Step::Connect { .. } => {

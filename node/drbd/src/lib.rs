@@ -30,7 +30,7 @@ use std::path::PathBuf;
 use corten_supervisor::MoveToCgroup;
 use corten_volume::Images;
 
-pub use driver::{Driver, attached_volumes, stop_all};
+pub use driver::{DISK_TIMEOUT, Driver, attached_volumes, stop_all};
 pub use process::{RELAY_PROGRAM, relay_main};
 pub use record::{from_record, to_record};
 pub use resource::check_support;

@@ -40,7 +40,7 @@ pub(crate) fn is_running(run_dir: &Path, volume: &str) -> bool {
     File::open(path(run_dir, volume)).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-/// Ends a relay that is not connected. One that is ends with DRBD's connection.
+/// Ends the relay, and with it the connection.
 pub(crate) fn stop(run_dir: &Path, volume: &str) -> io::Result<()> {
     match fs::remove_file(path(run_dir, volume)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

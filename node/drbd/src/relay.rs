@@ -33,7 +33,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The listening relay's first byte, once it has accepted the certificate. It is the version of this protocol.
 const ACCEPTED: u8 = 1;
 
-/// The settings of a relay, in a file whose removal ends a relay that is not connected yet.
+/// The settings of a relay, in a file whose removal ends it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) identity: Identity,
@@ -59,14 +59,16 @@ pub(crate) fn run(file: &File) -> io::Result<()> {
 }
 
 async fn relay(setup: &Setup, cancelled: impl Future<Output = ()>) -> io::Result<()> {
-    let connect = async { if setup.dials { dial(setup).await } else { listen(setup).await } };
-    let [data, control] = tokio::select! {
-        channels = connect => channels?,
-        () = cancelled => return Ok(()),
+    let carry = async {
+        let [data, control] = if setup.dials { dial(setup).await } else { listen(setup).await }?;
+        tokio::select! {
+            result = forward(data) => result,
+            result = forward(control) => result,
+        }
     };
     tokio::select! {
-        result = forward(data) => result,
-        result = forward(control) => result,
+        result = carry => result,
+        () = cancelled => Ok(()),
     }
 }
 

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use corten_replication::Disk;
 
-use crate::state::State;
+use crate::state::{self, State};
 
 const SETUP: &str = "/lib/drbd/drbdsetup-84";
 const PATH: &str = "/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -92,6 +92,11 @@ impl Resource {
         }
     }
 
+    /// Returns a number that changes as the disk completes requests; `None` if it has none to complete.
+    pub(crate) fn pending_progress(self) -> io::Result<Option<u64>> {
+        Ok(state::pending_progress(&std::fs::read_to_string(STATE_FILE)?, self.minor))
+    }
+
     /// Whether the attached image has a data generation that it has not shared with its peer.
     pub(crate) fn is_ahead(self) -> io::Result<bool> {
         let identifiers = self.on_minor("get-gi", &[])?;
@@ -157,7 +162,7 @@ impl Resource {
         self.on_minor("resume-io", &[]).map(drop)
     }
 
-    /// Detaches the image, without waiting for its writes.
+    /// Detaches the image, even if writes are suspended.
     pub(crate) fn detach(self) -> io::Result<()> {
         self.on_minor("detach", &["--force"]).map(drop)
     }

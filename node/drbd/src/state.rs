@@ -24,6 +24,15 @@ impl State {
     }
 }
 
+/// Returns a sum of the requests that a device's disk has completed; `None` if it has none to complete.
+pub(crate) fn pending_progress(text: &str, minor: u32) -> Option<u64> {
+    let prefix = format!("{minor}: cs:");
+    let counters = text.lines().skip_while(|line| !line.trim_start().starts_with(&prefix)).nth(1)?;
+    let counter =
+        |name: &str| counters.split_whitespace().find_map(|word| word.strip_prefix(name)?.parse::<u64>().ok());
+    counter("lo:").filter(|pending| *pending > 0).and(["dw:", "dr:", "al:", "bm:"].into_iter().map(counter).sum())
+}
+
 fn parse_line(line: &str) -> Option<State> {
     let fields = Vec::from_iter(line.split_whitespace());
     let (connection, roles, disks, flags) = match fields[..] {
@@ -78,5 +87,14 @@ mod tests {
         assert_eq!(parse(10), Ok(Some((Disk::Detached, None, true))));
         assert_eq!(parse(3), Ok(None));
         assert!(parse(2).is_err());
+    }
+
+    #[test]
+    fn progress_counts_only_while_the_disk_has_requests() {
+        let text = " 0: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----
+    ns:4 nr:0 dw:40 dr:300 al:2 bm:0 lo:0 pe:1 ua:0 ap:1 ep:1 wo:f oos:0
+ 1: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----
+    ns:4 nr:0 dw:40 dr:300 al:2 bm:0 lo:3 pe:0 ua:0 ap:3 ep:1 wo:f oos:0";
+        assert_eq!([0, 1, 2].map(|minor| pending_progress(text, minor)), [None, Some(342), None]);
     }
 }

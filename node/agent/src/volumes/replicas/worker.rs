@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::PersistentVolume;
 use corten_api::local_volume;
-use corten_api::replication::{ANNOTATION, Replication};
+use corten_api::replication::{ANNOTATION, REBUILD_PARAMETER, Replication, rebuild_delay};
 use corten_api::well_known::{MOVING_FROM_ANNOTATION, VOLUME_NODE_LABEL};
 use corten_base::{chain, try_blocking};
 use corten_client::{Api, error_message};
-use corten_drbd::{Driver, from_record, to_record};
-use corten_replication::{Hints, Local, Record, Side, Status, Step, plan};
+use corten_drbd::{DISK_TIMEOUT, Driver, from_record, to_record};
+use corten_replication::{Hints, LinkState, Local, Record, Side, Status, Step, plan};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
@@ -35,13 +35,19 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const STANDBY_DELAY: Duration = Duration::from_secs(3);
 /// A step that fails for this long is reported.
 const REPORT_DELAY: Duration = Duration::from_secs(15);
+/// After this time without progress of the disk, a step would only block, and keep the worker from reporting that.
+const MAX_STALL: Duration = Duration::from_secs(5);
 const GROW_INTERVAL: Duration = Duration::from_secs(5);
 /// The wait before a failed disk is tried again doubles, until its copy is absent long enough to be rebuilt elsewhere.
 const FIRST_DISK_DELAY: Duration = Duration::from_secs(2);
 const MAX_DISK_DELAY: Duration = Duration::from_hours(1);
 const MAX_HOLDER_DISK_DELAY: Duration = Duration::from_secs(30);
+/// So does the wait of a copy that cannot catch up, until it exceeds the delay of a rebuild by this much.
+const FIRST_CONNECT_DELAY: Duration = Duration::from_secs(20);
 
-const DISK_FAILED: &str = "the disk of its copy has failed: see `dmesg`";
+const DISK_FAILED: &str = "the disk of its copy has failed, or does not respond: see `dmesg`";
+const NOT_CONNECTED: &str = "its copy cannot catch up, because it cannot connect to the other one: check the pod network \
+    between their nodes, and `dmesg`";
 const LOST: &str = "its copy is missing, and may have had the latest data: see `corten volume accept --help`";
 
 /// The worker's action after a round.
@@ -74,6 +80,9 @@ pub(super) struct Worker<'a> {
     claiming: Option<Instant>,
     /// When the disk last failed, and the wait after that.
     disk_failure: Option<(Instant, Duration)>,
+    /// When an attempt to catch up last failed, and the wait after that.
+    connect_failure: Option<(Instant, Duration)>,
+    is_disk_stuck: bool,
     /// Whether the image was detached on purpose.
     is_detached: bool,
     is_lost: bool,
@@ -88,9 +97,22 @@ impl<'a> Worker<'a> {
         name: String,
         mut changes: watch::Receiver<Watched>,
     ) -> (String, watch::Receiver<Watched>) {
-        let (driver, volume, is_mounted, claiming, disk_failure, is_detached, is_lost, grown) = Default::default();
-        let mut worker =
-            Self { manager, name, driver, volume, is_mounted, claiming, disk_failure, is_detached, is_lost, grown };
+        let (driver, volume, is_mounted, claiming, is_detached, is_lost, grown) = Default::default();
+        let (disk_failure, connect_failure, is_disk_stuck) = Default::default();
+        let mut worker = Self {
+            manager,
+            name,
+            driver,
+            volume,
+            is_mounted,
+            claiming,
+            disk_failure,
+            connect_failure,
+            is_disk_stuck,
+            is_detached,
+            is_lost,
+            grown,
+        };
         let mut must_read = true;
         let mut failing: Option<(Instant, String)> = None;
         loop {
@@ -131,7 +153,7 @@ impl<'a> Worker<'a> {
             _ if !is_fresh => {}
             (Duty::Detach, _) => {
                 tracing::info!(volume = self.name, "detaching a copy that is no longer in use");
-                (self.is_mounted, self.disk_failure, self.grown) = Default::default();
+                (self.is_mounted, self.disk_failure, self.connect_failure, self.grown) = Default::default();
                 self.drive(Driver::stop).await?;
             }
             (Duty::Release(files, record), _) => {
@@ -155,9 +177,21 @@ impl<'a> Worker<'a> {
         let (side, record) = to_record(stored, self.manager.node).ok_or("the record has no copy on this node")?;
         let address = self.manager.address().ok_or("the node has no IPv4 pod range")?;
         let (is_holder, observed) = (record.holder == Some(side), file.clone());
-        let observe =
-            move |driver: &mut Driver| Ok((driver.observe(&observed, address, is_holder)?, driver.has_timed_out()));
-        let (local, has_timed_out) = self.drive(observe).await?;
+        let observe = move |driver: &mut Driver| {
+            Ok((driver.observe(&observed, address, is_holder)?, driver.has_timed_out(), driver.stall()))
+        };
+        let (local, has_timed_out, stall) = self.drive(observe).await?;
+        if !std::mem::replace(&mut self.is_disk_stuck, stall > DISK_TIMEOUT) && self.is_disk_stuck {
+            tracing::warn!(volume = self.name, "the disk of a replicated volume does not respond");
+            self.note_disk_failure();
+        }
+        // Until its disk responds, the node is as if it were off. The only current copy keeps its link.
+        if self.is_disk_stuck && record[side.other()].is_trusted {
+            self.drive(|driver| driver.cut_link()).await?;
+        }
+        if stall > MAX_STALL {
+            return Ok(Next::Wait);
+        }
         // A move reads the volume where it was.
         let wanted = volume.annotations().get(MOVING_FROM_ANNOTATION).or(volume.labels().get(VOLUME_NODE_LABEL));
         let is_wanted = wanted.is_some_and(|node| node == self.manager.node);
@@ -184,13 +218,23 @@ impl<'a> Worker<'a> {
                 since.elapsed() < delay.min(MAX_HOLDER_DISK_DELAY)
             }
             (Step::Attach, Some((since, delay))) => since.elapsed() < delay,
+            // Until it registers again, it counts as absent.
+            (Step::Write(_), _) if record.holder == Some(round.side.other()) => {
+                self.connect_failure.is_some_and(|(since, delay)| since.elapsed() < delay)
+            }
             _ => !round.is_wanted && self.claiming.is_some_and(|since| since.elapsed() < STANDBY_DELAY),
         }
     }
 
     async fn take(&mut self, round: Round<'_>, step: Step) -> Result<(), String> {
         let Round { volume, stored, file, side, address, .. } = round;
-        let own = self.drive(move |driver| Ok(driver.endpoint(address))).await?;
+        let observe = move |driver: &mut Driver| Ok((driver.endpoint(address), driver.bytes(), driver.has_connected()));
+        let (own, bytes, has_connected) = self.drive(observe).await?;
+        let stored = &Replication { bytes: stored.bytes.max(bytes.unwrap_or_default()), ..stored.clone() };
+        let is_behind = stored.replicas[side as usize].as_ref().is_some_and(|replica| !replica.current);
+        if step == Step::Disconnect && is_behind && stored.source == Some(side.other() as usize) && !has_connected {
+            self.note_connect_failure(volume);
+        }
         let own = || own.as_ref().ok_or("the copy is not attached");
         match step {
             Step::Wait(_) => self.drive(move |driver| driver.adopt(&file)).await,
@@ -206,7 +250,7 @@ impl<'a> Worker<'a> {
                 self.drive(move |driver| driver.connect(side, address, peer, yields)).await
             }
             Step::CreateImage => {
-                let bytes = local_volume::size_of_image(volume, local_volume::capacity(volume));
+                let bytes = stored.image_bytes(volume, local_volume::capacity(volume));
                 self.drive(move |driver| driver.create(&file, bytes)).await
             }
             Step::Attach => {
@@ -232,12 +276,13 @@ impl<'a> Worker<'a> {
         let has_lasted =
             |(since, _): &mut (Instant, Duration)| device.is_primary && since.elapsed() > 4 * MAX_HOLDER_DISK_DELAY;
         self.disk_failure.take_if(|failure| status == Status::Replicated || has_lasted(failure));
+        self.connect_failure.take_if(|_| device.link.is_some_and(|link| matches!(link.state, LinkState::Connected(_))));
         let is_active = round.is_wanted && device.is_primary && device.has_writers;
         if is_active && !self.is_mounted && self.drive(Driver::mount).await? {
             self.is_mounted = true;
             (self.manager.on_change)(&self.name);
         }
-        let bytes = local_volume::size_of_image(round.volume, images::requested_capacity(round.volume));
+        let bytes = round.stored.image_bytes(round.volume, images::requested_capacity(round.volume));
         if self.grown.0 < bytes && self.grown.1.is_none_or(|tried| tried.elapsed() > GROW_INTERVAL) {
             self.grown.1 = Some(Instant::now());
             let may_resize = is_active && status == Status::Replicated;
@@ -260,10 +305,15 @@ impl<'a> Worker<'a> {
         self.disk_failure = Some((Instant::now(), delay));
     }
 
+    fn note_connect_failure(&mut self, volume: &PersistentVolume) {
+        let rebuild = rebuild_delay(local_volume::attribute(volume, REBUILD_PARAMETER)).unwrap_or_default();
+        let doubled = |(_, delay): (Instant, Duration)| (2 * delay).min(rebuild + FIRST_CONNECT_DELAY);
+        self.connect_failure = Some((Instant::now(), self.connect_failure.map_or(FIRST_CONNECT_DELAY, doubled)));
+    }
+
     /// Reads the volume with an empty patch, at which the API server resets a record that was restored from a snapshot.
     async fn read(&mut self, is_watched: bool) -> Result<(), String> {
         self.volume = match self.patch(json!({})).await {
-            // A webhook can refuse it too.
             Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) && !is_watched => None,
             result => Some(Arc::new(result.map_err(|error| error_message(&error))?)),
         };
@@ -276,7 +326,11 @@ impl<'a> Worker<'a> {
         let metadata =
             json!({"resourceVersion": version.ok_or("the volume is gone")?, "annotations": {ANNOTATION: text}});
         match self.patch(json!({"metadata": metadata})).await {
-            Ok(written) => Ok(written.annotations().get(ANNOTATION) == Some(&text)),
+            // A server of an earlier release drops the size.
+            Ok(written) => {
+                let without_size = |record: Replication| Replication { bytes: 0, ..record };
+                Ok(Replication::of(&written).map(without_size) == Replication::parse(&text).map(without_size))
+            }
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
             Err(error) => Err(error_message(&error)),
         }
@@ -311,10 +365,12 @@ impl<'a> Worker<'a> {
 
     fn report(&self, error: Option<&str>) {
         let node = self.manager.node;
-        let why = error.or(self.is_lost.then_some(LOST)).or(self.disk_failure.map(|_| DISK_FAILED));
+        let disk = self.disk_failure.map(|_| DISK_FAILED);
+        let why = error.or(self.is_lost.then_some(LOST)).or(disk).or(self.connect_failure.map(|_| NOT_CONNECTED));
         let problem = why.zip(self.volume.as_deref()).and_then(|(why, volume)| {
             let has_other = Replication::of(volume)?.copies().any(|other| other.current && other.node != node);
-            let reason = if has_other || self.is_mounted { "ReplicaFailed" } else { "VolumeUnavailable" }.to_owned();
+            let is_served = has_other || (self.is_mounted && !self.is_disk_stuck);
+            let reason = if is_served { "ReplicaFailed" } else { "VolumeUnavailable" }.to_owned();
             Some(Warning {
                 object: volume.spec.as_ref()?.claim_ref.clone()?,
                 reason,

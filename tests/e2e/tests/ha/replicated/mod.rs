@@ -2,6 +2,7 @@
 
 mod faults;
 mod operations;
+mod stalls;
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::replicated::{self, Cluster, Guests, poll};

@@ -28,7 +28,7 @@ fn rebuild(cluster: &mut Cluster<'_>) -> Result<()> {
     ensure!(cluster.settle()? == [standby, 3 - primary - standby], "the third machine has no copy");
     cluster.guests[primary].power_on()?;
     poll("the replaced copy is deleted", || cluster.record()?.0.retired.is_empty().then_some(()).context("it is not"))?;
-    ensure!(cluster.guests[primary].run(&format!("ls -A {VOLUMES}"))?.is_empty());
+    ensure!(cluster.guests[primary].run(&format!("ls -A --ignore=.records {VOLUMES}"))?.is_empty());
     // Otherwise it would get another copy in a later step.
     let spare = cluster.guests.remove(primary).name();
     cluster.kubectl(&format!("delete node {spare}")).map(drop)
@@ -173,6 +173,7 @@ fn convert(cluster: &Cluster<'_>) -> Result<()> {
 }
 
 fn delete(cluster: &Cluster<'_>) -> Result<()> {
+    cluster.kubectl("annotate pv --all corten.dev/retain-until-")?;
     cluster.kubectl(&format!("delete statefulset/db pvc/{CLAIM}"))?;
     poll("the volume is deleted", || cluster.volume().err().context("it exists"))?;
     expect_no_device(cluster)?;
