@@ -62,7 +62,9 @@ impl IpAllocator {
     }
 
     /// Returns the pod's addresses, allocating those that it lacks. `None` if the range is exhausted or not set.
-    pub(crate) fn allocate(&mut self, pod: &str) -> Option<PodAddresses> {
+    ///
+    /// The `endpoints` of Services are taken last. After a reboot or a restore, they still lead to other pods' addresses.
+    pub(crate) fn allocate(&mut self, pod: &str, endpoints: &HashSet<IpAddr>) -> Option<PodAddresses> {
         if let Some(mut addresses) = self.get(pod) {
             let is_free = |address: &IpAddr| !self.used.contains(address);
             addresses.ipv6 = addresses.ipv6.or_else(|| self.counterpart(addresses.ipv4).filter(is_free));
@@ -75,10 +77,12 @@ impl IpAllocator {
             Some(previous) if (first..last).contains(&previous) => previous + 1,
             _ => first,
         };
-        let addresses = (0..count)
+        let mut free = (0..count)
             .map(|step| Ipv4Addr::from(first + (start - first + step) % count))
             .map(|ipv4| PodAddresses { ipv4, ipv6: self.counterpart(ipv4) })
-            .find(|addresses| addresses.all().all(|address| !self.used.contains(&address)))?;
+            .filter(|addresses| addresses.all().all(|address| !self.used.contains(&address)));
+        let is_unknown = |addresses: &PodAddresses| addresses.all().all(|address| !endpoints.contains(&address));
+        let addresses = free.clone().find(is_unknown).or_else(|| free.next())?;
         self.insert(pod, addresses);
         self.last = Some(addresses.ipv4);
         Some(addresses)
@@ -123,26 +127,35 @@ mod tests {
     }
 
     #[test]
+    fn the_address_of_an_endpoint_is_taken_last() {
+        let mut addresses = addresses(29);
+        let endpoints = [2, 3, 5].map(|host| IpAddr::from([10, 42, 0, host])).into();
+        let taken = ["a", "b", "c"].map(|pod| addresses.allocate(pod, &endpoints).unwrap().ipv4.octets()[3]);
+        assert_eq!(taken, [4, 6, 2]);
+    }
+
+    #[test]
     fn allocation_is_round_robin() {
         let mut addresses = addresses(29); // .2 to .6
-        let mut take = |pod: &str| addresses.allocate(pod).map(|address| address.ipv4.octets()[3]);
+        let mut take = |pod: &str| addresses.allocate(pod, &HashSet::new()).map(|address| address.ipv4.octets()[3]);
         assert_eq!((take("a"), take("b"), take("a")), (Some(2), Some(3), Some(2)));
         addresses.release("a");
-        let mut take = |pod: &str| addresses.allocate(pod).map(|address| address.ipv4.octets()[3]);
+        let mut take = |pod: &str| addresses.allocate(pod, &HashSet::new()).map(|address| address.ipv4.octets()[3]);
         assert_eq!((take("c"), take("d"), take("e"), take("f"), take("g")), (Some(4), Some(5), Some(6), Some(2), None));
     }
 
     #[test]
     fn without_a_range_there_is_no_address() {
-        assert_eq!(IpAllocator::default().allocate("a"), None);
-        assert_eq!(addresses(31).allocate("a"), None);
+        assert_eq!(IpAllocator::default().allocate("a", &HashSet::new()), None);
+        assert_eq!(addresses(31).allocate("a", &HashSet::new()), None);
     }
 
     #[test]
     fn a_pod_gains_the_second_family_and_shares_no_address_with_one_of_an_earlier_range() {
         let ranges = |first| [first, "fd00:42:0:7::/64"].map(|it| crate::family::parse_range(it).unwrap()).into();
-        let take =
-            |addresses: &mut IpAllocator, pod| format!("{:?}", Vec::from_iter(addresses.allocate(pod).unwrap().all()));
+        let take = |addresses: &mut IpAllocator, pod| {
+            format!("{:?}", Vec::from_iter(addresses.allocate(pod, &HashSet::new()).unwrap().all()))
+        };
         let mut addresses = addresses(24);
         assert_eq!(take(&mut addresses, "a"), "[10.42.0.2]");
         addresses.set_ranges(ranges("10.42.0.0/24"));
@@ -158,7 +171,7 @@ mod tests {
             for (pod, take) in steps {
                 let pod = pod.to_string();
                 if take {
-                    if let Some(address) = addresses.allocate(&pod) {
+                    if let Some(address) = addresses.allocate(&pod, &HashSet::new()) {
                         prop_assert!((2..=14).contains(&address.ipv4.octets()[3]));
                     } else {
                         prop_assert_eq!(addresses.by_pod.len(), 13);

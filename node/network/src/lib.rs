@@ -51,8 +51,12 @@ pub use overlay::{Overlay, UnreachableNode, VXLAN_PORT};
 pub use problems::{Problem, diagnose};
 pub use processes::{Processes, stop_processes};
 pub use service_cache::Protocol;
+pub use services::announce::Lineage;
 pub use services::host_ports::HostPort;
 pub use services::reserved::Server;
+
+/// Returns a node's current lineage, if it is known.
+pub type CurrentLineage = Box<dyn Fn() -> Option<Lineage> + Send + Sync>;
 
 /// Configuration of a node's network.
 #[derive(Clone)]
@@ -95,6 +99,8 @@ pub struct Config {
     pub ingress_user: u32,
     /// Whether to add accept rules to a host firewall that blocks pods, instead of only reporting it.
     pub manage_firewall: bool,
+    /// Whether the node takes part in the elections for pool addresses.
+    pub announces_addresses: bool,
 }
 
 impl Config {

@@ -24,6 +24,8 @@ use crate::{
 
 /// How long `attach` waits for the node's pod CIDR to be assigned.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the first pods wait for the endpoints of Services, whose addresses they must not get.
+const SERVICES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's network.
 pub struct Network {
@@ -148,14 +150,20 @@ impl Network {
 
     async fn addresses_for(&self, pod: &str) -> Result<PodAddresses, Error> {
         let failed = |why: &str| Error::cannot(format_args!("allocate an IP for pod {pod}"), why);
-        if let Some(addresses) = self.state.addresses.lock().allocate(pod) {
+        if policy::Origin::of(pod) == policy::Origin::Api {
+            let mut has_services = self.state.has_services.subscribe();
+            let _ = tokio::time::timeout(SERVICES_TIMEOUT, has_services.wait_for(|has| *has)).await;
+        }
+        let allocate = || {
+            let endpoints = self.state.services.read().endpoint_addresses();
+            self.state.addresses.lock().allocate(pod, &endpoints)
+        };
+        if let Some(addresses) = allocate() {
             return Ok(addresses);
         }
         let mut ranges = self.ranges.subscribe();
         match tokio::time::timeout(RANGE_TIMEOUT, ranges.wait_for(|ranges| !ranges.is_empty())).await {
-            Ok(_) => {
-                self.state.addresses.lock().allocate(pod).ok_or_else(|| failed("the node's pod CIDR is exhausted"))
-            }
+            Ok(_) => allocate().ok_or_else(|| failed("the node's pod CIDR is exhausted")),
             Err(_) => Err(failed("the node has no pod CIDR yet")),
         }
     }
@@ -236,6 +244,11 @@ impl Network {
     pub async fn run(&self, informers: &Informers, cancel: CancellationToken) -> Result<(), Error> {
         let result = cancel.run_until_cancelled(Box::pin(reconcile::run(&self.state, informers))).await;
         result.unwrap_or(Ok(())).map_err(|error| Error::cannot("watch the kernel's network state", error))
+    }
+
+    /// Makes the elections for pool addresses tell this node's cluster from its copies and from other clusters.
+    pub fn use_lineage(&self, current: crate::CurrentLineage) {
+        self.state.lineage.get_or_init(|| current);
     }
 
     /// Replaces the DNS server, without a gap, by one that runs from a copy of its program. Needs [`Self::run`].

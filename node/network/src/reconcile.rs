@@ -37,6 +37,8 @@ pub(crate) struct State {
     attached: Mutex<HashMap<String, (PodAddresses, links::Namespace)>>,
     /// The Services of the current [`run`].
     pub(crate) services: Arc<RwLock<ServiceCache>>,
+    /// Whether `services` has been complete.
+    pub(crate) has_services: watch::Sender<bool>,
     /// Held during a write of the service rules, which continues on its thread when [`run`] is cancelled.
     pub(crate) rule_sync: Arc<tokio::sync::Mutex<()>>,
     pub(crate) host_ports: Mutex<HostPorts>,
@@ -56,6 +58,7 @@ pub(crate) struct State {
     pub(crate) cut_off_from: watch::Sender<Vec<String>>,
     /// The Node annotations that describe this node's rules to the others.
     pub(crate) annotations: watch::Sender<NodeAnnotations>,
+    pub(crate) lineage: std::sync::OnceLock<crate::CurrentLineage>,
     pub(crate) firewall: firewall::Signals,
     pub(crate) policy: policy::Enforcer,
     pub(crate) resolvers: resolvers::Resolvers,
@@ -76,6 +79,7 @@ impl State {
             addresses,
             attached,
             services: Arc::default(),
+            has_services: watch::Sender::default(),
             rule_sync: Arc::default(),
             host_ports,
             host,
@@ -83,6 +87,7 @@ impl State {
             names_changed,
             dns_port,
             dns_replacement: Mutex::default(),
+            lineage: std::sync::OnceLock::new(),
             unreachable: watch::Sender::default(),
             cut_off_from: watch::Sender::default(),
             annotations: watch::Sender::default(),

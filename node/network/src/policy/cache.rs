@@ -23,7 +23,7 @@ const INGRESS_PROXY: &str = "corten-ingress";
 
 /// The source of a local pod, which its UID shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(crate) enum Origin {
     Api,
     /// A manifest on the node. The API knows it through a mirror pod, which may be missing.
     Static,
@@ -32,7 +32,7 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    pub(super) fn of(uid: &str) -> Self {
+    pub(crate) fn of(uid: &str) -> Self {
         if uid.starts_with("cri-") {
             Self::Cri
         } else if uid.len() == 32 && uid.bytes().all(|byte| byte.is_ascii_hexdigit()) {

@@ -23,7 +23,8 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-use self::cache::{Origin, UnknownPods};
+pub(crate) use self::cache::Origin;
+use self::cache::UnknownPods;
 pub(crate) use self::reconcile::run;
 pub(crate) use self::table::remove_tables;
 use crate::reconcile::State;

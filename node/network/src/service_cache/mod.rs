@@ -3,7 +3,7 @@
 mod objects;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
 use corten_api::api::core::v1::{Namespace, Node, Service as ApiService};
@@ -360,6 +360,11 @@ impl ServiceCache {
     /// All slices, and the services that they belong to.
     pub(crate) fn all_slices(&self) -> impl Iterator<Item = (&Key, &Slice)> {
         self.slices.iter().flat_map(|(key, slices)| slices.values().map(move |slice| (key, slice)))
+    }
+
+    /// Returns the addresses of all endpoints.
+    pub(crate) fn endpoint_addresses(&self) -> HashSet<IpAddr> {
+        self.all_slices().flat_map(|(_, slice)| &slice.endpoints).map(|endpoint| endpoint.address).collect()
     }
 }
 

@@ -3,7 +3,7 @@
 //! Each address family has a table, which holds flat maps, one per endpoint count, from address, protocol, port and a random slot to an endpoint. A
 //! Service change adds and deletes a few map elements in one transaction.
 
-mod announce;
+pub(crate) mod announce;
 mod claim;
 mod conntrack;
 mod encode;

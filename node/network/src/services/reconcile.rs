@@ -59,6 +59,7 @@ pub(crate) async fn run(
         }
     });
     tokio::join!(services.synced(), slices.synced(), nodes.synced());
+    state.has_services.send_replace(true);
     let has_namespaces = resolvers::watch_namespaces(state, informers).await;
     let dns = dns::Supervisor::open(state, cache).await;
     let (candidacies, addresses) = Candidacies::new();

@@ -2,6 +2,7 @@
 //!
 //! Signals between nodes are ordinary ARP requests. Their target hardware address, which receivers of a request ignore,
 //! holds the signal and the sender's priority. An announcement is a gratuitous ARP, so it also updates clients' caches.
+//! The sender's [`Lineage`] takes the place of the padding, which earlier releases ignore.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -12,12 +13,16 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::election::Signal;
+use super::lineage::Lineage;
 use crate::routing::Mac;
 
 pub(super) const BROADCAST: Mac = [0xff; 6];
 /// Ethernet and IPv4, and the lengths of their addresses.
 const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const LENGTH: usize = 28;
+/// Precedes the lineage, because some drivers pad a frame with arbitrary bytes.
+const LINEAGE_TAG: [u8; 2] = [0xc6, 4];
+const MAX_LENGTH: usize = LENGTH + LINEAGE_TAG.len() + 16;
 /// The first two bytes of the target hardware address. Nodes of different releases must agree on them.
 const SIGNALS: [(Signal, [u8; 2]); 3] =
     [(Signal::Probe, [0xc6, 1]), (Signal::Announce, [0xc6, 2]), (Signal::Release, [0xc6, 3])];
@@ -28,6 +33,7 @@ pub(super) struct Packet {
     pub(super) is_request: bool,
     pub(super) sender: (Mac, Ipv4Addr),
     pub(super) target: (Mac, Ipv4Addr),
+    pub(super) lineage: Option<Lineage>,
 }
 
 impl Packet {
@@ -36,7 +42,7 @@ impl Packet {
         let [a, b] = SIGNALS.iter().find(|(known, _)| *known == signal).map_or([0; 2], |(_, tag)| *tag);
         let [c, d, e, f] = priority.to_be_bytes();
         let sender = if signal == Signal::Announce { (node.0, address) } else { node };
-        Self { is_request: true, sender, target: ([a, b, c, d, e, f], address) }
+        Self { is_request: true, sender, target: ([a, b, c, d, e, f], address), lineage: None }
     }
 
     /// The signal and its sender's priority, if a node sent this packet.
@@ -48,7 +54,10 @@ impl Packet {
 
     fn encode(&self) -> Vec<u8> {
         let (operation, (sender, target)) = ([0, if self.is_request { 1 } else { 2 }], (self.sender, self.target));
-        [&HEADER[..], &operation, &sender.0, &sender.1.octets(), &target.0, &target.1.octets()].concat()
+        let lineage =
+            self.lineage.map(|it| [&LINEAGE_TAG[..], &it.cluster.to_be_bytes(), &it.epoch.to_be_bytes()].concat());
+        let lineage = lineage.unwrap_or_default();
+        [&HEADER[..], &operation, &sender.0, &sender.1.octets(), &target.0, &target.1.octets(), &lineage].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -58,7 +67,11 @@ impl Packet {
             Some((*mac, Ipv4Addr::from(*rest.first_chunk::<4>()?)))
         };
         let is_request = matches!(operation, [0, 1 | 2]).then_some(operation[1] == 1)?;
-        Some(Self { is_request, sender: addresses(rest)?, target: addresses(rest.get(10..)?)? })
+        let lineage = bytes.get(LENGTH..)?.strip_prefix(&LINEAGE_TAG).and_then(|bytes| {
+            let (cluster, epoch) = bytes.split_first_chunk()?;
+            Some(Lineage { cluster: u64::from_be_bytes(*cluster), epoch: u64::from_be_bytes(*epoch.first_chunk()?) })
+        });
+        Some(Self { is_request, sender: addresses(rest)?, target: addresses(rest.get(10..)?)?, lineage })
     }
 }
 
@@ -94,11 +107,11 @@ impl ArpSocket {
 
     /// Reads one frame; `None` if it is malformed or for another host.
     fn read(&self) -> io::Result<Option<(u32, Packet)>> {
-        let (mut bytes, mut address) = ([0_u8; LENGTH], link_address(0, BROADCAST));
+        let (mut bytes, mut address) = ([0_u8; MAX_LENGTH], link_address(0, BROADCAST));
         let (name, mut len) = ((&raw mut address).cast(), size_of_val(&address) as libc::socklen_t);
-        // SAFETY: the kernel writes at most `LENGTH` bytes to `bytes` and `len` bytes to `address`, their sizes.
+        // SAFETY: the kernel writes at most `MAX_LENGTH` bytes to `bytes` and `len` bytes to `address`, their sizes.
         let read =
-            unsafe { libc::recvfrom(self.0.as_raw_fd(), bytes.as_mut_ptr().cast(), LENGTH, 0, name, &raw mut len) };
+            unsafe { libc::recvfrom(self.0.as_raw_fd(), bytes.as_mut_ptr().cast(), MAX_LENGTH, 0, name, &raw mut len) };
         let read = usize::try_from(read).map_err(|_| io::Error::last_os_error())?;
         let packet = Packet::decode(&bytes[..read]).filter(|_| address.sll_pkttype != libc::PACKET_OTHERHOST);
         Ok(packet.map(|packet| (address.sll_ifindex as u32, packet)))
@@ -131,6 +144,9 @@ mod tests {
             assert_eq!(packet.signal(), Some((signal, 7)));
             assert_eq!(packet.sender.1 == address, signal == Signal::Announce, "only announcements update caches");
             assert_eq!(Packet { is_request: false, ..packet }.signal(), None);
+            let with_lineage = Packet { lineage: Some(Lineage { cluster: 1, epoch: 2 }), ..packet };
+            assert_eq!(Packet::decode(&with_lineage.encode()), Some(with_lineage));
+            assert_eq!(Packet::decode(&[&bytes[..], &[0x55; 18]].concat()), Some(packet));
             assert!((0..LENGTH).all(|len| Packet::decode(&bytes[..len]).is_none()));
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! The election uses only the link, so it works without the API server. It does not preempt: moving an address resets
 //! its connections, so the announcer keeps it for as long as it is a candidate, and is not cut off from the others.
+//! A cluster that a restore has replaced gives the address up for good, so that clients never alternate between the two.
 
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ pub(super) enum Event {
     Node(Signal, (u32, Mac)),
     /// Something other than a running node uses the address: another device, or the kernel of a stopped node.
     Foreign(Mac),
+    /// A signal from a node of a later epoch of this cluster.
+    Successor(Mac),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +53,8 @@ enum Role {
     Standby(u8),
     /// With the number of announcements that remain to be sent.
     Announcer(u8),
+    /// With the node of the later epoch.
+    Replaced(Mac),
 }
 
 /// This node's state in the election for one address.
@@ -81,7 +86,7 @@ impl Election {
 
     pub(super) fn set_candidacy(&mut self, candidacy: Candidacy, now: Instant) {
         self.candidacy = candidacy;
-        if !candidacy.is_alone {
+        if !candidacy.is_alone && self.successor().is_none() {
             self.deadline.get_or_insert(now);
         }
     }
@@ -98,6 +103,11 @@ impl Election {
     /// The device that keeps the nodes from announcing the address.
     pub(super) fn conflict(&self) -> Option<Mac> {
         self.foreign
+    }
+
+    /// The node of a later epoch that this one has left the address to.
+    pub(super) fn successor(&self) -> Option<Mac> {
+        if let Role::Replaced(mac) = self.role { Some(mac) } else { None }
     }
 
     /// The time at which [`Self::tick`] is due.
@@ -118,6 +128,7 @@ impl Election {
             }
             Role::Standby(_) => ANNOUNCEMENTS - 1,
             Role::Announcer(remaining) => remaining.saturating_sub(1),
+            Role::Replaced(_) => return None,
         };
         (self.role, self.is_resuming, self.foreign) = (Role::Announcer(remaining), false, None);
         self.deadline = (remaining > 0 || !self.candidacy.is_alone).then_some(now + HEARTBEAT);
@@ -129,6 +140,10 @@ impl Election {
     pub(super) fn receive(&mut self, event: Event, now: Instant) {
         let own = (self.candidacy.priority, self.mac);
         match (self.role, event) {
+            (_, Event::Successor(mac)) => {
+                (self.role, self.is_resuming, self.deadline, self.foreign) = (Role::Replaced(mac), false, None, None);
+            }
+            (Role::Replaced(_), _) => {}
             (Role::Announcer(_), Event::Node(Signal::Announce, other)) if other < own => self.announce_soon(now),
             // After a release, clients may still have the sender's MAC address.
             (Role::Announcer(_), Event::Node(Signal::Probe | Signal::Release, _)) => self.announce_soon(now),
@@ -278,6 +293,19 @@ mod tests {
         assert_eq!(link.run(1700), [2]);
         link.nodes[0].set_candidacy(candidacies[0], link.now);
         assert_eq!(link.run(10_000), [2]);
+    }
+
+    #[test]
+    fn a_replaced_node_stays_out_when_its_successor_is_silent() {
+        let mut link = Link::new(2);
+        link.run(2000);
+        for node in &mut link.nodes {
+            node.receive(Event::Successor([9; 6]), link.now);
+            node.receive(Event::Node(Signal::Release, (1, [8; 6])), link.now);
+            node.set_candidacy(node.candidacy, link.now);
+        }
+        assert!(link.run(60_000).is_empty() && !link.nodes[0].answers());
+        assert_eq!(link.nodes[0].successor(), Some([9; 6]));
     }
 
     #[test]

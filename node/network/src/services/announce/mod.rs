@@ -7,11 +7,13 @@ mod arp;
 mod candidates;
 mod election;
 mod kernel;
+mod lineage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use corten_base::try_blocking;
 use tokio::sync::watch;
@@ -22,6 +24,7 @@ use self::candidates::Addresses;
 pub(super) use self::candidates::Candidacies;
 use self::election::{Election, Event, Signal};
 use self::kernel::{Announced, Host, Uplink};
+pub use self::lineage::Lineage;
 use crate::IpFamily;
 use crate::family::ipv4;
 use crate::netlink::{Events, Message, Socket};
@@ -31,6 +34,9 @@ use crate::{Config, Problem, routing};
 
 type Updates = watch::Receiver<Option<Addresses>>;
 
+/// Interval at which a node that has left an address to a later epoch checks whether it is in that epoch too.
+const EPOCH_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Takes part in the election for each address in `updates`.
 pub(super) async fn run(state: &State, mut updates: Updates) -> Infallible {
     // Nothing is announced before the rules are written, and their failure is reported separately.
@@ -38,6 +44,7 @@ pub(super) async fn run(state: &State, mut updates: Updates) -> Infallible {
     let _ = updates.wait_for(Option::is_some).await;
     loop {
         let is_idle = updates.borrow_and_update().as_ref().is_none_or(Addresses::is_empty);
+        let is_idle = is_idle || !state.config.announces_addresses;
         let result = if is_idle { try_blocking(purge).await } else { announce(state, &mut updates).await };
         state.problems.report(Source::LoadBalancer, result.as_ref().err().map(failure));
         if result.is_err() {
@@ -62,7 +69,7 @@ async fn changed(updates: &mut Updates) {
 /// Returns once this node is a candidate for no address.
 async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
     let mut events = Events::route(&[libc::RTNLGRP_LINK, libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV4_ROUTE])?;
-    let mut speaker = Speaker { socket: ArpSocket::open()?, elections: BTreeMap::new(), unusable: None };
+    let mut speaker = Speaker { socket: ArpSocket::open()?, elections: BTreeMap::new(), unusable: None, lineage: None };
     let mut resumed = try_blocking(|| kernel::routed(&Socket::route()?)).await?;
     loop {
         let host = try_blocking(|| Host::read(&Socket::route()?)).await?;
@@ -79,6 +86,7 @@ async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
         };
         let mut written = None;
         loop {
+            speaker.set_lineage(state.lineage.get().and_then(|current| current()));
             let (due, taken_over) = speaker.tick();
             delete_old_connections(taken_over, &state.config).await;
             let announced = speaker.announced();
@@ -88,7 +96,7 @@ async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
             }
             speaker.send_signals(&due);
             state.problems.report(Source::LoadBalancer, speaker.problems());
-            let deadline = speaker.elections.values().filter_map(|(election, _)| election.deadline()).min();
+            let deadline = speaker.deadline();
             tokio::select! {
                 () = changed(updates) => break,
                 () = events.changed(is_relevant) => break,
@@ -114,6 +122,7 @@ struct Speaker {
     elections: BTreeMap<Ipv4Addr, (Election, Uplink)>,
     /// The first address that this node cannot announce, and why.
     unusable: Option<(Ipv4Addr, String)>,
+    lineage: Option<Lineage>,
 }
 
 impl Speaker {
@@ -136,8 +145,24 @@ impl Speaker {
             self.elections.insert(address, (election, uplink));
         }
         for (address, (election, uplink)) in before.iter().filter(|(_, (election, _))| election.answers()) {
-            signal(&self.socket, Signal::Release, *address, election, uplink);
+            self.signal(Signal::Release, *address, election, uplink);
         }
+    }
+
+    /// A worker follows its cluster into a new epoch while it runs, and then takes part in all elections again.
+    fn set_lineage(&mut self, lineage: Option<Lineage>) {
+        if std::mem::replace(&mut self.lineage, lineage) != lineage {
+            for (election, uplink) in self.elections.values_mut().filter(|(election, _)| election.successor().is_some())
+            {
+                *election = Election::new(election.candidacy(), uplink.mac, false, Instant::now());
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let recheck = Instant::now() + EPOCH_INTERVAL;
+        let deadline = |election: &Election| election.successor().map(|_| recheck).or(election.deadline());
+        self.elections.values().filter_map(|(election, _)| deadline(election)).min()
     }
 
     /// Returns the signals that are due, and the addresses that this node takes over.
@@ -159,8 +184,13 @@ impl Speaker {
     fn send_signals(&self, due: &[(Ipv4Addr, Signal)]) {
         for (address, due) in due {
             let (election, uplink) = &self.elections[address];
-            signal(&self.socket, *due, *address, election, uplink);
+            self.signal(*due, *address, election, uplink);
         }
+    }
+
+    fn signal(&self, signal: Signal, address: Ipv4Addr, election: &Election, uplink: &Uplink) {
+        let packet = Packet::from_signal(signal, election.candidacy().priority, address, (uplink.mac, uplink.address));
+        send(&self.socket, uplink, BROADCAST, &Packet { lineage: self.lineage, ..packet });
     }
 
     /// The desired kernel state. The kernel answers only if no other node can take over: it would keep answering after
@@ -177,8 +207,10 @@ impl Speaker {
         loop {
             let (link, packet) = self.socket.receive().await?;
             let (mac, signal) = (packet.sender.0, packet.signal());
-            let (address, event) = match signal {
-                Some((signal, priority)) => (packet.target.1, Event::Node(signal, (priority, mac))),
+            let lineages = self.lineage.zip(packet.lineage);
+            let event = signal.and_then(|(signal, priority)| lineage::classify(lineages, signal, (priority, mac)));
+            let (address, event) = match event {
+                Some(event) => (packet.target.1, event),
                 None => (packet.sender.1, Event::Foreign(mac)),
             };
             let is_from_link = |uplink: &Uplink| uplink.index == link && uplink.mac != mac;
@@ -191,7 +223,12 @@ impl Speaker {
                 && election.answers()
                 && is_from_link(uplink)
             {
-                let reply = Packet { is_request: false, sender: (uplink.mac, packet.target.1), target: packet.sender };
+                let reply = Packet {
+                    is_request: false,
+                    sender: (uplink.mac, packet.target.1),
+                    target: packet.sender,
+                    lineage: None,
+                };
                 send(&self.socket, uplink, mac, &reply);
             }
         }
@@ -208,19 +245,30 @@ impl Speaker {
             reason: "LoadBalancerAddressInUse",
             message: format!(
                 "the load balancer address {address} is in use by {}, which is not a running node",
-                mac.map(|byte| format!("{byte:02x}")).join(":")
+                format_mac(mac)
             ),
             remedy: "remove the address from that device or from --load-balancer-pool; if the device is a stopped \
                      node, start corten there or run `corten down`"
                 .to_owned(),
         });
-        unusable.into_iter().chain(conflict)
+        let successor =
+            self.elections.iter().find_map(|(address, (election, _))| Some((address, election.successor()?)));
+        let successor = successor.map(|(address, mac)| Problem {
+            reason: "LoadBalancerAddressTakenOver",
+            message: format!(
+                "the load balancer address {address} belongs to a restored copy of this cluster, at {}",
+                format_mac(mac)
+            ),
+            remedy: "join this machine to the restored cluster; to return to this one instead, stop the copy and \
+                     restart corten here"
+                .to_owned(),
+        });
+        unusable.into_iter().chain(conflict).chain(successor)
     }
 }
 
-fn signal(socket: &ArpSocket, signal: Signal, address: Ipv4Addr, election: &Election, uplink: &Uplink) {
-    let packet = Packet::from_signal(signal, election.candidacy().priority, address, (uplink.mac, uplink.address));
-    send(socket, uplink, BROADCAST, &packet);
+fn format_mac(mac: routing::Mac) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 /// Sends a packet. A failure counts as a lost packet, which the protocol tolerates.

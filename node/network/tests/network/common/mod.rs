@@ -128,6 +128,7 @@ pub(crate) fn config() -> Config {
         health_port: Some(10256),
         ingress_user: 65_529,
         manage_firewall: true,
+        announces_addresses: true,
     }
 }
 
