@@ -12,6 +12,7 @@ use corten_base::{Clock, Random, Tasks};
 use corten_client::{Informer, Informers};
 use corten_config::{Configuration, Settings};
 use corten_join::{Caller, KnownEpoch, ServerUrl, Worker};
+use corten_network::Lineage;
 use corten_pki::NodePki;
 use corten_roles::{
     ControlPlane, ControlPlaneConfig, FilesFor, Follower, LiveConfig, Node, NodeConfig, NodeConnection, sockets,
@@ -256,6 +257,7 @@ fn start_server(settings: &Settings, control_plane: ControlPlane) -> (Role, Node
         informers: control_plane.informers().clone(),
         pki: control_plane.pki().node(),
         recreate_node: true,
+        lineage: control_plane.lineage(),
         revocations: Arc::clone(control_plane.server().revocations()),
     };
     (Role::Server(control_plane), connection)
@@ -280,13 +282,14 @@ fn start_worker(
         cancel.run_until_cancelled(shared.renew_certificates(&dir, ip, second_ip)).await;
     });
     let revocations = corten_roles::worker_revocations(&settings.paths.pki_dir(), tasks)?;
-    let informers = Informers::new(worker.network_client(), tasks.cancelled());
+    let (informers, connected) = (Informers::new(worker.network_client(), tasks.cancelled()), Arc::clone(&worker));
     let connection = NodeConnection {
         url: url.to_string(),
         client: worker.client(),
         informers,
         pki,
         recreate_node: false,
+        lineage: Box::new(move || connected.server_info().and_then(|info| Lineage::new(&info.cluster, info.epoch))),
         revocations,
     };
     Ok((Role::Worker(worker), connection))

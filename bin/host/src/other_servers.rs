@@ -1,7 +1,9 @@
 //! Asks the other servers about the cluster while this one is stopped.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -9,6 +11,7 @@ use corten_admin_api::members::MemberInfo;
 use corten_admin_api::routes::{CLUSTER_INFO, MEMBERS};
 use corten_base::Clock;
 use corten_config::Settings;
+use corten_http::Trust;
 use corten_join::{ClusterInfo, ServerUrl, probe};
 use corten_pki::{ClusterCa, Credentials, Pki, PkiOptions};
 use corten_store::offline::{self, Report};
@@ -19,6 +22,8 @@ use crate::{cluster_files, known_servers};
 
 /// A server waits up to 1.5 s for each member before it responds.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// A lost server delays a restore by this much.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the members according to the server at `url`, which needs no quorum for that.
 pub(crate) async fn members(pki_dir: &Path, url: &ServerUrl) -> Option<Vec<MemberInfo>> {
@@ -77,23 +82,54 @@ impl Survey {
     }
 }
 
-/// Fails if this machine has the address of a missing member of the snapshot's cluster, and that still works. Its
-/// servers would find a newer epoch here, and stop. The machine may be new, so the credentials come from the snapshot.
-pub(crate) fn require_no_vacancy(backup: &Backup, data_dir: &Path, advice: &str) -> anyhow::Result<()> {
-    let options = cluster_files::options(&backup.files)?;
-    let Some(port) = options.first("api-port").and_then(|port| port.parse().ok()) else { return Ok(()) };
-    let urls: Vec<ServerUrl> = backup.peers().map(|peer| SocketAddr::new(peer.address.ip(), port).into()).collect();
-    if urls.is_empty() {
-        return Ok(());
+/// The running servers of the cluster that a snapshot was taken from. The machine may be new, so their addresses and the
+/// credentials come from the snapshot.
+pub(crate) struct Original {
+    /// Each one with the members according to it; `None` if it refuses the credentials, as after a rotation of the CA.
+    servers: Vec<(ServerUrl, Option<Vec<MemberInfo>>)>,
+}
+
+impl Original {
+    pub(crate) fn find(backup: &Backup, data_dir: &Path) -> anyhow::Result<Self> {
+        let options = cluster_files::options(&backup.files)?;
+        let port =
+            options.first("api-port").and_then(|port| port.parse().ok()).unwrap_or(corten_config::network::API_PORT);
+        let mut addresses: BTreeSet<IpAddr> = backup.peers().map(|peer| peer.address.ip()).collect();
+        addresses.extend(corten_cluster_backup::server_addresses(backup));
+        addresses.extend(options.first("api-address").and_then(|address| address.parse::<IpAddr>().ok()));
+
+        let keys = tempfile::tempdir_in(data_dir).with_context(|| format!("cannot write to {}", data_dir.display()))?;
+        cluster_files::install_keys(keys.path(), &backup.files)?;
+        let service_address = Ipv4Addr::LOCALHOST.into();
+        let options = PkiOptions { node_name: "restore".to_owned(), addresses: vec![], service_address, names: vec![] };
+        let pki = Pki::open(keys.path(), &options, Clock::system().now())?;
+        // The server's certificate may be from a later CA. A false response can only make this cluster passive.
+        let tls = Arc::new(Trust::Insecure.tls_config(&[b"h2"]));
+        let ask = async |address: IpAddr| {
+            let url = SocketAddr::new(address, port).into();
+            let info: ClusterInfo = probe(&url, &tls, CLUSTER_INFO, PROBE_TIMEOUT).await?;
+            let is_same = info.cluster == pki.cluster_fingerprint() || info.certificate_authority == pki.ca_pem();
+            (is_same && !info.passive).then_some(())?;
+            let members = members(keys.path(), &url).await;
+            Some((url, members))
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(Self { servers: runtime.block_on(join_all(addresses.into_iter().map(ask))).into_iter().flatten().collect() })
     }
-    let keys = tempfile::tempdir_in(data_dir).with_context(|| format!("cannot write to {}", data_dir.display()))?;
-    cluster_files::install_keys(keys.path(), &backup.files)?;
-    let service_address = Ipv4Addr::LOCALHOST.into();
-    let options = PkiOptions { node_name: "restore".to_owned(), addresses: vec![], service_address, names: vec![] };
-    Pki::open(keys.path(), &options, Clock::system().now())?;
-    let is_vacant_here = |member: &MemberInfo| !is_up(member) && UdpSocket::bind((member.address.ip(), 0)).is_ok();
-    let views = ask(keys.path(), &urls)?;
-    refuse_beside(views.iter().find(|view| has_majority(view, None) && view.iter().any(is_vacant_here)), advice)
+
+    /// Returns a server that works, or is not known to lack a quorum.
+    pub(crate) fn alive_at(&self) -> Option<&ServerUrl> {
+        let works = |members: &Vec<MemberInfo>| members.is_empty() || has_majority(members, None);
+        self.servers.iter().find(|(_, members)| members.as_ref().is_none_or(works)).map(|(url, _)| url)
+    }
+
+    /// Fails if this machine has the address of a missing member, and the cluster still works. Its servers of an earlier
+    /// release would find a newer epoch here, and stop.
+    pub(crate) fn require_no_vacancy(&self, advice: &str) -> anyhow::Result<()> {
+        let is_vacant_here = |member: &MemberInfo| !is_up(member) && UdpSocket::bind((member.address.ip(), 0)).is_ok();
+        let mut views = self.servers.iter().filter_map(|(_, members)| members.as_ref());
+        refuse_beside(views.find(|view| has_majority(view, None) && view.iter().any(is_vacant_here)), advice)
+    }
 }
 
 fn ask(pki_dir: &Path, urls: &[ServerUrl]) -> anyhow::Result<Vec<Vec<MemberInfo>>> {

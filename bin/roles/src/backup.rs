@@ -51,7 +51,8 @@ impl Snapshots {
     pub(crate) async fn save(&self) -> anyhow::Result<String> {
         let config = self.source.live.current();
         let backup = config.options.backup();
-        let location = backup.schedule.save(&self.owner, self.clock.now(), self.source.writer(&backup).await?).await?;
+        let owner = self.owner.in_epoch(self.source.store.snapshot().epoch());
+        let location = backup.schedule.save(&owner, self.clock.now(), self.source.writer(&backup).await?).await?;
         Ok(format!("{location} of {}", config.node().name))
     }
 }
@@ -88,6 +89,11 @@ pub(crate) fn start(
 
 /// Saves snapshots, and starts over when the options change.
 async fn run_schedule(Snapshots { source, owner, clock }: Snapshots, status: watch::Sender<ScheduleStatus>) {
+    // A new member learns the epoch with the cluster's data.
+    while source.store.epoch().is_none() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let owner = owner.in_epoch(source.store.snapshot().epoch());
     let mut updates = source.live.subscribe();
     loop {
         let backup = updates.borrow_and_update().options.backup();

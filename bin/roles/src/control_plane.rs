@@ -132,7 +132,7 @@ impl ControlPlane {
             crate::revocation::start(&server, &mut config, &pki, tasks)?;
             (config.save_credentials)(&pki)?;
             members.serve(&server);
-            serve_cluster_info(&server, store.clone(), Arc::clone(&pki));
+            serve_cluster_info(&server, store.clone(), Arc::clone(&pki), config.options().passive);
             let (snapshots, schedule) = backup::start(&server, &store, &config, tasks);
             let controller = client(&server, Identity::controller_manager());
             crate::backup_schedule::start(&config.live, controller, &config.clock, tasks);
@@ -202,6 +202,13 @@ impl ControlPlane {
     #[must_use]
     pub fn fallback(&self) -> &Arc<Fallback> {
         &self.fallback
+    }
+
+    /// Returns the source of its node's lineage. A new member learns the epoch with the cluster's data.
+    #[must_use]
+    pub fn lineage(&self) -> corten_network::CurrentLineage {
+        let (store, cluster) = (self.store.clone(), self.pki.cluster_fingerprint());
+        Box::new(move || corten_network::Lineage::new(&cluster, store.epoch()?))
     }
 
     /// Subscribes to this server's role in the store.
@@ -311,10 +318,10 @@ pub(crate) fn client(server: &Arc<Server>, user: Identity) -> kube::Client {
     kube::Client::new(server.service(user), "default")
 }
 
-fn serve_cluster_info(server: &Server, store: Store, pki: Arc<Pki>) {
+fn serve_cluster_info(server: &Server, store: Store, pki: Arc<Pki>, is_passive: bool) {
     server.add_document(CLUSTER_INFO, move |path| {
         let epoch = store.epoch().filter(|_| path.is_empty())?;
-        Some(serde_json::json!(ClusterInfo::new(pki.ca_pem(), epoch)))
+        Some(serde_json::json!(ClusterInfo::new(&pki, epoch, is_passive)))
     });
 }
 

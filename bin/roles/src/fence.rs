@@ -60,7 +60,7 @@ impl Fence {
         let ask = |peer: Peer| async move {
             let url = SocketAddr::new(peer.address.ip(), self.api_port).into();
             let info: ClusterInfo = probe(&url, &self.tls, CLUSTER_INFO, PROBE_TIMEOUT).await?;
-            (info.epoch > epoch).then(|| (info.epoch, url.to_string()))
+            (info.epoch > epoch && !info.passive).then(|| (info.epoch, url.to_string()))
         };
         let newest = join_all(peers.into_iter().map(ask)).await.into_iter().flatten().max();
         let (newest, url) = newest.unwrap_or_else(|| (self.known.get(), "URL".to_owned()));

@@ -21,7 +21,7 @@ pub(crate) fn start(
     tasks: &Tasks,
 ) -> anyhow::Result<Arc<Controller>> {
     let settings = Config {
-        acme: config.options().acme()?,
+        acme: config.options().acme()?.filter(|_| !config.options().passive),
         trusted_proxies: config.options().ingress_trusted_proxies.clone(),
         replaces: config.options().ingress_replaces.clone(),
         default_certificate: (config.options().ingress_default_certificate.as_ref())

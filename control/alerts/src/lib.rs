@@ -30,6 +30,8 @@ pub struct Settings {
     pub ca: Option<String>,
     /// The name of the cluster.
     pub cluster: String,
+    /// The epoch of the store, which tells a restored cluster from its original. It is 0 before the first restore.
+    pub epoch: u64,
     /// The URL of the dashboard.
     pub dashboard: String,
 }

@@ -33,7 +33,8 @@ impl Message<'_> {
 
     /// The evidence comes last, because a target's limit may cut it.
     pub(crate) fn text(&self) -> String {
-        let dashboard = format!("Dashboard: {}", self.settings.dashboard);
+        let epoch = self.epoch().map(|epoch| format!("\nSent by a restored cluster, in epoch {epoch}."));
+        let dashboard = format!("Dashboard: {}{}", self.settings.dashboard, epoch.unwrap_or_default());
         let [alert] = self.alerts else {
             let lines: Vec<String> = self.alerts.iter().map(headline).collect();
             return format!("`corten why` has the details.\n{dashboard}\n\n{}", lines.join("\n"));
@@ -60,8 +61,8 @@ impl Message<'_> {
     }
 
     pub(crate) fn webhook(&self) -> Value {
-        let Settings { cluster, dashboard, .. } = self.settings;
-        json!({"version": 1, "cluster": cluster, "dashboard": dashboard, "alerts": self.alerts})
+        let Settings { cluster, epoch, dashboard, .. } = self.settings;
+        json!({"version": 1, "cluster": cluster, "epoch": epoch, "dashboard": dashboard, "alerts": self.alerts})
     }
 
     /// Its templates may pass the annotations to a chat as they are.
@@ -69,11 +70,16 @@ impl Message<'_> {
         let annotation = |text: &str| without_mentions(text).replace('<', "‹");
         let convert = |alert: &Alert| {
             let severity = if alert.severity == "error" { "critical" } else { "warning" };
+            let mut labels = json!({
+                "alertname": alert.cause, "severity": severity, "cluster": self.settings.cluster,
+                "namespace": alert.namespace, "object": alert.object, "id": alert.id,
+            });
+            // Otherwise an original that still runs would resolve the alerts of its restored copy.
+            if let Some(epoch) = self.epoch() {
+                labels["epoch"] = epoch.to_string().into();
+            }
             json!({
-                "labels": {
-                    "alertname": alert.cause, "severity": severity, "cluster": self.settings.cluster,
-                    "namespace": alert.namespace, "object": alert.object, "id": alert.id,
-                },
+                "labels": labels,
                 "annotations": {
                     "summary": annotation(&alert.summary), "description": annotation(&alert.evidence.join("\n")),
                     "next_step": annotation(&alert.next_step), "affected": annotation(&alert.affected.join("\n")),
@@ -104,6 +110,10 @@ impl Message<'_> {
             "topic": topic, "title": self.title(), "message": cut(&self.text(), NTFY_BYTES), "priority": priority,
             "click": self.settings.dashboard,
         })
+    }
+
+    fn epoch(&self) -> Option<u64> {
+        Some(self.settings.epoch).filter(|epoch| *epoch > 0)
     }
 
     fn firing(&self) -> impl Iterator<Item = &Alert> {
@@ -139,6 +149,16 @@ fn cut(text: &str, max_bytes: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_messages_of_a_restored_cluster_name_its_epoch() {
+        let named = |epoch| {
+            let message = Message { settings: &Settings { epoch, ..Settings::default() }, alerts: &[Alert::default()] };
+            let label = message.alertmanager(Timestamp::UNIX_EPOCH)[0]["labels"]["epoch"].clone();
+            json!([message.webhook()["epoch"], label, message.text().contains("in epoch")])
+        };
+        assert_eq!([named(0), named(7)], [json!([0, null, false]), json!([7, "7", true])]);
+    }
 
     #[test]
     fn text_from_the_cluster_stays_text() {

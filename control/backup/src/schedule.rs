@@ -218,6 +218,7 @@ mod tests {
         let others = [
             Owner::new("a", "cluster2").name(at(-9)),
             Owner::new("a-b", "cluster1").name(at(-9)),
+            owner.in_epoch(7).name(at(-9)),
             owner.name(at(-9)) + ".copy",
             owner.name(at(9999)),
             misdated_marker(&owner.name(at(9999))),

@@ -101,6 +101,12 @@ impl Backup {
         self.machine.revision
     }
 
+    /// Returns the epoch.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.machine.epoch()
+    }
+
     /// Returns the number of keys.
     #[must_use]
     pub fn keys(&self) -> usize {

@@ -283,6 +283,7 @@ pub enum Cause {
     BackupFailed,
     BackupDamaged,
     BackupStale,
+    PassiveCopy,
     AlertTargetFailing,
     HealthUnknown,
 

@@ -53,7 +53,7 @@ pub struct Record {
 }
 
 /// One backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Summary {
     /// The ID of its restic snapshot.
@@ -68,6 +68,9 @@ pub struct Summary {
     pub bytes: u64,
     /// The bytes that it added to the repository.
     pub added_bytes: u64,
+    /// Whether it is exempt from the retention.
+    #[serde(default)]
+    pub pinned: bool,
 }
 
 /// The outcome of an operation.
@@ -136,7 +139,7 @@ impl Record {
     /// Returns the time of the newest complete backup.
     #[must_use]
     pub fn last_complete(&self) -> Option<Timestamp> {
-        self.backups.iter().filter(|backup| backup.complete).map(|backup| backup.time).max()
+        self.backups.iter().find(|backup| backup.complete).map(|backup| backup.time)
     }
 
     /// Returns a problem if there is no complete backup.
@@ -184,6 +187,15 @@ impl Record {
             SET_UP,
         ))
     }
+}
+
+/// Returns the problem that takes the place of all others in a cluster with the option `passive`.
+#[must_use]
+pub fn passive_copy() -> Problem {
+    let message = "this cluster is a passive copy: it announces no pool address, and sends no alerts, ACME requests, \
+                   snapshots or backups";
+    let remedy = "if it is to replace the original, stop that one, and run `corten config unset passive` here";
+    Problem::new(Severity::Warning, "PassiveCopy", message, remedy)
 }
 
 /// Returns the name and the claim of a local volume that is in use.

@@ -5,10 +5,9 @@ use corten_api::replication::{ANNOTATION, Replication};
 use serde_json::json;
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
-use crate::json::{self, has_condition, name};
-use crate::volumes::claim_of;
+use crate::json::{self, claim_of, has_condition, name};
 
-/// Declares the copy on `node` the current one of a replicated claim. `confirm` gets what that means, and fails to prevent it.
+/// Declares the data on `node` the current one of a replicated or a held claim. `confirm` gets what that means, and fails to prevent it.
 pub fn accept_copy(
     cluster: &Cluster,
     claim: &str,
@@ -17,15 +16,19 @@ pub fn accept_copy(
     confirm: impl FnOnce(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let volumes = cluster.list(VOLUMES)?;
-    let mut found = volumes
-        .iter()
-        .filter(|volume| claim_of(volume).as_deref() == Some(claim) && volume["status"]["phase"] == "Bound");
-    let found = found.find_map(|volume| Some((volume, json::replication(volume)?)));
-    let (volume, seen) = found.with_context(|| {
-        format!("{claim:?} is not a claim with a replicated volume: pass NAMESPACE/NAME from `corten volume ls`")
-    })?;
+    let volume = volumes.iter().find(|it| claim_of(it).as_deref() == Some(claim) && json::phase(it) == "Bound");
     let nodes = cluster.list(NODES)?;
-    let is_up = |wanted: &str| nodes.iter().any(|node| name(node) == wanted && has_condition(node, "Ready"));
+    let find_up = |wanted: &str| nodes.iter().find(|node| name(node) == wanted && has_condition(node, "Ready"));
+    if let Some(held) = volume.filter(|volume| json::hold(volume).is_some()) {
+        let node = find_up(node).with_context(|| format!("{node:?} is not a Ready node"))?;
+        return crate::adopt::adopt_data(cluster, held, node, confirm);
+    }
+    let (volume, seen) = volume.and_then(|volume| Some((volume, json::replication(volume)?))).with_context(|| {
+        format!(
+            "{claim:?} is not a claim with a replicated or held volume: pass NAMESPACE/NAME from `corten volume ls`"
+        )
+    })?;
+    let is_up = |wanted: &str| find_up(wanted).is_some();
     let index = check(&seen, node, is_up, is_forced)?;
     confirm(&format!("Whatever was written to {claim} after the copy on {node} was last current will be lost."))?;
 

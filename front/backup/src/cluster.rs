@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use tokio::sync::OnceCell;
 use crate::json::{items, name, namespace, text};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const BUFFER_BYTES: usize = 256 << 10;
 const MAX_CONFLICTS: usize = 10;
 const MAX_OUTPUT_BYTES: u64 = 1000;
@@ -160,21 +161,31 @@ impl Cluster {
         if node == self.node {
             return Ok(Client::local(self.layout.clone())?);
         }
-        let request = http::Request::post(format!("{NODES}/{node}/proxy{TRANSFER_PATH}"));
-        let request =
-            request.header(CONNECTION, "Upgrade").header(UPGRADE, TRANSFER_PROTOCOL).body(Vec::new().into())?;
+        let request = || {
+            let request = http::Request::post(format!("{NODES}/{node}/proxy{TRANSFER_PATH}"));
+            request.header(CONNECTION, "Upgrade").header(UPGRADE, TRANSFER_PROTOCOL).body(Vec::new().into())
+        };
         let (ours, theirs) = UnixStream::pair()?;
         let connect = async {
-            let response = self.client.send(request).await?;
-            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let start = Instant::now();
+            let response = loop {
+                let response = self.client.send(request()?).await?;
+                let code = response.status();
+                if code == StatusCode::SWITCHING_PROTOCOLS {
+                    break response;
+                }
                 let body = response.into_body().collect_bytes().await?;
                 let status: Value = serde_json::from_slice(&body).unwrap_or_default();
                 match status["message"].as_str() {
                     Some(message) => bail!("{message}"),
                     None if body.starts_with(b"404") => bail!("it runs an earlier release: upgrade it"),
+                    // The node cannot authorize the request while it reconnects to a server.
+                    None if code == StatusCode::INTERNAL_SERVER_ERROR && start.elapsed() < RECONNECT_TIMEOUT => {
+                        tokio::time::sleep(Duration::from_millis(500)).await;
+                    }
                     None => bail!("{:.200}", String::from_utf8_lossy(&body)),
                 }
-            }
+            };
             let mut remote = hyper_util::rt::TokioIo::new(hyper::upgrade::on(response).await?);
             theirs.set_nonblocking(true)?;
             let mut local = tokio::net::UnixStream::from_std(theirs)?;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::json::{self, annotation, name, text};
+use crate::workloads;
 
 /// The class that volumes are converted to.
 pub(crate) struct Class {
@@ -28,6 +29,12 @@ impl Class {
         let parameters = serde_json::from_value(class["parameters"].clone()).unwrap_or_default();
         let csi = (provisioner == DRIVER).then(|| local_volume::csi_source("", &parameters));
         Ok(Self { name: wanted.to_owned(), csi: csi.transpose().map_err(anyhow::Error::msg)? })
+    }
+
+    /// Returns the class that a volume has.
+    pub(crate) fn of(volume: &Value) -> Self {
+        let csi = Some(volume["spec"]["csi"].clone()).filter(Value::is_object);
+        Self { name: text(&volume["spec"]["storageClassName"]).to_owned(), csi }
     }
 
     /// Changes a volume whose data is on `node`.
@@ -54,8 +61,15 @@ impl Class {
         self.convert_claim(volume);
     }
 
-    /// Changes a claim, which the API server allows once its volume has changed.
-    pub(crate) fn convert_claim(&self, claim: &mut Value) {
+    /// Changes the claim of a volume, which the API server allows once that has changed.
+    pub(crate) fn convert_claim_of(&self, cluster: &Cluster, volume: &Value) -> anyhow::Result<()> {
+        let claim =
+            workloads::claim_of(cluster, volume)?.filter(|claim| claim["spec"]["storageClassName"] != self.name);
+        let converted = claim.map(|claim| cluster.update(&claim, |claim| self.convert_claim(claim))).transpose();
+        converted.map(drop).context("a claim still names its previous class: run this command again")
+    }
+
+    fn convert_claim(&self, claim: &mut Value) {
         claim["spec"]["storageClassName"] = json!(self.name);
         claim["metadata"]["annotations"][CONVERTED_ANNOTATION] = json!(self.name);
     }

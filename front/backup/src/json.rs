@@ -1,5 +1,8 @@
 //! Accessors and edits for objects in JSON form.
 
+use std::time::Duration;
+
+use corten_api::generation::{self, HOLD_ANNOTATION, Hold};
 use corten_api::json::condition;
 pub(crate) use corten_api::json::{annotation, is_terminating, items, label, name, namespace, text};
 use corten_api::local_volume::{
@@ -8,9 +11,13 @@ use corten_api::local_volume::{
 use corten_api::replication::{self, Replication};
 use corten_api::well_known::{
     COMPOSE_MANAGER, HOSTNAME_LABEL, LOCAL_PATH, MANAGED_BY_LABEL, MOVING_FROM_ANNOTATION, PROVISIONED_BY_ANNOTATION,
-    VOLUME_NODE_LABEL,
+    RETAIN_UNTIL_ANNOTATION, VOLUME_NODE_LABEL,
 };
+use corten_base::Timestamp;
 use serde_json::{Value, json};
+
+/// The time after a restore in which no controller deletes a volume's data.
+pub(crate) const RETAIN_PERIOD: Duration = Duration::from_hours(24);
 
 /// Removes fields from the object at a JSON pointer.
 pub(crate) fn remove(object: &mut Value, pointer: &str, fields: &[&str]) {
@@ -23,6 +30,16 @@ pub(crate) fn remove(object: &mut Value, pointer: &str, fields: &[&str]) {
 pub(crate) fn controller(object: &Value) -> Option<&str> {
     let mut owners = items(&object["metadata"]["ownerReferences"]).iter();
     owners.find(|owner| owner["controller"] == true).map(|owner| text(&owner["kind"]))
+}
+
+/// Returns the `NAMESPACE/NAME` of the claim that a volume refers to.
+pub(crate) fn claim_of(volume: &Value) -> Option<String> {
+    let reference = &volume["spec"]["claimRef"];
+    reference.is_object().then(|| format!("{}/{}", text(&reference["namespace"]), text(&reference["name"])))
+}
+
+pub(crate) fn phase(object: &Value) -> &str {
+    text(&object["status"]["phase"])
 }
 
 pub(crate) fn has_condition(object: &Value, name: &str) -> bool {
@@ -53,6 +70,14 @@ pub(crate) fn claim_names(pod: &Value) -> impl Iterator<Item = String> {
     items(&pod["spec"]["volumes"]).iter().filter_map(|volume| claim_name(pod, volume))
 }
 
+/// Whether a pod has the claim of a volume.
+pub(crate) fn uses(pod: &Value, volume: &Value) -> bool {
+    let claim = &volume["spec"]["claimRef"];
+    volume["status"]["phase"] == "Bound"
+        && claim["namespace"] == namespace(pod)
+        && claim_names(pod).any(|name| claim["name"] == name)
+}
+
 /// Returns the node that has the data of a built-in volume; `None` for another volume.
 pub(crate) fn data_node(volume: &Value) -> Option<&str> {
     let nodes = [annotation(volume, MOVING_FROM_ANNOTATION), label(volume, VOLUME_NODE_LABEL)];
@@ -69,6 +94,34 @@ pub(crate) fn image_bytes(volume: &Value) -> Option<u64> {
 
 pub(crate) fn capacity(volume: &Value) -> u64 {
     local_volume::bytes(text(&volume["spec"]["capacity"]["storage"]))
+}
+
+pub(crate) fn set_capacity(volume: &mut Value, bytes: u64) {
+    volume["spec"]["capacity"]["storage"] = json!(format!("{}Mi", bytes.div_ceil(1 << 20)));
+}
+
+/// Returns when a volume's data was put in its place. Of two places, the later one has the current data.
+pub(crate) fn generation(volume: &Value) -> Timestamp {
+    let times = [annotation(volume, generation::ANNOTATION), text(&volume["metadata"]["creationTimestamp"])];
+    times.into_iter().find_map(|time| time.parse().ok()).unwrap_or_default()
+}
+
+/// Records that a volume has got new data on its node.
+pub(crate) fn start_generation(volume: &mut Value) {
+    // Another server's clock may have been ahead.
+    let next = generation(volume).saturating_add(Duration::from_micros(1)).unwrap_or_default().max(Timestamp::now());
+    volume["metadata"]["annotations"][generation::ANNOTATION] = json!(next);
+    remove(volume, "/metadata/annotations", &[HOLD_ANNOTATION]);
+    forget_copies(volume);
+}
+
+pub(crate) fn hold(volume: &Value) -> Option<Hold> {
+    Hold::parse(annotation(volume, HOLD_ANNOTATION))
+}
+
+/// Keeps a volume's data if its claim is deleted soon after a restore.
+pub(crate) fn retain_after_restore(volume: &mut Value, now: Timestamp) {
+    volume["metadata"]["annotations"][RETAIN_UNTIL_ANNOTATION] = json!(format!("{:.0}", now + RETAIN_PERIOD));
 }
 
 /// Removes what a volume records about its previous image.
@@ -95,6 +148,13 @@ pub(crate) fn assign(volume: &mut Value, node: &str, hostname: &str) {
     volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [requirement]}]}});
     remove(volume, "/metadata/annotations", &[MOVING_FROM_ANNOTATION]);
     forget_image(volume);
+}
+
+/// Takes a pod of a snapshot off its node. Returns whether it must stay, because no controller would replace it.
+pub(crate) fn unbind_pod(pod: &mut Value) -> bool {
+    remove(pod, "/spec", &["nodeName"]);
+    pod["status"] = json!({"phase": "Pending", "qosClass": pod["status"]["qosClass"]});
+    controller(pod).is_none() && !is_terminating(pod)
 }
 
 /// Removes what the cluster has added to an object, so that it can be created again.

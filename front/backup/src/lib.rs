@@ -14,11 +14,13 @@ mod json;
 mod manifest;
 mod progress;
 mod retention;
+mod space;
 
 mod objects;
 mod repository;
 
 mod accept;
+mod adopt;
 mod cluster;
 mod workloads;
 
@@ -32,10 +34,10 @@ mod volumes;
 pub use accept::accept_copy;
 pub use cluster::{Cluster, TlsPort};
 pub use create::create;
-pub use maintain::{list, prune, record_attempt, run_scheduled, verify};
+pub use maintain::{list, pin, prune, record_attempt, run_scheduled, verify};
 pub use move_volumes::move_volumes;
-pub use objects::Edit;
+pub use objects::{Edit, server_addresses};
 pub use repository::{Access, Repository};
-pub use restore::{MachineRestore, Selection, restore};
+pub use restore::{MachineRestore, Overrides, Rollback, Selection, restore};
 pub use retention::Retention;
 pub use volumes::list_volumes;

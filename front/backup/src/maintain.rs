@@ -1,4 +1,4 @@
-//! `corten backup list`, `verify` and `prune`, and a scheduled run.
+//! `corten backup list`, `verify`, `pin` and `prune`, and a scheduled run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,14 +7,17 @@ use anyhow::{Context, ensure};
 use corten_admin_api::backups::{Attempt, MAX_BACKUPS, Summary};
 use corten_base::Timestamp;
 use corten_cli::{Output, format_size, printable};
+use corten_transfer::Place;
 use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::manifest::{Manifest, State};
+use crate::objects::{Objects, VOLUMES};
 use crate::progress::Progress;
 use crate::repository::{Locked, Reader, Repository, Stored};
 use crate::restore::choose;
 use crate::retention::Retention;
+use crate::space;
 
 const MAX_ERROR_CHARS: usize = 2000;
 const MAX_PRINTED: usize = 20;
@@ -33,10 +36,11 @@ pub fn list(repository: &Repository, id: Option<&str>, cluster_id: Option<&str>,
         eprintln!("There are no backups in {}.", repository.location());
     } else {
         say!("{:8}  {:20}  {:8}  {:>12}  {:>12}  CLUSTER", "ID", "CREATED", "STATE", "SIZE", "ADDED");
-        for Summary { id, time, cluster, complete, bytes, added_bytes } in summaries {
+        for Summary { id, time, cluster, complete, bytes, added_bytes, pinned } in summaries {
             let state = if *complete { "complete" } else { "partial" };
+            let pin = if *pinned { "  pinned" } else { "" };
             let [size, added] = [*bytes, *added_bytes].map(format_size);
-            say!("{id:.8}  {time:.0}  {state:8}  {size:>12}  {added:>12}  {}", printable(cluster));
+            say!("{id:.8}  {time:.0}  {state:8}  {size:>12}  {added:>12}  {}{pin}", printable(cluster));
         }
     }
     Ok(())
@@ -88,8 +92,36 @@ fn check(repository: &Repository) -> anyhow::Result<()> {
                 .with_context(|| format!("the backup {} lacks {part}", backup.short_id()))?;
         }
     }
-    backups.first().map(|latest| reader.store(latest)).transpose()?;
+    backups.first().map(|latest| check_space(&reader, latest)).transpose()?;
     say!("Verified {} backups in {}: all their data is intact.", backups.len(), repository.location());
+    Ok(())
+}
+
+/// Checks that a restore can size each volume of a backup, and names those that need more than their capacity.
+fn check_space(reader: &Reader, backup: &Stored) -> anyhow::Result<()> {
+    let objects = Objects::of(&reader.store(backup)?);
+    for part in reader.manifest(backup)?.parts.iter().filter(|part| part.has_files()) {
+        let Place::Volume(name) = &part.place else { continue };
+        let volume = objects.get(VOLUMES, name);
+        let volume = volume.with_context(|| format!("the backup {} lacks the object of {part}", backup.short_id()))?;
+        if let Some(needed) = space::needed_capacity(&volume, reader.disk_bytes(backup, &part.path)?) {
+            say!(
+                "A restore enlarges {} to {}, which its files need.",
+                printable(&part.to_string()),
+                format_size(needed)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Exempts a backup from the retention, or ends that.
+pub fn pin(repository: &Repository, id: &str, cluster_id: Option<&str>, is_pinned: bool) -> anyhow::Result<()> {
+    let _lock = repository.lock(false)?;
+    let backup = &choose(&repository.backups()?, id, cluster_id)?[0];
+    repository.set_pinned(&backup.summary.id, is_pinned)?;
+    let effect = if is_pinned { "is kept until you unpin it" } else { "is subject to the retention" };
+    say!("The backup {} of {:.0} {effect}.", backup.short_id(), backup.summary.time);
     Ok(())
 }
 
@@ -133,6 +165,8 @@ fn select(
     let mut backups = repository.backups()?;
     backups.retain(|backup| backup.summary.cluster == cluster_id);
     let mut kept = retention.keep(&backups.iter().map(|backup| backup.summary.clone()).collect::<Vec<_>>());
+    // Those of a restored copy are not for the cluster that it has replaced to delete.
+    kept.extend((0..backups.len()).filter(|index| backups[*index].epoch > backups[0].epoch));
     if let Some(latest) = backups.first().filter(|latest| !latest.summary.complete) {
         // The last complete copy of everything that the latest backup lacks, and else the last one with any files.
         let reader = Reader::new(repository)?;

@@ -90,6 +90,11 @@ impl Part {
         }
     }
 
+    /// Returns the `NAMESPACE/NAME` of its claim.
+    pub(crate) fn claim_key(&self) -> Option<String> {
+        Some(format!("{}/{}", self.namespace.as_ref()?, self.claim.as_ref()?))
+    }
+
     /// Whether the backup lacks nothing of it.
     pub(crate) fn is_whole(&self) -> bool {
         matches!(self.state, State::Complete | State::Unused)

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
 use crate::convert::{self, Class};
-use crate::json::{self, annotation, has_condition, label, name, namespace, text};
+use crate::json::{self, annotation, claim_of, has_condition, label, name, namespace, text, uses};
 use crate::progress::Progress;
-use crate::volumes::{claim_of, report};
-use crate::workloads;
+use crate::volumes::report;
+use crate::{space, workloads};
 
 /// Time after its pods are gone in which a volume's last writer must exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,10 +74,13 @@ pub fn move_volumes(
         }
     };
     for volume in &mover.volumes {
-        let is_copied = mover.needs_copy(volume);
+        let copy = copies.iter().find(|copy| copy.place == Place::Volume(name(volume).to_owned()));
         let change = |volume: &mut Value| {
             mover.convert(volume);
-            is_copied.then(|| json::forget_copies(volume));
+            if let Some(copy) = copy {
+                json::start_generation(volume);
+                copy.capacity.into_iter().for_each(|bytes| json::set_capacity(volume, bytes));
+            }
         };
         workloads::assign(cluster, name(volume), target, change)
             .context("the move is incomplete: run this command again")?;
@@ -142,13 +145,6 @@ fn check_pod(pod: &Value, all: &[Value], moved: &[&Value], target: &Value) -> an
     Ok(())
 }
 
-fn uses(pod: &Value, volume: &Value) -> bool {
-    let claim = &volume["spec"]["claimRef"];
-    volume["status"]["phase"] == "Bound"
-        && claim["namespace"] == namespace(pod)
-        && json::claim_names(pod).any(|name| claim["name"] == name)
-}
-
 struct Mover<'a> {
     cluster: &'a Cluster,
     /// As they were before the move.
@@ -167,6 +163,8 @@ struct Copy {
     disk_bytes: u64,
     /// Set if the copy is an image.
     image_bytes: Option<u64>,
+    /// Set if the files need a larger image than the volume has.
+    capacity: Option<u64>,
 }
 
 impl Mover<'_> {
@@ -187,14 +185,7 @@ impl Mover<'_> {
 
     fn convert_claims(&self, volumes: &[&Value]) -> anyhow::Result<()> {
         let Some(class) = &self.class else { return Ok(()) };
-        for volume in volumes {
-            let claim = workloads::claim_of(self.cluster, volume)?;
-            if let Some(claim) = claim.filter(|claim| claim["spec"]["storageClassName"] != class.name) {
-                let converted = self.cluster.update(&claim, |claim| class.convert_claim(claim));
-                converted.context("a claim still names its previous class: run this command again")?;
-            }
-        }
-        Ok(())
+        volumes.iter().try_for_each(|volume| class.convert_claim_of(self.cluster, volume))
     }
 
     fn copies(&self) -> anyhow::Result<Vec<Copy>> {
@@ -208,21 +199,25 @@ impl Mover<'_> {
             let Some(Usage { bytes, disk_bytes }) = client.usage(&place)? else {
                 bail!("{node} has no data of {label}: use `corten backup restore`, or delete the claim");
             };
-            let image_bytes = self.check(volume, &label, disk_bytes)?;
-            copies.push(Copy { node: node.to_owned(), client, place, label, bytes, disk_bytes, image_bytes });
+            let mut converted = self.check(volume, &label, disk_bytes)?;
+            let capacity = space::enlarge(&mut converted, &label, disk_bytes, None);
+            let (node, image_bytes) = (node.to_owned(), json::image_bytes(&converted));
+            copies.push(Copy { node, client, place, label, bytes, disk_bytes, image_bytes, capacity });
         }
         Ok(copies)
     }
 
-    /// Checks that a volume can be copied. Returns the size of its copy, if that is an image.
-    fn check(&self, volume: &Value, label: &str, disk_bytes: u64) -> anyhow::Result<Option<u64>> {
+    /// Checks that a volume can be copied. Returns it in its new class.
+    fn check(&self, volume: &Value, label: &str, disk_bytes: u64) -> anyhow::Result<Value> {
+        if let Some(hold) = json::hold(volume) {
+            bail!("{label} cannot be moved yet: {}", hold.describe(label));
+        }
         let mut converted = volume.clone();
         self.convert(&mut converted);
-        let image_bytes = json::image_bytes(&converted);
         if converted != *volume {
             self.cluster.check_update(&converted)?;
         }
-        if image_bytes.is_some() {
+        if json::image_bytes(&converted).is_some() {
             convert::check_support(self.target)?;
             convert::check_replication(&converted, self.target)?;
             ensure!(
@@ -237,7 +232,7 @@ impl Mover<'_> {
                 "warning: the {snapshots} snapshots of {label} stay in its previous image, and cannot be restored"
             );
         }
-        Ok(image_bytes)
+        Ok(converted)
     }
 
     /// Sends new pods to the target, where they wait, stops the others, and copies the data.
@@ -312,11 +307,13 @@ impl Copy {
                 items.push(Item::Entry(entry.clone()));
                 let mut offset = 0;
                 while offset < entry.size {
-                    let chunk = content.take().map_or_else(|| self.client.read(&entry, offset), Ok)?;
-                    offset += chunk.len() as u64;
+                    let read = || self.client.read(&entry, offset).map(|chunk| (chunk.bytes, chunk.hole.0));
+                    let (chunk, hole) = content.take().map_or_else(read, |bytes| Ok((bytes, 0)))?;
+                    offset += chunk.len() as u64 + hole;
                     pending += chunk.len();
-                    progress.add(chunk.len() as u64);
+                    progress.add(chunk.len() as u64 + hole);
                     items.push(Item::Content(chunk));
+                    items.extend((hole > 0).then_some(Item::Hole(hole)));
                     if pending >= CHUNK_BYTES {
                         destination.write(std::mem::take(&mut items))?;
                         pending = 0;

@@ -26,6 +26,7 @@ impl Retention {
         // The newest complete one, or else the newest.
         let best = |range: std::ops::Range<usize>| range.clone().find(|at| backups[*at].complete).or(range.min());
         let mut kept: BTreeSet<usize> = best(0..backups.len()).into_iter().chain((0..backups.len()).take(1)).collect();
+        kept.extend((0..backups.len()).filter(|at| backups[*at].pinned));
         for (count, seconds) in [(self.hourly, HOUR), (self.daily, DAY), (self.weekly, 7 * DAY)] {
             let period = |backup: &Summary| (backup.time.as_second() + WEEK_OFFSET).div_euclid(seconds);
             let mut start = 0;
@@ -55,19 +56,15 @@ mod tests {
             ("2026-12-21T00:00:00Z", true),
             ("2026-11-01T00:00:00Z", true),
         ];
-        let backups = backups.map(|(time, complete)| Summary {
-            id: String::new(),
-            time: time.parse().unwrap(),
-            cluster: String::new(),
-            complete,
-            bytes: 0,
-            added_bytes: 0,
-        });
+        let mut backups =
+            backups.map(|(time, complete)| Summary { time: time.parse().unwrap(), complete, ..Summary::default() });
         let keep = |hourly, daily, weekly| Vec::from_iter(Retention { hourly, daily, weekly }.keep(&backups));
         assert_eq!(keep(0, 0, 0), [0, 3]);
         assert_eq!(keep(2, 0, 0), [0, 2, 3]);
         assert_eq!(keep(0, 4, 0), [0, 3, 4, 5, 6]);
         assert_eq!(keep(0, 0, 3), [0, 3, 7, 8]);
         assert!(Retention { hourly: 1, daily: 1, weekly: 1 }.keep(&[]).is_empty());
+        backups[1].pinned = true;
+        assert_eq!(Vec::from_iter(Retention { hourly: 0, daily: 0, weekly: 0 }.keep(&backups)), [0, 1, 3]);
     }
 }

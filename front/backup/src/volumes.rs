@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Context;
 use corten_api::local_volume::{REPORT_ANNOTATION, Report};
 use corten_api::replication::{Replication, State};
 use corten_api::well_known::{HOLLOW_NODE_LABEL, LOCAL_PATH_STATE_ANNOTATION, MOVING_FROM_ANNOTATION};
 use corten_base::Timestamp;
 use corten_cli::{Output, format_size, printable};
-use corten_transfer::{IMAGE_EXTENSION, SET_ASIDE};
+use corten_transfer::{Client, IMAGE_EXTENSION, SET_ASIDE};
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
-use crate::json::{self, annotation, label, name, text};
+use crate::json::{self, annotation, claim_of, label, name, text};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -40,7 +41,8 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
     let record = cluster.backups()?;
     let mut used: BTreeMap<String, BTreeMap<String, u64>> = BTreeMap::new();
     for node in cluster.list(NODES)?.iter().filter(|node| label(node, HOLLOW_NODE_LABEL).is_empty()) {
-        match cluster.connect(name(node)).and_then(|client| client.volume_directories()) {
+        let list = |client: Client| client.volume_directories().with_context(|| format!("cannot list {}", name(node)));
+        match cluster.connect(name(node)).and_then(list) {
             Ok(found) => drop(used.insert(
                 name(node).to_owned(),
                 found.into_iter().map(|dir| (dir.name, dir.usage.disk_bytes)).collect(),
@@ -63,6 +65,7 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
         let report = report(&volume);
         let state = match found {
             None => "Unreachable",
+            _ if json::hold(&volume).is_some() => "Held",
             _ if !annotation(&volume, MOVING_FROM_ANNOTATION).is_empty() => "Moving",
             Some(None) if annotation(&volume, LOCAL_PATH_STATE_ANNOTATION) != "pending" => "Lost",
             Some(Some(_)) if report.as_ref().is_some_and(|report| report.capacity == 0) => "Unavailable",
@@ -139,9 +142,4 @@ fn print(rows: Vec<Row>) {
 
 pub(crate) fn report(volume: &Value) -> Option<Report> {
     serde_json::from_str(annotation(volume, REPORT_ANNOTATION)).ok()
-}
-
-pub(crate) fn claim_of(volume: &Value) -> Option<String> {
-    let reference = &volume["spec"]["claimRef"];
-    reference.is_object().then(|| format!("{}/{}", text(&reference["namespace"]), text(&reference["name"])))
 }

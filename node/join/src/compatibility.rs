@@ -34,6 +34,11 @@ pub(crate) fn check_epoch(known: u64, server: u64, url: &ServerUrl) -> Result<()
     Err(Error::new("AbandonedCluster", message, remedy))
 }
 
+pub(crate) fn passive_copy(url: &ServerUrl) -> Error {
+    let remedy = "if the copy replaces the original, run `corten config unset passive` on it";
+    Error::new("PassiveCopy", format!("{url} is a passive copy of this node's cluster"), remedy)
+}
+
 pub(crate) fn check_clock(worker: Timestamp, server: Timestamp) -> Result<(), Error> {
     let skew = worker.as_second() - server.as_second();
     if skew.abs() <= MAX_CLOCK_SKEW_SECONDS {

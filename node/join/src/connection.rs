@@ -70,6 +70,8 @@ pub(crate) struct Connection {
     pool: Mutex<Pool>,
     /// If it is set, servers of other epochs get no requests.
     pub(crate) epoch: OnceLock<EpochRule>,
+    /// The document of the last server whose epoch was accepted.
+    pub(crate) server_info: watch::Sender<Option<Arc<ClusterInfo>>>,
     pub(crate) health: watch::Sender<Health>,
 }
 
@@ -105,8 +107,18 @@ impl Connection {
         clock: &Clock,
     ) -> Arc<Self> {
         let authorization = bearer.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
-        let (pool, epoch, health, alternatives) = Default::default();
-        Arc::new(Self { url: url.clone(), alternatives, tls, authorization, clock: clock.clone(), pool, epoch, health })
+        let (pool, epoch, server_info, health, alternatives) = Default::default();
+        Arc::new(Self {
+            url: url.clone(),
+            alternatives,
+            tls,
+            authorization,
+            clock: clock.clone(),
+            pool,
+            epoch,
+            server_info,
+            health,
+        })
     }
 
     /// Returns an API client. `rewrite` maps each request's path and query.
@@ -254,21 +266,26 @@ impl Connection {
         };
         let response =
             timeout(RESPONSE_TIMEOUT, download).await.map_err(|_| unreachable(url, "the request timed out"))?;
-        let epoch = match response.map_err(|error| unreachable(url, &error.to_string()))? {
-            Ok(ClusterInfo { epoch, .. }) => epoch,
+        let info: Option<ClusterInfo> = match response.map_err(|error| unreachable(url, &error.to_string()))? {
+            Ok(info) => Some(info),
             // Every request will fail, and report why.
             Err(StatusCode::UNAUTHORIZED) => return Ok(requests),
-            Err(StatusCode::FORBIDDEN) if matches!(rule, EpochRule::AtLeast(known) if known.get() == 0) => 0,
+            Err(StatusCode::FORBIDDEN) if matches!(rule, EpochRule::AtLeast(known) if known.get() == 0) => None,
             Err(status) => return Err(unreachable(url, &format!("{CLUSTER_INFO} has HTTP status {status}"))),
         };
+        let (epoch, is_passive) = info.as_ref().map_or((0, false), |info| (info.epoch, info.passive));
         match rule {
             EpochRule::AtLeast(known) => {
                 compatibility::check_epoch(known.get(), epoch, url)?;
+                if is_passive && known.get() != epoch {
+                    return Err(compatibility::passive_copy(url));
+                }
                 known.observe(epoch);
             }
             EpochRule::Exactly(own) if *own == epoch => {}
             EpochRule::Exactly(own) => return Err(unreachable(url, &format!("it has epoch {epoch}, not {own}"))),
         }
+        self.server_info.send_replace(info.map(Arc::new));
         Ok(requests)
     }
 

@@ -62,6 +62,12 @@ impl Worker {
         self
     }
 
+    /// Returns what the server of the latest connection has said about its cluster.
+    #[must_use]
+    pub fn server_info(&self) -> Option<Arc<ClusterInfo>> {
+        self.connection.server_info.borrow().clone()
+    }
+
     /// Returns the node's certificates.
     #[must_use]
     pub fn pki(&self) -> &NodePki {

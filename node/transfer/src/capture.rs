@@ -28,7 +28,7 @@ use corten_volume::{TemporarySnapshot, Volume};
 
 use crate::layout::Layout;
 use crate::pause::Pause;
-use crate::protocol::{self, Batch, CHUNK_BYTES, Captured, Entry, Kind, Listed, Pass, Place, Time};
+use crate::protocol::{self, Added, Batch, CHUNK_BYTES, Captured, Chunk, Entry, Kind, Listed, Pass, Place, Time};
 use crate::staging::{self, StagingDir};
 use crate::walk::{self, Root};
 use crate::writers::Containers;
@@ -201,7 +201,7 @@ impl<'a> Capture<'a> {
             }
             let is_inline = (1..=INLINE_BYTES).contains(&entry.size) && entry.changed.0 >= listing.since;
             // The client meets an error again if it needs the file.
-            let content = is_inline.then(|| self.read(&entry, 0).ok()).flatten();
+            let content = is_inline.then(|| self.read(&entry, 0).ok()).flatten().map(|chunk| chunk.bytes);
             let xattrs: usize = entry.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
             bytes += entry.path.len() + xattrs + content.as_ref().map_or(0, Bytes::len);
             batch.items.push(Listed::Entry(entry, content));
@@ -210,11 +210,11 @@ impl<'a> Capture<'a> {
     }
 
     /// Reads a part of a file of the current listing.
-    pub(crate) fn read(&self, entry: &Entry, offset: u64) -> anyhow::Result<Bytes> {
+    pub(crate) fn read(&self, entry: &Entry, offset: u64) -> anyhow::Result<Chunk> {
         self.read_chunk(entry, offset).inspect_err(|_| self.has_failed.set(true))
     }
 
-    fn read_chunk(&self, entry: &Entry, offset: u64) -> anyhow::Result<Bytes> {
+    fn read_chunk(&self, entry: &Entry, offset: u64) -> anyhow::Result<Chunk> {
         let Listing { index, pass, .. } = *self.listing.as_ref().context("no listing has started")?;
         let source = &self.sources[index];
         let is_staged = pass == Pass::Captured && source.staged.contains(&(entry.device, entry.inode));
@@ -225,9 +225,11 @@ impl<'a> Capture<'a> {
         };
         let mut bytes = vec![0; usize::try_from(entry.size.saturating_sub(offset))?.min(CHUNK_BYTES)];
         file.read_exact_at(&mut bytes, offset)?;
+        let end = offset + bytes.len() as u64;
+        let hole = if staging::is_zeros(&bytes) { staging::next_data(&file, end).min(entry.size) - end } else { 0 };
         let is_valid = pass != Pass::Captured || is_staged || walk::is_unchanged(&file, entry)?;
         ensure!(is_valid, "it changed after the volume was captured");
-        Ok(bytes.into())
+        Ok(Chunk { bytes: bytes.into(), hole: Added(hole - hole % CHUNK_BYTES as u64) })
     }
 
     /// Takes the state that [`Pass::Captured`] lists. The error says why there is no consistent one.

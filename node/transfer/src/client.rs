@@ -9,12 +9,15 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::layout::Layout;
-use crate::protocol::{self, Batch, Captured, Entry, Inventory, Item, Pass, Place, Request, Usage, VolumeDirectory};
+use crate::protocol::{
+    self, Added, Batch, CHUNK_BYTES, Captured, Chunk, Entry, Inventory, Item, Pass, Place, Request, Usage,
+    VolumeDirectory,
+};
+use crate::staging::is_zeros;
 
 /// Time without a heartbeat after which a node counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,6 +43,8 @@ pub struct Client(Arc<Mutex<Connection>>);
 struct Connection {
     stream: UnixStream,
     failure: Option<String>,
+    /// False for a node of an earlier release.
+    knows_holes: bool,
     server: Option<JoinHandle<io::Result<()>>>,
 }
 
@@ -48,7 +53,7 @@ impl Client {
     pub fn new(stream: UnixStream) -> io::Result<Self> {
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(SEND_TIMEOUT))?;
-        Ok(Self(Arc::new(Mutex::new(Connection { stream, failure: None, server: None }))))
+        Ok(Self(Arc::new(Mutex::new(Connection { stream, failure: None, knows_holes: false, server: None }))))
     }
 
     /// Starts a session with this machine, whose node need not run.
@@ -56,7 +61,7 @@ impl Client {
         let (ours, theirs) = UnixStream::pair()?;
         for socket in [&ours, &theirs] {
             // Best effort: a whole chunk then passes without switching threads.
-            let _ = rustix::net::sockopt::set_socket_send_buffer_size_force(socket, protocol::CHUNK_BYTES);
+            let _ = rustix::net::sockopt::set_socket_send_buffer_size_force(socket, CHUNK_BYTES);
         }
         let client = Self::new(ours)?;
         client.0.lock().server = Some(std::thread::Builder::new().spawn(move || crate::serve(&theirs, &layout))?);
@@ -104,11 +109,14 @@ impl Client {
     }
 
     /// Reads the next chunk of a listed file.
-    pub fn read(&self, entry: &Entry, offset: u64) -> anyhow::Result<Bytes> {
-        let bytes: Bytes =
+    pub fn read(&self, entry: &Entry, offset: u64) -> anyhow::Result<Chunk> {
+        let chunk: Chunk =
             self.call(&Request::Read { entry: Entry { xattrs: Vec::new(), ..entry.clone() }, offset })?;
-        let is_valid = (1..=entry.size.saturating_sub(offset)).contains(&(bytes.len() as u64));
-        if is_valid { Ok(bytes) } else { Err(Remote("the node sent another length".to_owned()).into()) }
+        let (length, hole) = (chunk.bytes.len() as u64, chunk.hole.0);
+        let is_aligned =
+            hole % CHUNK_BYTES as u64 == 0 && (hole == 0 || (length == CHUNK_BYTES as u64 && is_zeros(&chunk.bytes)));
+        let is_valid = length > 0 && length.saturating_add(hole) <= entry.size.saturating_sub(offset) && is_aligned;
+        if is_valid { Ok(chunk) } else { Err(Remote("the node sent another length".to_owned()).into()) }
     }
 
     /// Takes a consistent state of the open places, after their first pass. A [`Remote`] error says why there is none.
@@ -118,22 +126,41 @@ impl Client {
 
     /// Starts to write a tree for a place, which needs at least this much disk space.
     pub fn receive(&self, place: &Place, disk_bytes: u64) -> anyhow::Result<()> {
-        self.call(&Request::Receive { place: place.clone(), disk_bytes })
+        self.start_tree(&Request::Receive { place: place.clone(), disk_bytes })
     }
 
     /// Starts to write a tree into a new image of this size, for a volume.
     pub fn receive_image(&self, name: &str, image_bytes: u64) -> anyhow::Result<()> {
-        self.call(&Request::ReceiveImage { name: name.to_owned(), image_bytes })
+        self.start_tree(&Request::ReceiveImage { name: name.to_owned(), image_bytes })
     }
 
     /// Continues the tree.
     pub fn write(&self, items: Vec<Item>) -> anyhow::Result<()> {
-        self.call(&Request::Write(items))
+        if self.0.lock().knows_holes {
+            return self.call(&Request::Write(items));
+        }
+        let mut batch = Vec::new();
+        for item in items {
+            let Item::Hole(bytes) = item else {
+                batch.push(item);
+                continue;
+            };
+            for offset in (0..bytes).step_by(CHUNK_BYTES) {
+                batch.push(Item::Content(vec![0; CHUNK_BYTES.min(usize::try_from(bytes - offset)?)].into()));
+                self.call::<()>(&Request::Write(std::mem::take(&mut batch)))?;
+            }
+        }
+        self.call(&Request::Write(batch))
     }
 
     /// Ends the tree, and makes it durable. Returns a warning.
     pub fn finish(&self) -> anyhow::Result<Option<String>> {
         self.call(&Request::Finish)
+    }
+
+    /// Removes the tree that is being written, if there is one. The finished ones stay.
+    pub fn discard(&self) -> anyhow::Result<()> {
+        self.call(&Request::Discard)
     }
 
     /// Puts all finished trees in their places. Returns for each where the previous data is.
@@ -146,8 +173,24 @@ impl Client {
         self.call(&Request::SetAside(place.clone()))
     }
 
+    /// Returns the PersistentVolumes, in JSON, that the node has recorded beside its data.
+    pub fn volume_records(&self) -> anyhow::Result<Vec<Vec<u8>>> {
+        self.call(&Request::VolumeRecords)
+    }
+
+    /// Gives the data of a volume that is not in use to another one.
+    pub fn rename_volume(&self, from: &str, to: &str) -> anyhow::Result<()> {
+        self.call(&Request::RenameVolume { from: from.to_owned(), to: to.to_owned() })
+    }
+
+    fn start_tree(&self, request: &Request) -> anyhow::Result<()> {
+        let Added(knows_holes) = self.call(request)?;
+        self.0.lock().knows_holes = knows_holes;
+        Ok(())
+    }
+
     fn call<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
-        let capacity = if matches!(request, Request::Write(_)) { 2 * protocol::CHUNK_BYTES } else { 0 };
+        let capacity = if matches!(request, Request::Write(_)) { 2 * CHUNK_BYTES } else { 0 };
         let frame = protocol::encode(request, capacity)?;
         let mut connection = self.0.lock();
         if connection.failure.is_none() {

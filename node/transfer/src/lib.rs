@@ -31,7 +31,8 @@ pub use corten_volume::EXTENSION as IMAGE_EXTENSION;
 pub use layout::{Layout, SET_ASIDE};
 pub use pause::{GUARD_PROGRAM, guard_main, thaw_leftovers};
 pub use protocol::{
-    Batch, CHUNK_BYTES, Captured, Entry, Inventory, Item, Kind, Listed, Pass, Place, Time, Usage, VolumeDirectory,
+    Batch, CHUNK_BYTES, Captured, Chunk, Entry, Inventory, Item, Kind, Listed, Pass, Place, Time, Usage,
+    VolumeDirectory,
 };
 pub use server::{PROGRAM, serve, server_main};
 pub use staging::remove_abandoned;

@@ -1,7 +1,7 @@
 //! Requests, responses and their framing.
 //!
 //! A frame is a length of four bytes, little-endian, and a postcard message. An empty frame is a heartbeat. Servers and
-//! nodes may run different releases: add variants only at the end, and change nothing else.
+//! nodes may run different releases: add variants only at the end, and fields only at the end of a response, as [`Added`].
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Write};
@@ -170,6 +170,27 @@ pub enum Item {
     Entry(Entry),
     /// More content of the last regular file.
     Content(Bytes),
+    /// This many zeros in the last regular file.
+    Hole(u64),
+}
+
+/// A part of a file.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Chunk {
+    /// Its content.
+    pub bytes: Bytes,
+    /// If that is all zeros, the length of the hole that follows, in whole chunks.
+    pub hole: Added<u64>,
+}
+
+/// The last field of a response, which earlier releases ignore, and omit. It then has its default.
+#[derive(Debug, Serialize)]
+pub struct Added<T>(pub T);
+
+impl<'de, T: Deserialize<'de> + Default> Deserialize<'de> for Added<T> {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self(T::deserialize(deserializer).unwrap_or_default()))
+    }
 }
 
 /// The type of each response is in the method of [`crate::Client`] with the same name.
@@ -191,6 +212,9 @@ pub(crate) enum Request {
     Commit { with_registry: bool },
     SetAside(Place),
     ReceiveImage { name: String, image_bytes: u64 },
+    Discard,
+    VolumeRecords,
+    RenameVolume { from: String, to: String },
 }
 
 pub(crate) fn encode(message: &impl Serialize, capacity: usize) -> io::Result<Vec<u8>> {

@@ -38,7 +38,7 @@ pub(crate) struct Receiver<'a> {
     /// An extended attribute that the file system does not support.
     unsupported: Option<String>,
     has_root: bool,
-    is_finished: bool,
+    pub(crate) is_finished: bool,
     /// Last, so that nothing in it is open when it is removed.
     staging: Staging,
 }
@@ -123,6 +123,10 @@ impl<'a> Receiver<'a> {
                     self.close_file()?;
                     let path = entry.relative_path().to_owned();
                     self.create(entry).with_context(|| format!("cannot create {path:?}"))?;
+                }
+                Item::Hole(bytes) => {
+                    let open = self.file.as_mut().context("a hole without a file")?;
+                    (open.length, open.ends_in_hole) = (open.length.saturating_add(bytes), true);
                 }
                 Item::Content(bytes) => {
                     let open = self.file.as_mut().context("content without a file")?;

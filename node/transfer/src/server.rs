@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use anyhow::Context;
 use corten_runtime::Freezer;
@@ -14,13 +15,17 @@ use serde::Serialize;
 
 use crate::capture::Capture;
 use crate::layout::{Layout, names};
-use crate::protocol::{self, CHUNK_BYTES, HEARTBEAT_INTERVAL, Place, Request, Usage, VolumeDirectory};
+use crate::protocol::{self, Added, CHUNK_BYTES, HEARTBEAT_INTERVAL, Place, Request, Usage, VolumeDirectory};
 use crate::receive::Receiver;
 use crate::walk::Root;
 use crate::writers::Containers;
 
 /// The name under which the program runs [`server_main`].
 pub const PROGRAM: &str = "corten-transfer";
+
+const DISK_TIMEOUT: Duration = Duration::from_secs(15);
+/// Tells the client that it may send [`Item::Hole`](crate::Item::Hole).
+const KNOWS_HOLES: Added<bool> = Added(true);
 
 /// Serves the socket on standard input. The argument is the [`Layout`] as JSON.
 pub fn server_main() -> anyhow::Result<()> {
@@ -81,11 +86,11 @@ impl<'a> Session<'a> {
             Request::Capture { max_pause } => respond(self.capture()?.capture(max_pause)?),
             Request::Receive { place, disk_bytes } => {
                 self.receivers.push(Receiver::start(layout, place, disk_bytes)?);
-                respond(())
+                respond(KNOWS_HOLES)
             }
             Request::ReceiveImage { name, image_bytes } => {
                 self.receivers.push(Receiver::start_image(layout, name, image_bytes)?);
-                respond(())
+                respond(KNOWS_HOLES)
             }
             Request::Write(items) => respond(self.receiver()?.write(items)?),
             Request::Finish => respond(self.receiver()?.finish()?),
@@ -93,6 +98,12 @@ impl<'a> Session<'a> {
                 let replaced = self.receivers.drain(..).map(|receiver| receiver.commit(with_registry));
                 respond(replaced.collect::<anyhow::Result<Vec<Option<PathBuf>>>>()?)
             }
+            Request::Discard => {
+                self.receivers.pop_if(|receiver| !receiver.is_finished);
+                respond(())
+            }
+            Request::VolumeRecords => respond(corten_volume::Records::new(&layout.volumes_dir).list()),
+            Request::RenameVolume { from, to } => respond(layout.volume_images().rename(&from, &to)?),
             Request::SetAside(place) => respond(layout.set_aside(&place)?),
         }
     }
@@ -116,6 +127,7 @@ fn usage(layout: &Layout, place: &Place) -> anyhow::Result<Option<Usage>> {
 }
 
 fn volume_directories(layout: &Layout) -> anyhow::Result<Vec<VolumeDirectory>> {
+    require_responsive(layout.volumes_dir.clone())?;
     let (images, mut found) = (layout.volume_images(), Vec::new());
     for name in names(&layout.volumes_dir)?.into_iter().filter(|name| !name.starts_with('.')) {
         let usage = match name.strip_suffix(corten_volume::EXTENSION) {
@@ -129,6 +141,13 @@ fn volume_directories(layout: &Layout) -> anyhow::Result<Vec<VolumeDirectory>> {
         found.extend(usage.map(|usage| VolumeDirectory { name, usage }));
     }
     Ok(found)
+}
+
+/// Fails if the disk of a directory hangs. Heartbeats would otherwise keep the client waiting for good.
+fn require_responsive(dir: PathBuf) -> anyhow::Result<()> {
+    let (done, result) = mpsc::channel();
+    std::thread::Builder::new().spawn(move || done.send(corten_base::sync_dir(&dir)))?;
+    result.recv_timeout(DISK_TIMEOUT).map(drop).ok().context("the disk of its volumes does not respond")
 }
 
 /// Returns the space that is used in an image, or its whole size if it is not mounted.

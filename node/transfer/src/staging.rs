@@ -99,7 +99,13 @@ pub(crate) fn synchronize(source: &File, copy: &File, size: u64, deadline: Optio
 }
 
 fn has_data(file: &File, start: u64, end: u64) -> bool {
-    rustix::fs::seek(file, SeekFrom::Data(start)).map_or_else(|error| error != Errno::NXIO, |data| data < end)
+    next_data(file, start) < end
+}
+
+/// Returns the end of the hole at an offset. That is the offset itself if it has data, or if that is unknown.
+pub(crate) fn next_data(file: &File, offset: u64) -> u64 {
+    rustix::fs::seek(file, SeekFrom::Data(offset))
+        .unwrap_or_else(|error| if error == Errno::NXIO { u64::MAX } else { offset })
 }
 
 fn update(source: &File, copy: &File, at: u64, end: u64, [new, old]: &mut [Vec<u8>; 2]) -> io::Result<()> {
@@ -130,4 +136,8 @@ pub(crate) fn write_blocks(
 /// Whether a block that [`write_blocks`] asks about has anything but zeros.
 pub(crate) fn is_data(block: &[u8]) -> bool {
     block != &[0; BLOCK_BYTES][..block.len()]
+}
+
+pub(crate) fn is_zeros(bytes: &[u8]) -> bool {
+    !bytes.chunks(BLOCK_BYTES).any(is_data)
 }

@@ -35,7 +35,7 @@ fn read(client: &Client, pass: Pass) -> Vec<Item> {
         let Listed::Entry(entry, _) = item else { panic!("{item:?}") };
         items.push(Item::Entry(entry.clone()));
         let offsets = (0..entry.size).step_by(crate::CHUNK_BYTES);
-        items.extend(offsets.map(|offset| Item::Content(client.read(&entry, offset).unwrap())));
+        items.extend(offsets.map(|offset| Item::Content(client.read(&entry, offset).unwrap().bytes)));
     }
     items
 }
@@ -44,6 +44,7 @@ fn describe(items: &[Item]) -> Vec<String> {
     let describe = |item: &Item| match item {
         Item::Entry(entry) => format!("{:?}", Entry { changed: (0, 0), inode: 0, ..entry.clone() }),
         Item::Content(bytes) => String::from_utf8_lossy(bytes).replace('\0', ""),
+        Item::Hole(_) => String::new(),
     };
     items.iter().map(describe).collect()
 }

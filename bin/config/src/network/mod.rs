@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use ranges::parse_cidr;
 pub use ranges::{Ipv6Ranges, Ranges, split_cidr};
 
+/// The default of `--api-port`.
+pub const API_PORT: u16 = 6443;
 /// Cluster DNS domain.
 pub const DOMAIN: &str = "cluster.local";
 /// Default prefix length of a node's pod CIDR, as upstream.

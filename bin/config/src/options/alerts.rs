@@ -24,6 +24,6 @@ impl Options {
             cluster.len() <= MAX_NAME_BYTES && cluster.chars().all(|c| c.is_alphanumeric() || "-_. ".contains(c)),
             "--alert-cluster-name {cluster:?} must be at most {MAX_NAME_BYTES} bytes of letters, digits, spaces and -_."
         );
-        Ok(Settings { targets, includes_logs: self.alert_logs, ca, cluster, dashboard: String::new() })
+        Ok(Settings { targets, includes_logs: self.alert_logs, ca, cluster, ..Settings::default() })
     }
 }

@@ -113,7 +113,7 @@ options! {
     }
     "Control plane" {
         /// Port of the API server
-        #[arg(value_name = "PORT", default_value_t = 6443, value_parser = clap::value_parser!(u16).range(1..))]
+        #[arg(value_name = "PORT", default_value_t = network::API_PORT, value_parser = clap::value_parser!(u16).range(1..))]
         api_port: u16 = SERVER;
         /// Additional DNS names and IP addresses for the API server's certificate
         #[arg(value_name = "NAMES", value_delimiter = ',', value_parser = parse::subject_alt_name)]
@@ -294,6 +294,10 @@ options! {
         /// Longest time for which a backup pauses the containers that write to a volume; 0 copies volumes as they change
         #[arg(value_name = "DURATION", default_value = "5s", value_parser = parse::pause)]
         backup_max_pause: Duration = CLUSTER.live();
+        /// Keep a restored copy from acting as the original: no pool addresses, alerts, ACME, scheduled snapshots or backups
+        #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
+        #[arg(hide_default_value = true, hide_possible_values = true)]
+        passive: bool = CLUSTER.default_of_workers().inherited();
     }
     "Alerts" {
         /// Where to send alerts: a webhook, Alertmanager, SMTP server, ntfy, Slack or DingTalk; repeat it for several

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use corten_admin_api::snapshots::SnapshotFile;
@@ -78,7 +79,7 @@ impl Options {
     #[must_use]
     pub fn backup(&self) -> BackupConfig {
         let schedule = Schedule {
-            interval: self.snapshot_interval,
+            interval: if self.passive { Duration::ZERO } else { self.snapshot_interval },
             retention: self.snapshot_retention.into(),
             location: self.snapshot_dir.clone().unwrap_or_else(|| Location::Local(self.data_dir.join(DEFAULT_DIR))),
             s3: self.s3(),

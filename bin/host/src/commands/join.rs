@@ -206,12 +206,15 @@ async fn enroll(layers: &Layers, membership: &Membership, bootstrap: &Bootstrap,
     }
     let address = settings.node.ip;
     let pki = bootstrap.request_certificates(&settings.node.name, address, settings.node.second_ip).await?;
+    let epoch = bootstrap.epoch(0).await?;
     preflight::create_data_dir(settings)?;
     let _lock = DataLock::acquire(settings)?;
     let register = async {
         // First, so that `reset` finds the files. The settings of an earlier start locate pods that may still run.
         membership.apply_to(layers.previous.as_ref().unwrap_or(settings), settings.node.ip).save()?;
         pki.save(&settings.paths.pki_dir())?;
+        // A passive copy is followed only by the nodes that have joined it.
+        KnownEpoch::load(&settings.paths.pki_dir()).observe(epoch);
         Ok(Worker::new(&membership.server, pki, &settings.node.name, clock)?
             .register(address, layers.options.node_site.as_deref())
             .await?)

@@ -37,12 +37,12 @@ pub(super) enum Volume {
         #[command(flatten)]
         server: ServerArguments,
     },
-    /// Continue a replicated claim from a copy that may be outdated, when the node with the current one is gone for good
+    /// Continue a claim from one node's data: after a restore has held it, or if the current copy of a replicated one is lost
     Accept {
         /// The claim
         #[arg(value_name = "NAMESPACE/CLAIM")]
         claim: String,
-        /// The node whose copy becomes the current one; the other copy is overwritten
+        /// The node whose copy becomes the current one; the other copy of a replicated volume is overwritten
         #[arg(long)]
         node: String,
         /// Accept it even if it was catching up, or if the node with the current copy is Ready

@@ -71,13 +71,16 @@ pub fn reset_alerts(snapshot: &mut Backup) {
 pub(crate) fn settings(health: &Health) -> Settings {
     let config = health.live.current();
     let mut settings = config.options.alerts().unwrap_or_default();
+    if config.options.passive {
+        settings.targets.clear();
+    }
     if settings.cluster.is_empty() && !settings.targets.is_empty() {
         settings.cluster = health.pki.cluster_fingerprint().chars().take(8).collect();
     }
     let host = config.options.certificate_names().into_iter().find(|name| !name.contains([':', '*']));
     let own = config.node().api_address();
     let address = host.map_or_else(|| own.to_string(), |host| format!("{host}:{}", own.port()));
-    Settings { dashboard: format!("https://{address}/ui/"), ..settings }
+    Settings { dashboard: format!("https://{address}/ui/"), epoch: health.store.snapshot().epoch(), ..settings }
 }
 
 /// Returns the ledger and its revision.

@@ -197,6 +197,9 @@ impl Health {
     }
 
     fn backup_problems(&self, snapshot: &Snapshot) -> Vec<Problem> {
+        if self.live.started().options.passive {
+            return vec![backups::passive_copy()];
+        }
         let record = backup_record(snapshot);
         let volumes = below(snapshot, "/registry/persistentvolumes/");
         let volumes = volumes.filter_map(|(_, entry)| PersistentVolume::from_json(&entry.value).ok());

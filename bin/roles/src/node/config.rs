@@ -114,6 +114,8 @@ pub struct NodeConnection {
     pub pki: NodePki,
     /// Whether a deleted Node is recreated at once. Otherwise only the next start registers it again.
     pub recreate_node: bool,
+    /// The cluster and the epoch of the server.
+    pub lineage: corten_network::CurrentLineage,
     /// This machine's revocation list.
     pub revocations: std::sync::Arc<corten_revocation::Revocations>,
 }
@@ -145,6 +147,7 @@ fn network(config: &Configuration) -> corten_network::Config {
         health_port: Some(options.proxy_health_port).filter(|port| *port != 0),
         ingress_user: corten_ingress::USER_ID,
         manage_firewall: !options.disable_firewall_rules,
+        announces_addresses: !options.passive,
     }
 }
 

@@ -61,13 +61,14 @@ impl OpeningNode {
         tasks: &Tasks,
     ) -> BoxFuture<'_, anyhow::Result<Node>> {
         Box::pin(async move {
-            let NodeConnection { url, client, informers, pki, recreate_node, revocations } = connection;
+            let NodeConnection { url, client, informers, pki, recreate_node, lineage, revocations } = connection;
             let config = &*self.config;
             let mut containers = join(self.containers).await.context("cannot start the container runtime")?;
             let cluster =
                 containers.use_cluster_registry(&url, client.clone(), &informers, config.network.node_ip, &pki)?;
             let network = join(self.network).await.context("cannot set up the node's network")?;
             network.expect_run();
+            network.use_lineage(lineage);
             let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));
             if config.paths().external_runtime.is_some() {
                 let socket = sockets::bind(&config.paths().cni_socket())?;

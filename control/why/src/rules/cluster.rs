@@ -139,6 +139,7 @@ fn backup(problem: &Problem) -> Finding {
         "BackupDamaged" => (Cause::BackupDamaged, "The last verification of the backups failed."),
         "BackupStale" => (Cause::BackupStale, "The scheduled backups are overdue."),
         "BackupsSuspended" => (Cause::BackupMissing, "Scheduled backups are suspended."),
+        "PassiveCopy" => (Cause::PassiveCopy, "This cluster does not replace its original."),
         "VolumesNotBackedUp" => (Cause::BackupMissing, "Some volumes would be lost with their machine."),
         _ => (Cause::BackupMissing, "The cluster has no backup."),
     };

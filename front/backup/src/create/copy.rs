@@ -33,7 +33,7 @@ pub(super) struct Copier<'a> {
 impl Copier<'_> {
     /// Fails only if the repository does. The manifest gets all other failures.
     pub(super) fn copy_node(&mut self, node: &str, mut parts: Vec<Part>) -> anyhow::Result<()> {
-        self.parts.extend(parts.extract_if(.., |part| part.state == State::Unused));
+        self.parts.extend(parts.extract_if(.., |part| part.state == State::Unused || !part.errors.is_empty()));
         let (client, groups, pods) = match self.start(node, &mut parts) {
             Ok(started) => started,
             Err(error) => {
@@ -125,7 +125,8 @@ impl Copier<'_> {
         };
         // Without a pause, the hooks must hold for the whole copy.
         let live = captured.is_none().then(|| finish(self, Pass::Live, &[]));
-        errors.extend(hooks::run(self.cluster, pods, hooks::AFTER, &mut self.omitted));
+        // The copy is from before these hooks, so their failure does not make it incomplete.
+        let later_errors = hooks::run(self.cluster, pods, hooks::AFTER, &mut self.omitted);
         drop(deferred);
         let pause = captured.as_ref().and_then(|captured| captured.as_ref().ok()).map(|captured| captured.pause);
         let copies = match captured {
@@ -146,6 +147,7 @@ impl Copier<'_> {
                 (false, true) => State::Unused,
                 (false, false) => State::Missing,
             };
+            part.errors.extend(later_errors.iter().cloned());
             self.omitted.extend(copy.mounts.iter().map(|path| format!("{path} in {part}: it is another file system")));
             let paused = pause
                 .filter(|pause| !pause.is_zero())

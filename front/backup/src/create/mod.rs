@@ -32,11 +32,12 @@ pub fn create(
     repository: &Repository,
     snapshot: Backup,
     max_pause: Duration,
+    pinned: bool,
 ) -> anyhow::Result<()> {
     let _lock = repository.lock(false)?;
     let time = Timestamp::now();
     let mut plan = plan::plan(&Objects::of(&snapshot));
-    let mut store = Vec::new();
+    let (mut store, epoch) = (Vec::new(), snapshot.epoch());
     snapshot.write(&mut store, None)?;
     drop(snapshot);
     if let (Location::Local(dir), Some(parts)) = (repository.location(), plan.nodes.get_mut(&cluster.node)) {
@@ -63,9 +64,11 @@ pub fn create(
     let manifest = Manifest { version: manifest::VERSION, parts, omitted: omitted.into_iter().collect(), errors };
     let mut failures = manifest.failures();
     let complete = failures.is_empty();
-    let summary =
-        Summary { id: String::new(), time, cluster: cluster_id.to_owned(), complete, bytes: 0, added_bytes: 0 };
-    let summary = writer.finish(copies, store.into(), &manifest, summary)?;
+    let summary = Summary { time, cluster: cluster_id.to_owned(), complete, pinned, ..Summary::default() };
+    let summary = writer.finish(copies, (store.into(), epoch), &manifest, summary, backups.first())?;
+    if pinned {
+        repository.set_pinned(&summary.id, true)?;
+    }
     manifest.omitted.iter().for_each(|note| say!("Left out: {}", printable(note)));
     failures.iter().for_each(|failure| eprintln!("Failed: {}", printable(failure)));
     let (id, size, added) = (summary.id[..8].to_owned(), format_size(summary.bytes), format_size(summary.added_bytes));

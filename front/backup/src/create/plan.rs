@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use corten_api::well_known::{HOLLOW_NODE_LABEL, HOSTNAME_LABEL, LOCAL_PATH_STATE_ANNOTATION};
+use corten_api::well_known::{HOLLOW_NODE_LABEL, HOSTNAME_LABEL, LOCAL_PATH_STATE_ANNOTATION, POD_SECURITY_LABEL};
 use corten_transfer::Place;
 use serde_json::Value;
 
@@ -14,7 +14,6 @@ use crate::manifest::{Part, State};
 use crate::objects::{BIND_RECORD, CLAIMS, NODES, Objects, PODS, VOLUMES};
 
 const EXCLUDE_LABEL: &str = "velero.io/exclude-from-backup";
-const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
 const EXCLUDES_ANNOTATION: &str = "backup.velero.io/backup-volumes-excludes";
 const INCLUDES_ANNOTATION: &str = "backup.velero.io/backup-volumes";
 /// Nothing below these is a project's data.
@@ -74,6 +73,10 @@ impl Plan {
         if annotation(volume, LOCAL_PATH_STATE_ANNOTATION) == "pending" {
             part.state = State::Unused;
         }
+        // Outdated data must not become the latest backup.
+        if let Some(hold) = json::hold(volume) {
+            (part.state, part.errors) = (State::Missing, vec![hold.describe(&key)]);
+        }
         self.nodes.entry(node.to_owned()).or_default().push(part);
     }
 
@@ -85,7 +88,7 @@ impl Plan {
             // Whoever may create a Deployment there must not get a host directory copied or replaced.
             if objects
                 .get("namespaces", project)
-                .is_some_and(|found| matches!(label(&found, POD_SECURITY), "baseline" | "restricted"))
+                .is_some_and(|found| matches!(label(&found, POD_SECURITY_LABEL), "baseline" | "restricted"))
             {
                 plan.omitted.insert(format!("bind mount {path} in {project}: the namespace allows no hostPath"));
             } else if hostname.is_empty() || is_system_path(Path::new(path), is_writable) {
@@ -260,7 +263,7 @@ mod tests {
         let data = json!({"web": json!({"node": "a", "sources": {"/data": "/root"}}).to_string()});
         check(
             json!([
-                {"kind": "namespaces", "metadata": {"name": "p", "labels": {POD_SECURITY: "baseline"}}},
+                {"kind": "namespaces", "metadata": {"name": "p", "labels": {POD_SECURITY_LABEL: "baseline"}}},
                 {"kind": "configmaps", "metadata": {"name": BIND_RECORD, "namespace": "p"}, "data": data},
             ]),
             &[],

@@ -12,17 +12,21 @@ use anyhow::{Context, anyhow, ensure};
 use bytes::{Buf, Bytes};
 use corten_admin_api::backups::Summary;
 use corten_base::Timestamp;
-use corten_transfer::{Batch, Client, Entry, Kind, Listed, Pass, Remote};
+use corten_transfer::{Batch, CHUNK_BYTES, Chunk, Client, Entry, Kind, Listed, Pass, Remote};
 use parking_lot::Mutex;
-use rustic_core::repofile::{SnapshotFile, SnapshotSummary};
+use rustic_core::repofile::{Chunker, SnapshotFile, SnapshotSummary};
 use rustic_core::{BackupOptions, IndexedIdsStatus, ReadSource, ReadSourceEntry, RusticResult, TreeId};
 
 use super::backend::Backend;
-use super::join::Directory;
+use super::holes::Holes;
+use super::join::{Directory, Trees};
 use super::keys::Cipher;
-use super::{CLUSTER_TAG, Explain, PARTIAL_TAG, Repository, TAG, nodes};
+use super::{CLUSTER_TAG, EPOCH_TAG, Explain, ORDER_TAG, PARTIAL_TAG, Repository, Stored, TAG, nodes};
 use crate::manifest::{self, Manifest, push_bounded};
 use crate::progress::Progress;
+
+/// A tree lists every block of a hole, and must fit into memory.
+const MAX_HOLE_BYTES: u64 = 4 << 40;
 
 /// A backup that is being written. The caller holds a lock.
 pub(crate) struct Writer<'a> {
@@ -30,6 +34,7 @@ pub(crate) struct Writer<'a> {
     /// `None` if blobs have been added since it was read.
     indexed: Option<rustic_core::Repository<IndexedIdsStatus>>,
     added_bytes: u64,
+    holes: Arc<Mutex<Holes>>,
 }
 
 /// One listing of a place in the repository.
@@ -59,7 +64,7 @@ pub(crate) struct Listing<'a> {
 impl<'a> Writer<'a> {
     pub(crate) fn new(repository: &'a Repository) -> Self {
         schedule_as_batch();
-        Self { repository, indexed: None, added_bytes: 0 }
+        Self { repository, indexed: None, added_bytes: 0, holes: Arc::new(Mutex::new(Holes::new())) }
     }
 
     /// Fails if the repository cannot be written. Any other error concerns only one place.
@@ -76,17 +81,18 @@ impl<'a> Writer<'a> {
         progress: &Progress,
     ) -> anyhow::Result<Archived> {
         listing.client.list(listing.index, listing.pass, listing.since)?;
-        let source = self.source(path, Some(listing.client.clone()), Batch::default(), Arc::clone(&progress.done));
+        let source = self.source(path, Some(listing.client.clone()), Batch::default(), Arc::clone(&progress.done))?;
         self.store(&source, parents)
     }
 
-    /// Adds the store's snapshot and the manifest to the places, and stores the backup.
+    /// Adds the store's snapshot and the manifest to the places, and stores the backup as the successor of `previous`.
     pub(crate) fn finish(
         mut self,
         mut places: Vec<Archived>,
-        store: Bytes,
+        (store, epoch): (Bytes, u64),
         manifest: &Manifest,
         summary: Summary,
+        previous: Option<&Stored>,
     ) -> anyhow::Result<Summary> {
         let time = (summary.time.as_second(), 0);
         let entry = |name: &'static str, kind, mode, content: Option<Bytes>| {
@@ -98,27 +104,32 @@ impl<'a> Writer<'a> {
             entry(manifest::FILE, Kind::File, 0o600, Some(serde_json::to_vec_pretty(manifest)?.into())),
             entry(manifest::SNAPSHOT_FILE, Kind::File, 0o600, Some(store)),
         ];
-        let source = self.source(manifest::DIRECTORY, None, Batch { items, is_last: true }, Arc::default());
+        let source = self.source(manifest::DIRECTORY, None, Batch { items, is_last: true }, Arc::default())?;
         places.push(self.store(&source, Vec::new())?);
 
         let mut snapshot = SnapshotFile { hostname: format!("{TAG}-{}", summary.cluster), ..SnapshotFile::default() };
         let mut totals = SnapshotSummary::default();
         totals.data_added_packed = self.added_bytes;
-        let repository = self.repository;
+        let (repository, holes) = (self.repository, Arc::clone(&self.holes));
         let indexed = self.indexed()?;
-        let mut top = Directory::default();
+        let (mut top, mut trees) = (Directory::default(), Trees::new());
         for Archived { tree, path, files, bytes, .. } in places.iter().filter(|place| place.exists) {
-            top.insert(path.to_string_lossy().trim_start_matches('/'), indexed.node_from_path(*tree, path).explain()?)?;
+            let mut node = indexed.node_from_path(*tree, path).explain()?;
+            holes.lock().expand(&mut node, path, &|id| indexed.get_tree(id).explain(), &mut trees)?;
+            top.insert(path.to_string_lossy().trim_start_matches('/'), node)?;
             totals.total_files_processed += files;
             totals.total_bytes_processed += bytes;
         }
         snapshot.tree =
-            top.store(&repository.backend, &Cipher::new(&repository.key), |id| indexed.get_tree(id).is_ok())?;
+            top.store(trees, &repository.backend, &Cipher::new(&repository.key), |id| indexed.get_tree(id).is_ok())?;
         snapshot.time = summary.time.to_zoned(jiff::tz::TimeZone::UTC);
         snapshot.program_version = format!("corten {}", env!("CARGO_PKG_VERSION"));
         snapshot.paths.add("/".to_owned());
         let tags = [TAG.to_owned(), format!("{CLUSTER_TAG}{}", summary.cluster)];
+        let order = previous.map(|backup| backup.order + 1).filter(|order| *order > summary.time.as_microsecond());
         tags.into_iter()
+            .chain(order.map(|order| format!("{ORDER_TAG}{order}")))
+            .chain((epoch > 0).then(|| format!("{EPOCH_TAG}{epoch}")))
             .chain((!summary.complete).then(|| PARTIAL_TAG.to_owned()))
             .for_each(|tag| snapshot.tags.add(tag));
         totals.backup_start = snapshot.time.clone();
@@ -129,10 +140,19 @@ impl<'a> Writer<'a> {
         Ok(Summary { id: repository.backend.publish()?.to_hex().to_string(), bytes, added_bytes, ..summary })
     }
 
-    fn source(&self, path: &str, client: Option<Client>, first: Batch, done: Arc<AtomicU64>) -> Source {
+    fn source(
+        &mut self,
+        path: &str,
+        client: Option<Client>,
+        first: Batch,
+        done: Arc<AtomicU64>,
+    ) -> anyhow::Result<Source> {
         let backend = Arc::clone(&self.repository.backend);
         let state = Mutex::new(State { first: Some(first), ..State::default() });
-        Source(Arc::new(Shared { root: path.into(), client, backend, done, state }))
+        let config = self.indexed()?.config();
+        let has_fixed_blocks = matches!(config.chunker(), Chunker::FixedSize) && config.chunk_size() == CHUNK_BYTES;
+        let holes = has_fixed_blocks.then(|| Arc::clone(&self.holes));
+        Ok(Source(Arc::new(Shared { root: path.into(), client, backend, done, holes, state })))
     }
 
     fn store(&mut self, source: &Source, parents: Vec<String>) -> anyhow::Result<Archived> {
@@ -148,21 +168,12 @@ impl<'a> Writer<'a> {
             self.indexed = None;
             self.added_bytes += summary.data_added_packed;
         }
-        let State { files, errors, mounts, exists, lost, .. } = std::mem::take(&mut *source.0.state.lock());
+        let State { files, bytes, errors, mounts, exists, lost, .. } = std::mem::take(&mut *source.0.state.lock());
         lost.map_or(Ok(()), |why| Err(anyhow!(why)))?;
         let stored = summary.total_files_processed;
         ensure!(stored == files, "{stored} of {files} files were stored");
         let id = snapshot.id.to_hex().to_string();
-        Ok(Archived {
-            id,
-            tree: snapshot.tree,
-            path: source.0.root.clone(),
-            files,
-            bytes: summary.total_bytes_processed,
-            errors,
-            mounts,
-            exists,
-        })
+        Ok(Archived { id, tree: snapshot.tree, path: source.0.root.clone(), files, bytes, errors, mounts, exists })
     }
 
     fn indexed(&mut self) -> anyhow::Result<&rustic_core::Repository<IndexedIdsStatus>> {
@@ -189,6 +200,8 @@ struct Shared {
     client: Option<Client>,
     backend: Arc<Backend>,
     done: Arc<AtomicU64>,
+    /// `None` if the library must get the zeros of holes.
+    holes: Option<Arc<Mutex<Holes>>>,
     state: Mutex<State>,
 }
 
@@ -198,6 +211,9 @@ struct State {
     exists: bool,
     /// The listed entries other than directories, without those that could not be read.
     files: u64,
+    /// Their length, and that of the holes that were found.
+    bytes: u64,
+    hole_bytes: u64,
     errors: Vec<String>,
     mounts: Vec<String>,
     /// Why the listing has no end.
@@ -249,6 +265,7 @@ impl Entries {
                     );
                     state.exists = true;
                     state.files += u64::from(entry.kind != Kind::Directory);
+                    state.bytes = state.bytes.saturating_add(entry.size);
                     drop(state);
                     return Ok(Some(self.convert(entry, content)));
                 }
@@ -271,8 +288,10 @@ impl Entries {
         entry.xattrs = Vec::new();
         self.previous = Some(entry.clone());
         let chunk = content.filter(|content| content.len() as u64 == entry.size).unwrap_or_default();
+        let (shared, offset) = (Arc::clone(&self.shared), chunk.len() as u64);
+        shared.done.fetch_add(offset, Ordering::Relaxed);
         let open =
-            (entry.kind == Kind::File).then(|| Content { shared: Arc::clone(&self.shared), entry, chunk, offset: 0 });
+            (entry.kind == Kind::File).then(|| Content { shared, entry, path: path.clone(), chunk, hole: 0, offset });
         ReadSourceEntry { path, node, open }
     }
 }
@@ -290,28 +309,52 @@ fn follows(previous: Option<&Entry>, entry: &Entry) -> bool {
 struct Content {
     shared: Arc<Shared>,
     entry: Entry,
+    /// In the backup.
+    path: PathBuf,
     chunk: Bytes,
+    /// The length of the hole that follows the chunk.
+    hole: u64,
+    /// Where that ends.
     offset: u64,
 }
 
 impl Read for Content {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.chunk.is_empty() && self.offset < self.entry.size {
-            let client = self.shared.client.as_ref().ok_or(io::ErrorKind::NotFound)?;
-            self.chunk = client.read(&self.entry, self.offset).map_err(|error| self.fail(&error))?;
+        if self.chunk.is_empty() && (self.hole > 0 || self.offset < self.entry.size) {
+            self.chunk = self.next_chunk().map_err(|error| self.fail(&error))?;
         }
         let count = buffer.len().min(self.chunk.len());
         self.chunk.copy_to_slice(&mut buffer[..count]);
-        self.offset += count as u64;
-        self.shared.done.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
     }
 }
 
 impl Content {
+    fn next_chunk(&mut self) -> anyhow::Result<Bytes> {
+        match &self.shared.holes {
+            _ if self.hole == 0 => {}
+            Some(holes) => return holes.lock().marker(self.path.clone(), std::mem::take(&mut self.hole)),
+            None => {
+                self.hole -= CHUNK_BYTES as u64;
+                return Ok(vec![0; CHUNK_BYTES].into());
+            }
+        }
+        let Chunk { bytes, hole } =
+            self.shared.client.as_ref().context("there is no node")?.read(&self.entry, self.offset)?;
+        let mut state = self.shared.state.lock();
+        if hole.0 > MAX_HOLE_BYTES - state.hole_bytes {
+            return Err(Remote(format!("the files have more than {} TiB of holes", MAX_HOLE_BYTES >> 40)).into());
+        }
+        (state.hole_bytes, self.hole) = (state.hole_bytes + hole.0, hole.0);
+        self.offset += bytes.len() as u64 + hole.0;
+        self.shared.done.fetch_add(bytes.len() as u64 + hole.0, Ordering::Relaxed);
+        Ok(bytes)
+    }
+
     fn fail(&self, error: &anyhow::Error) -> io::Error {
         let mut state = self.shared.state.lock();
         state.files -= 1;
+        state.bytes = state.bytes.saturating_sub(self.entry.size);
         if error.is::<Remote>() {
             push_bounded(&mut state.errors, format!("cannot read {}: {error}", self.entry.relative_path().display()));
         } else {

@@ -1,6 +1,6 @@
 //! Reads backups. The library's own restore writes only to this machine, panics on a write error and does not sync.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +14,7 @@ use rustic_core::repofile::{BlobType, Node};
 use rustic_core::{DataId, IndexedFullStatus};
 use sha2::{Digest, Sha256};
 
+use super::holes::blob_id;
 use super::{Explain, Repository, Stored, nodes};
 use crate::manifest::{self, Manifest};
 use crate::progress::Progress;
@@ -21,18 +22,29 @@ use crate::progress::Progress;
 const BATCH_ITEMS: usize = 512;
 /// Batches that are fetched and decrypted at a time. A bucket is slow to respond.
 const THREADS: usize = 4;
+/// The blobs into which a run of zeros is split: by size in our repositories, and by content in restic's.
+const ZERO_BLOB_BYTES: [usize; 2] = [1 << 20, 512 << 10];
+const BLOCK_BYTES: u64 = 4 << 10;
+/// The metadata of one file in Btrfs, with room for half-empty nodes.
+const ENTRY_BYTES: u64 = 1 << 10;
 
 /// The repository with its index.
-pub(crate) struct Reader(rustic_core::Repository<IndexedFullStatus>);
+pub(crate) struct Reader {
+    indexed: rustic_core::Repository<IndexedFullStatus>,
+    /// The IDs of [`ZERO_BLOB_BYTES`].
+    zeros: [DataId; 2],
+}
 
 enum Piece {
     Entry(Entry),
     Blob(DataId),
+    Hole(u64),
 }
 
 impl Reader {
     pub(crate) fn new(repository: &Repository) -> anyhow::Result<Self> {
-        Ok(Self(repository.reopen()?.to_indexed().explain()?))
+        let [fixed, by_content] = ZERO_BLOB_BYTES.map(|length| blob_id(&vec![0; length]));
+        Ok(Self { indexed: repository.reopen()?.to_indexed().explain()?, zeros: [fixed?, by_content?] })
     }
 
     pub(crate) fn manifest(&self, backup: &Stored) -> anyhow::Result<Manifest> {
@@ -66,6 +78,10 @@ impl Reader {
         let load = |batch: anyhow::Result<Vec<Piece>>| -> anyhow::Result<Vec<Item>> {
             let item = |piece| match piece {
                 Piece::Entry(entry) => Ok(Item::Entry(entry)),
+                Piece::Hole(bytes) => {
+                    progress.add(bytes);
+                    Ok(Item::Hole(bytes))
+                }
                 Piece::Blob(id) => self.blob(id).inspect(|bytes| progress.add(bytes.len() as u64)).map(Item::Content),
             };
             batch?.into_iter().map(item).collect()
@@ -76,13 +92,28 @@ impl Reader {
         })
     }
 
+    /// Returns the disk space that the tree at `path` takes when it is restored. Reads no file.
+    pub(crate) fn disk_bytes(&self, backup: &Stored, path: &str) -> anyhow::Result<u64> {
+        let (mut pending, mut linked, mut total) = (vec![self.find(backup, path)?], HashSet::new(), 0);
+        while let Some(node) = pending.pop() {
+            pending.extend(self.children(&node)?);
+            total += ENTRY_BYTES;
+            if node.meta.links > 1 && !linked.insert((node.meta.device_id, node.meta.inode)) {
+                continue;
+            }
+            let holes: u64 = node.content.iter().flatten().filter_map(|id| self.hole(id)).sum();
+            total += node.meta.size.saturating_sub(holes).next_multiple_of(BLOCK_BYTES);
+        }
+        Ok(total)
+    }
+
     pub(crate) fn find(&self, backup: &Stored, path: &str) -> anyhow::Result<Node> {
-        self.0.node_from_path(backup.tree, Path::new(path)).explain()
+        self.indexed.node_from_path(backup.tree, Path::new(path)).explain()
     }
 
     /// Returns the entries of a directory.
     pub(crate) fn children(&self, directory: &Node) -> anyhow::Result<Vec<Node>> {
-        directory.subtree.map_or(Ok(Vec::new()), |tree| Ok(self.0.get_tree(&tree).explain()?.nodes))
+        directory.subtree.map_or(Ok(Vec::new()), |tree| Ok(self.indexed.get_tree(&tree).explain()?.nodes))
     }
 
     /// Follows a relative path; `None` if it does not exist.
@@ -104,6 +135,11 @@ impl Reader {
         Ok(self.chunks(file).collect::<anyhow::Result<Vec<_>>>()?.concat())
     }
 
+    /// Returns the length of a blob that has only zeros.
+    fn hole(&self, id: &DataId) -> Option<u64> {
+        Some(ZERO_BLOB_BYTES[self.zeros.iter().position(|zeros| zeros == id)?] as u64)
+    }
+
     fn file(&self, backup: &Stored, name: &str) -> anyhow::Result<Vec<u8>> {
         self.content(&self.find(backup, &format!("{}/{name}", manifest::DIRECTORY))?)
     }
@@ -111,11 +147,11 @@ impl Reader {
     fn blob(&self, id: DataId) -> anyhow::Result<Bytes> {
         let hex = id.to_hex();
         let read = || {
-            let bytes = self.0.cat_blob(BlobType::Data, &hex).explain()?;
+            let bytes = self.indexed.cat_blob(BlobType::Data, &hex).explain()?;
             ensure!(hex::encode(Sha256::digest(&bytes)) == *hex, "it has another checksum");
             Ok(bytes)
         };
-        read().with_context(|| match self.0.get_index_entry(&id) {
+        read().with_context(|| match self.indexed.get_index_entry(&id) {
             Ok(entry) => format!("cannot read the pack {}", entry.pack.to_hex().as_str()),
             Err(_) => "the index lacks a part of a file".to_owned(),
         })
@@ -137,7 +173,11 @@ impl Pieces<'_> {
         let mut bytes = 0;
         while batch.len() < BATCH_ITEMS && bytes < CHUNK_BYTES {
             if let Some(id) = self.blobs.next() {
-                let location = self.reader.0.get_index_entry(&id).explain()?.location;
+                if let Some(length) = self.reader.hole(&id) {
+                    batch.push(Piece::Hole(length));
+                    continue;
+                }
+                let location = self.reader.indexed.get_index_entry(&id).explain()?.location;
                 bytes += location.uncompressed_length.map_or(location.length, Into::into) as usize;
                 batch.push(Piece::Blob(id));
                 continue;

@@ -21,6 +21,9 @@ const TREE_BLOB: u8 = 1;
 /// Go's `ModeDir`, and access for the owner.
 const DIRECTORY_MODE: u32 = 1 << 31 | 0o700;
 
+/// Serialized trees.
+pub(super) type Trees = BTreeMap<TreeId, Vec<u8>>;
+
 /// A directory that leads to places.
 #[derive(Default)]
 pub(super) struct Directory(BTreeMap<String, Child>);
@@ -46,14 +49,14 @@ impl Directory {
         Ok(())
     }
 
-    /// Stores the trees for which `is_stored` does not hold, in one pack with its index. Returns the top one.
+    /// Stores those of its own trees and of `trees` for which `is_stored` does not hold, in one pack with its index. Returns the top one.
     pub(super) fn store(
         self,
+        mut trees: Trees,
         backend: &Backend,
         cipher: &Cipher,
         is_stored: impl Fn(&TreeId) -> bool,
     ) -> anyhow::Result<TreeId> {
-        let mut trees = BTreeMap::new();
         let top = self.serialize(&mut trees)?;
         let (mut pack, mut header, mut blobs) = (Vec::new(), Vec::new(), Vec::new());
         for (id, tree) in trees.iter().filter(|(id, _)| !is_stored(id)) {
@@ -72,7 +75,7 @@ impl Directory {
         Ok(top)
     }
 
-    fn serialize(self, trees: &mut BTreeMap<TreeId, Vec<u8>>) -> anyhow::Result<TreeId> {
+    fn serialize(self, trees: &mut Trees) -> anyhow::Result<TreeId> {
         let mut nodes = Vec::new();
         for (name, child) in self.0 {
             nodes.push(match child {

@@ -4,6 +4,7 @@ mod archive;
 mod backend;
 mod check;
 mod extract;
+mod holes;
 mod join;
 mod keys;
 mod lock;
@@ -34,6 +35,12 @@ pub(crate) use lock::{Lock, Locked};
 const TAG: &str = "corten";
 const CLUSTER_TAG: &str = "cluster-";
 const PARTIAL_TAG: &str = "partial";
+/// Followed by the [`Stored::order`] of a backup that is dated before an earlier one.
+const ORDER_TAG: &str = "order-";
+/// Followed by the [`Stored::epoch`], unless that is 0.
+const EPOCH_TAG: &str = "epoch-";
+/// The directory with an empty file for each pinned backup. A tag would change the backup's ID.
+const PINS: &str = "pins";
 /// Time for another process to finish creating the repository.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -57,6 +64,10 @@ pub struct Repository {
 #[derive(Clone)]
 pub(crate) struct Stored {
     pub(crate) summary: Summary,
+    /// Rises with each backup of a cluster, even if a clock was wrong. It is usually the time in microseconds.
+    pub(crate) order: i64,
+    /// The epoch of the cluster. It falls if a cluster that a restore has replaced runs again.
+    pub(crate) epoch: u64,
     tree: TreeId,
 }
 
@@ -163,8 +174,16 @@ impl Repository {
                 Err(error) => eprintln!("warning: cannot read the backup {id}: {error:#}"),
             }
         }
-        backups.sort_by_key(|backup| std::cmp::Reverse(backup.summary.time));
+        let pins = self.backend.files.list(PINS)?;
+        backups.iter_mut().for_each(|it| it.summary.pinned = pins.iter().any(|(id, _)| *id == it.summary.id));
+        backups.sort_by_key(|backup| std::cmp::Reverse(backup.order));
         Ok(backups)
+    }
+
+    /// Exempts a backup from the retention, or ends that. The caller has a lock.
+    pub(crate) fn set_pinned(&self, id: &str, is_pinned: bool) -> anyhow::Result<()> {
+        let name = format!("{PINS}/{id}");
+        if is_pinned { self.backend.files.put(&name, Vec::new()) } else { self.backend.files.delete(&name) }
     }
 
     /// Deletes backups, and the data that no snapshot uses. Returns the bytes freed. The caller has the exclusive lock.
@@ -209,8 +228,11 @@ fn describe(snapshot: &SnapshotFile) -> Option<Stored> {
         complete: !snapshot.tags.contains(PARTIAL_TAG),
         bytes: totals.total_bytes_processed,
         added_bytes: totals.data_added_packed,
+        pinned: false,
     };
-    Some(Stored { summary, tree: snapshot.tree })
+    let order = snapshot.tags.iter().find_map(|tag| tag.strip_prefix(ORDER_TAG)?.parse().ok());
+    let epoch = snapshot.tags.iter().find_map(|tag| tag.strip_prefix(EPOCH_TAG)?.parse().ok()).unwrap_or(0);
+    Some(Stored { order: order.unwrap_or(summary.time.as_microsecond()), epoch, summary, tree: snapshot.tree })
 }
 
 /// Turns the library's errors, which are pages of advice, into one line.

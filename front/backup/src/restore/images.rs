@@ -59,5 +59,6 @@ fn select(reader: &Reader, backup: &Stored, part: Part, keys: &mut BTreeSet<Stri
         part: Part { bytes, ..part },
         backup: Some(backup.clone()),
         only: Some(only),
+        omission: None,
     }))
 }

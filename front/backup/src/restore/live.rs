@@ -4,21 +4,22 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use corten_admin_api::repositories::{INHERIT_ANNOTATION, image_owners, inherit_images};
-use corten_api::well_known::{LOCAL_PATH, LOCAL_PATH_STATE_ANNOTATION};
+use corten_api::well_known::LOCAL_PATH_STATE_ANNOTATION;
 use corten_base::Timestamp;
 use corten_cli::printable;
-use corten_transfer::{Client, Place};
+use corten_transfer::Place;
 use serde_json::{Value, json};
 
 use super::namespace::{self, Prepared};
 use super::registry::{RegistryImages, SavedRegistry};
-use super::{Source, choose, commit, images, previews, reassign, report, sources};
+use super::rollback::protections;
+use super::target::{Target, new_volume};
+use super::{Overrides, Source, choose, commit, images, previews, reassign, report, sources};
 use crate::cluster::{Cluster, NODES, VOLUMES, has_code};
-use crate::json::{self, annotation, has_condition, items, name, text};
+use crate::json::{self, has_condition, name, text};
 use crate::manifest::{Part, State};
 use crate::objects::{self, Objects};
 use crate::repository::{Reader, Repository};
@@ -37,19 +38,8 @@ pub struct Selection {
     pub nodes: Vec<String>,
     /// The node that receives the data.
     pub to: Option<String>,
-}
-
-/// Where one part goes.
-struct Target {
-    source: Source,
-    node: Value,
-    place: Place,
-    /// The volume to create, unless an existing one gets the data.
-    new_volume: Option<Value>,
-    /// Set for a volume that is an image.
-    image_bytes: Option<u64>,
-    /// The namespace and name of the claim that gets it.
-    claim: Option<(String, String)>,
+    /// The exceptions for single claims.
+    pub overrides: Overrides,
 }
 
 struct Restore<'a> {
@@ -79,20 +69,22 @@ pub fn restore(
     say!("Restoring from the backup {} of {:.0}.", backups[0].short_id(), backups[0].summary.time);
 
     let mut targets = Vec::new();
-    for source in sources(&reader, &backups, id, parts)? {
-        targets.extend(restore.target(source)?);
+    let mut found = sources(&reader, &backups, id, parts)?;
+    selection.overrides.apply(&mut found)?;
+    // One large volume must not take the space of all others.
+    found.sort_by_key(|source| source.part.bytes);
+    for source in found {
+        targets.extend(restore.target(&reader, source)?);
     }
-    restore.defects.extend(targets.iter().filter_map(|target| target.source.defect()));
     let (mut objects, notes) = restore.objects(&targets, backups[0].summary.time);
     previews::keep_permanent(cluster, &mut objects)?;
-    let volumes = targets.iter().filter(|target| target.place != Place::Images).count();
     let mut keys = images::keys(&objects);
     all.retain(|part| part.place == Place::Images && !keys.is_empty());
     all.sort_by_key(|part| restore.ready(&part.node).is_none());
     let stores = sources(&reader, &backups, id, all)?;
     for source in images::take(&reader, &stores, &mut keys)? {
         let node = restore.node(&source.part.node, true)?;
-        targets.push(Target { source, node, place: Place::Images, new_volume: None, image_bytes: None, claim: None });
+        targets.push(Target::new(source, node, Place::Images));
     }
     let registry = SavedRegistry { reader: &reader, objects: saved, stores: &stores };
     let namespaces = restore.namespaces().unwrap_or_default();
@@ -101,7 +93,7 @@ pub fn restore(
     let mut clients = BTreeMap::new();
     let mut replaced = Vec::new();
     for target in targets.iter().filter(|target| target.source.part.has_files()) {
-        let client = match clients.entry(name(&target.node)) {
+        let client = match clients.entry(name(&target.node).to_owned()) {
             Entry::Occupied(client) => client.into_mut(),
             Entry::Vacant(entry) => entry.insert(cluster.connect(name(&target.node))?),
         };
@@ -113,17 +105,27 @@ pub fn restore(
         }
     }
     restore.warn_of_unconfirmed_deletions(&targets)?;
+    let existing = cluster.list(VOLUMES)?;
+    targets.iter().for_each(|target| target.warn_of_released(&existing));
     confirm(&replaced)?;
 
     for Target { source, node, place, image_bytes, .. } in
-        targets.iter().filter(|target| target.source.part.has_files())
+        targets.iter_mut().filter(|target| target.source.part.has_files())
     {
         source.stage(&reader, &clients[name(node)], place, *image_bytes)?;
+        // An application must not get a mixture of old and new data, or lack its images.
+        if *place == Place::Images || (selection.namespace.is_some() && !replaced.is_empty()) {
+            source.require_staged()?;
+        }
     }
+    let data = || targets.iter().filter(|target| target.place != Place::Images);
+    restore.defects.extend(data().filter_map(|target| target.source.defect()));
+    let volumes = data().filter(|target| target.source.part.has_files()).count();
     registry.push().context("no object or volume was changed")?;
     // Until they are replaced, pods write to the data that is set aside.
     let deferred = cluster.defer_signals()?;
     restore.create_namespace()?;
+    restore.retain(&existing).context("no object or volume was changed")?;
     clients.iter().try_for_each(|(node, client)| commit(client, node, false))?;
     let pods = workloads::active_pods(cluster)?;
     let pods: Vec<Value> = pods.into_iter().filter(|pod| targets.iter().any(|target| target.is_used_by(pod))).collect();
@@ -188,18 +190,12 @@ impl Restore<'_> {
     }
 
     /// Returns `None` for a part that needs nothing.
-    fn target(&self, source: Source) -> anyhow::Result<Option<Target>> {
+    fn target(&self, reader: &Reader, source: Source) -> anyhow::Result<Option<Target>> {
         let part = &source.part;
         let Place::Volume(saved_name) = &part.place else {
             let node = self.node(&part.node, false)?;
-            return Ok(Some(Target {
-                place: part.place.clone(),
-                source,
-                node,
-                new_volume: None,
-                image_bytes: None,
-                claim: None,
-            }));
+            let place = part.place.clone();
+            return Ok(Some(Target::new(source, node, place)));
         };
         let Some((from, claim)) =
             part.namespace.as_deref().zip(part.claim.clone()).filter(|_| part.state != State::Unused)
@@ -226,11 +222,15 @@ impl Restore<'_> {
         let node = self.node(holder.unwrap_or(&part.node), volume.is_none())?;
         let name = bound.map_or_else(|| format!("pvc-{}", uuid::Uuid::new_v4()), str::to_owned);
         let saved = self.saved.get(objects::VOLUMES, saved_name).context("the backup lacks a volume's object")?;
-        let image_bytes = json::image_bytes(volume.as_ref().unwrap_or(&saved));
+        let is_new = volume.is_none();
+        let mut volume = volume.unwrap_or(saved);
+        let capacity = source.fit(reader, &self.selection.overrides, &mut volume);
+        let image_bytes = json::image_bytes(&volume);
         image_bytes.map(|_| crate::convert::check_support(&node)).transpose()?;
-        crate::convert::check_replication(volume.as_ref().unwrap_or(&saved), &node)?;
-        let new_volume = volume.is_none().then(|| new_volume(saved, &name, &node, &to, &claim));
-        Ok(Some(Target { source, node, place: Place::Volume(name), new_volume, image_bytes, claim: Some((to, claim)) }))
+        crate::convert::check_replication(&volume, &node)?;
+        let new_volume = is_new.then(|| new_volume(volume, &name, &node, &to, &claim));
+        let claim = Some((to, claim));
+        Ok(Some(Target { new_volume, image_bytes, capacity, claim, ..Target::new(source, node, Place::Volume(name)) }))
     }
 
     /// Names the pods that will be replaced although their node cannot confirm that they have stopped.
@@ -289,10 +289,11 @@ impl Restore<'_> {
         for saved in all.iter().filter(is_chosen) {
             let mut claim = Prepared::new(saved, from, to);
             match targets.iter().find(|target| target.source.part.claim.as_deref() == Some(name(saved))) {
-                Some(Target { place: Place::Volume(volume), new_volume, .. }) => {
+                Some(Target { place: Place::Volume(volume), new_volume, capacity, .. }) => {
                     claim.object["spec"]["volumeName"] = json!(volume);
                     // An expansion may not have finished.
-                    if let Some(image) = new_volume.as_ref().filter(|volume| json::image_bytes(volume).is_some()) {
+                    let is_kept = |volume: &&Value| json::image_bytes(volume).is_some() && capacity.is_none();
+                    if let Some(image) = new_volume.as_ref().filter(is_kept) {
                         claim.object["spec"]["resources"]["requests"] = image["spec"]["capacity"].clone();
                     }
                 }
@@ -327,11 +328,26 @@ impl Restore<'_> {
                 Err(error.context("cannot create the namespace, so nothing was changed"))
             }
             // It may have been created again since the backup.
-            Err(_) if from == to && self.selection.claim.is_none() => {
-                self.cluster.update(&namespace, |current| add_image_owners(current, &original)).map(drop)
+            Err(_) if self.selection.claim.is_none() => {
+                let change = |current: &mut Value| {
+                    if from == to {
+                        add_image_owners(current, &original);
+                    }
+                    // The users' roles return, and so must their limits.
+                    protections::tighten(current, &original);
+                };
+                self.cluster.update(&namespace, change).map(drop)
             }
             _ => Ok(()),
         }
+    }
+
+    /// Keeps the objects that return from deleting the data that the namespace has now.
+    fn retain(&self, volumes: &[Value]) -> anyhow::Result<()> {
+        let Some((_, to)) = self.namespaces().filter(|_| self.selection.claim.is_none()) else { return Ok(()) };
+        let is_used = |volume: &&Value| json::phase(volume) == "Bound" && volume["spec"]["claimRef"]["namespace"] == to;
+        let retain = |volume: &mut Value| json::retain_after_restore(volume, Timestamp::now());
+        volumes.iter().filter(is_used).try_for_each(|volume| self.cluster.update(volume, retain).map(drop))
     }
 
     /// Tells the cluster where the data is. A volume without its directory keeps its pods waiting.
@@ -342,7 +358,8 @@ impl Restore<'_> {
             _ if !part.has_files() => Ok(()),
             (Place::Volume(volume), None) => workloads::assign(self.cluster, volume, node, |volume| {
                 volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
-                json::forget_copies(volume);
+                json::start_generation(volume);
+                target.capacity.into_iter().for_each(|bytes| json::set_capacity(volume, bytes));
             }),
             (Place::Bind(_), None) if part.node != name(node) => {
                 let hostnames = self.hostnames(&part.node);
@@ -402,53 +419,6 @@ impl Restore<'_> {
             }
         }
     }
-}
-
-impl Target {
-    /// Describes the data that this replaces.
-    fn replaces(&self, client: &Client) -> anyhow::Result<Option<String>> {
-        let node = name(&self.node);
-        Ok(match &self.claim {
-            Some((namespace, claim)) => {
-                self.new_volume.is_none().then(|| format!("the data of the claim {namespace}/{claim}"))
-            }
-            None if self.place == Place::Images => None,
-            None => client.usage(&self.place)?.map(|_| Part::new(node, self.place.clone(), None, None).to_string()),
-        })
-    }
-
-    fn is_used_by(&self, pod: &Value) -> bool {
-        let is_bound = pod["spec"]["nodeName"].is_string() && self.source.part.has_files();
-        match (&self.claim, &self.place) {
-            (Some((namespace, claim)), _) => {
-                is_bound && json::namespace(pod) == namespace && json::claim_names(pod).any(|used| used == *claim)
-            }
-            (None, Place::Bind(path)) => {
-                let is_inside = |volume: &Value| Path::new(text(&volume["hostPath"]["path"])).starts_with(path);
-                let is_near = [name(&self.node), &self.source.part.node].contains(&text(&pod["spec"]["nodeName"]));
-                is_bound && is_near && items(&pod["spec"]["volumes"]).iter().any(is_inside)
-            }
-            (None, _) => false,
-        }
-    }
-}
-
-/// Turns a volume of the backup into a new one that is reserved for a claim.
-fn new_volume(mut volume: Value, name: &str, node: &Value, namespace: &str, claim: &str) -> Value {
-    json::renew(&mut volume);
-    json::assign(&mut volume, json::name(node), json::hostname(node));
-    json::forget_copies(&mut volume);
-    volume["metadata"]["name"] = json!(name);
-    volume["metadata"]["finalizers"] = json!([LOCAL_PATH]);
-    volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
-    if json::image_bytes(&volume).is_some() {
-        volume["spec"]["csi"]["volumeHandle"] = json!(name);
-    } else {
-        volume["spec"]["local"]["path"] = json!(Path::new(annotation(node, LOCAL_PATH)).join(name));
-    }
-    volume["spec"]["claimRef"] =
-        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": claim});
-    volume
 }
 
 fn describe(object: &Value) -> String {

@@ -10,25 +10,26 @@ use corten_base::Timestamp;
 use corten_cli::printable;
 use corten_store::Backup;
 use corten_transfer::{Client, Layout, Place};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{Source, choose, commit, reassign, report, sources};
-use crate::json::{image_bytes, items, name, namespace};
+use super::{Overrides, Source, choose, commit, reassign, report, sources};
+use crate::json::{self, image_bytes, items, name, namespace};
 use crate::manifest::{Part, State};
-use crate::objects::{Edit, NODES, Objects, VOLUMES};
+use crate::objects::{self, Edit, NODES, Objects, VOLUMES};
 use crate::repository::{Lock, Reader, Repository};
 
 /// A restore that has changed nothing yet.
 pub struct MachineRestore {
     /// The snapshot of the store.
     pub snapshot: Backup,
-    /// The changes that it needs for this machine.
-    pub edits: Vec<Edit>,
+    edits: Vec<Edit>,
     node: String,
+    /// The nodes whose place this machine takes.
+    gone: BTreeSet<String>,
     reader: Reader,
     sources: Vec<Source>,
-    /// The sizes of the volumes that are images.
-    images: BTreeMap<Place, u64>,
+    /// The objects of the volumes that get data, with the capacity that it needs.
+    volumes: BTreeMap<Place, Value>,
     notes: Vec<String>,
     _lock: Option<Lock>,
 }
@@ -41,6 +42,7 @@ impl MachineRestore {
         cluster_id: Option<&str>,
         node: &str,
         only: &[String],
+        overrides: &Overrides,
     ) -> anyhow::Result<Self> {
         let _lock = repository.lock_for_reading()?;
         let backups = choose(&repository.backups()?, id, cluster_id)?;
@@ -74,18 +76,22 @@ impl MachineRestore {
                 Some(other) => notes.push(format!("Not applied: {part}, because {other} has that name")),
             }
         }
-        let sources = sources(&reader, &backups, id, taken)?;
-        let lost = sources.iter().filter(|source| source.part.state == State::Missing);
-        let lost =
-            lost.filter_map(|source| if let Place::Volume(name) = &source.part.place { Some(&**name) } else { None });
-        let gone: BTreeSet<&str> = known.iter().map(String::as_str).filter(|other| *other != node).collect();
-        let edits = reassign::edits(&objects, &gone, node, &lost.collect());
-        if !gone.is_empty() {
+        let mut sources = sources(&reader, &backups, id, taken)?;
+        overrides.apply(&mut sources)?;
+        // One large volume must not take the space of all others.
+        sources.sort_by_key(|source| source.part.bytes);
+        known.remove(node);
+        if !known.is_empty() {
             notes.extend(needs_several_nodes(&objects));
         }
-        let image = |volume| Some((Place::Volume(name(&volume).to_owned()), image_bytes(&volume)?));
-        let images = objects.list(VOLUMES).filter_map(image).collect();
-        Ok(Self { snapshot, edits, node: node.to_owned(), reader, sources, images, notes, _lock })
+        let volume = |source: &Source| {
+            let Place::Volume(name) = &source.part.place else { return None };
+            let mut volume = objects.get(VOLUMES, name)?;
+            source.fit(&reader, overrides, &mut volume);
+            Some((source.part.place.clone(), volume))
+        };
+        let (volumes, node) = (sources.iter().filter_map(volume).collect(), node.to_owned());
+        Ok(Self { snapshot, edits: Vec::new(), node, gone: known, reader, sources, volumes, notes, _lock })
     }
 
     /// Keeps the restored cluster from writing to the repository by itself.
@@ -98,7 +104,7 @@ impl MachineRestore {
         let mut object = Record { suspended: true, last_backup, ..Record::of(saved.as_ref()) }.to_object(None);
         object["metadata"]["uid"] = json!(uuid::Uuid::new_v4().to_string());
         object["metadata"]["creationTimestamp"] = json!(format!("{:.0}", Timestamp::now()));
-        self.edits.push((format!("/registry/configmaps/{name}").into(), Some(object)));
+        self.edits.push((objects::key("configmaps", &name), Some(object)));
         self.notes.push("Scheduled backups are suspended until you run `corten backup create`.".to_owned());
     }
 
@@ -114,14 +120,37 @@ impl MachineRestore {
         Ok(replaced)
     }
 
-    /// Writes all data, and sets what it replaces aside.
-    pub fn write_data(&self, layout: &Layout) -> anyhow::Result<()> {
+    /// Describes the data of the claims that it restores, on whichever node that is now.
+    pub fn claims(&self) -> impl Iterator<Item = String> {
+        self.with_files().filter_map(|source| Some(format!("the data of the claim {}", source.part.claim_key()?)))
+    }
+
+    /// Writes the data that can be written, and sets what it replaces aside. Returns the changes that the snapshot needs
+    /// for this machine.
+    pub fn write_data(&mut self, layout: &Layout) -> anyhow::Result<Vec<Edit>> {
         let client = Client::local(layout.clone())?;
-        for source in self.with_files() {
-            let place = &source.part.place;
-            source.stage(&self.reader, &client, place, self.images.get(place).copied())?;
+        for source in self.sources.iter_mut().filter(|source| source.part.has_files()) {
+            let place = source.part.place.clone();
+            source.stage(&self.reader, &client, &place, self.volumes.get(&place).and_then(image_bytes))?;
         }
-        commit(&client, &self.node, true)
+        commit(&client, &self.node, true)?;
+
+        let mut lost = BTreeSet::new();
+        for Source { part, .. } in &self.sources {
+            let (Place::Volume(name), Some(mut volume)) = (&part.place, self.volumes.remove(&part.place)) else {
+                continue;
+            };
+            if part.has_files() {
+                json::start_generation(&mut volume);
+                self.edits.push((objects::key(VOLUMES, name), Some(volume)));
+            } else if part.state == State::Missing {
+                lost.insert(name.as_str());
+            }
+        }
+        let mut objects = Objects::of(&self.snapshot);
+        objects.apply(&self.edits);
+        let reassigned = reassign::edits(&objects, &self.gone.iter().map(String::as_str).collect(), &self.node, &lost);
+        Ok([std::mem::take(&mut self.edits), reassigned].concat())
     }
 
     /// Prints what was not restored. Fails if the backups lack something.
@@ -143,7 +172,7 @@ fn overlaps(a: &Place, b: &Place) -> bool {
 }
 
 fn needs_several_nodes(objects: &Objects) -> impl Iterator<Item = String> {
-    let is_spread = |workload: &serde_json::Value| {
+    let is_spread = |workload: &Value| {
         let rules = &workload["spec"]["template"]["spec"]["affinity"]["podAntiAffinity"];
         workload["spec"]["replicas"].as_u64() > Some(1)
             && !items(&rules["requiredDuringSchedulingIgnoredDuringExecution"]).is_empty()

@@ -53,13 +53,7 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
     edit(PODS, &|pod| {
         let is_bound = gone.contains(text(&pod["spec"]["nodeName"]));
         let is_pinned = is_compose(pod) && hostnames.contains(text(&pod["spec"]["nodeSelector"][HOSTNAME_LABEL]));
-        if json::is_finished(pod) || !(is_bound || is_pinned) {
-            return true;
-        }
-        // No controller would replace it.
-        json::remove(pod, "/spec", &["nodeName"]);
-        pod["status"] = json!({"phase": "Pending", "qosClass": pod["status"]["qosClass"]});
-        json::controller(pod).is_none() && !json::is_terminating(pod)
+        json::is_finished(pod) || !(is_bound || is_pinned) || json::unbind_pod(pod)
     });
     edits
 }

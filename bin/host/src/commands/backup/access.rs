@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
-use corten_admin_api::backups::Record;
+use corten_admin_api::backups::{self, Record};
 use corten_backup::Location;
 use corten_cluster_backup::{Access, Cluster, Repository, TlsPort};
 use corten_config::{Options, Values};
@@ -83,6 +83,13 @@ impl Server {
         let dir = arguments.load()?;
         let options = values.over(&dir.options).parse()?;
         Ok(Self { dir, options, has_repository_flag: false })
+    }
+
+    /// Fails in a passive copy, whose backups would pass for the original's.
+    pub(super) fn require_active(&self) -> anyhow::Result<()> {
+        let problem = backups::passive_copy();
+        ensure!(!self.options.passive, "{}; {}", problem.message, problem.remedy);
+        Ok(())
     }
 
     pub(super) fn layout(&self) -> anyhow::Result<Layout> {

@@ -19,6 +19,9 @@ pub(super) enum Backup {
     Create {
         #[command(flatten)]
         repository: RepositoryArguments,
+        /// Keep it until it is unpinned, whatever the retention
+        #[arg(long)]
+        pin: bool,
         /// Also apply the retention, and verify the repository if that is due
         #[arg(long, hide = true)]
         scheduled: bool,
@@ -39,6 +42,10 @@ pub(super) enum Backup {
         #[command(flatten)]
         repository: RepositoryArguments,
     },
+    /// Keep a backup until it is unpinned, whatever the retention
+    Pin(Pin),
+    /// Let the retention apply to a pinned backup again
+    Unpin(Pin),
     /// Delete this cluster's backups that the backup-keep options do not keep, and free their space
     Prune {
         #[command(flatten)]
@@ -51,13 +58,23 @@ pub(super) enum Backup {
     Restore(restore::Arguments),
 }
 
+#[derive(clap::Args)]
+pub(super) struct Pin {
+    /// An ID from `corten backup list`, or latest
+    #[arg(value_name = "ID")]
+    id: String,
+    #[command(flatten)]
+    repository: RepositoryArguments,
+}
+
 pub(super) fn run(command: &Backup) -> anyhow::Result<ExitCode> {
     match command {
-        Backup::Create { repository, scheduled } => {
+        Backup::Create { repository, pin, scheduled } => {
             let server = repository.load()?;
+            server.require_active()?;
             let access = server.access()?;
             let cluster = server.cluster()?;
-            corten_cluster_backup::record_attempt(&cluster, create(&server, &cluster, &access, *scheduled))?;
+            corten_cluster_backup::record_attempt(&cluster, create(&server, &cluster, &access, *pin, *scheduled))?;
         }
         Backup::List { id, repository, output } => {
             let server = repository.load()?;
@@ -67,8 +84,13 @@ pub(super) fn run(command: &Backup) -> anyhow::Result<ExitCode> {
             let server = repository.load()?;
             corten_cluster_backup::verify(&server.open()?, server.cluster_if_running()?.as_ref())?;
         }
+        Backup::Pin(Pin { id, repository }) | Backup::Unpin(Pin { id, repository }) => {
+            let (server, is_pinned) = (repository.load()?, matches!(command, Backup::Pin(_)));
+            corten_cluster_backup::pin(&server.open()?, id, server.cluster_id().as_deref(), is_pinned)?;
+        }
         Backup::Prune { repository, dry_run } => {
             let server = repository.load()?;
+            server.require_active()?;
             let id = server
                 .cluster_id()
                 .context("this machine has no cluster: run this on the server whose backups these are")?;
@@ -80,14 +102,14 @@ pub(super) fn run(command: &Backup) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn create(server: &Server, cluster: &Cluster, access: &Access, is_scheduled: bool) -> anyhow::Result<()> {
+fn create(server: &Server, cluster: &Cluster, access: &Access, pin: bool, is_scheduled: bool) -> anyhow::Result<()> {
     let Server { options, .. } = server;
     let id = server.cluster_id().context("cannot read the cluster's CA")?;
     let repository = server.open_or_create(access, &cluster.backups()?)?;
     let create = || {
         let run_dir = server.running()?.context("the server has stopped")?;
         let snapshot = snapshot::save::download(async || Ok(control::client(run_dir)))?;
-        corten_cluster_backup::create(cluster, &id, &repository, snapshot, options.backup_max_pause)
+        corten_cluster_backup::create(cluster, &id, &repository, snapshot, options.backup_max_pause, pin)
     };
     match is_scheduled {
         true => corten_cluster_backup::run_scheduled(

@@ -2,10 +2,10 @@
 
 use anyhow::{Context, ensure};
 use corten_cli::printable;
-use corten_cluster_backup::{MachineRestore, Selection};
+use corten_cluster_backup::{MachineRestore, Overrides, Selection};
 
 use super::access::{RepositoryArguments, Server};
-use crate::commands::snapshot::restore as snapshot;
+use crate::commands::snapshot::replacement::{Intent, Replacement};
 use crate::{address, cluster_files};
 
 #[derive(clap::Args)]
@@ -31,9 +31,14 @@ pub(in crate::commands) struct Arguments {
     /// For a whole cluster, the name that this machine's node will have [default: its name or hostname]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["namespace", "to"], value_parser = name)]
     node_name: Option<String>,
-    /// Restore a whole cluster although the other servers still have a quorum; their data is abandoned
-    #[arg(long, conflicts_with_all = ["namespace", "to"])]
-    force: bool,
+    /// Leave out the data of these claims
+    #[arg(long, value_name = "NAMESPACE/CLAIM", value_delimiter = ',')]
+    skip: Vec<String>,
+    /// Give the volumes of these claims at least this capacity, such as shop/data=10Gi
+    #[arg(long, value_name = "NAMESPACE/CLAIM=SIZE", value_delimiter = ',', value_parser = claim_size)]
+    size: Vec<(String, u64)>,
+    #[command(flatten)]
+    intent: Intent,
     /// Do not ask before existing data is replaced
     #[arg(short, long)]
     yes: bool,
@@ -46,10 +51,15 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if arguments.namespace.is_none() && arguments.to.is_none() && server.running()?.is_none() {
         return restore_machine(arguments, &server);
     }
-    let cluster = server.cluster()?;
-    let Arguments { id, namespace, into, claim, node, to, .. } = arguments;
+    let Arguments { id, namespace, into, claim, node, to, intent, .. } = arguments;
+    let is_whole = intent.force || intent.trial;
     ensure!(
-        (namespace.is_some() || !node.is_empty()) && arguments.node_name.is_none() && !arguments.force,
+        !is_whole || (namespace.is_none() && to.is_none()),
+        "--force and --trial apply to a whole cluster: to try the backup of a namespace, use --into"
+    );
+    let cluster = server.cluster()?;
+    ensure!(
+        (namespace.is_some() || !node.is_empty()) && arguments.node_name.is_none() && !is_whole,
         "the cluster is running: restore a part of it with --namespace or --node, or all of it after `corten down`"
     );
     let selection = Selection {
@@ -58,9 +68,16 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
         claim: claim.clone(),
         nodes: node.clone(),
         to: to.clone(),
+        overrides: arguments.overrides(),
     };
     let confirm = |replaced: &[String]| confirm(replaced, arguments.yes);
     corten_cluster_backup::restore(&cluster, &server.open()?, id, server.cluster_id().as_deref(), &selection, confirm)
+}
+
+impl Arguments {
+    fn overrides(&self) -> Overrides {
+        Overrides { skip: self.skip.iter().cloned().collect(), sizes: self.size.iter().cloned().collect() }
+    }
 }
 
 fn restore_machine(arguments: &Arguments, server: &Server) -> anyhow::Result<()> {
@@ -71,37 +88,27 @@ fn restore_machine(arguments: &Arguments, server: &Server) -> anyhow::Result<()>
     }
     let node = known.or_else(|| arguments.node_name.clone()).unwrap_or_else(address::node_name);
     let repository = server.open()?;
-    let mut restore =
-        MachineRestore::plan(&repository, &arguments.id, server.cluster_id().as_deref(), &node, &arguments.node)?;
+    let (id, cluster_id, overrides) = (&arguments.id, server.cluster_id(), arguments.overrides());
+    let mut restore = MachineRestore::plan(&repository, id, cluster_id.as_deref(), &node, &arguments.node, &overrides)?;
     let options = cluster_files::cluster_options(&restore.snapshot.files)?;
     if options.is_some_and(|options| options.value("backup-repository").is_some()) {
         restore.suspend_schedule();
     }
-    for (key, object) in std::mem::take(&mut restore.edits) {
-        match object
-            .as_ref()
-            .map(corten_apiserver::encode_stored)
-            .transpose()
-            .map_err(|status| anyhow::anyhow!(status.message))?
-        {
-            Some((value, stamp)) => restore.snapshot.put(&key, value, stamp),
-            None => restore.snapshot.delete(&key),
-        }
-    }
     if saved.is_none() {
         cluster_files::set_option(&mut restore.snapshot.files, "node-name", &node)?;
     }
-    let _lock = snapshot::lock(&server.dir, &restore.snapshot, arguments.force).context("cannot restore the backup")?;
+    let replacement =
+        Replacement::prepare(&server.dir, &restore.snapshot, &arguments.intent).context("cannot restore the backup")?;
     let layout = server.layout()?;
     let mut replaced = restore.replaced(&layout)?;
     if corten_store::offline::exists(&server.dir.store) {
-        replaced.insert(0, "all objects of the cluster".to_owned());
+        replaced.splice(..0, ["all objects of the cluster".to_owned()].into_iter().chain(restore.claims()));
     }
     confirm(&replaced, arguments.yes)?;
-    restore.write_data(&layout)?;
-    snapshot::install(&server.dir, &mut restore.snapshot)?;
+    let edits = restore.write_data(&layout)?;
+    replacement.install(&mut restore.snapshot, edits)?;
     let result = restore.report();
-    snapshot::print_next_steps(&server.dir, arguments.repository.server.encryption_key_file.is_some());
+    replacement.print_next_steps(arguments.repository.server.encryption_key_file.is_some());
     result
 }
 
@@ -113,6 +120,11 @@ fn confirm(replaced: &[String], yes: bool) -> anyhow::Result<()> {
     replaced.iter().for_each(|what| say!("  {}", printable(what)));
     ensure!(yes || corten_cli::confirm("nothing was changed; confirm with --yes")?, "nothing was changed");
     Ok(())
+}
+
+fn claim_size(text: &str) -> Result<(String, u64), &'static str> {
+    let parsed = text.split_once('=').map(|(claim, size)| (claim.to_owned(), corten_api::local_volume::bytes(size)));
+    parsed.filter(|(_, bytes)| *bytes > 0).ok_or("expected NAMESPACE/CLAIM=SIZE, such as shop/data=10Gi")
 }
 
 fn name(text: &str) -> Result<String, &'static str> {

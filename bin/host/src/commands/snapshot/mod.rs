@@ -2,7 +2,8 @@
 
 mod access;
 mod list;
-pub(super) mod restore;
+pub(super) mod replacement;
+mod restore;
 pub(super) mod save;
 pub(super) mod server_dir;
 
@@ -54,9 +55,8 @@ pub(super) enum Snapshot {
         server: ServerArguments,
         #[command(flatten)]
         access: SnapshotAccess,
-        /// Restore although the other servers still have a quorum; their data is abandoned
-        #[arg(long)]
-        force: bool,
+        #[command(flatten)]
+        intent: replacement::Intent,
     },
 }
 
@@ -82,10 +82,10 @@ pub(super) fn run(command: &Snapshot) -> anyhow::Result<ExitCode> {
             let server = server.load()?;
             list::run(&server, &access.resolve(directory.as_ref(), Some(&server))?, directory.is_none(), *output)?;
         }
-        Snapshot::Restore { file, server: arguments, access, force } => {
+        Snapshot::Restore { file, server: arguments, access, intent } => {
             let server = arguments.load()?;
             let config = access.resolve(Some(file), Some(&server))?;
-            restore::run(&server, &config, arguments.encryption_key_file.is_some(), *force)?;
+            restore::run(&server, &config, arguments.encryption_key_file.is_some(), intent)?;
         }
     }
     Ok(ExitCode::SUCCESS)

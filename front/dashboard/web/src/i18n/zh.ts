@@ -460,6 +460,7 @@ export const zh = {
   BackupFailed: "备份失败",
   BackupDamaged: "备份已损坏",
   BackupStale: "备份已过期",
+  PassiveCopy: "被动副本",
   AlertTargetFailing: "告警无法送达",
   CaRotationUnfinished: "CA 轮换未完成",
   UpgradeStopped: "升级已停止",

@@ -86,7 +86,7 @@ fn a_pause_fails_no_probe_and_ends_whatever_is_killed() {
         let status = &get(host, &["pod", "counter-0"])?["status"]["containerStatuses"][0];
         ensure!(status["restartCount"] == 0 && !kubectl(host, &["get", "events"])?.contains("Unhealthy"), "{status}");
         repository.backup(host, "create").run()?;
-        assert_eq!(fs::read_dir(host.data_dir().join("agent/volumes"))?.count(), 2, "nothing stays staged");
+        assert_eq!(files(host).len(), 2, "nothing stays staged");
         repository.backup(host, "prune").run()?;
         repository.restic("check --read-data").run().map(drop)
     });
@@ -172,7 +172,7 @@ fn a_bad_repository_changes_no_data_and_no_earlier_backup() {
         let last = count(host)?;
         let error = repository.backup(host, "restore latest --namespace demo --yes").fail()?;
         ensure!(error.contains(name) && error.contains("nothing was changed") && count(host)? > last, "{error}");
-        assert_eq!(fs::read_dir(host.data_dir().join("agent/volumes"))?.count(), 2);
+        assert_eq!(files(host).len(), 2);
         Ok(())
     });
 }

@@ -76,7 +76,7 @@ fn the_advice_for_a_lost_volume_restores_it() {
 }
 
 #[test]
-fn a_restored_cluster_sends_its_own_problems_and_repeats_no_resolution() {
+fn a_restored_cluster_sends_its_own_problems_unless_it_is_passive_and_repeats_no_resolution() {
     check(2, 1, |lan, repository| {
         let [original, trial] = &lan.hosts[..] else { unreachable!() };
         let webhook = Webhook::start(&lan.outside)?;
@@ -97,18 +97,22 @@ fn a_restored_cluster_sends_its_own_problems_and_repeats_no_resolution() {
         let mut expected = webhook.wait_for_alerts(4)?;
         corten(original, "down").run()?;
 
-        let output = repository.backup(trial, "restore latest --node-name node-2").run()?;
+        let heartbeats = webhook.requests("/secret").len();
+        let output = repository.backup(trial, "restore latest --node-name node-2 --trial").run()?;
         ensure!(!output.contains("/secret"), "{output}");
         trial.start()?;
-        Advice(output).command(trial, "alert-heartbeat-url")?.run()?;
-        let heartbeats = webhook.requests("/secret").len();
+        // An active cluster would report the Service within this time.
+        std::thread::sleep(std::time::Duration::from_secs(80));
+        assert_eq!((webhook.wait_for_alerts(4)?, webhook.requests("/secret").len()), (expected.clone(), heartbeats));
+        ensure!(corten(trial, "status").run()?.contains("PassiveCopy"));
+        ensure!(repository.backup(trial, "create").fail()?.contains("passive copy"));
+        Advice(output).command(trial, "unset passive")?.run()?;
         expected.insert(1, firing[1].to_owned());
         assert_eq!(webhook.wait_for_alerts(5)?, expected);
+        corten(trial, "down").run()?;
 
-        // The trial keeps running, so any further message of its own would arrive meanwhile.
-        let output = corten(original, "snapshot restore").args([&snapshot]).run()?;
-        ensure!(output.contains("`corten config unset alert-url`"), "{output}");
-        assert_eq!(webhook.requests("/secret").len(), heartbeats);
+        let heartbeats = webhook.requests("/secret").len();
+        corten(original, "snapshot restore").args([&snapshot]).run()?;
         original.start()?;
         expected.insert(1, firing[1].to_owned());
         assert_eq!(webhook.wait_for_alerts(6)?, expected);

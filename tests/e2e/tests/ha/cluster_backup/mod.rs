@@ -1,6 +1,7 @@
 //! `corten backup` and `corten volume`, judged by the applications and by restic.
 
 mod application;
+mod choices;
 mod compose;
 mod deploy;
 mod faults;
@@ -137,6 +138,12 @@ fn starts_between(server: &Sandbox, namespace: &str, range: std::ops::RangeInclu
 fn volume_dir(server: &Sandbox, host: &Sandbox, name: &str) -> Result<PathBuf> {
     let volume = kubectl(server, &["get", "pvc", &format!("{name}-counter-0"), "-ojsonpath={.spec.volumeName}"])?;
     Ok(host.data_dir().join("agent/volumes").join(volume))
+}
+
+/// Returns the names in a node's directory of volumes, without that of its records.
+fn files(host: &Sandbox) -> Vec<String> {
+    let entries = fs::read_dir(host.data_dir().join("agent/volumes")).into_iter().flatten().flatten();
+    entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).filter(|name| name != ".records").collect()
 }
 
 /// Lists the names, types, owners, modes, times, links and content of a tree.

@@ -135,6 +135,11 @@ fn data_survives_restarts_and_is_never_replaced_silently() {
         let listed = server.corten("reset", [""; 0]).output()?.all();
         ensure!(listed.contains("(claim demo/data)"), "{listed}");
         server.kubectl(["delete", "namespace", NAMESPACE]).timeout(3 * TIMEOUT).run()?;
+        // Since the restore, it is kept until the administrator releases it.
+        let volume = image.file_stem().unwrap().to_str().unwrap();
+        expect(server, &format!("pv/{volume}"), ".spec.persistentVolumeReclaimPolicy", "Retain")?;
+        ensure!(image.exists());
+        kubectl(server, &["patch", "pv", volume, "-p", r#"{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}"#])?;
         eventually("the images are deleted", TIMEOUT, || {
             ensure!(files(server).is_empty(), "{:?}", files(server));
             Ok(())

@@ -107,12 +107,6 @@ fn image_of(server: &Sandbox, host: &Sandbox, claim: &str) -> Result<PathBuf> {
     Ok(host.data_dir().join(format!("agent/volumes/{volume}.img")))
 }
 
-/// Returns the names in a node's directory of volumes.
-fn files(host: &Sandbox) -> Vec<String> {
-    let entries = fs::read_dir(host.data_dir().join("agent/volumes")).into_iter().flatten().flatten();
-    entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
-}
-
 fn names(server: &Sandbox, kind: &str) -> Result<Vec<String>> {
     let list = get(server, &[kind])?;
     let items = list["items"].as_array().context("no list")?.iter();

@@ -1,0 +1,62 @@
+//! `corten volume accept` for a claim whose restored volume is held, because a node has newer data.
+
+use anyhow::{Context, ensure};
+use corten_api::replication::{self, Replication};
+use corten_api::well_known::LOCAL_PATH_STATE_ANNOTATION;
+use corten_transfer::Place;
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::convert::Class;
+use crate::json::{self, claim_of, name, text};
+use crate::workloads;
+
+/// Gives a volume the newest data that `node` has of its claim. `confirm` gets what that means, and fails to prevent it.
+pub(crate) fn adopt_data(
+    cluster: &Cluster,
+    volume: &Value,
+    node: &Value,
+    confirm: impl FnOnce(&str) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let (claim, on) = (claim_of(volume).unwrap_or_default(), name(node));
+    let records = cluster.connect(on)?.volume_records()?;
+    let records = records.iter().filter_map(|bytes| serde_json::from_slice::<Value>(bytes).ok());
+    let found = records.filter(|record| claim_of(record).as_ref() == Some(&claim)).max_by_key(json::generation);
+    let found = found.with_context(|| format!("{on} has no data of {claim}: see `corten volume ls`"))?;
+    let (class, copies) = (Class::of(&found), json::replication(&found).filter(|it| it.copies().next().is_some()));
+    let since = json::generation(&found);
+    confirm(&format!(
+        "{claim} continues with the data that {on} has had since {since:.0}. Its other data stays on its disks."
+    ))?;
+
+    if name(&found) != name(volume) {
+        let other = cluster.current(&found)?.filter(|other| json::phase(other) == "Bound");
+        ensure!(other.is_none(), "that data is in the volume {}, which another claim uses", name(&found));
+        let holders = copies.as_ref().map_or(vec![on], |record| record.copies().map(|copy| &*copy.node).collect());
+        let clients = holders.into_iter().map(|holder| cluster.connect(holder)).collect::<anyhow::Result<Vec<_>>>()?;
+        for client in clients {
+            client.set_aside(&Place::Volume(name(volume).to_owned()))?;
+            client.rename_volume(name(&found), name(volume))?;
+        }
+    }
+    let _deferred = cluster.defer_signals()?;
+    workloads::assign(cluster, name(volume), node, |volume| {
+        let revision = json::replication(volume).unwrap_or_default().revision;
+        class.convert_volume(volume, node);
+        volume["spec"]["capacity"] = found["spec"]["capacity"].clone();
+        volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+        json::start_generation(volume);
+        if let Some(copies) = &copies {
+            // Both nodes compare their copies.
+            let mut record = Replication { revision, ..copies.clone() };
+            record.doubt();
+            volume["metadata"]["annotations"][replication::ANNOTATION] = json!(record.next());
+        }
+    })?;
+    class.convert_claim_of(cluster, volume)?;
+    let mut pods = workloads::active_pods(cluster)?;
+    pods.retain(|pod| !text(&pod["spec"]["nodeName"]).is_empty() && json::uses(pod, volume));
+    workloads::restart(cluster, &pods)?;
+    say!("{claim} now has its data on {on}.");
+    Ok(())
+}
