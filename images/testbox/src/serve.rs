@@ -1,7 +1,9 @@
 //! The server: HTTP echo with version and host name, TCP echo, UDP echo.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv6Addr, TcpListener, TcpStream, UdpSocket};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -106,7 +108,13 @@ fn respond(method: &str, path: &str, body: &[u8], peer: &str) -> (&'static str, 
             ("503 Service Unavailable", "no\n".to_owned())
         }
     };
+    let done = |result: std::io::Result<()>| match result {
+        Ok(()) => ("200 OK", "ok\n".to_owned()),
+        Err(error) => ("500 Internal Server Error", format!("{error}\n")),
+    };
     match path {
+        _ if path.starts_with("/append/") => done(append(Path::new(&path["/append".len()..]), body)),
+        _ if path.starts_with("/clone/") => done(clone(Path::new(&path["/clone".len()..]))),
         "/ready" => state(&READY),
         "/ready/off" => switch(&READY, false),
         "/ready/on" => switch(&READY, true),
@@ -126,6 +134,24 @@ fn respond(method: &str, path: &str, body: &[u8], peer: &str) -> (&'static str, 
             None => ("200 OK", format!("testbox {} on {}: {method} {path}\n", version(), files::hostname())),
         },
     }
+}
+
+/// Appends to a file durably.
+fn append(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let mut file = File::options().create(true).append(true).open(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()
+}
+
+/// Fills a directory with 40 files of 8 MiB, which share their blocks if the file system can do that.
+fn clone(directory: &Path) -> std::io::Result<()> {
+    if directory.join("complete").exists() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(directory)?;
+    std::fs::write(directory.join("0"), vec![b'x'; 8 << 20])?;
+    (1..40).try_for_each(|number| std::fs::copy(directory.join("0"), directory.join(number.to_string())).map(drop))?;
+    append(&directory.join("complete"), b"")
 }
 
 fn echo(mut stream: TcpStream) -> std::io::Result<()> {

@@ -91,6 +91,7 @@ pub(super) const SUITES: &[Suite] = &[
             (HA, "availability::smoke::"),
             (HA, "backup::smoke::the_manual"),
             (HA, "ca_rotation::smoke::"),
+            (HA, "chaos::procedures::a_short_seed"),
             (HA, "cluster_backup::images::smoke::"),
             (HA, "cluster_backup::smoke::"),
             (HA, "encryption::smoke::a_rotated_key"),

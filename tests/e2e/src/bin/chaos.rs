@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
 use corten_base::Random;
 use corten_e2e::application::Application;
+use corten_e2e::chaos::procedures::{Sequence, run_procedures};
 use corten_e2e::chaos::{LastingFault, Options, SERVERS, run_alert_chaos, run_application_chaos, run_chaos};
 use corten_testkit::Lan;
 
@@ -31,6 +32,39 @@ struct Arguments {
     /// Check only the alerts of these faults
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["only", "stale_reads"])]
     faults: Option<Vec<LastingFault>>,
+    #[command(flatten)]
+    procedures: Procedures,
+}
+
+#[derive(clap::Args)]
+struct Procedures {
+    /// Instead, run sequences of backups, restores and other procedures, and check that no acknowledged write is lost
+    #[arg(long, conflicts_with_all = ["seconds", "only", "stale_reads", "faults"])]
+    procedures: bool,
+    /// Number of sequences, each with the next seed
+    #[arg(long, default_value_t = 200, requires = "procedures")]
+    sequences: u64,
+    /// Number of steps in each
+    #[arg(long, default_value_t = 12, requires = "procedures")]
+    steps: usize,
+    /// Run these sequences, as a failure prints them
+    #[arg(long, requires = "procedures", conflicts_with_all = ["seed", "sequences", "steps"])]
+    sequence: Vec<Sequence>,
+    /// Number of sequences that run at a time
+    #[arg(long, default_value_t = 4, requires = "procedures", value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
+    /// Do not shrink a sequence that fails
+    #[arg(long, requires = "procedures")]
+    no_shrink: bool,
+}
+
+impl Procedures {
+    fn run(mut self, seed: u64) -> Result<()> {
+        if self.sequence.is_empty() {
+            self.sequence.extend((0..self.sequences).map(|index| Sequence::draw(seed.wrapping_add(index), self.steps)));
+        }
+        run_procedures(&self.sequence, self.jobs.into(), !self.no_shrink)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -44,13 +78,16 @@ enum Part {
 }
 
 fn main() -> ExitCode {
-    let Arguments { seconds, seed, stale_reads, only, faults } = Arguments::parse();
+    let Arguments { seconds, seed, stale_reads, only, faults, procedures } = Arguments::parse();
     let only = only.or(stale_reads.then_some(Part::Api)).or(faults.is_some().then_some(Part::Alerts));
     let includes = |part| only.is_none_or(|only| only == part);
     let seed = seed.unwrap_or_else(|| Random::system().below(1 << 32) as u64);
     println!("seed {seed}");
     let faults = faults.as_deref().unwrap_or(LastingFault::value_variants());
     let result = std::thread::scope(|scope| {
+        if procedures.procedures {
+            return procedures.run(seed);
+        }
         // This part takes longest but mostly waits, so it runs beside the others.
         let alerts = includes(Part::Alerts).then(|| scope.spawn(|| check_alerts(faults, seed)));
         let mut result = Ok(());

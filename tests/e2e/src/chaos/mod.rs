@@ -5,6 +5,7 @@
 //! determines the faults and the requests, as far as a real machine allows.
 //!
 //! `application` is a second run, which judges what the clients of an application see, and `alerts` a third.
+//! `procedures` combines an operator's commands with faults.
 
 mod alerts;
 mod application;
@@ -13,6 +14,7 @@ mod faults;
 mod history;
 mod linearizability;
 mod load;
+pub mod procedures;
 mod watch;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
