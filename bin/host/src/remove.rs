@@ -14,7 +14,7 @@ use crate::orphans::Orphans;
 use crate::{cluster_files, docker_link, instance, known_servers, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA_DIR_ENTRIES: [&str; 27] = [
+const DATA_DIR_ENTRIES: [&str; 28] = [
     CACHE_FILE,
     "cluster-config.tmp",
     "journal",
@@ -29,6 +29,7 @@ const DATA_DIR_ENTRIES: [&str; 27] = [
     "servers.tmp",
     crate::address::PIN_FILE,
     "node-address.tmp",
+    corten_network::LAST_ADDRESS_FILE,
     corten_network::WIREGUARD_KEY_FILE,
     "wireguard-keys.tmp",
     "pki",

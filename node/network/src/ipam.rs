@@ -1,10 +1,14 @@
-//! Pod IP allocation (IPAM). In memory only: the state is recovered from the kernel's links.
+//! Pod IP allocation (IPAM). The allocations are recovered from the kernel's links.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::family::{first_address, in_range, ipv4, last_address, nth_address, to_number};
 use crate::{IpFamily, Range};
+
+/// The file in the data directory with the most recent allocation. After a restart without pods, other nodes still have
+/// conntrack entries for the addresses that were just in use.
+pub const LAST_ADDRESS_FILE: &str = "last-pod-address";
 
 /// The addresses of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,16 @@ impl IpAllocator {
     pub(crate) fn reserve(&mut self, pod: &str, addresses: PodAddresses) {
         self.insert(pod, addresses);
         self.last = self.last.max(Some(addresses.ipv4));
+    }
+
+    /// Continues the search after an allocation of an earlier process.
+    pub(crate) fn continue_after(&mut self, address: Ipv4Addr) {
+        self.last = Some(address);
+    }
+
+    /// Returns the most recent allocation.
+    pub(crate) fn last(&self) -> Option<Ipv4Addr> {
+        self.last
     }
 
     fn insert(&mut self, pod: &str, addresses: PodAddresses) {

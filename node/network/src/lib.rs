@@ -45,6 +45,7 @@ pub use corten_api::ip_family::Range;
 use corten_api::ip_family::{self as family, IpFamily, in_range};
 pub use dns::{DNS_PROGRAM, EMBEDDED_DNS, EmbeddedDns, Names, dns_main};
 pub use error::Error;
+pub use ipam::LAST_ADDRESS_FILE;
 pub use network::{Network, purge};
 pub use overlay::wireguard::{WIREGUARD_KEY_FILE, WIREGUARD_PROGRAM, wireguard_main};
 pub use overlay::{Overlay, UnreachableNode, VXLAN_PORT};

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::family::cidr;
-use crate::ipam::PodAddresses;
+use crate::ipam::{LAST_ADDRESS_FILE, PodAddresses};
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
@@ -46,6 +46,10 @@ impl Network {
             }
             for (pod, addresses) in links::pods(&Socket::route()?, shared.config.families())? {
                 shared.addresses.lock().reserve(&pod, addresses);
+            }
+            let last = std::fs::read_to_string(shared.config.data_dir.join(LAST_ADDRESS_FILE)).unwrap_or_default();
+            if let Ok(last) = last.parse() {
+                shared.addresses.lock().continue_after(last);
             }
             overlay::block_plain_text(&shared.config)?;
             let _ = host::enable_forwarding(&shared.config); // `run` reports a failure
@@ -84,9 +88,14 @@ impl Network {
         let (pod, netns, state) = (pod_uid.to_owned(), netns.to_owned(), Arc::clone(&self.state));
         // On failure the IP stays allocated, since a partly configured link may use it. `detach` or `retain` releases
         // it.
-        try_blocking(move || state.attach(pod, addresses, &netns))
-            .await
-            .map_err(|error| Error::cannot(format_args!("connect pod {pod_uid}"), error))?;
+        try_blocking(move || {
+            let last = state.addresses.lock().last().unwrap_or(address);
+            // A pod also starts on a full disk.
+            let _ = std::fs::write(state.config.data_dir.join(LAST_ADDRESS_FILE), last.to_string());
+            state.attach(pod, addresses, &netns)
+        })
+        .await
+        .map_err(|error| Error::cannot(format_args!("connect pod {pod_uid}"), error))?;
         tracing::debug!("created pod link");
         Ok(addresses.all().collect())
     }
@@ -153,6 +162,7 @@ impl Network {
         if policy::Origin::of(pod) == policy::Origin::Api {
             let mut has_services = self.state.has_services.subscribe();
             let _ = tokio::time::timeout(SERVICES_TIMEOUT, has_services.wait_for(|has| *has)).await;
+            self.state.has_services.send_replace(true);
         }
         let allocate = || {
             let endpoints = self.state.services.read().endpoint_addresses();

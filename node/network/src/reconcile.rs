@@ -37,7 +37,7 @@ pub(crate) struct State {
     attached: Mutex<HashMap<String, (PodAddresses, links::Namespace)>>,
     /// The Services of the current [`run`].
     pub(crate) services: Arc<RwLock<ServiceCache>>,
-    /// Whether `services` has been complete.
+    /// Whether `services` has been complete, or a pod has waited for that in vain.
     pub(crate) has_services: watch::Sender<bool>,
     /// Held during a write of the service rules, which continues on its thread when [`run`] is cancelled.
     pub(crate) rule_sync: Arc<tokio::sync::Mutex<()>>,

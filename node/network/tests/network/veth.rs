@@ -65,6 +65,13 @@ fn a_new_process_recovers_links_and_addresses() {
 
         // Connections to unallocated pod IPs fail immediately.
         assert_eq!(request_tcp((c.address, 80)).expect_err("no pod").kind(), std::io::ErrorKind::HostUnreachable);
+
+        // As after a reboot, no link shows which addresses were in use.
+        second.retain(|_| false).await.expect("retain");
+        drop(second);
+        let third = Network::open(config()).await.expect("open again");
+        third.set_pod_ranges(vec![POD_RANGE]).await.expect("range");
+        assert!(Pod::attach(&third, "uid-e").await.address > d.address);
     });
 }
 
