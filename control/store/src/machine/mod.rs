@@ -15,8 +15,8 @@ use crate::model::{Entry, Event, Keys, LeaseId, Op, Outcome, Revision, Txn};
 use crate::script::ScriptResult;
 use crate::snapshot::{EPOCH_KEY, epoch};
 
-/// The least by which a restore raises the revision, in case the clock is wrong.
-const MIN_REVISION_JUMP: Revision = 1_000_000_000;
+/// How much a restore raises the revision if the clock is wrong.
+const REVISION_JUMP: Revision = 1_000_000_000;
 
 /// The whole state. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,7 +100,9 @@ impl StateMachine {
     /// Clients may have seen later revisions than this state has. All keys are therefore rewritten at a revision that
     /// the abandoned history cannot have reached: the time in microseconds, as no store commits a million per second.
     pub(crate) fn restarted(&self, now_micros: i64) -> Self {
-        let revision = (self.revision + MIN_REVISION_JUMP).max(now_micros.try_into().unwrap_or(0));
+        let now = Revision::try_from(now_micros).unwrap_or(0);
+        // An epoch that is ahead of the clock would rank above the next restore on a new machine.
+        let revision = if now > self.revision.max(REVISION_JUMP) { now } else { self.revision + REVISION_JUMP };
         let rewrite = |(key, entry): (&Bytes, &Entry)| {
             let value = entry.stamp.map_or_else(|| entry.value.clone(), |at| stamped(&unstamped(entry), at, revision));
             (key.clone(), Entry { value, mod_revision: revision, ..entry.clone() })
@@ -322,5 +324,6 @@ mod tests {
         assert_eq!(values, [(&b"<50000000007>"[..], 5_000_000_000), (&b"2"[..], 5_000_000_000)]);
         assert_eq!([&machine, &restarted].map(StateMachine::epoch), [0, 5_000_000_000]);
         assert_eq!(restarted.restarted(0).revision, 6_000_000_000, "also with a wrong clock");
+        assert_eq!(restarted.restarted(5_060_000_000).epoch(), 5_060_000_000, "also a minute after the last restore");
     }
 }
