@@ -182,7 +182,9 @@ impl Copier<'_> {
 
     /// Whether a part was deleted on purpose, and not lost.
     fn is_gone(&self, client: &Client, part: &Part) -> bool {
-        let is_deleted = |volume: Option<Value>| volume.is_none_or(|volume| json::is_terminating(&volume));
+        // A rollback brings back a deleted volume as a released one.
+        let is_given_up = |volume: Value| json::is_terminating(&volume) || json::phase(&volume) == "Released";
+        let is_deleted = |volume: Option<Value>| volume.is_none_or(is_given_up);
         matches!(client.usage(&part.place), Ok(None))
             && match &part.place {
                 Place::Volume(name) => self.cluster.get(&format!("{VOLUMES}/{name}")).is_ok_and(is_deleted),
