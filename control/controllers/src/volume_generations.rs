@@ -19,7 +19,7 @@ use crate::context::{Context, Error};
 use crate::persistent_volumes::accessors::{annotation, claim_of, phase_of_volume};
 
 /// Time after the start in which the nodes must report. One that is gone must not stop all applications for good.
-const PATIENCE: Duration = Duration::from_mins(5);
+const REPORT_TIMEOUT: Duration = Duration::from_mins(5);
 /// The warning of a held volume is repeated, so that its age tells whether it still applies.
 const REMINDER: Duration = Duration::from_secs(20);
 
@@ -40,7 +40,7 @@ pub(crate) async fn run(cx: Context) {
         }
     });
     tokio::join!(volumes.synced(), nodes.synced());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + REPORT_TIMEOUT;
     cx.run_workers(1, move |cx, key| sync(cx, volumes.clone(), nodes.clone(), deadline, key)).await;
 }
 

@@ -17,7 +17,7 @@ pub const ANNOTATION: &str = "corten.dev/data-generation";
 pub const HOLD_ANNOTATION: &str = "corten.dev/data-hold";
 /// Annotation of a node that has data: its [`Inventory`], or [`REQUESTED`].
 pub const INVENTORY_ANNOTATION: &str = "corten.dev/data-generations";
-/// What a restore puts in place of each node's inventory.
+/// The value with which a restore replaces each node's inventory.
 pub const REQUESTED: &str = "requested";
 
 /// The newest generation that a node has of each claim, by `NAMESPACE/NAME`.

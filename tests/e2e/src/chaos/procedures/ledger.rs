@@ -1,4 +1,4 @@
-//! What must become of each acknowledged row of one application. Pure.
+//! Tracks where each acknowledged row of one application must be found. Pure.
 
 use std::collections::BTreeSet;
 

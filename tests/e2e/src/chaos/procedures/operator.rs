@@ -15,7 +15,7 @@ use corten_testkit::{Program, eventually};
 
 use super::client::{Application, find_rows};
 use super::ledger::Rows;
-use super::site::{PATIENCE, PREVIEW, Site};
+use super::site::{PREVIEW, Site, TIMEOUT};
 use super::steps::{Fault, Procedure, Step};
 use crate::failover::power_on;
 
@@ -133,7 +133,7 @@ impl<'a> Operator<'a> {
             (attempt(), injector.join())
         });
         injected.map_err(|_| anyhow!("the fault's thread panicked"))??;
-        first.or_else(|_| eventually("the repeated command succeeds", PATIENCE, attempt))?;
+        first.or_else(|_| eventually("the repeated command succeeds", TIMEOUT, attempt))?;
         Ok(printed)
     }
 
@@ -185,7 +185,7 @@ impl<'a> Operator<'a> {
         let (server, to) = ((lost + 1) % site.servers(), (lost + 1) % site.machines());
         let is_ready = format!("get node node-{} --no-headers", lost + 1);
         site.inject(Fault::Off, lost)?;
-        eventually("the node is not Ready", PATIENCE, || {
+        eventually("the node is not Ready", TIMEOUT, || {
             let node = site.lan.hosts[server].kubectl(is_ready.split(' ')).run()?;
             ensure!(node.contains("NotReady"), "{node}");
             Ok(())
@@ -236,7 +236,7 @@ impl<'a> Operator<'a> {
 
     /// Follows the advice for each volume that is held.
     fn accept_newer_data(&self) -> Result<()> {
-        eventually("no volume is held", PATIENCE, || {
+        eventually("no volume is held", TIMEOUT, || {
             let volumes: List<PersistentVolume> =
                 serde_json::from_str(&self.site.kubectl("get --raw /api/v1/persistentvolumes").run()?)?;
             let held = Vec::from_iter(volumes.items.iter().filter_map(|it| Hold::of(it).zip(generation::claim(it))));
@@ -261,7 +261,7 @@ impl<'a> Operator<'a> {
             Ok(())
         };
         if expires {
-            eventually("the preview expires", PATIENCE, is_gone)?;
+            eventually("the preview expires", TIMEOUT, is_gone)?;
         }
         if expires || (output.contains("starts empty") && is_gone().is_ok()) {
             self.site.applications[2].ledger.lock().restore(&Rows::new());
@@ -290,7 +290,7 @@ impl<'a> Operator<'a> {
         let (site, spare) = (self.site, self.site.machines());
         let host = &site.lan.hosts[spare];
         if host.data_dir().exists() {
-            host.corten("reset", ["--yes"]).timeout(PATIENCE).run()?;
+            host.corten("reset", ["--yes"]).timeout(TIMEOUT).run()?;
         }
         site.backup(spare, "verify").run()?;
         let restore = site.backup(spare, &format!("restore latest --node-name {}", host.node_name()));
@@ -352,7 +352,7 @@ impl<'a> Operator<'a> {
 
     /// A worker restarts for another overlay, which would interrupt the next command.
     fn wait_for_overlay(&self) -> Result<()> {
-        eventually("all nodes have the cluster's overlay", PATIENCE, || {
+        eventually("all nodes have the cluster's overlay", TIMEOUT, || {
             let link = if self.overlay(0)? == "wireguard" { "corten-wg" } else { "corten-vxlan" };
             self.site.cluster().iter().try_for_each(|host| host.inside(["ip", "link", "show", link]).run().map(drop))
         })

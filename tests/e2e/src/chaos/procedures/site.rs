@@ -16,7 +16,7 @@ use super::steps::{Fault, Layout};
 use crate::failover;
 
 /// The time that a command may take, and that the applications have to serve again after it.
-pub(super) const PATIENCE: Duration = Duration::from_secs(180);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
 const API_ADDRESS: &str = "172.30.0.240";
 const IMAGE: &str = "localhost/testbox:v1";
 pub(super) const PREVIEW: &str = "pr";
@@ -76,7 +76,7 @@ impl Site {
         host.inside([host.program()])
             .args(words.split(' '))
             .args(["--data-dir".into(), host.data_dir()])
-            .timeout(PATIENCE)
+            .timeout(TIMEOUT)
     }
 
     pub(super) fn backup(&self, machine: usize, words: &str) -> Program {
@@ -85,7 +85,7 @@ impl Site {
     }
 
     pub(super) fn kubectl(&self, words: &str) -> Program {
-        self.lan.server().kubectl(words.split(' ')).timeout(PATIENCE)
+        self.lan.server().kubectl(words.split(' ')).timeout(TIMEOUT)
     }
 
     /// Runs a command of the compose project.
@@ -95,17 +95,17 @@ impl Site {
             .inside([host.program()])
             .args([verb, "-p", PREVIEW, "-n", "default", "-f"])
             .args([self.file("compose.yaml")]);
-        project.args(words.split(' ')).env("KUBECONFIG", host.kubeconfig()).env("NO_PROXY", "*").timeout(PATIENCE)
+        project.args(words.split(' ')).env("KUBECONFIG", host.kubeconfig()).env("NO_PROXY", "*").timeout(TIMEOUT)
     }
 
     /// Joins a stopped machine, for the first time or again.
     pub(super) fn join(&self, machine: usize, server: usize) -> Result<()> {
         let (host, server) = (&self.lan.hosts[machine], &self.lan.hosts[server]);
         if machine < self.servers() {
-            return host.join_as_server(server)?.timeout(PATIENCE).run().map(drop);
+            return host.join_as_server(server)?.timeout(TIMEOUT).run().map(drop);
         }
         let url = format!("https://{API_ADDRESS}:6443");
-        eventually("the API's address is announced", PATIENCE, || {
+        eventually("the API's address is announced", TIMEOUT, || {
             self.lan.outside.enter(|| Ok(std::net::TcpStream::connect((API_ADDRESS, 6443))?))
         })?;
         let token = server.token(["create"]).run()?;
@@ -113,7 +113,7 @@ impl Site {
     }
 
     pub(super) fn down(&self, machine: usize) -> Result<()> {
-        self.lan.hosts[machine].corten("down", [""; 0]).timeout(PATIENCE).run().map(drop)
+        self.lan.hosts[machine].corten("down", [""; 0]).timeout(TIMEOUT).run().map(drop)
     }
 
     pub(super) fn inject(&self, fault: Fault, machine: usize) -> Result<()> {
@@ -140,7 +140,7 @@ impl Site {
         let deployed =
             || self.applications.iter().filter(|application| application.is_deployed.load(Ordering::Relaxed));
         let list = json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(deployed().flat_map(objects))});
-        eventually("the manifests are applied", PATIENCE, || {
+        eventually("the manifests are applied", TIMEOUT, || {
             self.kubectl("apply --server-side --force-conflicts --validate=false -f -").input(list.to_string()).run()
         })?;
         if deployed().count() == self.applications.len() && self.kubectl("get deployments -o name").run()?.is_empty() {
@@ -153,9 +153,9 @@ impl Site {
     pub(super) fn check(&self) -> Result<()> {
         for application in self.applications.iter().filter(|it| it.is_deployed.load(Ordering::Relaxed)) {
             let serves = || application.write_row().and_then(|()| application.check());
-            self.lan.outside.enter(|| eventually(&format!("{} serves", application.key()), PATIENCE, serves)?)?;
+            self.lan.outside.enter(|| eventually(&format!("{} serves", application.key()), TIMEOUT, serves)?)?;
         }
-        eventually("all nodes are Ready", PATIENCE, || {
+        eventually("all nodes are Ready", TIMEOUT, || {
             let nodes = self.kubectl("get nodes --no-headers").run()?;
             ensure!(nodes.matches(" Ready ").count() == self.machines(), "{nodes}");
             Ok(())
