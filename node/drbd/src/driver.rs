@@ -4,7 +4,7 @@
 
 use std::fs::DirBuilder;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::identity::Identity;
 use crate::record::attachment_id;
 use crate::relay::Setup;
 use crate::resource::{Resource, load_module};
-use crate::{Host, link, process, writers};
+use crate::{Host, flushes, link, process, writers};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A disk that completes none of its requests for this long hangs. One that is only slow completes some.
@@ -47,6 +47,10 @@ pub struct Driver {
     is_ahead: bool,
     /// While the disk has requests: its progress, and when that last changed.
     progress: Option<(u64, Instant)>,
+    /// Duplicates of the relay's sockets to DRBD.
+    sockets: Vec<TcpStream>,
+    /// Since when a request has waited for neither the disk, the peer nor the end of a suspension.
+    lost_flush: Option<Instant>,
     /// The result of the mount or unmount that is in progress.
     mounting: Option<Receiver<io::Result<()>>>,
 }
@@ -75,7 +79,8 @@ impl Driver {
             attachment.iter().filter_map(|it| it.link.as_ref()?.pid).for_each(process::reap);
         }
         let (volume, attempt) = (volume.to_owned(), (Instant::now(), false));
-        Ok(Self { host, volume, mount, attachment, attempt, is_ahead: false, progress: None, mounting: None })
+        let (is_ahead, progress, sockets, lost_flush, mounting) = Default::default();
+        Ok(Self { host, volume, mount, attachment, attempt, is_ahead, progress, sockets, lost_flush, mounting })
     }
 
     /// Returns the file name of the attached copy.
@@ -106,6 +111,12 @@ impl Driver {
     #[must_use]
     pub fn stall(&self) -> Duration {
         self.progress.map(|(_, since)| since.elapsed()).unwrap_or_default()
+    }
+
+    /// Returns for how long DRBD has seemed to have lost a flush, which only a restart of the machine repairs.
+    #[must_use]
+    pub fn lost_flush(&self) -> Option<Duration> {
+        self.lost_flush.map(|since| since.elapsed())
     }
 
     /// Ends the relay, which needs no disk. To the peer, that is the loss of this machine.
@@ -192,8 +203,7 @@ impl Driver {
             }
             Step::KillWriters => self.kill_writers(),
             // DRBD would free the memory of the disk's requests, and the kernel crashes if the disk completes them later.
-            Step::Detach if resource.pending_progress()?.is_some() => Err(io::Error::other("the disk is still busy")),
-            Step::Detach => resource.detach(),
+            Step::Detach => resource.check_idle().and_then(|()| resource.detach()),
             Step::Remove => self.unmount().and_then(|()| self.remove()),
             Step::Wait(_) | Step::Write(_) | Step::CreateImage | Step::Attach | Step::Connect { .. } => {
                 Err(io::Error::other(format!("{step:?} needs more than the device")))
@@ -241,14 +251,24 @@ impl Driver {
     }
 
     fn device(&mut self, address: Ipv4Addr) -> io::Result<Option<Device>> {
+        let lost_flush = self.lost_flush.take();
         let Some(attachment) = &self.attachment else { return Ok(None) };
         let Some(state) = self.resource()?.state()? else { return Ok(None) };
+        if state.is_primary && !state.is_suspended && self.resource()?.has_idle_request()? {
+            self.lost_flush = lost_flush.or(Some(Instant::now()));
+        }
         let is_relayed = attachment.link.is_some() && link::is_running(&self.host.run_dir, &self.volume);
         let link_state = match state.link.filter(|_| is_relayed) {
             Some(LinkState::Connecting) if self.attempt.1 || state.is_suspended => LinkState::Lost,
             state => state.unwrap_or(LinkState::Lost),
         };
-        self.attempt.1 |= matches!(link_state, LinkState::Connected(_));
+        if matches!(link_state, LinkState::Connected(_))
+            && !std::mem::replace(&mut self.attempt.1, true)
+            && let Some(Attempt { pid: Some(pid), addresses, .. }) = attachment.link
+        {
+            // This fails if the relay has just exited, or if the machine forbids all tracing.
+            self.sockets = flushes::share_sockets(pid, addresses).unwrap_or_default();
+        }
         Ok(Some(Device {
             attachment: attachment_id(&attachment.endpoint(address)),
             disk: state.disk,
@@ -282,11 +302,10 @@ impl Driver {
     fn disconnect(&mut self) -> io::Result<()> {
         let resource = self.resource()?;
         link::stop(&self.host.run_dir, &self.volume)?;
-        if let Some(link) = self.attachment.as_ref().and_then(|attachment| attachment.link.as_ref())
-            && resource.state()?.is_some_and(|state| state.link.is_some())
-        {
-            resource.disconnect(link.addresses)?;
+        if let Some(link) = self.attachment.as_ref().and_then(|attachment| attachment.link.as_ref()) {
+            flushes::disconnect(resource, link.addresses)?;
         }
+        self.sockets.clear();
         self.update(|attachment| attachment.link = None).map(drop)
     }
 

@@ -16,6 +16,7 @@ mod writers;
 mod identity;
 mod resource;
 
+mod flushes;
 mod record;
 mod relay;
 

@@ -2,11 +2,14 @@
 //!
 //! A connection has two sockets. The relay of the first copy dials both, and then accepts them from its DRBD. The other
 //! relay connects them to its DRBD. Neither listens afterwards, so DRBD cannot reconnect.
+//!
+//! A relay that has ended leaves it to DRBD to close the sockets between them. [`crate::flushes`] gives the reason.
 
 use std::fs::File;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::unix::fs::MetadataExt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +32,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_HANDSHAKES: usize = 64;
 /// Ends a relay that waits for a dead peer. DRBD gives up long before.
 const SEND_TIMEOUT_MILLISECONDS: u32 = 30_000;
+/// DRBD closes a silent connection long before.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const BUFFER_BYTES: usize = 64 << 10;
 /// The listening relay's first byte, once it has accepted the certificate. It is the version of this protocol.
 const ACCEPTED: u8 = 1;
@@ -55,21 +60,26 @@ pub(crate) fn run(file: &File) -> io::Result<()> {
             sleep(RETRY_DELAY).await;
         }
     };
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(relay(&setup, removed))
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let [mut data, _control] = relay(&setup, removed).await?;
+        file.unlock()?;
+        timeout(CLOSE_TIMEOUT, tokio::io::copy(&mut data, &mut tokio::io::sink())).await?.map(drop)
+    })
 }
 
-async fn relay(setup: &Setup, cancelled: impl Future<Output = ()>) -> io::Result<()> {
-    let carry = async {
-        let [data, control] = if setup.dials { dial(setup).await } else { listen(setup).await }?;
-        tokio::select! {
-            result = forward(data) => result,
-            result = forward(control) => result,
-        }
+/// Returns the sockets of DRBD, still open, once the connection to the peer has ended.
+async fn relay(setup: &Setup, cancelled: impl Future<Output = ()>) -> io::Result<[TcpStream; 2]> {
+    let mut cancelled = pin!(cancelled);
+    let [(mut data, peer_data), (mut control, peer_control)] = tokio::select! {
+        channels = async { if setup.dials { dial(setup).await } else { listen(setup).await } } => channels?,
+        () = &mut cancelled => return Err(io::ErrorKind::Interrupted.into()),
     };
     tokio::select! {
-        result = carry => result,
-        () = cancelled => Ok(()),
+        _ = forward(&mut data, peer_data) => {}
+        _ = forward(&mut control, peer_control) => {}
+        () = cancelled => {}
     }
+    Ok([data, control])
 }
 
 async fn dial(setup: &Setup) -> io::Result<[Channel; 2]> {
@@ -146,8 +156,8 @@ fn owner(table: &str, local: SocketAddrV4, remote: SocketAddrV4) -> Option<u32> 
 }
 
 /// Ends when either direction does.
-async fn forward((drbd, peer): Channel) -> io::Result<()> {
-    let ((from_drbd, to_drbd), (from_peer, to_peer)) = (drbd.into_split(), tokio::io::split(peer));
+async fn forward(drbd: &mut TcpStream, peer: TlsStream<TcpStream>) -> io::Result<()> {
+    let ((from_drbd, to_drbd), (from_peer, to_peer)) = (drbd.split(), tokio::io::split(peer));
     tokio::select! {
         result = copy(from_drbd, to_peer) => result,
         result = copy(from_peer, to_drbd) => result,
@@ -221,9 +231,12 @@ mod tests {
                 assert!(TcpStream::connect(address).await.is_err(), "{address} admits another connection");
             }
             drop(sockets.remove(0));
-            assert!(accepted[1].read_u8().await.is_err());
+            accepted
         };
-        let (_, _, ()) = tokio::join!(relay(&first, pending()), relay(&second, pending()), drbd);
+        let (_, held, mut accepted) = tokio::join!(relay(&first, pending()), relay(&second, pending()), drbd);
+        assert!(timeout(RETRY_DELAY, accepted[1].read_u8()).await.is_err(), "DRBD has noticed the end");
+        drop(held);
+        assert!(accepted[1].read_u8().await.is_err());
     }
 
     #[tokio::test]
@@ -235,7 +248,9 @@ mod tests {
             tokio::select! {
                 _ = connected => panic!("the relay has accepted another key"),
                 _ = relay(&setups[0], pending()) => panic!("the dialing relay has ended"),
-                result = relay(&setups[1], sleep(5 * RETRY_DELAY)) => result.unwrap(),
+                result = relay(&setups[1], sleep(5 * RETRY_DELAY)) => {
+                    assert_eq!(result.unwrap_err().kind(), io::ErrorKind::Interrupted);
+                }
             }
         }
     }

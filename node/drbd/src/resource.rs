@@ -19,14 +19,11 @@ const HELPER_FILE: &str = "/sys/module/drbd/parameters/usermode_helper";
 /// suspended until [`Resource::resume`].
 const HELPER: &str = "/bin/true";
 const DEFAULT_HELPER: &str = "/sbin/drbdadm";
+/// Suspends a primary that loses its connection.
+const FENCING: &str = "--fencing=resource-and-stonith";
 /// By default, a resynchronization gets only 250 KiB/s while the volume is in use.
-const DISK_OPTIONS: [&str; 5] = [
-    "--fencing=resource-and-stonith",
-    "--on-io-error=detach",
-    "--resync-rate=10M",
-    "--c-min-rate=10M",
-    "--c-fill-target=1M",
-];
+const DISK_OPTIONS: [&str; 5] =
+    [FENCING, "--on-io-error=detach", "--resync-rate=10M", "--c-min-rate=10M", "--c-fill-target=1M"];
 /// A silent peer is given up after about 5 s.
 const NETWORK_OPTIONS: [&str; 7] = [
     "--protocol=C",
@@ -97,6 +94,16 @@ impl Resource {
         Ok(state::pending_progress(&std::fs::read_to_string(STATE_FILE)?, self.minor))
     }
 
+    /// Fails while the disk has requests.
+    pub(crate) fn check_idle(self) -> io::Result<()> {
+        self.pending_progress()?.map_or(Ok(()), |_| Err(io::Error::other("the disk is still busy")))
+    }
+
+    /// Whether a request waits for neither the disk nor the peer.
+    pub(crate) fn has_idle_request(self) -> io::Result<bool> {
+        Ok(state::has_idle_request(&std::fs::read_to_string(STATE_FILE)?, self.minor))
+    }
+
     /// Whether the attached image has a data generation that it has not shared with its peer.
     pub(crate) fn is_ahead(self) -> io::Result<bool> {
         let identifiers = self.on_minor("get-gi", &[])?;
@@ -136,6 +143,8 @@ impl Resource {
 
     /// Listens on the first address and connects to the second, until either leads to a peer with the same secret.
     pub(crate) fn connect(self, addresses: [SocketAddrV4; 2], secret: &str, yields: bool) -> io::Result<()> {
+        // Corten may have been killed in `without_fencing`.
+        self.on_minor("disk-options", &[FENCING])?;
         let (addresses, secret) = (addresses.map(|it| format!("ipv4:{it}")), format!("--shared-secret={secret}"));
         let arguments = addresses.iter().chain([&secret]).map(String::as_str).chain(NETWORK_OPTIONS);
         let arguments = Vec::from_iter(arguments.chain(yields.then_some("--discard-my-data")));
@@ -145,6 +154,12 @@ impl Resource {
     /// Ends the connection between these addresses. An orderly one would let the primary go on alone, unrecorded.
     pub(crate) fn disconnect(self, [own, peer]: [SocketAddrV4; 2]) -> io::Result<()> {
         setup(&["disconnect", &format!("ipv4:{own}"), &format!("ipv4:{peer}"), "--force"]).map(drop)
+    }
+
+    /// Runs `work`, during which the loss of the connection suspends nothing.
+    pub(crate) fn without_fencing(self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.on_minor("disk-options", &["--fencing=dont-care"])?;
+        work().and(self.on_minor("disk-options", &[FENCING]).map(drop))
     }
 
     /// Makes the device writable.

@@ -26,11 +26,20 @@ impl State {
 
 /// Returns a sum of the requests that a device's disk has completed; `None` if it has none to complete.
 pub(crate) fn pending_progress(text: &str, minor: u32) -> Option<u64> {
+    let counter = |name| counter(text, minor, name);
+    counter("lo:").filter(|pending| *pending > 0).and(["dw:", "dr:", "al:", "bm:"].into_iter().map(counter).sum())
+}
+
+/// Whether a device has more requests than its disk and its peer have to complete.
+pub(crate) fn has_idle_request(text: &str, minor: u32) -> bool {
+    let [all, disk, peer] = ["ap:", "lo:", "pe:"].map(|name| counter(text, minor, name).unwrap_or_default());
+    all > disk + peer
+}
+
+fn counter(text: &str, minor: u32, name: &str) -> Option<u64> {
     let prefix = format!("{minor}: cs:");
     let counters = text.lines().skip_while(|line| !line.trim_start().starts_with(&prefix)).nth(1)?;
-    let counter =
-        |name: &str| counters.split_whitespace().find_map(|word| word.strip_prefix(name)?.parse::<u64>().ok());
-    counter("lo:").filter(|pending| *pending > 0).and(["dw:", "dr:", "al:", "bm:"].into_iter().map(counter).sum())
+    counters.split_whitespace().find_map(|word| word.strip_prefix(name)?.parse().ok())
 }
 
 fn parse_line(line: &str) -> Option<State> {
@@ -90,11 +99,13 @@ mod tests {
     }
 
     #[test]
-    fn progress_counts_only_while_the_disk_has_requests() {
+    fn a_request_waits_for_the_disk_for_the_peer_or_for_nothing() {
         let text = " 0: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----
     ns:4 nr:0 dw:40 dr:300 al:2 bm:0 lo:0 pe:1 ua:0 ap:1 ep:1 wo:f oos:0
  1: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----
     ns:4 nr:0 dw:40 dr:300 al:2 bm:0 lo:3 pe:0 ua:0 ap:3 ep:1 wo:f oos:0";
         assert_eq!([0, 1, 2].map(|minor| pending_progress(text, minor)), [None, Some(342), None]);
+        assert_eq!([0, 1, 2].map(|minor| has_idle_request(text, minor)), [false; 3]);
+        assert!(has_idle_request(&text.replace("lo:3", "lo:2"), 1));
     }
 }

@@ -140,8 +140,12 @@ impl Pair {
         });
     }
 
+    /// A primary goes on if its peer has no disk, because the driver then turns fencing off.
     pub(crate) fn disconnect(&mut self, side: Side) {
+        let is_alone = |kernel: &Kernel| kernel.peer_disk() == Some(Disk::Detached) && kernel.disk != Disk::Detached;
+        let unfenced = self.kernel(side).filter(is_alone);
         self.notice_loss(side);
+        unfenced.inspect(|before| self.change(side, |kernel| kernel.is_suspended = before.is_suspended));
         self.change(side, |kernel| (kernel.link, kernel.yields) = (None, false));
     }
 

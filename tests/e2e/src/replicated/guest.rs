@@ -52,6 +52,8 @@ pub struct Guest<'a> {
 pub enum Disk {
     /// It has no fault.
     Working,
+    /// Each flush takes most of a second.
+    SlowFlushes,
     /// Only the files of the copies fail.
     BadSectors,
     /// Every request fails.
@@ -139,6 +141,7 @@ impl<'a> Guest<'a> {
     pub fn set_disk(&self, disk: Disk) -> Result<()> {
         let table = match disk {
             Disk::Working => "echo 0 $(blockdev --getsz /dev/vdb) linear /dev/vdb 0",
+            Disk::SlowFlushes => "echo 0 $(blockdev --getsz /dev/vdb) delay /dev/vdb 0 0 /dev/vdb 0 0 /dev/vdb 0 700",
             Disk::BadSectors => BAD_SECTORS,
             Disk::Dead => "echo 0 $(blockdev --getsz /dev/vdb) error",
         };

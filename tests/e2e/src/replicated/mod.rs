@@ -155,12 +155,17 @@ impl Cluster<'_> {
         })
     }
 
-    /// Waits until `corten why` reports a text about the claim.
-    pub fn expect_why(&self, expected: &str) -> Result<()> {
+    /// Returns what `corten why` reports about the claim.
+    pub fn why(&self) -> Result<String> {
         let server = self.lan.server();
+        let why = server.inside([server.program()]).args(["why", &format!("pvc/{CLAIM}"), "--kubeconfig"]);
+        Ok(why.args([server.kubeconfig()]).output()?.all())
+    }
+
+    /// Waits until that report contains a text.
+    pub fn expect_why(&self, expected: &str) -> Result<()> {
         poll(&format!("`why` says {expected:?}"), || {
-            let why = server.inside([server.program()]).args(["why", &format!("pvc/{CLAIM}"), "--kubeconfig"]);
-            let report = why.args([server.kubeconfig()]).output()?.all();
+            let report = self.why()?;
             ensure!(report.contains(expected), "{report}");
             Ok(())
         })

@@ -11,7 +11,7 @@ use corten_api::api::core::v1::PersistentVolume;
 use corten_api::local_volume;
 use corten_api::replication::{ANNOTATION, REBUILD_PARAMETER, Replication, rebuild_delay};
 use corten_api::well_known::{MOVING_FROM_ANNOTATION, VOLUME_NODE_LABEL};
-use corten_base::{chain, try_blocking};
+use corten_base::{blocking, chain};
 use corten_client::{Api, error_message};
 use corten_drbd::{DISK_TIMEOUT, Driver, from_record, to_record};
 use corten_replication::{Hints, LinkState, Local, Record, Side, Status, Step, plan};
@@ -46,6 +46,7 @@ const MAX_HOLDER_DISK_DELAY: Duration = Duration::from_secs(30);
 const FIRST_CONNECT_DELAY: Duration = Duration::from_secs(20);
 
 const DISK_FAILED: &str = "the disk of its copy has failed, or does not respond: see `dmesg`";
+const LOST_FLUSH: &str = "its copy waits for a flush that the kernel has lost: restart that machine";
 const NOT_CONNECTED: &str = "its copy cannot catch up, because it cannot connect to the other one: check the pod network \
     between their nodes, and `dmesg`";
 const LOST: &str = "its copy is missing, and may have had the latest data: see `corten volume accept --help`";
@@ -83,6 +84,8 @@ pub(super) struct Worker<'a> {
     /// When an attempt to catch up last failed, and the wait after that.
     connect_failure: Option<(Instant, Duration)>,
     is_disk_stuck: bool,
+    /// As the driver last reported it.
+    lost_flush: Option<Duration>,
     /// Whether the image was detached on purpose.
     is_detached: bool,
     is_lost: bool,
@@ -98,7 +101,7 @@ impl<'a> Worker<'a> {
         mut changes: watch::Receiver<Watched>,
     ) -> (String, watch::Receiver<Watched>) {
         let (driver, volume, is_mounted, claiming, is_detached, is_lost, grown) = Default::default();
-        let (disk_failure, connect_failure, is_disk_stuck) = Default::default();
+        let (disk_failure, connect_failure, is_disk_stuck, lost_flush) = Default::default();
         let mut worker = Self {
             manager,
             name,
@@ -109,6 +112,7 @@ impl<'a> Worker<'a> {
             disk_failure,
             connect_failure,
             is_disk_stuck,
+            lost_flush,
             is_detached,
             is_lost,
             grown,
@@ -218,6 +222,8 @@ impl<'a> Worker<'a> {
                 since.elapsed() < delay.min(MAX_HOLDER_DISK_DELAY)
             }
             (Step::Attach, Some((since, delay))) => since.elapsed() < delay,
+            // The handshake would wait for that flush, and so would every later command.
+            (Step::Connect { .. }, _) if self.lost_flush.is_some() => true,
             // Until it registers again, it counts as absent.
             (Step::Write(_), _) if record.holder == Some(round.side.other()) => {
                 self.connect_failure.is_some_and(|(since, delay)| since.elapsed() < delay)
@@ -358,18 +364,23 @@ impl<'a> Worker<'a> {
         let (driver, permit) = (Arc::clone(driver), Arc::clone(&replicas.steps).read_owned().await);
         let call = move || {
             let _permit = permit;
-            call(&mut driver.lock())
+            let mut driver = driver.lock();
+            (call(&mut driver), driver.lost_flush())
         };
-        try_blocking(call).await.map_err(|error| chain(&error))
+        let result;
+        (result, self.lost_flush) = blocking(call).await.map_err(|error| chain(&error))?;
+        result.map_err(|error| chain(&error))
     }
 
     fn report(&self, error: Option<&str>) {
         let node = self.manager.node;
         let disk = self.disk_failure.map(|_| DISK_FAILED);
-        let why = error.or(self.is_lost.then_some(LOST)).or(disk).or(self.connect_failure.map(|_| NOT_CONNECTED));
+        let flush = self.lost_flush.filter(|waited| *waited > REPORT_DELAY).map(|_| LOST_FLUSH);
+        let why = flush.or(error).or(self.is_lost.then_some(LOST)).or(disk);
+        let why = why.or(self.connect_failure.map(|_| NOT_CONNECTED));
         let problem = why.zip(self.volume.as_deref()).and_then(|(why, volume)| {
             let has_other = Replication::of(volume)?.copies().any(|other| other.current && other.node != node);
-            let is_served = has_other || (self.is_mounted && !self.is_disk_stuck);
+            let is_served = has_other || (self.is_mounted && !self.is_disk_stuck && flush.is_none());
             let reason = if is_served { "ReplicaFailed" } else { "VolumeUnavailable" }.to_owned();
             Some(Warning {
                 object: volume.spec.as_ref()?.claim_ref.clone()?,

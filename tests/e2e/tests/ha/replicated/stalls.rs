@@ -4,14 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use corten_e2e::replicated::{CLAIM, TIMEOUT};
+use corten_e2e::replicated::{CLAIM, Disk, TIMEOUT};
 
 use super::*;
 
 #[test]
 fn a_healthy_machine_takes_over_from_one_that_makes_no_progress() {
     check(Guests::Workers(3), &json!({"rebuildAfter": "30s"}), |cluster| {
-        hang_the_disk(cluster)?;
+        end_the_link_during_a_flush(cluster)?;
+        hang_the_disk(cluster, false)?;
+        hang_the_disk(cluster, true)?;
         break_a_webhook(cluster)?;
         block_the_link(cluster)?;
         roll_back_past_an_expansion(cluster)?;
@@ -19,9 +21,33 @@ fn a_healthy_machine_takes_over_from_one_that_makes_no_progress() {
     });
 }
 
-fn hang_the_disk(cluster: &mut Cluster<'_>) -> Result<()> {
+/// DRBD loses a flush that completes while the primary is suspended.
+fn end_the_link_during_a_flush(cluster: &Cluster<'_>) -> Result<()> {
+    let kill_relay = r"relay=$(pgrep -x corten-relay)
+        until grep -qP '^0x\w+\t\d+\t0\tW' /sys/kernel/debug/drbd/resources/*/volumes/0/oldest_requests; do :; done
+        kill -9 $relay";
+    for is_of_relay in [true, false] {
+        let [primary, standby] = cluster.settle()?;
+        cluster.guests[primary].set_disk(Disk::SlowFlushes)?;
+        let revision = cluster.record()?.0.revision;
+        if is_of_relay {
+            cluster.guests[primary].run(kill_relay)?;
+        } else {
+            cluster.guests[standby].set_disk(Disk::BadSectors)?;
+        }
+        poll("a node has noticed", || (cluster.record()?.0.revision > revision).then_some(()).context("no"))?;
+        cluster.wait_for_commits(&[primary, standby])?;
+        [primary, standby].iter().try_for_each(|index| cluster.guests[*index].set_disk(Disk::Working))?;
+    }
+    Ok(())
+}
+
+fn hang_the_disk(cluster: &mut Cluster<'_>, adds_flush: bool) -> Result<()> {
     let [primary, standby] = cluster.settle()?;
     cluster.guests[primary].run("dmsetup suspend --nolockfs --noudevsync volumes")?;
+    if adds_flush {
+        cluster.guests[primary].run("sync /dev/drbd0 > /dev/null 2>&1 &")?;
+    }
     let start = Instant::now();
     let listed = cluster.corten("volume ls").output()?.all();
     ensure!(listed.contains(&format!("{}: the disk of its volumes", cluster.guests[primary].name())), "{listed}");
@@ -30,9 +56,23 @@ fn hang_the_disk(cluster: &mut Cluster<'_>) -> Result<()> {
     cluster.expect_why("does not respond")?;
     cluster.guests[primary]
         .run("dmsetup resume --nolockfs --noudevsync volumes; sync -f /var/lib/corten/agent/volumes")?;
+    // The database's own request may have been a flush too.
+    let needs_restart = poll("the copy has left its role, or cannot", || {
+        let state = cluster.guests[primary].run("cat /proc/drbd")?;
+        let is_stuck = state.contains("ro:Primary");
+        ensure!(!is_stuck || cluster.why()?.contains("restart that machine"), "{state}");
+        Ok(is_stuck)
+    })?;
+    ensure!(needs_restart || !adds_flush, "DRBD has completed the flush");
+    let log = cluster.guests[primary].run("dmesg")?;
+    ensure!(log.matches("Call Trace").count() == log.matches("blocked for more than").count(), "{log}");
+    if needs_restart {
+        cluster.log("the disk hung in a flush, so its machine needs a restart");
+        cluster.guests[primary].power_off();
+        cluster.guests[primary].power_on()?;
+    }
     cluster.settle()?;
-    wait_for_cleanup(cluster)?;
-    cluster.guests[primary].run("! dmesg | grep 'Call Trace' -B20").map(drop)
+    wait_for_cleanup(cluster)
 }
 
 fn break_a_webhook(cluster: &mut Cluster<'_>) -> Result<()> {
