@@ -55,12 +55,12 @@ fn plan(volume: &PersistentVolume, nodes: &[Arc<Node>], is_patient: bool) -> Opt
     let inventories = Vec::from_iter(nodes.iter().map(|node| (generation::inventory(node), node)));
     let copies =
         inventories.iter().filter_map(|(inventory, node)| Some((*inventory.as_ref()?.get(&claim)?, node.name_any())));
-    match copies.max().filter(|(newest, _)| *newest > generation::of(volume)) {
-        Some((_, node)) => Some(Hold::NewerOn(node)),
-        None => {
-            let is_waiting = is_patient && inventories.iter().any(|(inventory, _)| inventory.is_none());
-            Hold::of(volume).filter(|hold| *hold == Hold::Unconfirmed && is_waiting)
-        }
+    let newer = copies.max().filter(|(newest, _)| *newest > generation::of(volume));
+    let is_waiting = is_patient && inventories.iter().any(|(inventory, _)| inventory.is_none());
+    match (Hold::of(volume), newer) {
+        // A node that has yet to report may have even newer data, so no node is recommended before it has.
+        (Some(Hold::Unconfirmed), _) | (None, Some(_)) if is_waiting => Some(Hold::Unconfirmed),
+        (_, newer) => newer.map(|(_, node)| Hold::NewerOn(node)),
     }
 }
 
@@ -111,7 +111,11 @@ mod tests {
         assert_eq!(check(unconfirmed.clone(), &[Some(5), None], true), unconfirmed);
         assert_eq!(check(unconfirmed.clone(), &[Some(5), None], false), None);
         assert_eq!(check(unconfirmed.clone(), &[Some(5), Some(4)], true), None);
-        assert_eq!(check(unconfirmed, &[Some(6), Some(7), None], true), newer);
+        assert_eq!(check(unconfirmed.clone(), &[Some(6), None], true), unconfirmed, "the other node may be newer");
+        assert_eq!(check(None, &[Some(6), None], true), unconfirmed);
+        assert_eq!(check(unconfirmed.clone(), &[Some(6), Some(7)], true), newer);
+        assert_eq!(check(unconfirmed, &[Some(6), Some(7), None], false), newer);
+        assert_eq!(check(newer.clone(), &[Some(6), Some(7), None], true), newer, "a restart does not wait again");
         assert_eq!(check(None, &[Some(5), Some(7)], false), newer, "a node that returns late");
         assert_eq!(check(None, &[Some(5), None], true), None);
         assert_eq!(check(newer, &[Some(5)], true), None);

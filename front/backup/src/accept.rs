@@ -21,7 +21,7 @@ pub fn accept_copy(
     let find_up = |wanted: &str| nodes.iter().find(|node| name(node) == wanted && has_condition(node, "Ready"));
     if let Some(held) = volume.filter(|volume| json::hold(volume).is_some()) {
         let node = find_up(node).with_context(|| format!("{node:?} is not a Ready node"))?;
-        return crate::adopt::adopt_data(cluster, held, node, confirm);
+        return crate::adopt::adopt_data(cluster, held, node, &nodes, confirm);
     }
     let (volume, seen) = volume.and_then(|volume| Some((volume, json::replication(volume)?))).with_context(|| {
         format!(

@@ -67,4 +67,11 @@ mod procedures {
     fn nodes_know_the_newest_data_without_the_replaced_store() {
         check(&"worker,move:0:1,snapshot:0:0,restore-node:0:0,convert:0:0,undelete:1:0,rebuild:0:0".parse().unwrap());
     }
+
+    /// The worker reports after the server, whose data is newer than the snapshot's but not the newest.
+    #[test]
+    fn the_advice_for_a_held_volume_names_the_newest_of_three_generations() {
+        let steps = "move:0:1,snapshot:0:0,move:0:0,rollback:0:0,recreate:0:0,move:0:1,rebuild:0:0";
+        check(&format!("worker,{steps}").parse().unwrap());
+    }
 }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use corten_api::api::core::v1::{Node, PersistentVolume};
+use corten_api::api::core::v1::PersistentVolume;
 use corten_api::generation::{self, Hold};
 use corten_api::k8s_openapi::List;
 use corten_api::local_volume;
@@ -234,14 +234,12 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Follows the advice for each volume that is held.
+    /// Follows the advice for each volume that is held, as soon as it is given.
     fn accept_newer_data(&self) -> Result<()> {
         eventually("no volume is held", TIMEOUT, || {
             let volumes: List<PersistentVolume> =
                 serde_json::from_str(&self.site.kubectl("get --raw /api/v1/persistentvolumes").run()?)?;
             let held = Vec::from_iter(volumes.items.iter().filter_map(|it| Hold::of(it).zip(generation::claim(it))));
-            let nodes: List<Node> = serde_json::from_str(&self.site.kubectl("get --raw /api/v1/nodes").run()?)?;
-            ensure!(nodes.items.iter().all(|node| generation::inventory(node).is_some()), "a node has not reported");
             for (hold, claim) in &held {
                 if let Hold::NewerOn(node) = hold {
                     self.site.corten(0, &format!("volume accept {claim} --node {node} --yes")).run()?;
