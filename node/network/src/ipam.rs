@@ -6,10 +6,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use crate::family::{first_address, in_range, ipv4, last_address, nth_address, to_number};
 use crate::{IpFamily, Range};
 
-/// The file in the data directory with the most recent allocation. After a restart without pods, other nodes still have
-/// conntrack entries for the addresses that were just in use.
-pub const LAST_ADDRESS_FILE: &str = "last-pod-address";
-
 /// The addresses of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PodAddresses {

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::family::cidr;
-use crate::ipam::{LAST_ADDRESS_FILE, PodAddresses};
+use crate::ipam::PodAddresses;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
@@ -47,8 +47,7 @@ impl Network {
             for (pod, addresses) in links::pods(&Socket::route()?, shared.config.families())? {
                 shared.addresses.lock().reserve(&pod, addresses);
             }
-            let last = std::fs::read_to_string(shared.config.data_dir.join(LAST_ADDRESS_FILE)).unwrap_or_default();
-            if let Ok(last) = last.parse() {
+            if let Some(last) = shared.last_address.load() {
                 shared.addresses.lock().continue_after(last);
             }
             overlay::block_plain_text(&shared.config)?;
@@ -89,9 +88,8 @@ impl Network {
         // On failure the IP stays allocated, since a partly configured link may use it. `detach` or `retain` releases
         // it.
         try_blocking(move || {
-            let last = state.addresses.lock().last().unwrap_or(address);
             // A pod also starts on a full disk.
-            let _ = std::fs::write(state.config.data_dir.join(LAST_ADDRESS_FILE), last.to_string());
+            let _ = state.last_address.save(|| state.addresses.lock().last().unwrap_or(address));
             state.attach(pod, addresses, &netns)
         })
         .await

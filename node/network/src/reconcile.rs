@@ -14,6 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 use crate::ipam::{IpAllocator, PodAddresses};
+use crate::last_address::LastAddress;
 use crate::netlink::Socket;
 use crate::problems::{Problems, Source};
 use crate::service_cache::{Protocol, ServiceCache};
@@ -33,6 +34,7 @@ pub(crate) struct State {
     /// Why `config` lacks the IPv6 ranges of the cluster.
     pub(crate) missing_ipv6: Option<Problem>,
     pub(crate) addresses: Mutex<IpAllocator>,
+    pub(crate) last_address: LastAddress,
     /// The pods that this process has attached, by UID.
     attached: Mutex<HashMap<String, (PodAddresses, links::Namespace)>>,
     /// The Services of the current [`run`].
@@ -74,6 +76,7 @@ impl State {
         }
         let (addresses, attached, host_ports, host, changed, names_changed, dns_port, problems) = Default::default();
         Self {
+            last_address: LastAddress::new(&config.data_dir),
             config,
             missing_ipv6,
             addresses,
