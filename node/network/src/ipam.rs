@@ -85,7 +85,12 @@ impl IpAllocator {
         let count = last - first + 1;
         let start = match self.last.map(u32::from) {
             Some(previous) if (first..last).contains(&previous) => previous + 1,
-            _ => first,
+            Some(_) => first,
+            // The position was lost with the disk. Pods that are newer than the restored endpoints follow those.
+            None => {
+                let known = endpoints.iter().filter_map(|address| ipv4(*address)).map(u32::from);
+                known.filter(|address| (first..=last).contains(address)).max().map_or(first, |it| it + count / 2)
+            }
         };
         let mut free = (0..count)
             .map(|step| Ipv4Addr::from(first + (start - first + step) % count))
@@ -142,6 +147,17 @@ mod tests {
         let endpoints = [2, 3, 5].map(|host| IpAddr::from([10, 42, 0, host])).into();
         let taken = ["a", "b", "c"].map(|pod| addresses.allocate(pod, &endpoints).unwrap().ipv4.octets()[3]);
         assert_eq!(taken, [4, 6, 2]);
+    }
+
+    #[test]
+    fn without_a_position_the_search_starts_half_a_range_after_the_endpoints() {
+        let first = |endpoints: &[[u8; 4]]| {
+            let endpoints = endpoints.iter().copied().map(IpAddr::from).collect();
+            addresses(24).allocate("a", &endpoints).unwrap().ipv4.octets()[3]
+        };
+        assert_eq!(first(&[[10, 42, 0, 3], [10, 42, 0, 5], [10, 42, 1, 9]]), 131);
+        assert_eq!(first(&[[10, 42, 0, 250]]), 123);
+        assert_eq!(first(&[[10, 42, 1, 9]]), 2);
     }
 
     #[test]
