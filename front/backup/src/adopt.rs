@@ -33,7 +33,8 @@ pub(crate) fn adopt_data(
     let others = nodes.iter().filter(|other| name(other) != on).map(Node::deserialize);
     let newer = describe_newer(&claim, since, &others.collect::<Result<Vec<_>, _>>()?);
     confirm(&format!(
-        "{claim} continues with the data that {on} has had since {since:.0}. {newer}Its other data stays on its disks."
+        "{claim} continues with the data that {on} has had since {since:.0}. \
+         {newer}The claim's other data stays on the disks."
     ))?;
 
     if name(&found) != name(volume) {
