@@ -1,4 +1,4 @@
-FROM node:18 AS build
+FROM node:26 AS build
 WORKDIR /src
 COPY .npmrc package.json package-lock.json ./
 RUN --mount=type=cache,target=/root/.npm npm ci

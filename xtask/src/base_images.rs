@@ -9,7 +9,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::download::{cached, conda, debian};
+use crate::download::{cached, debian};
+use crate::node;
 use crate::run::{output, run, step};
 
 /// The environment variable through which tests and the demo get the directory.
@@ -23,14 +24,14 @@ const COMMON_PACKAGES: [&str; 3] = ["base-passwd", "coreutils", "dash"];
 /// named after the first package.
 type Image = (&'static str, &'static str, &'static [&'static str]);
 const NGINX: Image = ("nginx:1.22", "nginx", &["nginx", "-g", "daemon off;"]);
+/// Debian lacks this version of Node.js, so the one that builds the dashboard is added.
+const NODE: Image = ("node:26", "libc6 libatomic1 libstdc++6", &["node"]);
 const IMAGES: [Image; 4] = [
     ("eclipse-temurin:17-jdk", "openjdk-17-jdk-headless", &["jshell"]),
     ("eclipse-temurin:17-jre", "openjdk-17-jre-headless", &["sh"]),
-    ("node:18", "npm", &["node"]),
+    NODE,
     NGINX,
 ];
-/// Debian lacks this version of Node.js, so conda-forge's is added.
-const NODE_22: Image = ("node:22", "libc6", &["node"]);
 const POSTGRES: Image = ("postgres:15", "postgresql-15", &["sh", "-euc", POSTGRES_COMMAND]);
 /// What the applications of the compose tests are built from.
 const APPLICATIONS: [Image; 2] = [
@@ -57,6 +58,12 @@ if [ -d usr/lib/postgresql ]; then
     rm -rf usr/lib/*/libLLVM* usr/lib/*/libz3* usr/lib/*/perl* usr/share/perl* usr/share/i18n
     rm -rf usr/lib/postgresql/*/lib/bitcode usr/lib/postgresql/*/lib/llvmjit*
 fi"#;
+/// A script that copies Node.js, the libraries that it brings along, and npm into the root directory `$1`.
+const ADD_NODE: &str = r#"node=$(node --print process.execPath)
+cp "$node" "$1/usr/bin/node"
+ldd "$node" | grep -o '/.*/bin/\.\./lib/[^ ]*' | while read -r library; do cp "$library" "$1/usr/lib"; done
+cp -a "$(dirname "$(realpath "$(command -v npm)")")/.." "$1/usr/lib/npm"
+ln -s ../lib/npm/bin/npm-cli.js "$1/usr/bin/npm""#;
 const PATH: &str = "PATH=/opt/java/openjdk/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns a directory with one unpacked docker archive for each image, making them if necessary.
@@ -66,7 +73,7 @@ pub(crate) fn build() -> Result<PathBuf> {
 
 /// Like [`build`], for the images of examples/shop.
 pub(crate) fn build_for_shop() -> Result<PathBuf> {
-    build_in("shop-images", &[NGINX, NODE_22, POSTGRES])
+    build_in("shop-images", &[NGINX, NODE, POSTGRES])
 }
 
 /// Like [`build`], for the applications of the compose tests.
@@ -81,7 +88,7 @@ pub(crate) fn postgres() -> Result<PathBuf> {
 }
 
 fn build_in(name: &str, list: &[Image]) -> Result<PathBuf> {
-    let recipe = format!("{SUITE} {COMMON_PACKAGES:?} {list:?} {SQLITE} {PATH}\n{SETUP}");
+    let recipe = format!("{SUITE} {COMMON_PACKAGES:?} {list:?} {SQLITE} {PATH}\n{SETUP}\n{ADD_NODE}");
     let fill = |directory: &Path| list.iter().try_for_each(|image| make(image, directory));
     Ok(cached(name, &recipe, fill)?.join("images"))
 }
@@ -92,10 +99,8 @@ fn make(&(name, packages, command): &Image, directory: &Path) -> Result<()> {
     let packages: Vec<&str> = packages.split(' ').chain((packages == POSTGRES.1).then_some(SQLITE)).collect();
     let package = packages[0];
     unpack_packages(&packages, &root)?;
-    if name == NODE_22.0 {
-        let node = conda::program("node")?;
-        let prefix = node.ancestors().nth(2).context("a program is in a bin directory")?;
-        run(Command::new("cp").arg("-a").args([prefix.join("bin"), prefix.join("lib"), root.join("usr")]))?;
+    if name == NODE.0 {
+        run(node::command("sh")?.args(["-euc", ADD_NODE, "sh"]).arg(&root))?;
     } else if package == POSTGRES.1 {
         fs::write(root.join("etc/passwd"), "root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n")?;
     }

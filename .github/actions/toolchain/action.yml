@@ -1,9 +1,12 @@
 name: Toolchain
-description: Installs the version of Rust that Cargo.toml names, and frees disk space for the build
+description: Installs the versions of Rust and Node.js that the manifests name, and frees disk space for the build
 
 runs:
   using: composite
   steps:
+    - uses: actions/setup-node@v4
+      with:
+        node-version-file: front/dashboard/web/package.json
     - shell: bash
       run: |
         version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)

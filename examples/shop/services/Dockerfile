@@ -1,5 +1,5 @@
 # One image for both services: `node catalog.js` and `node orders.js`.
-FROM node:22
+FROM node:26
 WORKDIR /app
 COPY . .
 RUN npm install --omit=dev

@@ -70,7 +70,7 @@ fn list(directory: &Path, prefix: &str, files: &mut Vec<(String, PathBuf)>) -> i
 fn omit(npm::Failure { problem, remedy, log }: &npm::Failure, out: &Path) -> String {
     let reason = format!(
         "corten was built without the dashboard, because {problem}. {remedy}, then build it again (`cargo install` \
-         needs --force), or use `cargo xtask dist`, which downloads Node.js"
+         needs --force)"
     );
     // The log can contain paths and addresses of this machine, so it is not embedded.
     for line in log.iter().chain([&reason]) {

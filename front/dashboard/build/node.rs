@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-/// The versions that Vite supports.
-pub(crate) const REQUIRED: &str = "Node.js 20.19+ or 22.12+";
+/// The `engines` of package.json.
+pub(crate) const REQUIRED: &str = "Node.js 26 or later";
 
 /// Checks `node` and `npm` on the PATH. The error says what is wrong.
 pub(crate) fn check() -> Result<(), String> {
@@ -11,10 +11,9 @@ pub(crate) fn check() -> Result<(), String> {
     if is_supported(&found) { version("npm").map(drop) } else { Err(format!("Node.js {found} is too old")) }
 }
 
-/// Whether a version, such as `v22.12.0`, meets [`REQUIRED`].
+/// Whether a version, such as `v26.1.0`, meets [`REQUIRED`].
 pub(crate) fn is_supported(version: &str) -> bool {
-    let mut numbers = version.trim_start_matches('v').split('.').map(|number| number.parse::<u32>().unwrap_or(0));
-    matches!((numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)), (20, 19..) | (22, 12..) | (23.., _))
+    version.trim_start_matches('v').split('.').next().and_then(|major| major.parse().ok()) >= Some(26_u32)
 }
 
 fn version(program: &str) -> Result<String, String> {

@@ -35,7 +35,7 @@ FROM scratch AS no-libc
 COPY --from=nginx /usr/sbin/nginx /server
 CMD ["/server"]
 
-FROM node:22 AS node
+FROM node:26 AS node
 WORKDIR /app
 COPY <<END server.js
 const { CONFIG, DATABASE, HOST, SHOP_PORT = 3000, STATUS = 200 } = process.env;

@@ -1,6 +1,6 @@
 // The Content-Security-Policy allows only style elements that carry this page's nonce.
 
-export const styleNonce: string = document.querySelector<HTMLMetaElement>("meta[property=csp-nonce]")?.nonce ?? "";
+export const styleNonce = document.querySelector<HTMLMetaElement>("meta[property=csp-nonce]")?.nonce ?? "";
 
 let isInstalled = false;
 

@@ -20,7 +20,7 @@ spec:
     spec:
       containers:
       - name: main
-        image: node:22
+        image: node:26
         imagePullPolicy: Never
         command:
         - node
