@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::architecture::Architecture;
-use crate::download::{conda, python};
+use crate::download::python;
 use crate::run::{Cargo, output, root, step, target};
 use crate::{bench, dashboard, pgo, setup};
 
@@ -101,17 +101,14 @@ fn shim(architecture: Architecture) -> Result<PathBuf> {
     Ok(std::path::absolute(target().join(triple).join("shim/corten-shim"))?)
 }
 
-/// Returns the command that builds the program of a package. It sets no `RUSTFLAGS`, which would replace the flags of
-/// `.cargo/config.toml`.
+/// Returns the command that builds the program of a package.
 fn cargo(verb: &str, package: &str, profile: &str, triple: &str) -> Result<Cargo> {
     setup::compiler()?;
-    let library = standard_library()?;
+    require_standard_library()?;
     Ok(zigbuild(verb)?
         .args(["--locked", "--profile", profile, "--package", package, "--bin", package, "--target", triple])
         // A stable toolchain accepts the -Z options only with this.
-        .env("RUSTC_BOOTSTRAP", "1")
-        // Cargo has no other setting for a source outside the toolchain.
-        .env("__CARGO_TESTS_ONLY_SRC_ROOT", library))
+        .env("RUSTC_BOOTSTRAP", "1"))
 }
 
 /// Returns a cargo command that compiles C and links with Zig.
@@ -125,18 +122,12 @@ fn hint_mostly_unused(profile: &str) -> [String; 2] {
     ["-Zprofile-hint-mostly-unused".to_owned(), setting]
 }
 
-/// Returns the source of the standard library: the toolchain's own, or conda-forge's if it is of the same version.
-fn standard_library() -> Result<PathBuf> {
-    let rustc = |option: &str| output(Command::new("rustc").arg(option).current_dir(root()));
-    let installed = Path::new(rustc("--print=sysroot")?.trim()).join(LIBRARY);
-    if installed.exists() {
-        return Ok(installed);
-    }
-    let version = rustc("--version")?;
-    let version = version.split(' ').nth(1).context("rustc printed no version")?;
+fn require_standard_library() -> Result<()> {
+    let sysroot = output(Command::new("rustc").arg("--print=sysroot").current_dir(root()))?;
+    let source = Path::new(sysroot.trim()).join(LIBRARY);
     ensure!(
-        conda::is_available() && conda::lock("rust-src")?.contains(&format!("rust-src-{version}-")),
-        "cross-compiling needs the source of the standard library of Rust {version}: run `rustup component add rust-src`"
+        source.exists(),
+        "cross-compiling needs the source of the standard library: run `rustup component add rust-src`"
     );
-    Ok(conda::prefix("rust-src")?.join(LIBRARY))
+    Ok(())
 }

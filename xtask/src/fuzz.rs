@@ -75,7 +75,5 @@ fn fuzz(target: &str, seconds: u32) -> Result<()> {
         ])
         // Coverage instrumentation uses unstable compiler flags.
         .env("RUSTC_BOOTSTRAP", "1")
-        // cargo-fuzz sets this variable, which replaces the flags of `.cargo/config.toml`.
-        .env("RUSTFLAGS", "-Cllvm-args=-opt-disable=ipsccp -Cllvm-args=-opt-bisect-verbose=false")
         .run()
 }

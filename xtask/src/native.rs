@@ -72,40 +72,9 @@ pub(crate) fn given_or_release_server() -> Result<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use crate::run::{Cargo, root, write};
-
     #[test]
     fn relocations_are_packed_only_for_a_glibc_that_reads_them() {
         let versions = ["glibc 2.36\n", "glibc 2.41.9000", "glibc 2.35", "glibc 2.9", "musl 3.0", ""];
         assert_eq!(versions.map(super::reads_packed_relocations), [true, true, false, false, false, false]);
-    }
-
-    /// Builds the probe of corten-base with that crate's build script, and returns what it prints.
-    fn run_probe(configure: fn(Cargo) -> Cargo) -> anyhow::Result<String> {
-        let (directory, sources) = (tempfile::tempdir().unwrap(), root().join("core/base/build"));
-        let manifest = directory.path().join("Cargo.toml");
-        let text = format!(
-            "package = {{ name = 'probe', edition = '2024', build = '{0}/main.rs' }}
-            bin = [{{ name = 'probe', path = '{0}/probe.rs' }}]
-            workspace = {{}}",
-            sources.display()
-        );
-        write(&manifest, text, 0o644).unwrap();
-        let cargo = Cargo::new("run").args(["--release", "--manifest-path"]).arg(manifest);
-        configure(cargo.arg("--target-dir").arg(directory.path().join("target"))).output()
-    }
-
-    /// Most tests run unoptimized code, and would not notice if `.cargo/config.toml` lost its flag.
-    #[test]
-    fn a_release_build_passes_arguments_through_a_recursion() {
-        assert_eq!(run_probe(|cargo| cargo).unwrap(), "//a/b/");
-    }
-
-    #[test]
-    fn a_release_build_without_the_flags_is_correct_or_refused() {
-        match run_probe(|cargo| cargo.env("RUSTFLAGS", "")) {
-            Ok(printed) => assert_eq!(printed, "//a/b/"),
-            Err(error) => assert!(error.to_string().contains("miscompiles some recursive functions"), "{error}"),
-        }
     }
 }

@@ -12,7 +12,6 @@ pub struct Arguments {
 }
 
 /// Prints the script for the commands of `program`.
-#[must_use]
 pub fn run(arguments: &Arguments, mut program: clap::Command) -> ExitCode {
     // Buffered, because the generator panics on a closed pipe.
     let mut script = Vec::new();

@@ -14,7 +14,6 @@ pub struct Arguments {
 }
 
 /// Prints the versions. `kubernetes` is that of the program's API server, if it has one.
-#[must_use]
 pub fn run(arguments: &Arguments, kubernetes: Option<&str>, commit: &str) -> ExitCode {
     let corten = env!("CARGO_PKG_VERSION");
     let server = kubernetes.map_or_else(|| "client only".to_owned(), |version| format!("Kubernetes {version}"));

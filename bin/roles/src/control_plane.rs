@@ -205,7 +205,6 @@ impl ControlPlane {
     }
 
     /// Returns the source of its node's lineage. A new member learns the epoch with the cluster's data.
-    #[must_use]
     pub fn lineage(&self) -> corten_network::CurrentLineage {
         let (store, cluster) = (self.store.clone(), self.pki.cluster_fingerprint());
         Box::new(move || corten_network::Lineage::new(&cluster, store.epoch()?))

@@ -18,7 +18,7 @@ pub(crate) struct Offload {
 impl Offload {
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         let was_slow =
-            self.remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |runs| runs.checked_sub(1)).is_ok();
+            self.remaining.try_update(Ordering::Relaxed, Ordering::Relaxed, |runs| runs.checked_sub(1)).is_ok();
         let started = Instant::now();
         let result = if was_slow && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
             tokio::task::block_in_place(work)

@@ -100,7 +100,6 @@ impl Controller {
     }
 
     /// Keeps the table up to date. Never returns.
-    #[must_use]
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let sources = Sources::new(self.informers.clone());
@@ -110,7 +109,6 @@ impl Controller {
 
     /// Writes statuses and events, obtains certificates and checks identity providers. Only one server may do so at a
     /// time. Never returns.
-    #[must_use]
     pub fn lead(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let recorder = Recorder::new(self.informers.client().clone(), publish::COMPONENT, None);
@@ -120,7 +118,6 @@ impl Controller {
 
     /// Returns the updates of a node's table as lines of JSON. It stays empty unless the node runs the proxy, because it
     /// holds private keys.
-    #[must_use]
     pub fn feed(&self, reader: Reader) -> BoxStream<'static, Bytes> {
         Box::pin(stream::unfold(
             (self.plans.subscribe(), None::<Table>, reader),

@@ -31,7 +31,7 @@ pub(crate) struct Block {
 pub(crate) fn encode(records: &[Record], keys: &Keyring) -> io::Result<Vec<u8>> {
     let index: Vec<_> = records.iter().map(|record| (&record.header, record.old.len(), record.new.len())).collect();
     let objects: Vec<&[u8]> = records.iter().flat_map(|record| [&record.old[..], &record.new[..]]).collect();
-    let index = postcard::to_stdvec(&index).map_err(io::Error::other)?;
+    let index = postcard::to_vec(&index).map_err(io::Error::other)?;
     let data = zstd::bulk::compress(&objects.concat(), COMPRESSION_LEVEL)?;
     let parts = [keys.seal(&index)?, keys.seal(&data)?];
     let mut block = MAGIC.to_vec();

@@ -27,7 +27,7 @@ pub(crate) struct Frame {
 pub(crate) fn encode(is_frequent: bool, records: &[Record]) -> io::Result<Vec<u8>> {
     let index: Vec<(&Header, usize, usize)> =
         records.iter().map(|record| (&record.header, record.old.len(), record.new.len())).collect();
-    let mut content = postcard::to_stdvec(&(VERSION, is_frequent, index)).map_err(io::Error::other)?;
+    let mut content = postcard::to_vec(&(VERSION, is_frequent, index)).map_err(io::Error::other)?;
     records.iter().flat_map(|record| [&record.old, &record.new]).for_each(|object| content.extend_from_slice(object));
     let compressed = zstd::bulk::compress(&content, COMPRESSION_LEVEL)?;
     let mut frame = Vec::new();

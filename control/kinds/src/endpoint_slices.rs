@@ -129,7 +129,7 @@ fn validate_endpoint(endpoint: &Endpoint, (family, is_api_server): (&str, bool),
         let path = format!("{path}.addresses[{index}]");
         match (family, address.parse::<IpAddr>()) {
             ("IPv4", Ok(parsed @ IpAddr::V4(_))) | ("IPv6", Ok(parsed @ IpAddr::V6(_))) => {
-                let local = Some(parsed).filter(|_| !is_api_server);
+                let local = (!is_api_server).then_some(parsed);
                 local.into_iter().for_each(|parsed| validate_endpoint_ip(parsed, address, &path, errs));
             }
             ("IPv4", _) => errs.invalid(path, address, "must be a valid IPv4 address"),

@@ -143,7 +143,7 @@ impl Backup {
         writer.write_all(&[MAGIC, &VERSION.to_le_bytes()[..], &header].concat())?;
         let files = self.files.iter().map(|(name, content)| Item::File(name.clone(), content.clone()));
         for item in files.chain(chunks::split(&self.machine).map(Item::Chunk)) {
-            let compressed = zstd::bulk::compress(&postcard::to_stdvec(&item).map_err(io::Error::other)?, 1)?;
+            let compressed = zstd::bulk::compress(&postcard::to_vec(&item).map_err(io::Error::other)?, 1)?;
             writer.write_all(&frame::encode(&Bytes::from(compressed), Some(&keyring))?)?;
         }
         writer.flush()

@@ -21,7 +21,7 @@ const ALIGNMENT: usize = 8;
 pub(crate) fn encode(value: &impl Serialize, keyring: Option<&Keyring>) -> io::Result<Vec<u8>> {
     let mut frame = Vec::with_capacity(4096);
     frame.resize(HEADER_BYTES + keyring.map_or(0, |_| keyring::HEADER_BYTES), 0);
-    postcard::to_io(value, &mut frame).map_err(io::Error::other)?;
+    let mut frame = postcard::serialize_with_flavor(value, frame).map_err(io::Error::other)?;
     keyring.map_or(Ok(()), |keyring| keyring.seal_at(&mut frame, HEADER_BYTES))?;
     let (mut header, payload) = frame.split_at_mut(HEADER_BYTES);
     header.put_u32_le(MAGIC);

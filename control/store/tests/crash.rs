@@ -32,7 +32,7 @@ async fn write_until_killed() {
         let text = store.snapshot().get(format!("w{writer}").as_bytes()).map(|entry| entry.value.clone());
         let from: u64 = text.and_then(|text| std::str::from_utf8(&text).ok()?.parse().ok()).unwrap_or(0);
         writers.spawn(async move {
-            for number in from + 1.. {
+            for number in from + 1..u64::MAX {
                 let key = Bytes::from(format!("w{writer}"));
                 let op = Op::Put { key, value: Bytes::from(number.to_string()), stamp: None, lease: 0 };
                 store.transact(Txn { compare: vec![], then: vec![op] }).await.expect("written");

@@ -84,7 +84,9 @@ struct RegistryTls {
 /// left as it is, so that its parser can name the line.
 fn with_tls_files(mut content: Vec<u8>, directory: &Path) -> io::Result<Files> {
     let mut files = Files::new();
-    let documents = str::from_utf8(&content).ok().and_then(|text| serde_saphyr::from_multiple(text).ok());
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    let parse = |text| serde_saphyr::from_str_multiple_with_options(text, options).ok();
+    let documents = str::from_utf8(&content).ok().and_then(parse);
     let documents: Vec<Option<RegistriesFile>> = documents.unwrap_or_default();
     if let Ok([mut document]) = <[_; 1]>::try_from(documents.into_iter().flatten().collect::<Vec<_>>()) {
         let hosts = document.configs.iter_mut().flat_map(BTreeMap::values_mut).flatten();
@@ -113,7 +115,7 @@ mod tests {
     fn a_registries_file_takes_its_certificates_along() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("registries.yaml");
-        let text = "\u{feff}configs:\r\n  a.test:\r\n    auth: {password: 007}\r\n    tls: {ca_file: ca.crt}\r\n";
+        let text = "\u{feff}configs:\r\n  a.test:\r\n    auth: {password: 007}\r\n    tls: {ca_file: ca.crt, insecure_skip_verify: 'false'}\r\n";
         std::fs::write(&path, text).unwrap();
         let error = read(REGISTRIES, &path).unwrap_err();
         assert!(!error.is_missing() && error.to_string().contains("ca.crt"), "{error}");

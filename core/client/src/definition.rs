@@ -19,7 +19,6 @@ struct Definition {
 }
 
 /// Yields whether the definition of a resource is established: after the first list, and when it may have changed.
-#[must_use]
 pub fn definition_states(client: Client, resource: &ApiResource) -> BoxStream<'static, bool> {
     let config = Config::default().fields(&format!("metadata.name={}.{}", resource.plural, resource.group));
     let events = partial_events(client, &ApiResource::erase::<CustomResourceDefinition>(&()), config);

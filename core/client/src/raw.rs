@@ -132,13 +132,11 @@ pub type Events<T> = BoxStream<'static, Result<T, watcher::Error>>;
 ///
 /// A list with an undecodable object is an error, because skipping the object would make it look deleted. An
 /// undecodable watch event is skipped.
-#[must_use]
 pub fn events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<K>> {
     decoded(sized_events(client, config), |(object, _)| Ok(object))
 }
 
 /// Like [`events`], in one namespace, and with the length of each object's JSON.
-#[must_use]
 pub fn namespaced_events<K: Kind>(
     client: Client,
     namespace: &str,
@@ -153,7 +151,6 @@ pub(crate) fn sized_events<K: Kind>(client: Client, config: watcher::Config) -> 
 }
 
 /// Watches any resource, and decodes only the fields that `T` has.
-#[must_use]
 pub fn partial_events<T: serde::de::DeserializeOwned + 'static>(
     client: Client,
     kind: &ApiResource,
@@ -164,7 +161,6 @@ pub fn partial_events<T: serde::de::DeserializeOwned + 'static>(
 }
 
 /// Watches the metadata of any resource, without `managedFields`.
-#[must_use]
 pub fn metadata_events(client: Client, kind: &ApiResource) -> Events<Event<ObjectMeta>> {
     #[derive(Deserialize)]
     struct Object {

@@ -171,7 +171,7 @@ impl Registries {
 
     fn parse(text: &str, directory: &Path) -> Result<Self, String> {
         // Errors end up in pod events, and a snippet could show a password.
-        let options = serde_saphyr::options! { with_snippet: false };
+        let options = serde_saphyr::options! { with_snippet: false, coerce_quoted_scalars: true };
         let documents: Vec<Option<RawFile>> =
             serde_saphyr::from_str_multiple_with_options(text, options).map_err(|error| explain(&error.to_string()))?;
         let mut documents = documents.into_iter().flatten();

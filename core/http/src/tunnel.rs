@@ -41,7 +41,7 @@ pub async fn tunnel(
     };
     let target = Uri::try_from(target.as_str()).map_err(|error| failed(error.into()))?;
     // This separates the proxy's address from its credentials.
-    let intercept = Matcher::builder().all(proxy.as_str()).build().intercept(&target);
+    let intercept = Matcher::builder().all(proxy.as_str()).build_lossy().intercept(&target);
     let intercept = intercept.ok_or_else(|| failed("invalid proxy URL".into()))?;
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);

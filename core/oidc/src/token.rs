@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::{Algorithm, DecodingKey};
+use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -17,6 +17,8 @@ const CLOCK_SKEW: i64 = 60;
 const MAX_TOKEN_BYTES: usize = 32 << 10;
 /// A token without a key ID is tried with each key.
 const MAX_KEYS: usize = 32;
+/// The prefix of an elliptic curve point that has both coordinates.
+const UNCOMPRESSED_POINT: u8 = 4;
 
 /// The requirements for a token, besides its issuer's signature.
 #[derive(Clone, Copy)]
@@ -81,25 +83,56 @@ impl Claims {
 pub(crate) struct Key {
     id: Option<String>,
     algorithms: Vec<&'static str>,
-    key: DecodingKey,
+    key: PublicKey,
+}
+
+enum PublicKey {
+    Rsa(RsaPublicKeyComponents<Vec<u8>>),
+    /// The curve determines the algorithm.
+    Curve(UnparsedPublicKey<Vec<u8>>),
+}
+
+impl PublicKey {
+    fn curve(algorithm: &'static dyn VerificationAlgorithm, point: Vec<u8>) -> Self {
+        Self::Curve(UnparsedPublicKey::new(algorithm, point))
+    }
+
+    fn has_signed(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+        let key = match self {
+            Self::Curve(key) => return key.verify(message, signature).is_ok(),
+            Self::Rsa(key) => key,
+        };
+        let parameters = match algorithm {
+            "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
+            "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
+            "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
+            "PS256" => &signature::RSA_PSS_2048_8192_SHA256,
+            "PS384" => &signature::RSA_PSS_2048_8192_SHA384,
+            "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
+            _ => return false,
+        };
+        key.verify(parameters, message, signature).is_ok()
+    }
 }
 
 /// Reads a key set. Keys of other types and purposes are skipped.
 pub(crate) fn parse_keys(set: &Value) -> Vec<Key> {
     let parse = |key: &Value| {
         let field = |name: &str| key[name].as_str();
+        let bytes = |name: &str| URL_SAFE_NO_PAD.decode(field(name)?).ok();
+        let point = || Some([vec![UNCOMPRESSED_POINT], bytes("x")?, bytes("y")?].concat());
         let (algorithms, decoded): (&[&str], _) = match (field("kty")?, field("crv")) {
             ("RSA", _) => {
-                let [modulus, exponent] = ["n", "e"].map(|name| integer(field(name)?));
-                (&ALGORITHMS[..6], Ok(DecodingKey::from_rsa_raw_components(&modulus?, &exponent?)))
+                let [n, e] = ["n", "e"].map(|name| integer(field(name)?));
+                (&ALGORITHMS[..6], PublicKey::Rsa(RsaPublicKeyComponents { n: n?, e: e? }))
             }
-            ("EC", Some("P-256")) => (&["ES256"], DecodingKey::from_ec_components(field("x")?, field("y")?)),
-            ("EC", Some("P-384")) => (&["ES384"], DecodingKey::from_ec_components(field("x")?, field("y")?)),
-            ("OKP", Some("Ed25519")) => (&["EdDSA"], DecodingKey::from_ed_components(field("x")?)),
+            ("EC", Some("P-256")) => (&["ES256"], PublicKey::curve(&signature::ECDSA_P256_SHA256_FIXED, point()?)),
+            ("EC", Some("P-384")) => (&["ES384"], PublicKey::curve(&signature::ECDSA_P384_SHA384_FIXED, point()?)),
+            ("OKP", Some("Ed25519")) => (&["EdDSA"], PublicKey::curve(&signature::ED25519, bytes("x")?)),
             _ => return None,
         };
         let algorithms = algorithms.iter().copied().filter(|name| field("alg").is_none_or(|only| only == *name));
-        let key = decoded.ok().filter(|_| field("use").is_none_or(|purpose| purpose == "sig"))?;
+        let key = field("use").is_none_or(|purpose| purpose == "sig").then_some(decoded)?;
         Some(Key { id: field("kid").map(str::to_owned), algorithms: algorithms.collect(), key })
     };
     set["keys"].as_array().into_iter().flatten().filter_map(parse).take(MAX_KEYS).collect()
@@ -156,13 +189,11 @@ impl<'a> Token<'a> {
 
     /// Returns the claims if one of the keys has signed them.
     pub(crate) fn verify(&self, keys: &[Key]) -> Result<Claims, Error> {
+        let signature = URL_SAFE_NO_PAD.decode(self.signature).unwrap_or_default();
         let has_signed = |key: &Key| {
-            let verify = |algorithm: Algorithm| {
-                jsonwebtoken::crypto::verify(self.signature, self.message.as_bytes(), &key.key, algorithm)
-            };
             self.header.text("kid").is_none_or(|id| key.id.as_deref() == Some(id))
                 && key.algorithms.contains(&self.algorithm())
-                && self.algorithm().parse().and_then(verify).unwrap_or(false)
+                && key.key.has_signed(self.algorithm(), self.message.as_bytes(), &signature)
         };
         if keys.iter().any(has_signed) { Ok(self.claims.clone()) } else { reject("the token's signature is invalid") }
     }
@@ -170,16 +201,33 @@ impl<'a> Token<'a> {
 
 #[cfg(test)]
 mod tests {
-    use jsonwebtoken::EncodingKey;
     use rcgen::KeyPair;
+    use ring::rand::SystemRandom;
+    use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
     use serde_json::json;
 
     use super::*;
 
     fn sign(key: &KeyPair, header: &Value, claims: &Value) -> String {
         let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let key = EncodingKey::from_ec_der(key.serialized_der());
-        format!("{message}.{}", jsonwebtoken::crypto::sign(message.as_bytes(), &key, Algorithm::ES256).unwrap())
+        let random = SystemRandom::new();
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.serialized_der(), &random).unwrap();
+        format!("{message}.{}", URL_SAFE_NO_PAD.encode(key.sign(&random, message.as_bytes()).unwrap()))
+    }
+
+    /// Node.js made the keys and signed the tokens.
+    #[test]
+    fn each_algorithm_accepts_only_its_own_signature() {
+        let set: Value = serde_json::from_str(include_str!("testdata/signed.json")).unwrap();
+        let (keys, expected) = (parse_keys(&set), Expected { audience: "shop", algorithms: &[], now: 1000 });
+        let parts = ALGORITHMS.map(|name| set["tokens"][name].as_str().unwrap().rsplit_once('.').unwrap());
+        for (algorithm, (message, own)) in ALGORITHMS.iter().zip(parts) {
+            for signature in parts.map(|(_, signature)| signature).into_iter().chain(["", "?"]) {
+                let text = format!("{message}.{signature}");
+                let token = Token::parse(&text, "https://id.test", expected).unwrap();
+                assert_eq!(token.verify(&keys).is_ok(), signature == own, "{algorithm}: {signature}");
+            }
+        }
     }
 
     #[test]

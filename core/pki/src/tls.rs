@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rustls::CertificateError::{ApplicationVerificationFailure, NotValidYetContext};
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -38,7 +38,7 @@ impl ResolvesClientCert for ReloadableCert {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    Arc::new(corten_http::crypto_provider())
 }
 
 fn roots(ca: &ClusterCa) -> Result<Arc<RootCertStore>, PkiError> {

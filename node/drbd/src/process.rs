@@ -59,7 +59,6 @@ pub(crate) fn reap(pid: u32) {
 }
 
 /// Runs the relays that corten asks for.
-#[must_use]
 pub fn relay_main() -> ExitCode {
     corten_supervisor::detach(RELAY_PROGRAM);
     // Writeback waits for this process, so its own allocations must not wait for writeback.

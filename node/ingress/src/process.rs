@@ -18,7 +18,6 @@ pub const PROXY_PROGRAM: &str = "corten-ingress";
 pub const USER_ID: u32 = 65_529;
 
 /// Runs the proxy process. Must be called before any thread starts or anything opens a file.
-#[must_use]
 pub fn proxy_main() -> ExitCode {
     corten_supervisor::detach(PROXY_PROGRAM);
     let runtime = drop_privileges().and_then(|()| tokio::runtime::Builder::new_current_thread().enable_all().build());

@@ -27,15 +27,8 @@ pub(crate) fn options(arguments: &[&str]) -> Vec<String> {
 
 /// The shim's encoded compiler flags, given the outer build's and its configured linker (empty for the default).
 pub(crate) fn rustflags(outer: &str, linker: &str) -> String {
-    const FORWARDED: [&str; 7] = [
-        "-Clinker",
-        "-Clink-arg",
-        "-Clink-self-contained",
-        "-Cllvm-args=-opt-",
-        "-L",
-        "--sysroot",
-        "--remap-path-prefix",
-    ];
+    const FORWARDED: [&str; 6] =
+        ["-Clinker", "-Clink-arg", "-Clink-self-contained", "-L", "--sysroot", "--remap-path-prefix"];
     const STATIC: [&str; 2] = ["-Ctarget-feature=+crt-static", "-Crelocation-model=static"];
     let outer: Vec<&str> = outer.split(SEPARATOR).collect();
     let mut flags = joined(&outer, &["-C", "-L", "--sysroot", "--remap-path-prefix"]);
@@ -100,13 +93,6 @@ mod tests {
         let expected =
             "-Clinker=clang -Clink-arg=-Wl,-z,now --remap-path-prefix=/a=/b -L/lib -Ctarget-feature=+crt-static";
         assert!(flags.starts_with(expected), "{flags}");
-    }
-
-    #[test]
-    fn disabled_passes_stay_disabled() {
-        let outer = ["-Cllvm-args=-opt-disable=ipsccp", "-Cllvm-args=-opt-bisect-verbose=false"].join(SEPARATOR);
-        let flags = rustflags(&outer, "");
-        assert!(flags.starts_with(&outer), "{flags}");
     }
 
     #[test]

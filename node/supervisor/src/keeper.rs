@@ -160,7 +160,6 @@ async fn restart_due(process: &mut Option<Process>) {
 }
 
 /// Runs the process that keeps the sockets.
-#[must_use]
 pub fn keeper_main() -> ExitCode {
     detach(KEEPER_PROGRAM);
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));

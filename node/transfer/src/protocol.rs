@@ -220,7 +220,7 @@ pub(crate) enum Request {
 pub(crate) fn encode(message: &impl Serialize, capacity: usize) -> io::Result<Vec<u8>> {
     let mut frame = Vec::with_capacity(capacity + 64);
     frame.extend([0; 4]);
-    let mut frame = postcard::to_io(message, frame).map_err(io::Error::other)?;
+    let mut frame = postcard::serialize_with_flavor(message, frame).map_err(io::Error::other)?;
     let length = u32::try_from(frame.len() - 4).map_err(io::Error::other)?;
     frame[..4].copy_from_slice(&length.to_le_bytes());
     Ok(frame)
@@ -245,5 +245,5 @@ pub(crate) fn read<T: DeserializeOwned>(input: &mut impl Read) -> io::Result<Opt
     }
     let mut frame = vec![0; length];
     input.read_exact(&mut frame)?;
-    postcard::from_bytes(&frame).map(Some).map_err(|error| io::Error::other(format!("invalid message: {error}")))
+    postcard::from_bytes(&frame).map(Some).map_err(|error| io::Error::other(format!("invalid message: {error:?}")))
 }

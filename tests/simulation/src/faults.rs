@@ -83,7 +83,7 @@ impl Fault {
             3 => Self::RestartAgent(machine),
             4 => {
                 let seconds = i64::try_from(random.below(2 * MAX_CLOCK_JUMP)).unwrap_or(0) - MAX_CLOCK_JUMP as i64;
-                Self::ClockJump(Some(machine).filter(|_| random.below(2) == 0), seconds)
+                Self::ClockJump((random.below(2) == 0).then_some(machine), seconds)
             }
             5 => Self::SetLinkFaults(random.below(2), None),
             6 | 7 => Self::SetLinkFaults(random.below(2), Some(random_link_faults(random, profile))),

@@ -10,23 +10,13 @@ use super::{cached, checksums, read_lock};
 use crate::run::{is_on_path, run, step, target};
 
 /// Whether this machine can install the locked packages.
-pub(crate) fn is_available() -> bool {
+fn is_available() -> bool {
     cfg!(target_arch = "x86_64") && is_on_path("micromamba")
 }
 
 /// Installs the packages of `xtask/locks/conda/PROGRAM.sha256`, and returns the path of the program.
 pub(crate) fn program(program: &str) -> Result<PathBuf> {
-    Ok(prefix(program)?.join("bin").join(program))
-}
-
-/// Returns the content of a lock file.
-pub(crate) fn lock(program: &str) -> Result<String> {
-    read_lock(&format!("conda/{program}.sha256"))
-}
-
-/// Like [`program`], but returns the directory in which the packages are installed.
-pub(crate) fn prefix(program: &str) -> Result<PathBuf> {
-    let lock = lock(program)?;
+    let lock = read_lock(&format!("conda/{program}.sha256"))?;
     let directory = cached(&format!("conda/{program}"), &lock, |directory| {
         ensure!(is_available(), "it comes from conda-forge, which needs micromamba on the PATH and an x86-64 machine");
         step(format!("download {program} from conda-forge"));
@@ -48,7 +38,7 @@ pub(crate) fn prefix(program: &str) -> Result<PathBuf> {
         run(create().arg("--offline").args(archives))?;
         remove_packages(&cache)
     })?;
-    Ok(directory.join("prefix"))
+    Ok(directory.join("prefix/bin").join(program))
 }
 
 /// Empties micromamba's cache, which holds each package four times, except for the channel's index.

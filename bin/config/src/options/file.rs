@@ -57,7 +57,8 @@ fn read<T: Default>(named: Option<&Path>, parse: impl Fn(&str, &Path) -> anyhow:
 
 /// Parses the file's text. Relative paths are resolved against `directory`.
 pub fn parse(text: &str, directory: &Path) -> anyhow::Result<Values> {
-    let documents: Vec<Document> = serde_saphyr::from_multiple(text).map_err(|error| {
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    let documents: Vec<Document> = serde_saphyr::from_str_multiple_with_options(text, options).map_err(|error| {
         anyhow!("{}", error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: "))
     })?;
     ensure!(documents.len() <= 1, "it has {} YAML documents: remove the `---` between them", documents.len());
@@ -159,6 +160,7 @@ mod tests {
             ("node-ip: [192.0.2.1, '2001:db8::1']", "--node-ip=192.0.2.1 --node-ip=2001:db8::1"),
             ("tls-san: []\neviction-hard: []", "--eviction-hard="),
             ("detach: false\ndisable-firewall-rules: yes", "--detach=false --disable-firewall-rules=true"),
+            ("disable-firewall-rules: 'true'", "--disable-firewall-rules=true"),
             ("private-registry: r.yaml\ndata-dir: /d", "--data-dir=/d --private-registry=/etc/corten/r.yaml"),
         ] {
             let values = parse(text, Path::new("/etc/corten")).expect(text);

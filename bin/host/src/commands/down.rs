@@ -1,6 +1,6 @@
 //! `corten down`.
 
-use std::process::{ExitCode, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -28,11 +28,11 @@ pub(super) struct Arguments {
     timeout: Option<u32>,
 }
 
-pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let (data_dir, run_dir) = machine::directories(&arguments.dirs)?;
     let Some(found) = remove::find(&data_dir, &run_dir)? else {
         say!("no cluster was running");
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     };
     if let Some(report) = found.orphan_notice() {
         say!("{report}");
@@ -50,7 +50,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if unreachable {
         super::reset::print_unreachable_notice();
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Asks the node agent to stop the pods, since it knows their hooks, signals and order. If the cluster process is gone,

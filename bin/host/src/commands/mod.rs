@@ -85,7 +85,7 @@ impl Command {
             Self::Install(arguments) => install::run(&arguments),
             Self::Uninstall => uninstall::run(),
             Self::Status(arguments) => status::run(&arguments),
-            Self::Down(arguments) => down::run(&arguments),
+            Self::Down(arguments) => down::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Shutdown(arguments) => shutdown::run(&arguments),
             Self::Reset(arguments) => reset::run(&arguments),
             Self::Hollow(arguments) => hollow::run(arguments),

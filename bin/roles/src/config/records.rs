@@ -138,8 +138,8 @@ mod tests {
 
     /// `value` is that of `overlay-port`: a digest, `-` for the default, `?` if unreadable, and `old` for no record.
     fn member(name: &str, value: &str) -> Member {
-        let digest = Some(value.to_owned()).filter(|_| value != "?");
-        let fingerprint = Some(Fingerprint { text: value.to_owned(), digest }).filter(|_| value != "-");
+        let digest = (value != "?").then_some(value.to_owned());
+        let fingerprint = (value != "-").then_some(Fingerprint { text: value.to_owned(), digest });
         let address = [192, 0, 2, 1].into();
         let unsettled = [("overlay-port".to_owned(), fingerprint)].into();
         let record = Record {
@@ -151,7 +151,7 @@ mod tests {
             unsettled,
             keys: None,
         };
-        Member { name: name.to_owned(), address, is_alive: true, record: Some(record).filter(|_| value != "old") }
+        Member { name: name.to_owned(), address, is_alive: true, record: (value != "old").then_some(record) }
     }
 
     #[test]

@@ -157,8 +157,8 @@ mod tests {
     /// name with a digest is in the registry.
     fn check(nodes: &[&str], wanted: &[&str], count: usize, expected: &[&str]) {
         let inventory = |node: &&str| Inventory {
-            architecture: Some(if node.contains("arm") { "arm64" } else { "amd64" }.to_owned())
-                .filter(|_| !node.contains("unshared")),
+            architecture: (!node.contains("unshared"))
+                .then_some(if node.contains("arm") { "arm64" } else { "amd64" }.to_owned()),
             images: node.split(' ').filter(|word| word.contains('=')).map(image).collect(),
             failed: node.contains("failed").then(|| "d1".to_owned()).into_iter().collect(),
         };

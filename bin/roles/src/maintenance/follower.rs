@@ -41,7 +41,6 @@ pub struct Follower {
 
 impl Follower {
     /// Runs until the future is dropped.
-    #[must_use]
     pub fn run(self) -> BoxFuture<'static, ()> {
         async move {
             let (sender, receiver) = watch::channel(Instruction::default());

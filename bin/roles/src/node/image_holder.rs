@@ -217,7 +217,7 @@ async fn held_images(images: &Images) -> anyhow::Result<Vec<HeldImage>> {
     let store = images.store.clone();
     let names = blocking(move || store.catalog().shared_names()).await??;
     let held = |SharedName { name, manifest, architecture, time, is_pending, .. }| {
-        let pending_time = Some(time).filter(|_| is_pending && !name.contains('@'));
+        let pending_time = (is_pending && !name.contains('@')).then_some(time);
         HeldImage { name, digest: manifest, architecture, time, pending_time }
     };
     let mut held: Vec<HeldImage> = names.into_iter().map(held).collect();

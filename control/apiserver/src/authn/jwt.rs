@@ -6,8 +6,10 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corten_base::{Random, Timestamp};
 use corten_pki::PkiError;
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use rcgen::PublicKeyData;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, UnparsedPublicKey};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -18,10 +20,16 @@ use crate::identity::account_name;
 pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// The issuer of legacy Secret-based tokens.
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
+const ALGORITHM: &str = "ES256";
+
+/// A token could not be signed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot sign the token")]
+pub(crate) struct SignError;
 
 /// Signs and verifies tokens.
 pub(crate) struct Tokens {
-    signing: EncodingKey,
+    signing: EcdsaKeyPair,
     own: PublicKey,
     /// The second key that is accepted during a rotation.
     other: Option<PublicKey>,
@@ -29,7 +37,6 @@ pub(crate) struct Tokens {
 }
 
 struct PublicKey {
-    verifying: DecodingKey,
     /// The JWK key ID.
     id: String,
     /// An uncompressed EC point: 4, x, y.
@@ -37,20 +44,36 @@ struct PublicKey {
 }
 
 impl PublicKey {
-    fn of(private_pem: &str) -> Result<Self, PkiError> {
-        let issue = |source| PkiError::Issue { subject: "service accounts".to_owned(), source };
-        let pair = rcgen::KeyPair::from_pem(private_pem).map_err(issue)?;
-        Ok(Self {
-            verifying: DecodingKey::from_ec_der(pair.der_bytes()),
+    fn of(pair: &rcgen::KeyPair) -> Self {
+        Self {
             id: URL_SAFE_NO_PAD.encode(Sha256::digest(pair.subject_public_key_info())),
             point: pair.der_bytes().to_vec(),
-        })
+        }
+    }
+
+    fn has_signed(&self, message: &str, signature: &[u8]) -> bool {
+        UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &self.point).verify(message.as_bytes(), signature).is_ok()
     }
 
     fn jwk(&self) -> Value {
         let half = |from: usize| URL_SAFE_NO_PAD.encode(self.point.get(from..from + 32).unwrap_or_default());
-        json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": half(1), "y": half(33)})
+        json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": ALGORITHM, "x": half(1), "y": half(33)})
     }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    alg: String,
+    #[serde(default)]
+    kid: String,
+}
+
+fn encode(part: &impl Serialize) -> Result<String, SignError> {
+    Ok(URL_SAFE_NO_PAD.encode(serde_json::to_vec(part).map_err(|_| SignError)?))
+}
+
+fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
 /// Name and UID of an object that a token is bound to.
@@ -111,13 +134,13 @@ pub(crate) struct LegacyClaims {
 
 impl Tokens {
     pub(crate) fn new(key_pem: &str, other_pem: Option<&str>, random: Random) -> Result<Self, PkiError> {
-        let general = |error: jsonwebtoken::errors::Error| PkiError::Tls(rustls::Error::General(error.to_string()));
-        Ok(Self {
-            own: PublicKey::of(key_pem)?,
-            other: other_pem.map(PublicKey::of).transpose()?,
-            signing: EncodingKey::from_ec_pem(key_pem.as_bytes()).map_err(general)?,
-            random,
-        })
+        let issue = |source| PkiError::Issue { subject: "service accounts".to_owned(), source };
+        let own = rcgen::KeyPair::from_pem(key_pem).map_err(issue)?;
+        let other = other_pem.map(rcgen::KeyPair::from_pem).transpose().map_err(issue)?;
+        let signing =
+            EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, own.serialized_der(), &SystemRandom::new())
+                .map_err(|error| issue(rcgen::Error::RingKeyRejected(error.to_string())))?;
+        Ok(Self { signing, own: PublicKey::of(&own), other: other.as_ref().map(PublicKey::of), random })
     }
 
     fn keys(&self) -> impl Iterator<Item = &PublicKey> {
@@ -126,13 +149,15 @@ impl Tokens {
 
     /// Whether a token names the key that does not sign; `None` if it names neither. It is not verified.
     pub(crate) fn names_other_key(&self, token: &str) -> Option<bool> {
-        let id = jsonwebtoken::decode_header(token).ok()?.kid?;
+        let id = decode::<Header>(token.split_once('.')?.0)?.kid;
         self.keys().any(|key| key.id == id).then(|| id != self.own.id)
     }
 
-    fn sign(&self, claims: &impl Serialize) -> Result<String, jsonwebtoken::errors::Error> {
-        let header = Header { typ: None, kid: Some(self.own.id.clone()), ..Header::new(Algorithm::ES256) };
-        jsonwebtoken::encode(&header, claims, &self.signing)
+    fn sign(&self, claims: &impl Serialize) -> Result<String, SignError> {
+        let header = Header { alg: ALGORITHM.to_owned(), kid: self.own.id.clone() };
+        let message = format!("{}.{}", encode(&header)?, encode(claims)?);
+        let signature = self.signing.sign(&SystemRandom::new(), message.as_bytes()).map_err(|_| SignError)?;
+        Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
     /// Issues a token for the subject, valid for `seconds`.
@@ -142,7 +167,7 @@ impl Tokens {
         audiences: Vec<String>,
         seconds: i64,
         now: Timestamp,
-    ) -> Result<String, jsonwebtoken::errors::Error> {
+    ) -> Result<String, SignError> {
         let now = now.as_second();
         self.sign(&Claims {
             aud: audiences,
@@ -162,7 +187,7 @@ impl Tokens {
         namespace: &str,
         secret: &str,
         account: &BoundObject,
-    ) -> Result<String, jsonwebtoken::errors::Error> {
+    ) -> Result<String, SignError> {
         self.sign(&LegacyClaims {
             iss: LEGACY_ISSUER.to_owned(),
             namespace: namespace.to_owned(),
@@ -175,24 +200,24 @@ impl Tokens {
 
     /// Returns the claims of a currently valid token signed by this cluster. The audience is not checked.
     pub(crate) fn verify(&self, token: &str, now: Timestamp) -> Option<Claims> {
-        let claims: Claims = self.read(token, ISSUER)?;
+        let claims: Claims = self.read(token)?;
         let now = now.as_second();
-        (claims.exp > now && claims.nbf <= now).then_some(claims)
+        (claims.iss == ISSUER && claims.exp > now && claims.nbf <= now).then_some(claims)
     }
 
     /// Returns the claims of a legacy token signed by this cluster.
     pub(crate) fn verify_legacy(&self, token: &str) -> Option<LegacyClaims> {
-        self.read(token, LEGACY_ISSUER)
+        self.read(token).filter(|claims: &LegacyClaims| claims.iss == LEGACY_ISSUER)
     }
 
-    fn read<C: serde::de::DeserializeOwned + Clone>(&self, token: &str, issuer: &str) -> Option<C> {
-        let mut validation = Validation::new(Algorithm::ES256);
-        // Callers check expiry against the server's clock, and audiences against the requested ones.
-        validation.validate_exp = false;
-        validation.validate_aud = false;
-        validation.required_spec_claims.clear();
-        validation.set_issuer(&[issuer]);
-        self.keys().find_map(|key| Some(jsonwebtoken::decode::<C>(token, &key.verifying, &validation).ok()?.claims))
+    /// Returns the claims if one of the keys has signed them. The token's header cannot select another algorithm.
+    fn read<C: DeserializeOwned>(&self, token: &str) -> Option<C> {
+        let (message, signature) = token.rsplit_once('.')?;
+        let (header, claims) = message.split_once('.')?;
+        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+        let is_signed =
+            decode::<Header>(header)?.alg == ALGORITHM && self.keys().any(|key| key.has_signed(message, &signature));
+        if is_signed { decode(claims) } else { None }
     }
 
     /// Returns the public key set served at `/openid/v1/jwks`.
@@ -208,7 +233,7 @@ pub(crate) fn configuration(authority: &str) -> Value {
         "jwks_uri": format!("https://{authority}/openid/v1/jwks"),
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
-        "id_token_signing_alg_values_supported": ["ES256"],
+        "id_token_signing_alg_values_supported": [ALGORITHM],
     })
 }
 
@@ -253,13 +278,29 @@ mod tests {
     fn tokens_verify_against_the_published_jwks() {
         let tokens = tokens();
         let token = tokens.issue_legacy("a", "s", &BoundObject::default()).expect("a token");
-        let set: jsonwebtoken::jwk::JwkSet = serde_json::from_value(tokens.key_set()).expect("a key set");
-        let header = jsonwebtoken::decode_header(&token).expect("a header");
-        let key = set.find(&header.kid.expect("a key's name")).expect("the key");
-        let mut validation = Validation::new(Algorithm::ES256);
-        validation.required_spec_claims.clear();
-        validation.validate_exp = false;
-        let key = DecodingKey::from_jwk(key).expect("usable");
-        jsonwebtoken::decode::<Value>(&token, &key, &validation).expect("its signature is good");
+        let (message, signature) = token.rsplit_once('.').unwrap();
+        let key = &tokens.key_set()["keys"][0];
+        assert_eq!(decode(message.split_once('.').unwrap().0), Some(json!({"alg": "ES256", "kid": key["kid"]})));
+        let [x, y] = ["x", "y"].map(|name| URL_SAFE_NO_PAD.decode(key[name].as_str().unwrap()).unwrap());
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, [vec![4], x, y].concat());
+        key.verify(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).unwrap()).unwrap();
+    }
+
+    #[test]
+    fn a_token_needs_the_signature_of_an_accepted_key() {
+        let [old, new] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap().serialize_pem());
+        let with = |own: &str, other| Tokens::new(own, other, Random::seeded(1)).unwrap();
+        let token = with(&old, None).issue_legacy("a", "s", &BoundObject::default()).unwrap();
+        assert_eq!(with(&new, None).verify_legacy(&token), None);
+        let rotating = with(&new, Some(&old));
+        assert!(rotating.verify_legacy(&token).is_some());
+        assert_eq!(rotating.names_other_key(&token), Some(true));
+
+        let [header, claims, signature] = token.split('.').collect::<Vec<_>>()[..] else { panic!("{token}") };
+        let unsigned = encode(&json!({"alg": "none"})).unwrap();
+        let changed = encode(&LegacyClaims { namespace: "b".to_owned(), ..decode(claims).unwrap() }).unwrap();
+        for parts in [[header, claims, ""], [&unsigned, claims, ""], [header, &changed, signature]] {
+            assert_eq!(rotating.verify_legacy(&parts.join(".")), None, "{parts:?}");
+        }
     }
 }

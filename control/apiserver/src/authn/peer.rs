@@ -126,7 +126,7 @@ impl Peer {
             return Some(user.clone());
         }
         let verified = self.verify(verifier, now)?;
-        Some(self.verified.get_or_init(|| verified.clone()).0.clone()).filter(|_| now <= verified.1)
+        (now <= verified.1).then_some(self.verified.get_or_init(|| verified.clone()).0.clone())
     }
 
     /// Returns the Unix time at which the verified chain expires.

@@ -49,7 +49,7 @@ pub(super) fn template(set: &DaemonSet, hash: &str) -> PodTemplateSpec {
     labels.insert(history::REVISION_HASH_LABEL.to_owned(), hash.to_owned());
     labels.extend(generation(set).map(|value| (POD_GENERATION.to_owned(), value.clone())));
     let spec = template.spec.get_or_insert_default();
-    let network = Some(NETWORK_UNAVAILABLE).filter(|_| spec.host_network == Some(true));
+    let network = (spec.host_network == Some(true)).then_some(NETWORK_UNAVAILABLE);
     let tolerations = spec.tolerations.get_or_insert_default();
     for (key, effect) in TOLERATED.iter().copied().chain(network) {
         // Replace the set's own toleration for this taint, so that it has no time limit and no value.

@@ -296,7 +296,7 @@ async fn create(
             if !is_terminating {
                 record_event(cx, job, &event(true, "FailedCreate", format!("Error creating: {error}")));
             }
-            return (refused + rest.len(), Some(error.into()).filter(|_| !is_terminating));
+            return (refused + rest.len(), (!is_terminating).then_some(error.into()));
         }
         (remaining, batch) = (rest, batch * 2);
     }

@@ -47,7 +47,7 @@ impl Replacer {
             }
             known = current;
             if updates.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
         }
     }

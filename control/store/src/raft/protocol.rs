@@ -95,7 +95,7 @@ pub(super) enum Response {
 pub(super) async fn write(stream: &mut (impl AsyncWrite + Unpin), message: &(impl Serialize + Sync)) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(512);
     bytes.extend_from_slice(&[0; 4]);
-    postcard::to_io(message, &mut bytes).map_err(io::Error::other)?;
+    let mut bytes = postcard::serialize_with_flavor(message, bytes).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len() - 4).map_err(io::Error::other)?;
     bytes[..4].copy_from_slice(&length.to_le_bytes());
     stream.write_all(&bytes).await?;
@@ -109,7 +109,7 @@ pub(super) async fn read<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unp
     }
     let mut bytes = vec![0; length as usize];
     stream.read_exact(&mut bytes).await?;
-    postcard::from_bytes(&bytes).map_err(io::Error::other)
+    postcard::from_bytes(&bytes).map_err(|error| io::Error::other(format!("invalid message: {error:?}")))
 }
 
 /// Gives an operation a time limit.

@@ -28,6 +28,7 @@ fn an_empty_file_gives_the_default_endpoints() {
         "\u{feff}mirrors:\r\nconfigs:\r\n",
         "mirrors:\n  docker.io:\n",
         blank_keys,
+        "configs: {a.test: {tls: {insecure_skip_verify: 'false'}}}",
     ] {
         assert_eq!(endpoints(yaml, "nginx", None), ["https://registry-1.docker.io/v2/library/nginx"]);
     }

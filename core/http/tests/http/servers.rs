@@ -36,7 +36,7 @@ pub(crate) fn bundle(certificate: &Certificate) -> Authorities {
 
 /// Presents `chain` and signs with `key`, whether or not they match.
 pub(crate) fn acceptor(chain: &[&Certificate], key: &KeyPair) -> TlsAcceptor {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(corten_http::crypto_provider());
     let signer = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap();
     let identity = rustls::sign::CertifiedKey::new(chain.iter().map(|it| it.der().clone()).collect(), signer);
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_saphyr::granit_parser::{self as parser, Event, Parser, ScalarStyle};
+use serde_saphyr::granit_parser::{self as parser, Event, Parser};
 
 use super::node::{Location, Node, Source, Tag, Value};
 
@@ -48,30 +48,29 @@ struct Collection {
 impl Builder {
     fn accept(&mut self, event: Event<'_>, location: Location) -> anyhow::Result<()> {
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 location.charge(size_of::<Node>() + text.len())?;
                 let is_key =
                     self.open.last().is_some_and(|open| matches!(open.node.value, Value::Map(_)) && open.key.is_none());
                 let is_text = is_key || tag.as_ref().is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
-                let value =
-                    if style == ScalarStyle::Plain && !is_text { plain(&text) } else { Value::Text(text.into_owned()) };
+                let value = if style.is_plain() && !is_text { plain(&text) } else { Value::Text(text.into_owned()) };
                 self.add(Node { value, tag: merge_tag(tag.as_deref(), &location)?, location }, anchor)
             }
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id: anchor, tag, .. } => {
                 self.start(Value::List(Vec::new()), anchor, tag.as_deref(), location)
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart { anchor_id: anchor, tag, .. } => {
                 self.start(Value::Map(BTreeMap::new()), anchor, tag.as_deref(), location)
             }
-            Event::SequenceEnd | Event::MappingEnd => self.end(),
-            Event::Alias(anchor) => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end(),
+            Event::Alias { anchor_id: anchor, .. } => {
                 let node =
                     self.anchors.get(&anchor).ok_or_else(|| location.error("an alias refers to its own anchor"))?;
                 let node = node.clone();
                 self.charge(&node, &location)?;
                 self.add(node, 0)
             }
-            Event::UnresolvedAlias(name) => Err(location.error(format!("unknown anchor `{name}`"))),
+            Event::UnresolvedAlias { name, .. } => Err(location.error(format!("unknown anchor `{name}`"))),
             _ => Ok(()),
         }
     }

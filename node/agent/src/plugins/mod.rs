@@ -181,6 +181,7 @@ impl Registry {
     }
 
     /// Calls GetInfo and passes the plugin to its handler. An error includes the plugin, if it was identified.
+    #[expect(clippy::result_large_err, reason = "the success is almost as large")]
     async fn register(&self, socket: &Socket) -> Result<ResolvedPlugin, (Option<ResolvedPlugin>, String)> {
         let mut client = RegistrationClient::new(connect(&self.data_dir, &socket.path()))
             .max_decoding_message_size(MAX_MESSAGE_BYTES);

@@ -62,7 +62,6 @@ impl Failure {
 }
 
 /// Runs the CNI command given in the environment and prints the result to stdout.
-#[must_use]
 #[expect(clippy::disallowed_methods, reason = "CNI passes parameters in environment variables")]
 pub fn plugin() -> ExitCode {
     let var = |name: &str| std::env::var(name).unwrap_or_default();

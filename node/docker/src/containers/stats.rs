@@ -114,7 +114,7 @@ fn block_io(text: &str) -> Vec<Value> {
     for line in text.lines() {
         let words: Vec<&str> = line.split([' ', ':', '=']).collect();
         let [major, minor, counters @ ..] = &words[..] else { continue };
-        for pair in counters.chunks_exact(2) {
+        for pair in counters.as_chunks::<2>().0 {
             let operation = match pair[0] {
                 "rbytes" => "read",
                 "wbytes" => "write",

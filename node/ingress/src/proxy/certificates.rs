@@ -26,7 +26,7 @@ pub(super) struct Connector {
 impl Certificate {
     pub(super) fn new(source: &routes::Certificate) -> Option<Self> {
         let key = Arc::new(source.load().ok()?);
-        let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(corten_http::crypto_provider()))
             .with_safe_default_protocol_versions()
             .ok()?
             .with_no_client_auth()

@@ -253,6 +253,7 @@ impl State {
 }
 
 impl Upstream {
+    #[expect(clippy::result_large_err, reason = "hyper returns the request, so that it can be sent again")]
     pub(super) fn send(
         &mut self,
         request: Request,

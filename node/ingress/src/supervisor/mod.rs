@@ -73,7 +73,6 @@ struct Call {
 
 impl Supervisor {
     /// Returns a handle, and the future that supervises. The future never ends, and the process outlives it.
-    #[must_use]
     pub fn new(config: Config, client: Client, informers: &Informers) -> (Self, BoxFuture<'static, ()>) {
         let (calls, requested) = mpsc::channel(1);
         let nodes = informers.get();

@@ -97,7 +97,7 @@ impl Handler {
         let additional = |(name, data): &(String, Data)| self.record(absolute(name)?, data);
         reply.additionals.extend(answer.additional.iter().filter_map(additional));
         if reply.answers.is_empty() {
-            let zone = Some(zone).filter(|_| self.zone.containing(&normalize(question.name())).is_some());
+            let zone = self.zone.containing(&normalize(question.name())).is_some().then_some(zone);
             reply.authorities.extend(zone.and_then(absolute).and_then(|zone| self.record(zone, &Data::Soa)));
         }
         if let Some(alias) = alias.filter(|_| question.query_type() != RecordType::CNAME) {
@@ -151,7 +151,7 @@ impl Handler {
             Data::Srv { weight, port, target } => RData::SRV(SRV::new(0, *weight, *port, absolute(target)?)),
             Data::Ptr(to) => RData::PTR(PTR(absolute(to)?)),
             Data::Cname(to) => RData::CNAME(CNAME(absolute(to)?)),
-            Data::Txt(text) => RData::TXT(TXT::new(vec![text.clone()])),
+            Data::Txt(text) => RData::TXT(TXT::try_new([text.as_bytes()].into_iter()).ok()?),
             Data::Ns(server) => RData::NS(NS(absolute(server)?)),
             Data::Soa => {
                 let (server, mailbox) = (self.zone.server_name(), format!("hostmaster.{}", self.zone.domain));

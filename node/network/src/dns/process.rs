@@ -22,7 +22,6 @@ pub const DNS_PROGRAM: &str = "corten-dns";
 type Feed = BufReader<UnixStream>;
 
 /// Runs the DNS server process. Must be called before anything opens a file.
-#[must_use]
 pub fn dns_main() -> ExitCode {
     corten_supervisor::detach(DNS_PROGRAM);
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));

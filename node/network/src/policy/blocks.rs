@@ -58,7 +58,7 @@ mod tests {
         for (max, width) in [(u32::MAX.into(), 32), (u128::MAX, 128)] {
             assert_eq!(split(&(0..=max), width), [(0, 0)]);
             assert_eq!(split(&(max..=max), width), [(max, width)]);
-            assert_eq!(subtract(&(0..=max), vec![9..=max, 0..=3]), [4..=8]);
+            assert_eq!(subtract(&(0..=max), vec![9..=max, 0..=3]), std::slice::from_ref(&(4..=8)));
         }
         assert_eq!(split(&(0x0f..=0x21), 16), [(0x0f, 16), (0x10, 12), (0x20, 16), (0x21, 16)]);
     }

@@ -285,7 +285,7 @@ impl Tag {
                 return Some(());
             }
             // A leading `=` is part of the attribute name.
-            let name_end = until(at + 1, &|byte| is_space(byte) || [b'/', b'>', b'='].contains(&byte))?;
+            let name_end = until(at + 1, &|byte| is_space(byte) || b"/>=".contains(&byte))?;
             let name = lower(at..name_end);
             at = until(name_end, &|byte| !is_space(byte))?;
             if text[at] != b'=' {
@@ -301,7 +301,7 @@ impl Tag {
                 _ => at..until(at, &|byte| is_space(byte) || byte == b'>')?,
             };
             self.awaited = b'>';
-            self.end = value.end + usize::from([b'"', b'\''].contains(&text[at]));
+            self.end = value.end + usize::from(b"\"'".contains(&text[at]));
             self.attributes.push((name, value));
         }
     }

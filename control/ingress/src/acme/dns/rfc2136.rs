@@ -48,8 +48,8 @@ impl Rfc2136 {
     async fn update(&self, record: &Record, is_wanted: bool, clock: &Clock) -> Result<(), Error> {
         let zone = Name::from_ascii(format!("{}.", record.zone.origin()))?;
         let name = Name::from_ascii(format!("{}.", record.name()))?;
-        let records =
-            rr::Record::from_rdata(name, TTL_SECONDS, RData::TXT(TXT::new(vec![record.value.clone()]))).into();
+        let text = TXT::try_new([record.value.as_bytes()].into_iter())?;
+        let records = rr::Record::from_rdata(name, TTL_SECONDS, RData::TXT(text)).into();
         let mut message = match is_wanted {
             true => update_message::append(records, zone, false, false),
             false => update_message::delete_by_rdata(records, zone, false),

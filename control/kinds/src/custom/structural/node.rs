@@ -245,7 +245,7 @@ impl<'a> Builder<'a> {
     }
 
     fn extra(&mut self, keywords: &Keywords<'a>) -> Option<Box<Extra>> {
-        let format = Some(keywords.format).filter(|_| matches!(keywords.ty, "" | "string")).and_then(Format::named);
+        let format = matches!(keywords.ty, "" | "string").then_some(keywords.format).and_then(Format::named);
         let has_junctors = keywords.not.is_some() || keywords.alternatives().next().is_some();
         let extra = Extra {
             default: keywords.default.map(|value| Box::new((value.clone(), value.to_string().len()))),

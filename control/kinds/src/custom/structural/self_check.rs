@@ -38,7 +38,7 @@ impl Defaults<'_> {
             self.walk(items, &path.field("items"), in_meta.map(|place| place.index(0)).as_ref());
         }
         for (name, child) in &node.properties {
-            let root = Some(&Path::ROOT).filter(|_| node.is_resource() && META_FIELDS.contains(&&**name));
+            let root = (node.is_resource() && META_FIELDS.contains(&&**name)).then_some(&Path::ROOT);
             self.walk(child, &path.property(name), root.or(in_meta).map(|place| place.field(name)).as_ref());
         }
     }
@@ -161,7 +161,7 @@ impl RuleCheck<'_> {
             self.walk(child, &path.property(name), Context { ty, ..context });
         }
         if let Some(child) = &node.items {
-            let uncorrelatable = context.uncorrelatable.or(Some(path).filter(|_| node.list != ListType::Map));
+            let uncorrelatable = context.uncorrelatable.or((node.list != ListType::Map).then_some(path));
             let ty = context.ty.and_then(SchemaType::items);
             self.walk(child, &path.field("items"), Context { ty, cardinality: items, uncorrelatable });
         }

@@ -40,7 +40,7 @@ pub fn yaml(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
         findings: Vec::new(),
     };
     let value = match reader.next_event()? {
-        Event::StreamEnd => Value::Null,
+        Event::StreamEnd { .. } => Value::Null,
         event => {
             let value = reader.value(event, 0)?;
             match reader.has_further_document() {
@@ -105,11 +105,11 @@ impl<'a> Reader<'a> {
         while let Some(event) = self.events.next_event() {
             let (event, span) = event.map_err(|error| error_at(error.marker().line(), error.info()))?;
             self.line = span.start.line();
-            if event.is_node() || matches!(event, Event::SequenceEnd | Event::MappingEnd) {
+            if event.is_node() || matches!(event, Event::SequenceEnd { .. } | Event::MappingEnd { .. }) {
                 return Ok(event);
             }
         }
-        Ok(Event::StreamEnd)
+        Ok(Event::stream_end())
     }
 
     fn error(&self, message: impl Display) -> DecodeError {
@@ -125,13 +125,15 @@ impl<'a> Reader<'a> {
     /// Reads the node that starts with `event`, inside `depth` collections.
     fn value(&mut self, event: Event<'a>, depth: usize) -> Result<Value, DecodeError> {
         let (value, anchor) = match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 (scalar::resolve(&text, style, tag.as_deref()).map_err(|why| self.error(why))?, anchor)
             }
-            Event::SequenceStart(..) | Event::MappingStart(..) if depth == MAX_DEPTH => return Err(self.too_deep()),
-            Event::SequenceStart(_, anchor, _) => (self.sequence(depth + 1)?, anchor),
-            Event::MappingStart(_, anchor, _) => (self.mapping(depth + 1)?, anchor),
-            Event::Alias(anchor) => return self.alias(anchor, depth),
+            Event::SequenceStart { .. } | Event::MappingStart { .. } if depth == MAX_DEPTH => {
+                return Err(self.too_deep());
+            }
+            Event::SequenceStart { anchor_id: anchor, .. } => (self.sequence(depth + 1)?, anchor),
+            Event::MappingStart { anchor_id: anchor, .. } => (self.mapping(depth + 1)?, anchor),
+            Event::Alias { anchor_id: anchor, .. } => return self.alias(anchor, depth),
             _ => return Err(self.error("did not find expected node content")),
         };
         if anchor != 0 {
@@ -175,7 +177,7 @@ impl<'a> Reader<'a> {
         let mut items = Vec::new();
         loop {
             match self.next_event()? {
-                Event::SequenceEnd => return Ok(Value::Array(items)),
+                Event::SequenceEnd { .. } => return Ok(Value::Array(items)),
                 event => items.push(self.member(event, depth)?),
             }
         }
@@ -187,8 +189,8 @@ impl<'a> Reader<'a> {
         let mut merged = HashSet::new();
         loop {
             let key = match self.next_event()? {
-                Event::MappingEnd => return Ok(Value::Object(map)),
-                Event::Scalar(text, style, _, tag) if is_merge_key(&text, style, tag.as_deref()) => {
+                Event::MappingEnd { .. } => return Ok(Value::Object(map)),
+                Event::Scalar { value: text, style, tag, .. } if is_merge_key(&text, style, tag.as_deref()) => {
                     self.merge(&mut map, &mut merged, depth)?;
                     continue;
                 }
@@ -239,9 +241,9 @@ impl<'a> Reader<'a> {
     fn has_further_document(&mut self) -> Result<bool, DecodeError> {
         loop {
             match self.next_event()? {
-                Event::StreamEnd => return Ok(false),
+                Event::StreamEnd { .. } => return Ok(false),
                 // An empty document, such as after a trailing `---`.
-                Event::Scalar(text, ScalarStyle::Plain, ..) if scalar::is_null(&text) => {}
+                Event::Scalar { value: text, style: ScalarStyle::Plain { .. }, .. } if scalar::is_null(&text) => {}
                 _ => return Ok(true),
             }
         }
@@ -249,7 +251,7 @@ impl<'a> Reader<'a> {
 }
 
 fn is_merge_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> bool {
-    text == "<<" && tag.map_or(style == ScalarStyle::Plain, |tag| scalar::standard_tag(tag).as_deref() == Some("merge"))
+    text == "<<" && tag.map_or(style.is_plain(), |tag| scalar::standard_tag(tag).as_deref() == Some("merge"))
 }
 
 /// The approximate memory of a value, and its levels of collections.

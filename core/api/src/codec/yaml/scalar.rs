@@ -21,7 +21,7 @@ pub(super) fn resolve(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Resu
             ("int", value) if value.is_i64() || value.is_u64() => Ok(value),
             _ => Err(format!("cannot decode {text:?} as a !!{tag}")),
         },
-        _ if tag.is_none() && style == ScalarStyle::Plain => plain(text),
+        _ if tag.is_none() && style.is_plain() => plain(text),
         _ => Ok(text.into()),
     }
 }

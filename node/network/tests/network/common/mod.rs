@@ -39,7 +39,7 @@ impl Machine {
                 let pair = LinkVeth::new("uplink", "far");
                 handle.link().add(pair.build()).execute().await.expect("a pair of links");
                 let far = index(&handle, "far").await;
-                let moved = LinkUnspec::new_with_index(far).setns_by_fd(file.as_raw_fd()).build();
+                let moved = LinkUnspec::new_with_ifindex(far).setns_by_fd(file.as_raw_fd()).build();
                 handle.link().set(moved).execute().await.expect("move a link");
                 configure_link(&handle, "uplink", NODE).await;
             });
@@ -80,22 +80,22 @@ pub(crate) fn routing() -> Handle {
 }
 
 async fn index(handle: &Handle, name: &str) -> u32 {
-    let link = handle.link().get().match_name(name.to_owned()).execute().try_next().await.expect("links");
+    let link = handle.link().dump().match_name(name.to_owned()).execute().try_next().await.expect("links");
     link.expect("the link").header.index
 }
 
 async fn configure_link(handle: &Handle, name: &str, address: Ipv4Addr) {
     let index = index(handle, name).await;
-    handle.address().add(index, address.into(), 24).execute().await.expect("an address");
+    handle.address().add_ip(index, address.into(), 24).execute().await.expect("an address");
     for index in [1, index] {
-        handle.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await.expect("a link that is up");
+        handle.link().set(LinkUnspec::new_with_ifindex(index).up().build()).execute().await.expect("a link that is up");
     }
 }
 
 /// The names of all links.
 pub(crate) async fn link_names() -> Vec<String> {
     use rtnetlink::packet_route::link::LinkAttribute;
-    let links: Vec<_> = routing().link().get().execute().try_collect().await.expect("links");
+    let links: Vec<_> = routing().link().dump().execute().try_collect().await.expect("links");
     let names = links.into_iter().flat_map(|link| link.attributes).filter_map(|attribute| match attribute {
         LinkAttribute::IfName(name) => Some(name),
         _ => None,
@@ -163,11 +163,11 @@ pub(crate) async fn until(what: &str, mut check: impl FnMut() -> bool) -> Durati
 /// Dumps the links, addresses, routes and nftables tables as text, to detect leftovers.
 pub(crate) async fn dump_network_state() -> String {
     let handle = routing();
-    let addresses: Vec<_> = handle.address().get().execute().try_collect().await.expect("addresses");
+    let addresses: Vec<_> = handle.address().dump().execute().try_collect().await.expect("addresses");
     let addresses =
         addresses.iter().filter(|a| matches!(a.header.family, rtnetlink::packet_route::AddressFamily::Inet));
     let addresses: Vec<_> = addresses.map(|address| format!("{:?}", address.attributes.first())).collect();
-    let routes = handle.route().get(rtnetlink::RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
+    let routes = handle.route().dump().match_family(rtnetlink::packet_route::AddressFamily::Inet).execute();
     let routes: Vec<_> = routes.try_collect().await.expect("routes");
     let routes: Vec<_> = routes.iter().map(|route| format!("{route:?}")).collect();
     let tables: Vec<_> = tables().iter().map(|table| format!("table {table}")).collect();

@@ -32,7 +32,6 @@ const BURST: usize = 64;
 const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 
 /// Runs the WireGuard process until its link is deleted. Must be called before anything opens a file.
-#[must_use]
 pub fn wireguard_main() -> ExitCode {
     corten_supervisor::detach(WIREGUARD_PROGRAM);
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
