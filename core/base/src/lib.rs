@@ -27,6 +27,7 @@ mod remove_tree;
 mod resolv_conf;
 pub mod size;
 mod tasks;
+mod tls;
 
 #[cfg(target_os = "linux")]
 pub use accept::{Listener, accept};
@@ -49,3 +50,4 @@ pub use random::Random;
 pub use remove_tree::remove_tree;
 pub use resolv_conf::ResolvConf;
 pub use tasks::Tasks;
+pub use tls::crypto_provider;

@@ -17,5 +17,5 @@ pub use client::client_builder;
 pub use error::{CertificateError, causes, describe};
 pub use proxy::{Proxies, is_loopback};
 pub use system::system_ca_certificates;
-pub use trust::{Authorities, NoCertificates, Trust, crypto_provider};
+pub use trust::{Authorities, NoCertificates, Trust};
 pub use tunnel::{TunnelError, tunnel};

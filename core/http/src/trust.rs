@@ -2,19 +2,11 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::verifier::Verifier;
-
-/// Returns the cryptography of all TLS connections, as a client and as a server.
-#[must_use]
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but the rest of Corten uses it too")]
-pub fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
-}
 
 /// The certificates that a client trusts.
 #[derive(Clone, Debug)]
@@ -35,7 +27,7 @@ impl Trust {
     /// To present a client certificate, set `client_auth_cert_resolver`.
     #[must_use]
     pub fn tls_config(self, protocols: &[&[u8]]) -> ClientConfig {
-        let provider = Arc::new(crypto_provider());
+        let provider = Arc::new(corten_base::crypto_provider());
         let verifier = Verifier { trust: self, algorithms: provider.signature_verification_algorithms };
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

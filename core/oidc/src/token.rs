@@ -201,7 +201,7 @@ impl<'a> Token<'a> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::KeyPair;
+    use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
     use ring::rand::SystemRandom;
     use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
     use serde_json::json;
@@ -232,7 +232,10 @@ mod tests {
 
     #[test]
     fn only_current_tokens_of_the_issuer_are_accepted() {
-        let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let (key, other) = (
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap(),
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         let [x, y] = [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&key.public_key_raw()[start..start + 32]));
         let keys = parse_keys(&json!({"keys": [
             {"kty": "oct", "k": "c2VjcmV0"},

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use corten_base::Timestamp;
-use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
+use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, SanType};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
@@ -48,7 +48,7 @@ impl NodeUsage {
             params.subject_alt_names.extend([address].into_iter().chain(second).map(SanType::IpAddress));
         }
         let generate = || {
-            let key = KeyPair::generate()?;
+            let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
             Ok(SigningRequest { pem: params.serialize_request(&key)?.pem()?, key: key.serialize_pem() })
         };
         generate().map_err(|source| PkiError::Issue { subject, source })

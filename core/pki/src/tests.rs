@@ -227,7 +227,7 @@ fn a_cluster_created_under_a_fast_clock_works_after_the_correction() {
 #[test]
 fn a_ca_that_is_not_valid_yet_is_backdated_once_and_keeps_its_identity() {
     let dir = tempfile::tempdir().expect("a directory");
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = rcgen::CertificateParams::default();
     params.not_before = rcgen::date_time_ymd(2026, 1, 30);
     std::fs::write(dir.path().join("ca.crt"), params.self_signed(&key).expect("signed").pem()).expect("written");

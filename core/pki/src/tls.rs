@@ -38,7 +38,7 @@ impl ResolvesClientCert for ReloadableCert {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(corten_http::crypto_provider())
+    Arc::new(corten_base::crypto_provider())
 }
 
 fn roots(ca: &ClusterCa) -> Result<Arc<RootCertStore>, PkiError> {

@@ -117,7 +117,7 @@ impl Certificate {
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or("tls.crt is not a PEM certificate")?;
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes())
             .map_err(|_| "tls.key is not an unencrypted PEM private key")?;
-        CertifiedKey::from_der(chain, key, &corten_http::crypto_provider()).map_err(|error| match error {
+        CertifiedKey::from_der(chain, key, &corten_base::crypto_provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => "tls.key is not the key of the first certificate in tls.crt".into(),
             rustls::Error::InvalidCertificate(why) => format!("tls.crt is not a valid X.509 v3 certificate: {why}"),
             _ => "tls.key must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519".into(),

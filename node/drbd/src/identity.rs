@@ -34,7 +34,7 @@ impl Identity {
     fn configure(&self, peer: &str) -> Result<(ClientConfig, ServerConfig), Box<dyn std::error::Error + Send + Sync>> {
         let mut roots = RootCertStore::empty();
         roots.add(BASE64_STANDARD.decode(peer)?.into())?;
-        let mut provider = corten_http::crypto_provider();
+        let mut provider = corten_base::crypto_provider();
         // In software, as on a Raspberry Pi 4, ChaCha20 is several times faster than AES.
         provider
             .cipher_suites

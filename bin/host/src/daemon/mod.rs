@@ -78,7 +78,7 @@ pub(crate) fn run(layers: &Layers, mode: Mode) -> anyhow::Result<()> {
     descriptors::raise_limit();
     crate::allocator::keep_small();
     // Registry clients use the process's default provider. Installing it fails only the second time.
-    let _ = corten_http::crypto_provider().install_default();
+    let _ = corten_base::crypto_provider().install_default();
     let workers = std::thread::available_parallelism().map_or(2, usize::from).min(MAX_WORKERS);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
     let result = runtime.block_on(serve(&config, listeners, mode));

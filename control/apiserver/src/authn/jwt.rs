@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     fn tokens() -> Tokens {
-        let key = rcgen::KeyPair::generate().expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         Tokens::new(&key.serialize_pem(), None, Random::seeded(1)).expect("tokens")
     }
 
@@ -288,7 +288,8 @@ mod tests {
 
     #[test]
     fn a_token_needs_the_signature_of_an_accepted_key() {
-        let [old, new] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap().serialize_pem());
+        let [old, new] =
+            [(); 2].map(|()| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem());
         let with = |own: &str, other| Tokens::new(own, other, Random::seeded(1)).unwrap();
         let token = with(&old, None).issue_legacy("a", "s", &BoundObject::default()).unwrap();
         assert_eq!(with(&new, None).verify_legacy(&token), None);

@@ -8,7 +8,9 @@ use corten_pki::{Credentials, Pki, PkiOptions};
 use expect_test::expect;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
-use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256,
+};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -356,10 +358,11 @@ async fn serving_certificates_are_verified_as_go_does() {
         params
     };
     let new_ca = || {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         (params("ca", true).self_signed(&key).unwrap().pem(), Issuer::new(params("ca", true), key))
     };
-    let ((ca, issuer), (other_ca, _), key) = (new_ca(), new_ca(), KeyPair::generate().unwrap());
+    let ((ca, issuer), (other_ca, _), key) =
+        (new_ca(), new_ca(), KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
     let signed = |params: CertificateParams| params.signed_by(&key, &issuer).unwrap().pem();
     let own_bundle = |params: CertificateParams| params.self_signed(&key).map(|cert| (cert.pem(), cert.pem())).unwrap();
     let (mut expired, mut client_only, mut no_names) = (params(HOST, true), params(HOST, false), params(HOST, false));

@@ -47,7 +47,7 @@ pub(crate) async fn start(api: &Api, credentials: &Credentials) -> u16 {
     let ca = published["data"]["requestheader-client-ca-file"].as_str().expect("a CA");
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).expect("PEM")).expect("a CA");
-    let provider = Arc::new(corten_http::crypto_provider());
+    let provider = Arc::new(corten_base::crypto_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build();
     let chain = CertificateDer::pem_slice_iter(credentials.certificate.as_bytes()).flatten().collect();
     let config = rustls::ServerConfig::builder_with_provider(provider)

@@ -627,7 +627,7 @@ async fn csr_approval_requires_approve_on_signer() {
     let api = Api::new().await;
     let ann = Identity::new("ann", &["team"]);
     let (group, requests) = ("certificates.k8s.io", "/apis/certificates.k8s.io/v1/certificatesigningrequests");
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let params = rcgen::CertificateParams::new(vec![]).expect("names");
     let pem = params.serialize_request(&key).expect("a request").pem().expect("PEM");
     let request = {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corten_apiserver::Identity;
 use http::{Method, Request, header};
 use http_body_util::Full;
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use serde_json::json;
 
 use crate::common::Api;
@@ -78,7 +78,7 @@ async fn negative_grace_period_becomes_one_second_in_pods_only() {
 #[tokio::test]
 async fn tls_secret_with_an_invalid_key_pair_gets_a_warning() {
     let api = Api::new().await;
-    let pair = KeyPair::generate().expect("a key");
+    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
     let certificate = &*CertificateParams::default().self_signed(&pair).expect("a certificate").pem();
     let other = |algorithm| KeyPair::generate_for(algorithm).expect("a key").serialize_pem();
     let block = |label: &str| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");

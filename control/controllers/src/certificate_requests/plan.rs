@@ -128,7 +128,7 @@ fn sign(request: &CertificateSigningRequest) -> Step {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, DnType, KeyPair, SanType};
+    use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, SanType};
     use serde_json::{Value, json};
 
     use super::*;
@@ -141,7 +141,11 @@ mod tests {
         params.distinguished_name.push(DnType::OrganizationName, organization);
         params.distinguished_name.push(DnType::CommonName, name);
         params.subject_alt_names.extend(others.iter().cloned());
-        params.serialize_request(&KeyPair::generate().expect("a key")).expect("a request").pem().expect("text")
+        params
+            .serialize_request(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key"))
+            .expect("a request")
+            .pem()
+            .expect("text")
     }
 
     fn request(signer: &str, text: &str, usages: &[&str], status: Value) -> CertificateSigningRequest {

@@ -193,7 +193,8 @@ impl Session<'_, '_> {
     async fn finalize(&mut self, order: &mut Order) -> Result<(), Failure> {
         let failed = |error: rcgen::Error| Failure::Refused(format!("cannot create a certificate request: {error}"));
         let stored = &mut self.progress.state.attempt_mut(self.names).key;
-        let key = stored.as_deref().map_or_else(rcgen::KeyPair::generate, rcgen::KeyPair::from_pem).map_err(failed)?;
+        let generate = || rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+        let key = stored.as_deref().map_or_else(generate, rcgen::KeyPair::from_pem).map_err(failed)?;
         *stored = Some(key.serialize_pem());
         self.manager.save(self.progress).await?;
         let mut params =

@@ -56,7 +56,7 @@ fn secret(mut secret: core::Secret) -> (Key, Option<Arc<Secret>>) {
     let expand = |value: String| match &*value {
         "CERTIFICATE" => generated.cert.pem(),
         "KEY" => generated.signing_key.serialize_pem(),
-        "OTHER_KEY" => rcgen::KeyPair::generate().unwrap().serialize_pem(),
+        "OTHER_KEY" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(),
         _ => value,
     };
     let data = secret.string_data.take().into_iter().flatten();

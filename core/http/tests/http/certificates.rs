@@ -1,7 +1,10 @@
 //! Private CAs and self-signed certificates.
 
 use corten_http::{Authorities, NoCertificates, Proxies, Trust};
-use rcgen::{Certificate, CertifiedIssuer, ExtendedKeyUsagePurpose, GeneralSubtree, KeyPair, NameConstraints};
+use rcgen::{
+    Certificate, CertifiedIssuer, ExtendedKeyUsagePurpose, GeneralSubtree, KeyPair, NameConstraints,
+    PKCS_ECDSA_P256_SHA256,
+};
 
 use crate::servers::{HOST, Server, acceptor, bundle, get, new_ca, params};
 
@@ -19,7 +22,7 @@ async fn check(chain: &[&Certificate], key: &KeyPair, trusted: &Certificate, exp
 
 #[tokio::test]
 async fn a_self_signed_certificate_is_its_own_ca() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     for is_ca in [false, true] {
         let certificate = params(HOST, is_ca).self_signed(&key).unwrap();
         check(&[&certificate], &key, &certificate, "ok").await;
@@ -30,7 +33,7 @@ async fn a_self_signed_certificate_is_its_own_ca() {
 
 #[tokio::test]
 async fn a_private_ca_is_trusted_for_what_it_issues() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let ca = new_ca(params("ca", true));
     let namesake = new_ca(params("ca", true));
     for is_ca in [false, true] {
@@ -43,10 +46,14 @@ async fn a_private_ca_is_trusted_for_what_it_issues() {
 
 #[tokio::test]
 async fn an_intermediate_ca_must_be_sent_or_trusted() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let root = new_ca(params("root", true));
-    let intermediate =
-        CertifiedIssuer::signed_by(params("issuing", true), KeyPair::generate().unwrap(), &root).unwrap();
+    let intermediate = CertifiedIssuer::signed_by(
+        params("issuing", true),
+        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap(),
+        &root,
+    )
+    .unwrap();
     let leaf = params(HOST, false).signed_by(&key, &intermediate).unwrap();
     check(&[&leaf, intermediate.as_ref()], &key, root.as_ref(), "ok").await;
     check(&[&leaf], &key, intermediate.as_ref(), "ok").await;
@@ -55,7 +62,7 @@ async fn an_intermediate_ca_must_be_sent_or_trusted() {
 
 #[tokio::test]
 async fn name_constraints_hold_for_certificates_with_ca_true() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let mut constrained = params("ca", true);
     let permitted_subtrees = vec![GeneralSubtree::DnsName("other.test".to_owned())];
     constrained.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
@@ -67,7 +74,7 @@ async fn name_constraints_hold_for_certificates_with_ca_true() {
 
 #[tokio::test]
 async fn a_trusted_certificate_still_needs_its_name_dates_and_usage() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let [mut expired, mut early, mut endless, mut for_clients, mut unnamed] = [(); 5].map(|()| params(HOST, true));
     expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
     early.not_before = rcgen::date_time_ymd(4000, 1, 1);
@@ -90,14 +97,15 @@ async fn a_trusted_certificate_still_needs_its_name_dates_and_usage() {
 
 #[tokio::test]
 async fn a_trusted_certificate_needs_its_key() {
-    let certificate = params(HOST, true).self_signed(&KeyPair::generate().unwrap()).unwrap();
-    check(&[&certificate], &KeyPair::generate().unwrap(), &certificate, "BadSignature").await;
+    let certificate = params(HOST, true).self_signed(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
+    check(&[&certificate], &KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap(), &certificate, "BadSignature")
+        .await;
 }
 
 #[test]
 fn bundles_may_contain_other_text() {
     let ca = new_ca(params("ca", true)).pem();
-    let key = KeyPair::generate().unwrap().serialize_pem();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let damaged = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
     for pem in [ca.replace('\n', "\r\n"), format!("# Root\n{key}{ca}"), damaged("!") + &ca, damaged("AAAA") + &ca] {
         assert!(Authorities::from_pem(pem.as_bytes()).is_ok(), "{pem}");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use corten_http::{Proxies, Trust, describe, tunnel};
-use rcgen::KeyPair;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::servers::{Behavior, HOST, OK, Server, acceptor, bundle, get, new_ca, params};
@@ -22,7 +22,7 @@ fn proxies(proxy: &str, no_proxy: &str) -> Proxies {
 
 #[tokio::test]
 async fn https_is_tunneled_and_only_the_proxy_gets_its_password() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params(HOST, true).self_signed(&key).unwrap();
     let server = Server::ok(Some(acceptor(&[&certificate], &key))).await;
     let proxy = Server::start(None, Behavior::Tunnel(server.address)).await;
@@ -38,7 +38,7 @@ async fn https_is_tunneled_and_only_the_proxy_gets_its_password() {
 
 #[tokio::test]
 async fn a_proxy_may_use_https_with_the_private_ca() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let ca = new_ca(params("ca", true));
     let tls = |name| Some(acceptor(&[&params(name, false).signed_by(&key, &ca).unwrap()], &key));
     let server = Server::ok(tls(HOST)).await;

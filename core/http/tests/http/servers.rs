@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use corten_http::{Authorities, Proxies, Trust, client_builder, describe};
 use parking_lot::Mutex;
-use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256,
+};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -27,7 +29,7 @@ pub(crate) fn params(name: &str, is_ca: bool) -> CertificateParams {
 }
 
 pub(crate) fn new_ca(params: CertificateParams) -> Ca {
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()).unwrap()
 }
 
 pub(crate) fn bundle(certificate: &Certificate) -> Authorities {
@@ -36,7 +38,7 @@ pub(crate) fn bundle(certificate: &Certificate) -> Authorities {
 
 /// Presents `chain` and signs with `key`, whether or not they match.
 pub(crate) fn acceptor(chain: &[&Certificate], key: &KeyPair) -> TlsAcceptor {
-    let provider = Arc::new(corten_http::crypto_provider());
+    let provider = Arc::new(corten_base::crypto_provider());
     let signer = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap();
     let identity = rustls::sign::CertifiedKey::new(chain.iter().map(|it| it.der().clone()).collect(), signer);
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use corten_http::{Proxies, Trust, system_ca_certificates};
-use rcgen::KeyPair;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use crate::servers::{HOST, Server, acceptor, bundle, get, new_ca, params};
 
@@ -16,7 +16,7 @@ async fn the_bundle_is_cached_and_a_new_ca_needs_no_restart() {
     let Some(path) = std::env::var_os(TEST_BUNDLE) else {
         return run_in_child("system::the_bundle_is_cached_and_a_new_ca_needs_no_restart");
     };
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params(HOST, true).self_signed(&key).unwrap();
     let url = Server::ok(Some(acceptor(&[&certificate], &key))).await.url("https");
     let get = |trust| get(&url, trust, Proxies::none());

@@ -119,7 +119,7 @@ async fn http_errors_match_go_client() {
 async fn https_skips_certificate_verification() {
     let certified = rcgen::generate_simple_self_signed(["other.example".to_owned()]).expect("a certificate");
     let key = rustls_pki_types::PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
-    let provider = Arc::new(corten_http::crypto_provider());
+    let provider = Arc::new(corten_base::crypto_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

@@ -97,7 +97,7 @@ fn serve(store: &ImageStore, mut stream: &TcpStream) -> io::Result<()> {
 }
 
 fn client() -> PeerClient {
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(corten_http::crypto_provider()));
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(corten_base::crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     PeerClient::new(Arc::new(builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth()))
 }

@@ -26,7 +26,7 @@ pub(super) struct Connector {
 impl Certificate {
     pub(super) fn new(source: &routes::Certificate) -> Option<Self> {
         let key = Arc::new(source.load().ok()?);
-        let mut config = ServerConfig::builder_with_provider(Arc::new(corten_http::crypto_provider()))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(corten_base::crypto_provider()))
             .with_safe_default_protocol_versions()
             .ok()?
             .with_no_client_auth()
@@ -54,7 +54,7 @@ pub(super) fn self_signed() -> Option<&'static Certificate> {
     static GENERATED: LazyLock<Option<Certificate>> = LazyLock::new(|| {
         let mut params = rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?;
         params.distinguished_name.push(rcgen::DnType::CommonName, "Corten ingress placeholder");
-        let key = rcgen::KeyPair::generate().ok()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
         Certificate::new(&routes::Certificate { chain: params.self_signed(&key).ok()?.pem(), key: key.serialize_pem() })
     });
     GENERATED.as_ref()

@@ -78,7 +78,7 @@ impl RepositoryArguments {
 
 impl Server {
     pub(in crate::commands) fn load(arguments: &ServerArguments, values: &Values) -> anyhow::Result<Self> {
-        let _ = corten_http::crypto_provider().install_default();
+        let _ = corten_base::crypto_provider().install_default();
         crate::descriptors::raise_limit();
         let dir = arguments.load()?;
         let options = values.over(&dir.options).parse()?;

@@ -61,7 +61,7 @@ pub(super) enum Snapshot {
 }
 
 pub(super) fn run(command: &Snapshot) -> anyhow::Result<ExitCode> {
-    let _ = corten_http::crypto_provider().install_default();
+    let _ = corten_base::crypto_provider().install_default();
     match command {
         Snapshot::Save { file, remote, access, .. } if remote.is_given() => {
             save::from_remote(remote, &access.resolve(Some(file), None)?)?;

@@ -177,7 +177,7 @@ impl TlsServer {
     pub(crate) async fn connect(&self, credentials: Option<&Credentials>) -> TlsStream<tokio::net::TcpStream> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.ca.as_bytes()).expect("a certificate")).expect("added");
-        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(corten_http::crypto_provider()))
+        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(corten_base::crypto_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_root_certificates(roots);

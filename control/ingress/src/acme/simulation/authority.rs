@@ -78,7 +78,10 @@ impl Authority {
         Self {
             clock,
             random: Random::seeded(seed),
-            issuer: rcgen::Issuer::new(rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap()),
+            issuer: rcgen::Issuer::new(
+                rcgen::CertificateParams::default(),
+                rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            ),
             lifetime: 90 * DAY,
             processing_time: Duration::ZERO,
             fails_one_in: None,
