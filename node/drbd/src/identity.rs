@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -21,9 +22,10 @@ pub(crate) struct Identity {
 
 impl Identity {
     pub(crate) fn generate() -> io::Result<Self> {
-        let generated = rcgen::generate_simple_self_signed([NAME.to_owned()]).map_err(io::Error::other)?;
-        let key = BASE64_STANDARD.encode(generated.signing_key.serialize_der());
-        Ok(Self { certificate: BASE64_STANDARD.encode(generated.cert.der()), key })
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
+        let params = CertificateParams::new([NAME.to_owned()]).map_err(io::Error::other)?;
+        let certificate = BASE64_STANDARD.encode(params.self_signed(&key).map_err(io::Error::other)?.der());
+        Ok(Self { certificate, key: BASE64_STANDARD.encode(key.serialize_der()) })
     }
 
     /// Returns the configurations that accept only the peer with this certificate.
